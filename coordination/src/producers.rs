@@ -72,7 +72,7 @@ pub struct Producers {
     overlay: HashMap<ProducerId, Producer>,
     /// For each producer, the Raft index of its last entry and when the leader first noticed that entry. The leader
     /// uses this to expire idle producers.
-    idle: HashMap<ProducerId, (RaftIndex, Timestamp)>,
+    idle: BTreeMap<ProducerId, (RaftIndex, Timestamp)>,
     /// Idle time after which the partition discards a producer's state.
     expiration: Duration,
 }
@@ -189,7 +189,7 @@ impl Producers {
     /// Returns a state machine without producers. It discards a producer's state once the producer has been idle for
     /// `expiration`.
     pub fn new(expiration: Duration) -> Self {
-        Self { committed: Known::default(), overlay: HashMap::new(), idle: HashMap::new(), expiration }
+        Self { committed: Known::default(), overlay: HashMap::new(), idle: BTreeMap::new(), expiration }
     }
 
     fn known(&self, id: ProducerId) -> Option<Cow<'_, Producer>> {

@@ -6,7 +6,7 @@
 //! Index 1, with term 1, stands for the creation of the log, so the first stored entry has index 2. Raft treats index 1
 //! as already covered by a snapshot.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 
 use flowstone_protocol::{ControlType, RaftIndex, ReplicaId, Term};
 use flowstone_storage::{EntryBody, HardState, Log, LogEntry, ReadError};
@@ -34,10 +34,10 @@ pub(crate) struct RaftLog {
     // Set if a follower needs an entry that is damaged and not known to be committed. This may be its only copy.
     pub(crate) damaged_tail: RefCell<Option<Box<flowstone_storage::StorageError>>>,
     // State at the opening, which the crate reads once.
-    hard_state: HardState,
-    membership: Membership,
+    initial: RefCell<Option<Box<(HardState, Membership)>>>,
     snapshot_after_bytes: u64,
-    reads: RefCell<FollowerReads>,
+    // `None` in an idle group.
+    reads: RefCell<Option<Box<FollowerReads>>>,
 }
 
 /// State of the background disk reads that load entries for followers.
@@ -58,8 +58,7 @@ impl RaftLog {
             log: Box::new(RefCell::new(log)),
             unreadable: RefCell::new(None),
             damaged_tail: RefCell::new(None),
-            hard_state,
-            membership,
+            initial: RefCell::new(Some(Box::new((hard_state, membership)))),
             snapshot_after_bytes,
             reads: RefCell::default(),
         }
@@ -67,21 +66,23 @@ impl RaftLog {
 
     /// Frees memory that only a busy Raft group needs.
     pub(crate) fn shrink_memory(&self) {
-        let mut reads = self.reads.borrow_mut();
-        reads.orders.shrink_to_fit();
-        reads.under_way.shrink_to_fit();
+        self.reads.borrow_mut().take_if(|reads| reads.under_way.is_empty() && reads.fetched.is_none());
+    }
+
+    fn reads(&self) -> RefMut<'_, FollowerReads> {
+        RefMut::map(self.reads.borrow_mut(), |reads| &mut **reads.get_or_insert_default())
     }
 
     /// Removes and returns the queued disk reads, which load log entries for followers. The caller must start the
     /// reads.
     pub(crate) fn fetches(&self) -> Vec<FetchOrder> {
-        std::mem::take(&mut self.reads.borrow_mut().orders)
+        self.reads.borrow_mut().as_mut().map(|reads| std::mem::take(&mut reads.orders)).unwrap_or_default()
     }
 
     /// Stores the entries that a disk read has loaded for a follower, so that Raft finds them when it repeats its
     /// request for them. `first` is the index at which the read started. Returns false if the read failed.
     pub(crate) fn take_fetched(&self, first: RaftIndex, entries: Result<Vec<LogEntry>, ReadError>) -> bool {
-        let mut reads = self.reads.borrow_mut();
+        let mut reads = self.reads();
         if let Some(at) = reads.under_way.iter().position(|&other| other == first) {
             reads.under_way.swap_remove(at);
         }
@@ -99,7 +100,7 @@ impl RaftLog {
 
     /// Drops the entries of a completed disk read if Raft did not use them.
     pub(crate) fn drop_fetched(&self) {
-        self.reads.borrow_mut().fetched = None;
+        self.reads().fetched = None;
     }
 
     /// Returns whether a follower lags so far that it should copy a snapshot instead of receiving appends. `low` is the
@@ -126,7 +127,7 @@ impl RaftLog {
         let first = RaftIndex::new(low);
         let mut entries = Vec::new();
         if first <= self.log.borrow().committed_index() {
-            let mut reads = self.reads.borrow_mut();
+            let mut reads = self.reads();
             match reads.fetched.take() {
                 Some((at, fetched)) if at == first => entries = fetched,
                 _ => {
@@ -189,11 +190,12 @@ impl Storage for RaftLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         // Only the entries below the checkpoint are known to be committed. The leader tells the replica about later
         // ones.
+        let (stored, membership) = *self.initial.take().ok_or(raft::Error::Store(StorageError::Unavailable))?;
         let mut hard_state = eraftpb::HardState::default();
-        hard_state.term = self.hard_state.term.get();
-        hard_state.vote = self.hard_state.vote.map_or(raft::INVALID_ID, ReplicaId::get);
+        hard_state.term = stored.term.get();
+        hard_state.vote = stored.vote.map_or(raft::INVALID_ID, ReplicaId::get);
         hard_state.commit = self.log.borrow().checkpoint().applied.get();
-        Ok(RaftState::new(hard_state, self.membership.to_raft()))
+        Ok(RaftState::new(hard_state, membership.to_raft()))
     }
 
     fn entries(

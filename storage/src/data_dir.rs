@@ -278,7 +278,10 @@ impl DataDir {
     /// Returns the directory of a partition's replica.
     pub fn replica_dir(&self, topic_partition: TopicPartition) -> PathBuf {
         let topic = self.path.join(TOPICS_NAME).join(topic_partition.topic.to_string());
-        topic.join(topic_partition.partition.to_string())
+        let mut dir = topic.join(topic_partition.partition.to_string());
+        // Each open replica keeps this path.
+        dir.shrink_to_fit();
+        dir
     }
 
     /// Returns the partitions that have a replica directory on disk, sorted. Includes replicas that are partly created

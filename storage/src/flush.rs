@@ -9,8 +9,9 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle, Thread};
+use std::time::{Duration, Instant};
 
 /// A job for a [`FlushPool`].
 pub type Job = Box<dyn FnOnce() + Send + 'static>;
@@ -19,71 +20,84 @@ pub type Job = Box<dyn FnOnce() + Send + 'static>;
 /// one flush and one checkpoint in progress, so only reads can reach this limit.
 pub const JOBS_WAITING_MAX: usize = 65_536;
 
-/// A thread pool with a fixed number of threads. It runs jobs in the order in which they were submitted.
+/// Time without a job after which a thread ends. Its stack and its part of the allocator's memory are then freed.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// A thread pool that starts jobs in the order in which they were submitted. It has as many threads as its jobs need,
+/// up to a maximum, and at least one.
 #[derive(Debug)]
 pub struct FlushPool {
     shared: Arc<FlushPoolState>,
-    threads: Vec<JoinHandle<()>>,
 }
 
 struct FlushPoolState {
-    /// Waiting jobs, and whether the pool is closing. Locked only to push or pop; jobs run without the lock.
+    name: String,
+    threads_max: usize,
+    idle_max: Duration,
+    /// Never locked while a job runs.
     queue: Mutex<Queue>,
-    /// Notified when a job is added, or when the pool is closing.
-    not_empty: Condvar,
     /// Notified when a full queue has space for another job.
     not_full: Condvar,
 }
 
+#[derive(Default)]
 struct Queue {
     jobs: VecDeque<Job>,
+    threads: Vec<JoinHandle<()>>,
+    /// Threads that wait for a job. The last one is woken first: its caches are warm, and the others can end.
+    idle: Vec<Thread>,
     closing: bool,
 }
 
 impl std::fmt::Debug for FlushPoolState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").finish_non_exhaustive()
+        f.debug_struct("FlushPoolState").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
 impl FlushPool {
-    /// Starts a pool of `threads` threads (at least one), named `<name>-<number>`.
-    pub fn new(name: &str, threads: usize) -> std::io::Result<Self> {
-        let shared = Arc::new(FlushPoolState {
-            queue: Mutex::new(Queue { jobs: VecDeque::new(), closing: false }),
-            not_empty: Condvar::new(),
-            not_full: Condvar::new(),
-        });
-        let mut pool = Self { shared, threads: Vec::with_capacity(threads.max(1)) };
-        for number in 0..threads.max(1) {
-            let shared = Arc::clone(&pool.shared);
-            let thread = std::thread::Builder::new().name(format!("{name}-{number}")).spawn(move || shared.work())?;
-            pool.threads.push(thread);
-        }
-        Ok(pool)
+    /// Starts a pool of at most `threads_max` threads, named `<name>-<number>`.
+    pub fn new(name: &str, threads_max: usize) -> std::io::Result<Self> {
+        Self::ending_idle_threads_after(IDLE_MAX, name, threads_max)
+    }
+
+    fn ending_idle_threads_after(idle_max: Duration, name: &str, threads_max: usize) -> std::io::Result<Self> {
+        let (name, queue, not_full) = (name.to_owned(), Mutex::default(), Condvar::new());
+        let shared = Arc::new(FlushPoolState { name, threads_max, idle_max, queue, not_full });
+        shared.add_thread(&mut shared.lock())?;
+        Ok(Self { shared })
     }
 
     /// Adds a job for the next free thread. Waits while [`JOBS_WAITING_MAX`] jobs are queued.
     pub fn submit(&self, job: Job) {
-        let mut queue = self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.shared.lock();
         while queue.jobs.len() >= JOBS_WAITING_MAX {
             queue = self.shared.not_full.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         queue.jobs.push_back(job);
-        drop(queue);
-        self.shared.not_empty.notify_one();
+        if let Some(idle) = queue.idle.pop() {
+            drop(queue);
+            idle.unpark();
+        } else if queue.threads.len() < self.shared.threads_max
+            && let Err(error) = self.shared.add_thread(&mut queue)
+        {
+            tracing::debug!(pool = self.shared.name, %error, "cannot start a thread: the job waits for a busy one");
+        }
     }
 }
 
 impl Drop for FlushPool {
     /// Runs all submitted jobs, then ends the threads of the pool.
     fn drop(&mut self) {
-        self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner).closing = true;
-        self.shared.not_empty.notify_all();
-        for thread in self.threads.drain(..) {
+        let mut queue = self.shared.lock();
+        queue.closing = true;
+        queue.idle.drain(..).for_each(|idle| idle.unpark());
+        let threads = std::mem::take(&mut queue.threads);
+        drop(queue);
+        for thread in threads {
             // A pool that is dropped by one of its own jobs cannot join that thread. The thread ends by itself after
             // the job.
-            if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
+            if thread.thread().id() != thread::current().id() && thread.join().is_err() {
                 tracing::error!("a thread of a flush pool panicked");
             }
         }
@@ -91,6 +105,16 @@ impl Drop for FlushPool {
 }
 
 impl FlushPoolState {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add_thread(self: &Arc<Self>, queue: &mut Queue) -> std::io::Result<()> {
+        let (shared, name) = (Arc::clone(self), format!("{}-{}", self.name, queue.threads.len()));
+        queue.threads.push(thread::Builder::new().name(name).spawn(move || shared.work())?);
+        Ok(())
+    }
+
     fn work(&self) {
         while let Some(job) = self.next_job() {
             if catch_unwind(AssertUnwindSafe(job)).is_err() {
@@ -99,8 +123,11 @@ impl FlushPoolState {
         }
     }
 
+    /// Waits for a job. Returns `None` if the calling thread is to end.
     fn next_job(&self) -> Option<Job> {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let me = thread::current();
+        let ends_at = Instant::now() + self.idle_max;
+        let mut queue = self.lock();
         loop {
             if let Some(job) = queue.jobs.pop_front() {
                 if queue.jobs.len() + 1 == JOBS_WAITING_MAX {
@@ -108,18 +135,27 @@ impl FlushPoolState {
                 }
                 return Some(job);
             }
-            if queue.closing {
+            let left = ends_at.saturating_duration_since(Instant::now());
+            if queue.closing || (left.is_zero() && queue.threads.len() > 1) {
+                queue.threads.retain(|thread| thread.thread().id() != me.id());
                 return None;
             }
-            queue = self.not_empty.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue.idle.push(me.clone());
+            drop(queue);
+            match left.is_zero() {
+                true => thread::park(),
+                false => thread::park_timeout(left),
+            }
+            queue = self.lock();
+            queue.idle.retain(|idle| idle.id() != me.id());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Barrier;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::sync::mpsc;
 
     use super::*;
 
@@ -139,25 +175,31 @@ mod tests {
         assert_eq!(ran.load(Ordering::Relaxed), 99);
     }
 
+    /// Runs `count` jobs that can only end if they all run at the same time.
+    fn run_at_once(pool: &FlushPool, count: usize) {
+        let all = Arc::new(Barrier::new(count + 1));
+        for _ in 0..count {
+            let all = Arc::clone(&all);
+            pool.submit(Box::new(move || _ = all.wait()));
+        }
+        all.wait();
+    }
+
     #[test]
-    fn two_threads_run_two_jobs_at_once() {
-        let pool = FlushPool::new("test", 2).expect("threads");
-        let (to_first, first) = mpsc::channel();
-        let (to_second, second) = mpsc::channel();
-        let (done, finished) = mpsc::channel();
-        let also_done = done.clone();
-        // Each job waits for the other, so one thread alone would never finish.
-        pool.submit(Box::new(move || {
-            to_second.send(()).expect("the second job waits");
-            first.recv().expect("the second job answers");
-            done.send(()).expect("the test waits");
-        }));
-        pool.submit(Box::new(move || {
-            to_first.send(()).expect("the first job waits");
-            second.recv().expect("the first job answers");
-            also_done.send(()).expect("the test waits");
-        }));
-        finished.recv().expect("both run");
-        finished.recv().expect("both run");
+    fn pool_grows_to_its_maximum_and_shrinks_to_one_thread() {
+        let pool = FlushPool::ending_idle_threads_after(Duration::from_millis(1), "test", 3).expect("threads");
+        let threads = || pool.shared.lock().threads.len();
+        for _ in 0..20 {
+            run_at_once(&pool, 3);
+            for _ in 0..10 {
+                pool.submit(Box::new(thread::yield_now));
+                assert!((1..=3).contains(&threads()));
+            }
+            let give_up_at = Instant::now() + Duration::from_secs(30);
+            while threads() != 1 {
+                assert!(Instant::now() < give_up_at, "{} threads", threads());
+                thread::yield_now();
+            }
+        }
     }
 }

@@ -127,7 +127,7 @@ impl Log {
             }
         };
         let current_to = if file.map_is_live() { len } else { written };
-        let map = Some(SegmentMap { bytes: bytes.clone(), current_to });
+        let map = Some(Box::new(SegmentMap { bytes: bytes.clone(), current_to }));
         match which {
             Which::Active => self.active.map = map,
             Which::Sealed(number) => self.sealed[number].map = map,

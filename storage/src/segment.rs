@@ -61,7 +61,7 @@ pub(crate) struct Active {
     /// be read through a memory map. Older bytes may lie on a bad sector, which would kill the process if it were read
     /// through a map.
     pub(crate) own_from: u64,
-    pub(crate) map: Option<SegmentMap>,
+    pub(crate) map: Option<Box<SegmentMap>>,
 }
 
 impl Active {
@@ -122,7 +122,7 @@ pub(crate) struct Sealed {
     /// through a map.
     pub(crate) own_from: u64,
     /// Memory map of the segment's file. Only the newest sealed segment has one.
-    pub(crate) map: Option<SegmentMap>,
+    pub(crate) map: Option<Box<SegmentMap>>,
 }
 
 impl Sealed {

@@ -13,7 +13,7 @@ use flowstone_protocol::peer::{
     RegisterRequest, RegisterResponse,
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, ReplicaId, TopicPartition};
-use flowstone_replication::{Health, ReplicaStatus, Role};
+use flowstone_replication::{Health, Role};
 use flowstone_storage::feature_level;
 use futures::future::BoxFuture;
 use rand::seq::SliceRandom;
@@ -28,7 +28,7 @@ use super::joined_cluster::JoinedCluster;
 use super::registration::ANSWER_MAX;
 use crate::disk_space::DiskSpace;
 use crate::partitions::membership_exchange::MembershipExchange;
-use crate::partitions::open::{LocalReplica, LocalReplicas, OpenPartition, pause_between_looks};
+use crate::partitions::open::{LocalReplicas, OpenPartition, pause_between_looks};
 use crate::peer::is_unanswered;
 
 /// Interval between heartbeats if nothing has changed.
@@ -128,9 +128,9 @@ impl Heartbeats {
         // Most replicas have not changed, so they are not all checked for each heartbeat. They are still checked now
         // and then, because the metadata may have lost an earlier report.
         let is_quiet = reported.checked_at.is_some_and(|at| now.saturating_duration_since(at) < REPORT_AGAIN_AFTER);
-        let open = if is_quiet { Vec::new() } else { self.open() };
+        let open = if is_quiet { Vec::new() } else { self.replicas.open() };
         if reported.leaders.len() > open.len() && !is_quiet {
-            let there: HashSet<TopicPartition> = open.iter().map(|(partition, _)| partition.tp).collect();
+            let there: HashSet<TopicPartition> = open.iter().map(|partition| partition.tp).collect();
             reported.leaders.retain(|tp, _| there.contains(tp));
         }
         let leads = self.leads(&open, &reported.leaders, now);
@@ -149,15 +149,15 @@ impl Heartbeats {
             moves: moves.collect(),
             lost: open
                 .iter()
-                .filter(|(_, status)| matches!(status.health, Health::Lost { .. }) || status.role == Role::Pulling)
-                .filter_map(|(partition, _)| lost(partition).or_else(|| empty_replica_report(partition)))
+                .filter_map(|partition| lost(partition).or_else(|| empty_replica_report(partition)))
                 .collect(),
             stopping: *self.stopping.borrow(),
             disk_free_bytes: self.disk_space.free_bytes(),
             disk_total_bytes: self.disk_space.total_bytes(),
             metadata_recovery: reported.recovery,
-            disk_full: self.disk_space.is_full() || open.iter().any(|(_, status)| status.health == Health::DiskFull),
-            disk_slow: open.iter().any(|(partition, _)| partition.replica.is_disk_slow(now)),
+            disk_full: self.disk_space.is_full()
+                || open.iter().any(|partition| partition.replica.status().health == Health::DiskFull),
+            disk_slow: open.iter().any(|partition| partition.replica.is_disk_slow(now)),
         };
         if !is_quiet {
             let is_all = leads.is_empty() && request.lost.is_empty() && !request.disk_full && !request.disk_slow;
@@ -271,25 +271,16 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the open replicas, each with its status.
-    fn open(&self) -> Vec<(Arc<OpenPartition>, ReplicaStatus)> {
-        let with_status = |(_, slot)| {
-            let LocalReplica::Open(partition) = slot else { return None };
-            let status = partition.replica.status();
-            Some((partition, status))
-        };
-        self.replicas.all().into_iter().filter_map(with_status).collect()
-    }
-
     /// Returns the partitions whose leadership this broker must report in its next heartbeat. The broker reports each
     /// new leader epoch once. It repeats the report after a while if the metadata still does not show that epoch.
     fn leads(
         &self,
-        open: &[(Arc<OpenPartition>, ReplicaStatus)],
+        open: &[Arc<OpenPartition>],
         reported: &HashMap<TopicPartition, (LeaderEpoch, Instant)>,
         now: Instant,
     ) -> Vec<(TopicPartition, LeaderEpoch, LeaderRow)> {
-        let led = open.iter().filter(|(_, status)| status.is_ready());
+        let led = open.iter().map(|partition| (partition, partition.replica.status()));
+        let led = led.filter(|(_, status)| status.is_ready());
         let led: Vec<_> = led.map(|(partition, status)| (partition, status.leader_epoch())).collect();
         let known: Vec<Option<Leader>> = self.control.table.with(|table| {
             led.iter().map(|(partition, _)| table.partition(partition.tp).and_then(PartitionEntry::leader)).collect()

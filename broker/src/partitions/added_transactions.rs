@@ -26,13 +26,15 @@ pub(crate) struct Confirmation {
     pub(crate) leader_epoch: LeaderEpoch,
 }
 
+type ByProducer = HashMap<ProducerId, (Confirmation, Instant)>;
+
 /// Cache of the open transactions that one partition has been added to, as confirmed by their coordinators.
 #[derive(Debug, Default)]
 pub(crate) struct AddedTransactions {
     /// Cached confirmations by producer id, each with the time at which it was cached. A confirmation is the
     /// coordinator's answer that the producer's open transaction includes this partition. The lock is never held across
-    /// an `await`.
-    added: Mutex<HashMap<ProducerId, (Confirmation, Instant)>>,
+    /// an `await`. `None` until the first transaction.
+    added: Mutex<Option<Box<ByProducer>>>,
 }
 
 impl AddedTransactions {
@@ -42,12 +44,13 @@ impl AddedTransactions {
         epoch: ProducerEpoch,
         leader_epoch: LeaderEpoch,
     ) -> Option<Confirmation> {
-        let (known, since) = *self.added.lock().get(&producer)?;
+        let (known, since) = *self.added.lock().as_ref()?.get(&producer)?;
         (known.epoch == epoch && known.leader_epoch == leader_epoch && since.elapsed() < ADDED_FOR).then_some(known)
     }
 
     pub(crate) fn insert(&self, producer: ProducerId, confirmation: Confirmation) {
         let mut added = self.added.lock();
+        let added = added.get_or_insert_default();
         if added.len() >= ADDED_MAX {
             added.clear();
         }
@@ -57,6 +60,8 @@ impl AddedTransactions {
     /// Removes a producer's ended transaction from this partition's cache of open transactions. The producer's next
     /// batch is then checked with the transaction coordinator.
     pub(crate) fn remove(&self, producer: ProducerId) {
-        self.added.lock().remove(&producer);
+        if let Some(added) = &mut *self.added.lock() {
+            added.remove(&producer);
+        }
     }
 }

@@ -155,16 +155,13 @@ impl MembershipDriver {
         }
         // The replicas are read before the metadata table is locked, because the lock keeps new metadata from being
         // applied.
-        let open = self.replicas.all().into_iter().filter_map(|(tp, slot)| match slot {
-            LocalReplica::Open(partition) => {
-                let status = partition.replica.status();
-                // This must be read before the group's status. Anything that happens after this line may be missing in
-                // the status.
-                let quiesced_at = partition.replica.quiesced_since().filter(|_| status.health == Health::Ok);
-                let is_settled = quiesced_at.is_some() && self.settled.get(&tp).copied() == quiesced_at;
-                (status.is_ready() && !is_settled).then(|| (tp, partition.replica.clone(), quiesced_at))
-            }
-            _ => None,
+        let open = self.replicas.open().into_iter().filter_map(|partition| {
+            let (tp, status) = (partition.tp, partition.replica.status());
+            // This must be read before the group's status. Anything that happens after this line may be missing in
+            // the status.
+            let quiesced_at = partition.replica.quiesced_since().filter(|_| status.health == Health::Ok);
+            let is_settled = quiesced_at.is_some() && self.settled.get(&tp).copied() == quiesced_at;
+            (status.is_ready() && !is_settled).then(|| (tp, partition.replica.clone(), quiesced_at))
         });
         let open: Vec<(TopicPartition, Replica, Option<u64>)> = open.collect();
         let quiesced: HashMap<TopicPartition, u64> =

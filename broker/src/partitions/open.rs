@@ -146,6 +146,18 @@ impl LocalReplicas {
         self.slots.read().iter().map(|(tp, slot)| (*tp, slot.clone())).collect()
     }
 
+    /// Returns the replicas that are open, in no particular order.
+    pub(crate) fn open(&self) -> Vec<Arc<OpenPartition>> {
+        let slots = self.slots.read();
+        let mut open = Vec::with_capacity(slots.len());
+        for slot in slots.values() {
+            if let LocalReplica::Open(partition) = slot {
+                open.push(Arc::clone(partition));
+            }
+        }
+        open
+    }
+
     /// Returns the number of replicas on this broker.
     pub(crate) fn count(&self) -> usize {
         self.slots.read().len()
@@ -165,17 +177,18 @@ mod tests {
     use super::*;
 
     /// Checks that the structs kept for each replica stay small, because a broker has tens of thousands of mostly idle
-    /// replicas. State that only busy or failed replicas need must be boxed.
+    /// replicas. State that only busy or failed replicas need must be boxed. The limits are sizes to which the
+    /// allocator rounds up, less what an `Arc` or a `RefCell` adds.
     #[test]
     fn replica_structures_stay_small() {
         let sizes = [
-            ("replica", size_of::<flowstone_replication::Replica<PartitionMachine>>(), 2_048),
+            ("replica", size_of::<flowstone_replication::Replica<PartitionMachine>>(), 1_792),
             ("machine", size_of::<PartitionMachine>(), 16),
-            ("producers", size_of::<Producers>(), 344),
+            ("producers", size_of::<Producers>(), 256),
             ("handle", size_of::<Replica>(), 64),
-            ("open partition", size_of::<OpenPartition>(), 256),
+            ("open partition", size_of::<OpenPartition>(), 240),
             ("slot", size_of::<LocalReplica>(), 16),
-            ("log", size_of::<flowstone_storage::Log>(), 1_000),
+            ("log", size_of::<flowstone_storage::Log>(), 880),
             ("spec", size_of::<flowstone_replication::ReplicaSpec>(), 256),
             ("status", size_of::<flowstone_replication::ReplicaStatus>(), 160),
         ];

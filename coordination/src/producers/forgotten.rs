@@ -32,7 +32,13 @@ impl RemovedProducer {
 
 /// Short summaries of the producers whose full state a partition has removed most recently.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Forgotten {
+pub(super) struct Forgotten(
+    /// `None` until a producer is removed.
+    Option<Box<Removed>>,
+);
+
+#[derive(Clone, Debug, Default)]
+struct Removed {
     rests: HashMap<ProducerId, (u64, RemovedProducer)>,
     /// Producer ids, in the order in which the partition removed the producers' state.
     order: BTreeMap<u64, ProducerId>,
@@ -49,7 +55,7 @@ impl Eq for Forgotten {}
 
 impl Forgotten {
     pub(super) fn get(&self, id: ProducerId) -> Option<RemovedProducer> {
-        self.rests.get(&id).map(|(_, rest)| *rest)
+        self.0.as_ref()?.rests.get(&id).map(|(_, rest)| *rest)
     }
 
     /// Rebuilds the state of a removed producer, so that the producer can continue writing. Uses the few fields that
@@ -62,25 +68,28 @@ impl Forgotten {
 
     pub(super) fn push(&mut self, id: ProducerId, rest: RemovedProducer) {
         self.remove(id);
-        self.rests.insert(id, (self.next, rest));
-        self.order.insert(self.next, id);
-        self.next += 1;
-        if self.order.len() > FORGOTTEN_MAX
-            && let Some((_, oldest)) = self.order.pop_first()
+        let removed = self.0.get_or_insert_default();
+        removed.rests.insert(id, (removed.next, rest));
+        removed.order.insert(removed.next, id);
+        removed.next += 1;
+        if removed.order.len() > FORGOTTEN_MAX
+            && let Some((_, oldest)) = removed.order.pop_first()
         {
-            self.rests.remove(&oldest);
+            removed.rests.remove(&oldest);
         }
     }
 
     /// Deletes a producer from this list of producers whose state was removed. Called when the producer writes again.
     pub(super) fn remove(&mut self, id: ProducerId) {
-        if let Some((order, _)) = self.rests.remove(&id) {
-            self.order.remove(&order);
+        if let Some(removed) = &mut self.0
+            && let Some((order, _)) = removed.rests.remove(&id)
+        {
+            removed.order.remove(&order);
         }
     }
 
     /// Returns the producers in the order in which their state was removed.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ProducerId, RemovedProducer)> {
-        self.order.values().filter_map(|id| Some((*id, self.get(*id)?)))
+        self.0.iter().flat_map(|removed| removed.order.values()).filter_map(|id| Some((*id, self.get(*id)?)))
     }
 }

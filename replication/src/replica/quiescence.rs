@@ -103,6 +103,7 @@ impl<M: Machine> Replica<M> {
         self.proposals.shrink_to_fit();
         self.held.shrink_to_fit();
         self.parked.shrink_memory();
+        self.linearizable.shrink_memory();
         self.raft.shrink_memory();
     }
 }

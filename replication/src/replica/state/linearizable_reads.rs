@@ -14,6 +14,12 @@ use crate::state_machine::Machine;
 pub(crate) struct LinearizableReads {
     /// Sequence number of the last ReadIndex round.
     number: u64,
+    /// `None` in an idle replica.
+    queues: Option<Box<Queues>>,
+}
+
+#[derive(Debug, Default)]
+struct Queues {
     to_ask: Vec<Linearizable>,
     asked: Vec<Linearizable>,
     /// Responses whose ReadIndex round has succeeded, each with the index that must be applied before it is sent.
@@ -48,25 +54,29 @@ impl Linearizable {
 
 impl LinearizableReads {
     pub(crate) fn is_empty(&self) -> bool {
-        self.to_ask.is_empty() && self.asked.is_empty() && self.confirmed.is_empty()
+        self.len() == 0
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.to_ask.len() + self.asked.len() + self.confirmed.len()
+        self.queues.as_ref().map_or(0, |queues| queues.to_ask.len() + queues.asked.len() + queues.confirmed.len())
+    }
+
+    pub(crate) fn shrink_memory(&mut self) {
+        if self.is_empty() {
+            self.queues = None;
+        }
     }
 
     /// Queues a response until the next ReadIndex round confirms the leadership.
     pub(crate) fn push(&mut self, waiting: Linearizable) {
-        self.to_ask.push(waiting);
+        self.queues.get_or_insert_default().to_ask.push(waiting);
     }
 
     /// Starts a Raft ReadIndex round for the queued responses, and returns the round's sequence number. Returns `None`
     /// if no response is queued, or if a round is already in progress.
     pub(crate) fn next_request(&mut self) -> Option<u64> {
-        if !self.asked.is_empty() || self.to_ask.is_empty() {
-            return None;
-        }
-        self.asked = std::mem::take(&mut self.to_ask);
+        let queues = self.queues.as_mut().filter(|queues| queues.asked.is_empty() && !queues.to_ask.is_empty())?;
+        queues.asked = std::mem::take(&mut queues.to_ask);
         self.number += 1;
         Some(self.number)
     }
@@ -74,9 +84,11 @@ impl LinearizableReads {
     /// Records that ReadIndex round `request` has succeeded with commit index `index`. The responses that waited for
     /// the round are sent once `index` is applied.
     pub(crate) fn confirm(&mut self, request: u64, index: RaftIndex) {
-        if request == self.number {
-            let asked = std::mem::take(&mut self.asked);
-            self.confirmed.extend(asked.into_iter().map(|waiting| (index, waiting)));
+        if request == self.number
+            && let Some(queues) = &mut self.queues
+        {
+            let asked = std::mem::take(&mut queues.asked);
+            queues.confirmed.extend(asked.into_iter().map(|waiting| (index, waiting)));
         }
     }
 
@@ -88,13 +100,14 @@ impl LinearizableReads {
         high_watermark: Offset,
         answers: &mut Vec<Answer<M>>,
     ) {
-        let known = self.confirmed.extract_if(.., |(index, _)| *index <= applied);
+        let Some(queues) = &mut self.queues else { return };
+        let known = queues.confirmed.extract_if(.., |(index, _)| *index <= applied);
         answers.extend(known.map(|(_, waiting)| waiting.confirmed(high_watermark)));
     }
 
     pub(crate) fn fail_all<M: Machine>(&mut self, error: &Error, answers: &mut Vec<Answer<M>>) {
-        let waiting = self.to_ask.drain(..).chain(self.asked.drain(..));
-        let waiting = waiting.chain(self.confirmed.drain(..).map(|(_, waiting)| waiting));
+        let Some(Queues { to_ask, asked, confirmed }) = self.queues.take().map(|queues| *queues) else { return };
+        let waiting = to_ask.into_iter().chain(asked).chain(confirmed.into_iter().map(|(_, waiting)| waiting));
         answers.extend(waiting.map(|waiting| waiting.failed(error.clone())));
     }
 }

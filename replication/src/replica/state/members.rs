@@ -12,7 +12,7 @@ pub(crate) struct Members {
     applied: Membership,
     /// Membership restored at startup, including the committed changes in the log that the replica has not applied yet.
     /// `None` if there were no such changes, or once the replica has applied them all.
-    ahead: Option<Ahead>,
+    ahead: Option<Box<Ahead>>,
     /// Whether the log itself proves that the last membership change is committed, so that the replica still knows this
     /// after a restart.
     ///
@@ -63,7 +63,7 @@ impl Members {
 
     /// Records a Raft membership change that is known to be committed, but that this replica has not applied yet.
     fn know(&mut self, index: RaftIndex, change: MembershipChange) {
-        self.ahead = Some(Ahead { members: self.current().after(change), up_to: index });
+        self.ahead = Some(Box::new(Ahead { members: self.current().after(change), up_to: index }));
     }
 
     /// Returns the members that Raft uses now, including committed changes that are not applied yet.
