@@ -1,60 +1,98 @@
 //! Creates the replicas of a large topic in groups that share their flushes.
 //!
-//! Each new replica is queued and submits one job. A job takes all that are queued by the time it runs, so later jobs
-//! find nothing to do, and no replica waits for a group to fill.
+//! Each new replica is queued and submits one job. If many are queued by the time a job runs, it takes a whole group,
+//! and later jobs find nothing to do. So no replica waits for a group to fill.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use flowstone_storage::{DataDir, Disk, FileSystem, Log};
+use flowstone_storage::{Disk, FileSystem, Log};
 
-use crate::opening::{OpenJob, Opened};
-use crate::port::SlotKey;
+use crate::opening::OpenJob;
+use crate::port::{Message, Port, SlotKey};
+use crate::shard::ShardContext;
 use crate::state_machine::Machine;
+use crate::workers::{JobKind, Workers};
 
-/// Fewer replicas are created one by one, because flushing a whole file system also waits for unrelated writes.
-const GROUP_MIN: usize = 16;
-/// Larger groups would leave other threads without work.
+/// Maximum number of replicas in a group. Larger groups would leave other threads without work.
 const GROUP_MAX: usize = 256;
 
+/// A replica that a shard waits for.
+pub(crate) struct Opening<M: Machine> {
+    pub(crate) port: Arc<Port<M>>,
+    pub(crate) slot: SlotKey,
+    pub(crate) job: OpenJob,
+    pub(crate) machine: M,
+}
+
+impl<M: Machine> Opening<M> {
+    pub(crate) fn submit(self, workers: &dyn Workers) {
+        workers.submit(JobKind::Work, Box::new(|| self.run()));
+    }
+
+    fn run(self) {
+        let outcome = self.job.run(self.machine);
+        drop(self.port.inbox.report(Message::Opened { slot: self.slot, outcome }));
+    }
+}
+
 /// The replicas of one shard that wait to be created.
-pub(crate) struct NewReplicas<M> {
+pub(crate) struct NewReplicas<M: Machine> {
     disk: Arc<dyn Disk>,
-    /// Path of the data directory.
-    root: PathBuf,
+    topics_dir: PathBuf,
+    group_min: usize,
+    /// Weak, so that a job that has nothing to do does not keep its own thread pool alive.
+    workers: Weak<dyn Workers>,
     /// Locked only to push and take.
-    waiting: Mutex<VecDeque<(SlotKey, OpenJob, M)>>,
+    waiting: Mutex<VecDeque<Opening<M>>>,
 }
 
 impl<M: Machine> NewReplicas<M> {
-    pub(crate) fn new(data_dir: &DataDir) -> Arc<Self> {
+    pub(crate) fn new(shared: &ShardContext) -> Arc<Self> {
         Arc::new(Self {
-            disk: Arc::clone(data_dir.disk()),
-            root: data_dir.path().to_owned(),
+            disk: Arc::clone(shared.data_dir.disk()),
+            topics_dir: shared.data_dir.topics_dir(),
+            group_min: shared.config.created_together_min,
+            workers: Arc::downgrade(&shared.workers),
             waiting: Mutex::default(),
         })
     }
 
-    /// Queues a replica. The caller must then have [`Self::open_next`] run once.
-    pub(crate) fn push(&self, slot: SlotKey, job: OpenJob, machine: M) {
-        self.lock().push_back((slot, job, machine));
+    /// Has a replica created and opened in the background.
+    pub(crate) fn submit(self: &Arc<Self>, opening: Opening<M>, workers: &dyn Workers) {
+        self.lock().push_back(opening);
+        let this = Arc::clone(self);
+        workers.submit(JobKind::Work, Box::new(move || this.create_next()));
     }
 
-    /// Creates and opens the next replica or group of replicas, and reports each outcome. Waits for the disk.
-    pub(crate) fn open_next(&self, report: impl Fn(SlotKey, Opened<M>)) {
-        let are_many = self.lock().len() >= GROUP_MIN;
-        let file_system = are_many.then(|| self.disk.file_system(&self.root)).flatten();
-        let mut group = self.take(if file_system.is_some() { GROUP_MAX } else { 1 });
-        if let Some(file_system) = file_system {
-            create_together(&self.disk, &*file_system, group.iter_mut().map(|(_, job, _)| job));
-        }
-        for (slot, job, machine) in group {
-            report(slot, job.run(machine));
+    /// Creates the next replica or group of replicas. Waits for the disk.
+    fn create_next(&self) {
+        let are_many = self.lock().len() >= self.group_min;
+        let Some(file_system) = are_many.then(|| self.disk.file_system(&self.topics_dir)).flatten() else {
+            return self.take(1).into_iter().for_each(Opening::run);
+        };
+        let mut group = self.take(GROUP_MAX);
+        self.create_together(&*file_system, &mut group);
+        // Opening may still flush, for example in a relaxed topic, so it uses all threads.
+        if let Some(workers) = self.workers.upgrade() {
+            group.into_iter().for_each(|opening| opening.submit(&*workers));
         }
     }
 
-    fn take(&self, count_max: usize) -> Vec<(SlotKey, OpenJob, M)> {
+    /// Creates the logs of those replicas that have no files, if they are enough. Any other log is created when its
+    /// replica is opened, which also reports the errors.
+    fn create_together(&self, file_system: &dyn FileSystem, group: &mut [Opening<M>]) {
+        let jobs: Vec<_> = group.iter_mut().map(|opening| &mut opening.job).filter(|job| job.has_no_files()).collect();
+        let logs: Option<Vec<_>> = jobs.iter().map(|job| job.first_log()).collect();
+        let Some(logs) = logs.filter(|logs| logs.len() >= self.group_min) else { return };
+        match Log::create_many(&self.disk, file_system, &logs) {
+            Ok(()) => jobs.into_iter().for_each(|job| job.is_created = true),
+            Err(error) => tracing::warn!(%error, "cannot create replicas together: creating them one by one"),
+        }
+    }
+
+    fn take(&self, count_max: usize) -> Vec<Opening<M>> {
         let mut waiting = self.lock();
         let count = waiting.len().min(count_max);
         let taken = waiting.drain(..count).collect();
@@ -64,22 +102,7 @@ impl<M: Machine> NewReplicas<M> {
         taken
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(SlotKey, OpenJob, M)>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Opening<M>>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Creates the logs of those replicas that have no files. If that fails, each job later tries by itself, and reports its
-/// own error.
-fn create_together<'a>(
-    disk: &Arc<dyn Disk>,
-    file_system: &dyn FileSystem,
-    jobs: impl Iterator<Item = &'a mut OpenJob>,
-) {
-    let jobs: Vec<_> = jobs.filter(|job| job.has_no_files()).collect();
-    let Some(logs) = jobs.iter().map(|job| job.first_log()).collect::<Option<Vec<_>>>() else { return };
-    match Log::create_many(disk, file_system, &logs) {
-        Ok(()) => jobs.into_iter().for_each(|job| job.is_created = true),
-        Err(error) => tracing::warn!(%error, "cannot create replicas together: creating them one by one"),
     }
 }

@@ -191,10 +191,12 @@ impl Storage for RaftLog {
         // Only the entries below the checkpoint are known to be committed. The leader tells the replica about later
         // ones.
         let (stored, membership) = *self.initial.take().ok_or(raft::Error::Store(StorageError::Unavailable))?;
-        let mut hard_state = eraftpb::HardState::default();
-        hard_state.term = stored.term.get();
-        hard_state.vote = stored.vote.map_or(raft::INVALID_ID, ReplicaId::get);
-        hard_state.commit = self.log.borrow().checkpoint().applied.get();
+        let hard_state = eraftpb::HardState {
+            term: stored.term.get(),
+            vote: stored.vote.map_or(raft::INVALID_ID, ReplicaId::get),
+            commit: self.log.borrow().checkpoint().applied.get(),
+            ..Default::default()
+        };
         Ok(RaftState::new(hard_state, membership.to_raft()))
     }
 

@@ -275,9 +275,14 @@ impl DataDir {
         self.path.clone()
     }
 
+    /// Returns the directory that contains all replicas.
+    pub fn topics_dir(&self) -> PathBuf {
+        self.path.join(TOPICS_NAME)
+    }
+
     /// Returns the directory of a partition's replica.
     pub fn replica_dir(&self, topic_partition: TopicPartition) -> PathBuf {
-        let topic = self.path.join(TOPICS_NAME).join(topic_partition.topic.to_string());
+        let topic = self.topics_dir().join(topic_partition.topic.to_string());
         let mut dir = topic.join(topic_partition.partition.to_string());
         // Each open replica keeps this path.
         dir.shrink_to_fit();
@@ -287,7 +292,7 @@ impl DataDir {
     /// Returns the partitions that have a replica directory on disk, sorted. Includes replicas that are partly created
     /// or are still being copied from another broker.
     pub fn replicas(&self) -> Result<Vec<TopicPartition>, DataDirError> {
-        let topics = self.path.join(TOPICS_NAME);
+        let topics = self.topics_dir();
         let mut found = Vec::new();
         for topic_name in self.disk.read_dir(&topics).map_err(DataDirError::io(&topics))? {
             let Ok(topic) = topic_name.parse::<TopicId>() else { continue };
@@ -365,7 +370,7 @@ impl DataDir {
         };
         match self.disk.sync_dir(&changed) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let topics = self.path.join(TOPICS_NAME);
+                let topics = self.topics_dir();
                 self.disk.sync_dir(&topics).map_err(DataDirError::io(&topics))
             }
             flushed => flushed.map_err(DataDirError::io(&changed)),

@@ -87,8 +87,8 @@ pub trait Disk: Send + Sync + Debug {
 
 /// A file system that can be flushed as a whole.
 pub trait FileSystem: Debug {
-    /// Makes all files and directories durable. Also waits for what other programs have written, so it is only worth
-    /// its cost in place of many single flushes.
+    /// Makes all files and directories durable. Also waits for all unrelated writes, those of other programs too, so
+    /// it is only worth its cost in place of many single flushes.
     fn sync(&self) -> io::Result<()>;
     /// Returns whether the existing `path` is on this file system, and not behind a mount point or link to another.
     fn contains(&self, path: &Path) -> io::Result<bool>;

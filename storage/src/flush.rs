@@ -46,6 +46,10 @@ struct Queue {
     threads: Vec<JoinHandle<()>>,
     /// Threads that wait for a job. The last one is woken first: its caches are warm, and the others can end.
     idle: Vec<Thread>,
+    /// Number of threads that have been started.
+    started: u64,
+    /// Whether the last attempt to start a thread failed.
+    is_short_of_threads: bool,
     closing: bool,
 }
 
@@ -78,10 +82,17 @@ impl FlushPool {
         if let Some(idle) = queue.idle.pop() {
             drop(queue);
             idle.unpark();
-        } else if queue.threads.len() < self.shared.threads_max
-            && let Err(error) = self.shared.add_thread(&mut queue)
-        {
-            tracing::debug!(pool = self.shared.name, %error, "cannot start a thread: the job waits for a busy one");
+        } else if queue.threads.len() < self.shared.threads_max {
+            let added = self.shared.add_thread(&mut queue);
+            let was_short = std::mem::replace(&mut queue.is_short_of_threads, added.is_err());
+            if let Err(error) = added
+                && !was_short
+            {
+                tracing::warn!(
+                    pool = self.shared.name, %error,
+                    "cannot start a thread, so disk work waits for the busy ones: raise the process's limit of threads"
+                );
+            }
         }
     }
 }
@@ -110,8 +121,9 @@ impl FlushPoolState {
     }
 
     fn add_thread(self: &Arc<Self>, queue: &mut Queue) -> std::io::Result<()> {
-        let (shared, name) = (Arc::clone(self), format!("{}-{}", self.name, queue.threads.len()));
+        let (shared, name) = (Arc::clone(self), format!("{}-{}", self.name, queue.started));
         queue.threads.push(thread::Builder::new().name(name).spawn(move || shared.work())?);
+        queue.started += 1;
         Ok(())
     }
 

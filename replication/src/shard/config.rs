@@ -28,6 +28,9 @@ pub struct ShardsConfig {
     pub read_threads: usize,
     /// Number of threads that open replicas, write checkpoints and remove files, for all shards.
     pub work_threads: usize,
+    /// Number of new replicas from which they share flushes of the whole file system. Fewer are created one by one,
+    /// because such a flush also waits for unrelated writes.
+    pub created_together_min: usize,
     /// Duration of one tick of the election clock. Raft groups with a single replica need no ticks.
     pub tick: Duration,
     /// Maximum number of bytes of produce requests in progress, per shard.
@@ -90,6 +93,7 @@ impl Default for ShardsConfig {
             flush_threads: 16,
             read_threads: 4,
             work_threads: 8,
+            created_together_min: 16,
             tick: Duration::from_millis(100),
             inbox_bytes_max: 64 << 20,
             inbox_requests_max: 1 << 16,

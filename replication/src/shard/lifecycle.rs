@@ -12,6 +12,7 @@ use super::state::places::Places;
 use super::state::slot::{Closing, ReplicaSlot, State, is_in_doubt};
 use super::{Shard, gone};
 use crate::effects::{Ended, Event};
+use crate::new_replicas::Opening;
 use crate::opening::{Lost, OpenJob, Opened, close_log};
 use crate::port::{Message, OpenedSlot, RelaxedNote, SlotKey, shutting_down};
 use crate::replica::ReplicaConfig;
@@ -143,15 +144,11 @@ impl<M: Machine> Shard<M> {
             lost_memory: self.shared.lost_memory,
             now: (self.shared.clock)(),
         };
-        let port = Arc::clone(&self.port);
-        let report = move |slot, outcome| drop(port.inbox.report(Message::Opened { slot, outcome }));
-        if job.first_log().is_none() {
-            self.shared.workers.submit(JobKind::Work, Box::new(move || report(key, job.run(machine))));
-            return;
+        let opening = Opening { port: Arc::clone(&self.port), slot: key, job, machine };
+        match opening.job.first_log() {
+            Some(_) => self.new_replicas.submit(opening, &*self.shared.workers),
+            None => opening.submit(&*self.shared.workers),
         }
-        self.new_replicas.push(key, job, machine);
-        let new_replicas = Arc::clone(&self.new_replicas);
-        self.shared.workers.submit(JobKind::Work, Box::new(move || new_replicas.open_next(report)));
     }
 
     pub(super) fn on_opened(&mut self, key: SlotKey, outcome: Opened<M>) {

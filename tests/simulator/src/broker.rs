@@ -197,6 +197,7 @@ impl SimBroker {
             scrub_every: Duration::from_secs(3),
             compaction_every: Duration::from_millis(900),
             compaction_memory_bytes: [1 << 10, 4 << 10, 1 << 20][plan.seed as usize % 3],
+            created_together_min: [2, 16][index % 2],
             seed: mix(plan.seed ^ index as u64),
             feature_level: plan.feature_level,
             boot_id: format!("boot {}", self.boots),
