@@ -162,14 +162,17 @@ async fn followed(
 }
 
 /// Waits until this broker's metadata shows at least `partitions` partitions of the topic, and each partition has a
-/// leader or has failed to open.
+/// leader or has failed to open. Stops waiting if the topic is deleted.
 pub(crate) async fn reached(node: &Node, id: TopicId, partitions: usize) {
-    drop(node.control.caught_up().await);
-    served(node, id, partitions).await;
+    let is_deleted = node.control.caught_up().await.is_ok() && node.table.with(|table| table.topic(id).is_none());
+    if !is_deleted {
+        served(node, id, partitions).await;
+    }
 }
 
 /// Waits until a topic has at least `partitions` partitions in this broker's metadata. Also waits until each partition
-/// has a leader or has failed to open.
+/// has a leader or has failed to open. Stops waiting if the topic is deleted meanwhile. Otherwise a client that waits
+/// for the creation would repeat its request, and so bring the topic back.
 ///
 /// Unlike [`reached`], this function does not first wait for the metadata to catch up with the controller.
 pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
@@ -185,6 +188,7 @@ pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
     };
     // Partitions below this number were found served. They are not checked again after each of thousands of changes.
     let mut served = 0;
+    let mut was_known = false;
     loop {
         replicas.borrow_and_update();
         changes.borrow_and_update();
@@ -193,6 +197,9 @@ pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
             if served >= partitions.max(topic.partitions.len()) {
                 return;
             }
+            was_known = true;
+        } else if was_known {
+            return;
         }
         tokio::select! {
             changed = replicas.changed() => if changed.is_err() { return },

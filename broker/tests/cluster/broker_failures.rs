@@ -1,7 +1,10 @@
 //! Tests of brokers that die, restart, or lose their disks.
 
+use std::time::Duration;
+
 use flowstone_protocol::peer::peer_client::PeerClient;
 use flowstone_protocol::{ErrorCode, pb, peer};
+use futures::FutureExt;
 use prost::Message;
 
 use super::world::{World, batch, soon, until};
@@ -168,6 +171,30 @@ async fn stopping_broker_hands_over_its_leaderships() {
         world.start(stops).await;
     }
     panic!("one election, no more; who stopped, then who led and after how many elections: {stops_seen:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn creation_stops_waiting_for_leaders_when_its_topic_is_deleted() {
+    let mut world = World::places(3).await;
+    for id in 1..=3 {
+        world.set(id, "limits.broker_session_timeout", "10m");
+    }
+    world.start_all(&[1, 2, 3]).await;
+    world.healthy().await;
+    // Broker 3 still gets partitions. They get no leader, so a creation would wait for ten seconds.
+    world.kill(3).await;
+    let mut attempts = 0;
+    until("a creation ends soon after the deletion", async || {
+        attempts += 1;
+        let (name, mut client) = (format!("orders-{attempts}"), world.client(1));
+        let delete = until("deleted", async || world.client(2).delete(&name).await.map_err(|error| error.to_string()));
+        let both = async { tokio::try_join!(client.create(&name, 6, 1), delete.map(Ok)) };
+        match tokio::time::timeout(Duration::from_secs(5), both).await {
+            Ok(ended) => ended.map(drop).map_err(|error| error.to_string()),
+            Err(_) => Err("it still waits".to_owned()),
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
