@@ -25,7 +25,7 @@ const SLOW_FROM: Duration = Duration::from_millis(4);
 /// Least allowed latency. A shorter queue runs empty whenever one of the threads on the way has to wait for a core.
 pub(crate) const ALLOWED_MIN: Duration = Duration::from_millis(6);
 /// The same for a transactional producer. It needs a longer queue to keep working while the brokers end its previous
-/// transaction. No reader waits longer for that, except during the commit.
+/// transaction. In return, a commit at full load waits for that queue.
 pub(crate) const ALLOWED_MIN_IN_TRANSACTIONS: Duration = Duration::from_millis(50);
 /// Interval between measurements of the latency without a queue.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);

@@ -9,6 +9,9 @@ use flowstone_simulator::{Counts, hear_panics, run, seeds};
 /// Number of simulator seeds that the test runs in an optimized build. To run more, use
 /// `cargo run -p flowstone-simulator --release --bin sim -- --seeds 100000`.
 const SEEDS: u64 = 200;
+/// Further seeds run, up to this number, while a kind of event has not occurred. The rarest kind occurs about once in
+/// 150 seeds.
+const SEEDS_MAX: u64 = 2_000;
 
 #[test]
 fn every_seed_holds_and_replays_exactly() {
@@ -39,12 +42,31 @@ fn every_seed_holds_and_replays_exactly() {
             });
         }
     });
-    let _ = std::panic::take_hook();
-    let (counts, broken) = found.into_inner().unwrap();
-    assert!(broken.is_empty(), "{}", broken.join("\n\n"));
+    let (mut counts, mut broken) = found.into_inner().unwrap();
     // The smaller number of seeds in other builds may miss rare events.
-    if seeds.end == SEEDS {
-        let missing: Vec<_> = counts.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
-        assert!(missing.is_empty(), "{SEEDS} seeds never saw {missing:?}: they prove nothing about it");
+    let needs_all_kinds = seeds.end == SEEDS;
+    for seed in SEEDS..SEEDS_MAX {
+        if !needs_all_kinds || missing(&counts).is_empty() {
+            break;
+        }
+        match std::panic::catch_unwind(|| run(seed)) {
+            Ok(report) => {
+                counts.add(&report.counts);
+                broken.extend(report.broken);
+            }
+            Err(_) => broken.push(format!("seed {seed}: a panic")),
+        }
     }
+    let _ = std::panic::take_hook();
+    assert!(broken.is_empty(), "{}", broken.join("\n\n"));
+    let missing = missing(&counts);
+    assert!(
+        !needs_all_kinds || missing.is_empty(),
+        "{SEEDS_MAX} seeds never saw {missing:?}: they prove nothing about it"
+    );
+}
+
+/// Returns the kinds of events that have not occurred.
+fn missing(counts: &Counts) -> Vec<&'static str> {
+    counts.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
 }
