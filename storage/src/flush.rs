@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 pub type Job = Box<dyn FnOnce() + Send + 'static>;
 
 /// Maximum number of jobs in the queue of a [`FlushPool`]. Above that [`FlushPool::submit`] waits. A log has at most
-/// one flush and one checkpoint in progress, so only reads can reach this limit.
+/// one flush and one checkpoint in progress, so only reads and the replicas of a huge topic can reach this limit.
 pub const JOBS_WAITING_MAX: usize = 65_536;
 
 /// Time without a job after which a thread ends. Its stack and its part of the allocator's memory are then freed.
@@ -72,10 +72,12 @@ impl FlushPool {
         Ok(Self { shared })
     }
 
-    /// Adds a job for the next free thread. Waits while [`JOBS_WAITING_MAX`] jobs are queued.
+    /// Adds a job for the next free thread. Waits while [`JOBS_WAITING_MAX`] jobs are queued, unless the caller is one
+    /// of the pool's own jobs: all its threads could otherwise wait for each other.
     pub fn submit(&self, job: Job) {
         let mut queue = self.shared.lock();
-        while queue.jobs.len() >= JOBS_WAITING_MAX {
+        let is_caller = |thread: &JoinHandle<()>| thread.thread().id() == thread::current().id();
+        while queue.jobs.len() >= JOBS_WAITING_MAX && !queue.threads.iter().any(is_caller) {
             queue = self.shared.not_full.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         queue.jobs.push_back(job);
@@ -166,8 +168,8 @@ impl FlushPoolState {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Barrier;
     use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::{Barrier, mpsc};
 
     use super::*;
 
@@ -185,6 +187,17 @@ mod tests {
         }
         drop(pool);
         assert_eq!(ran.load(Ordering::Relaxed), 99);
+    }
+
+    #[test]
+    fn job_can_submit_to_its_own_full_pool() {
+        let pool = Arc::new(FlushPool::new("test", 1).expect("threads"));
+        let (own, (done, finished)) = (Arc::clone(&pool), mpsc::channel());
+        pool.submit(Box::new(move || {
+            (0..JOBS_WAITING_MAX).for_each(|_| own.submit(Box::new(|| {})));
+            own.submit(Box::new(move || done.send(()).expect("the test waits")));
+        }));
+        finished.recv_timeout(Duration::from_secs(30)).expect("the last job runs");
     }
 
     /// Runs `count` jobs that can only end if they all run at the same time.
