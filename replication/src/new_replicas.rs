@@ -18,7 +18,7 @@ use crate::workers::{JobKind, Workers};
 /// Maximum number of replicas in a group. Larger groups would leave other threads without work.
 const GROUP_MAX: usize = 256;
 
-/// A replica that a shard waits for.
+/// The work of opening one replica, and where to report its outcome.
 pub(crate) struct Opening<M: Machine> {
     pub(crate) port: Arc<Port<M>>,
     pub(crate) slot: SlotKey,
@@ -59,7 +59,7 @@ impl<M: Machine> NewReplicas<M> {
         })
     }
 
-    /// Has a replica created and opened in the background.
+    /// Queues a new replica, and submits the job that creates it or its group.
     pub(crate) fn submit(self: &Arc<Self>, opening: Opening<M>, workers: &dyn Workers) {
         self.lock().push_back(opening);
         let this = Arc::clone(self);
@@ -80,8 +80,8 @@ impl<M: Machine> NewReplicas<M> {
         }
     }
 
-    /// Creates the logs of those replicas that have no files, if they are enough. Any other log is created when its
-    /// replica is opened, which also reports the errors.
+    /// Creates the logs of those replicas that have no files, unless they are too few for a group. Any other log is
+    /// created when its replica is opened, which also reports the errors.
     fn create_together(&self, file_system: &dyn FileSystem, group: &mut [Opening<M>]) {
         let jobs: Vec<_> = group.iter_mut().map(|opening| &mut opening.job).filter(|job| job.has_no_files()).collect();
         let logs: Option<Vec<_>> = jobs.iter().map(|job| job.first_log()).collect();

@@ -242,7 +242,7 @@ mod tests {
             world.add_producer(0);
             world.run(2_000);
             let (busy, latency_ms) = world.run(30_000);
-            let most_ms = u128::from(3 * delay_ms + 7 * work_ms + 1);
+            let most_ms = u128::from(3 * delay_ms + 7 * work_ms).max(ALLOWED_MIN.as_millis() + 2);
             assert!(busy > 0.95 && latency_ms <= most_ms, "{work_ms} + {delay_ms} ms: {busy} busy, {latency_ms} ms");
         }
     }

@@ -206,7 +206,7 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
 /// Minimum number of seeds for the coverage check; with fewer seeds, the check is skipped. The check requires every
 /// kind of simulated event to occur with at least one seed. If it fails, the simulator prints `VACUOUS` and the missing
 /// kinds.
-const VACUOUS_FROM: u64 = 2_000;
+const VACUOUS_FROM: u64 = 1_000;
 
 /// Results of all runs so far.
 struct Total {
