@@ -2,6 +2,7 @@
 
 pub(crate) mod ack;
 mod batcher;
+mod clock;
 mod link;
 mod pacer;
 mod partitioner;
@@ -358,23 +359,26 @@ impl Producer {
     /// - `INVALID_TIMESTAMP` for a timestamp before 1970
     /// - `SHUTTING_DOWN` if the producer is closed
     #[inline]
-    pub async fn send(&self, record: Record<'_>) -> Result<Ack> {
-        let core = &self.handle.core;
-        if let Some(pacer) = core.pacer.as_ref().filter(|pacer| pacer.must_wait()) {
-            Box::pin(pacer.wait()).await;
-        }
-        match core.try_append(&record, &mut 0) {
-            Attempt::Added(ack) => Ok(ack),
-            Attempt::Refused(error) => Err(error),
-            Attempt::UnknownTopic | Attempt::BufferFull(_) => Box::pin(self.send_waiting(record)).await,
+    #[expect(clippy::manual_async_fn, reason = "an `async fn` would copy the record once more, which is slow")]
+    pub fn send(&self, record: Record<'_>) -> impl Future<Output = Result<Ack>> {
+        async move {
+            let core = &self.handle.core;
+            if let Some(pacer) = core.pacer.as_ref().filter(|pacer| pacer.must_wait()) {
+                Box::pin(pacer.wait()).await;
+            }
+            match core.try_append(&record, &mut 0) {
+                Attempt::Added(ack) => Ok(ack),
+                Attempt::Refused(error) => Err(error),
+                Attempt::UnknownTopic | Attempt::BufferFull(_) => Box::pin(self.send_waiting(&record)).await,
+            }
         }
     }
 
-    async fn send_waiting(&self, record: Record<'_>) -> Result<Ack> {
+    async fn send_waiting(&self, record: &Record<'_>) -> Result<Ack> {
         let core = &self.handle.core;
         let mut credit = Credit { core, bytes: 0 };
         loop {
-            match core.try_append(&record, &mut credit.bytes) {
+            match core.try_append(record, &mut credit.bytes) {
                 Attempt::Added(ack) => return Ok(ack),
                 Attempt::Refused(error) => return Err(error),
                 Attempt::UnknownTopic => core.load_topic(record.topic).await?,

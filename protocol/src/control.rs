@@ -30,7 +30,7 @@ use crate::ids::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term, Timestamp, TransactionNumber,
 };
 use crate::record::{RecordBatchBuilder, RecordIter, records, seal};
-use crate::varint::{varint_bytes, write_varint};
+use crate::varint::{push_varint, varint_bytes};
 
 /// Format of a log's internal control batches, such as Raft no-ops: whether each occupies an offset. A topic's format
 /// never changes, because the offsets of all records after a control batch depend on the format.
@@ -346,9 +346,7 @@ pub fn log_start_of(payload: &[u8]) -> Result<Offset, BatchError> {
 }
 
 fn put_varint(into: &mut Vec<u8>, value: usize) {
-    let mut bytes = [0; 10];
-    let end = write_varint(&mut bytes, 0, value as i64);
-    into.extend_from_slice(&bytes[..end]);
+    push_varint(into, value as i64);
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::batch::{
 };
 use crate::compression::{Compression, CompressionError};
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
-use crate::varint::{unzigzag, varint_bytes, write_varint};
+use crate::varint::{push_varint, unzigzag, varint_bytes};
 
 /// Maximum size of an uncompressed batch, in bytes: its length is an `i32`.
 const BATCH_BYTES_MAX: usize = i32::MAX as usize;
@@ -210,34 +210,18 @@ impl RecordBatchBuilder {
             return Err(BatchError::TooLarge { bytes, bytes_max: BATCH_BYTES_MAX });
         }
         self.buffer.reserve(varint_bytes(length as i64) + length);
-
-        let mut lead = [0; RECORD_LEAD_BYTES_MAX];
-        let mut at = write_varint(&mut lead, 0, length as i64);
+        let buffer = &mut self.buffer;
+        push_varint(buffer, length as i64);
         // Attributes byte: no bits are set.
-        at += 1;
-        at = write_varint(&mut lead, at, timestamp_delta);
-        at = write_varint(&mut lead, at, offset_delta);
-        at = write_varint(&mut lead, at, key_length);
-        if let Some(key) = key {
-            self.buffer.extend_from_slice(&lead[..at]);
-            self.buffer.extend_from_slice(key);
-            at = 0;
-        }
-        at = write_varint(&mut lead, at, value_length);
-        self.buffer.extend_from_slice(&lead[..at]);
-        if let Some(value) = value {
-            self.buffer.extend_from_slice(value);
-        }
-        if header_count == 0 {
-            self.buffer.push(0);
-        } else {
-            self.extend_varint(header_count);
-            for (key, value) in headers {
-                self.extend_varint(key.len() as i64);
-                self.buffer.extend_from_slice(key);
-                self.extend_varint(value.map_or(-1, |value| value.len() as i64));
-                self.buffer.extend_from_slice(value.unwrap_or_default());
-            }
+        buffer.push(0);
+        push_varint(buffer, timestamp_delta);
+        push_varint(buffer, offset_delta);
+        push_nullable(buffer, key);
+        push_nullable(buffer, value);
+        push_varint(buffer, header_count);
+        for (key, value) in headers {
+            push_nullable(buffer, Some(key));
+            push_nullable(buffer, value);
         }
         self.max_timestamp = self.max_timestamp.max(timestamp.get());
         self.record_count += 1;
@@ -310,11 +294,17 @@ impl RecordBatchBuilder {
         };
         seal(batch, &header)
     }
+}
 
-    fn extend_varint(&mut self, value: i64) {
-        let mut bytes = [0; 10];
-        let end = write_varint(&mut bytes, 0, value);
-        self.buffer.extend_from_slice(&bytes[..end]);
+/// Appends a field that may be null, such as a record's key: its length and its bytes.
+#[inline(always)]
+fn push_nullable(into: &mut Vec<u8>, field: Option<&[u8]>) {
+    match field {
+        None => push_varint(into, -1),
+        Some(bytes) => {
+            push_varint(into, bytes.len() as i64);
+            into.extend_from_slice(bytes);
+        }
     }
 }
 

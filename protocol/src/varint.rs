@@ -13,23 +13,34 @@ pub(crate) const fn unzigzag(value: u64) -> i64 {
 }
 
 /// Returns the size of `value` when encoded as a zigzag varint: 1 to 10 bytes.
-#[inline]
+#[inline(always)]
 pub(crate) const fn varint_bytes(value: i64) -> usize {
-    let bits = 64 - (zigzag(value) | 1).leading_zeros() as usize;
-    bits.div_ceil(7)
+    match zigzag(value) {
+        ..0x80 => 1,
+        0x80..0x4000 => 2,
+        large => (64 - large.leading_zeros() as usize).div_ceil(7),
+    }
 }
 
-/// Writes `value` as a zigzag varint at index `at` of the buffer, and returns the index after its last byte.
-#[inline]
-pub(crate) fn write_varint(into: &mut [u8], mut at: usize, value: i64) -> usize {
-    let mut rest = zigzag(value);
-    while rest >= 0x80 {
-        into[at] = rest as u8 | 0x80;
-        rest >>= 7;
-        at += 1;
+/// Appends `value` as a zigzag varint.
+#[inline(always)]
+pub(crate) fn push_varint(into: &mut Vec<u8>, value: i64) {
+    match zigzag(value) {
+        small @ ..0x80 => into.push(small as u8),
+        medium @ 0x80..0x4000 => {
+            into.push(medium as u8 | 0x80);
+            into.push((medium >> 7) as u8);
+        }
+        large => push_unsigned(into, large),
     }
-    into[at] = rest as u8;
-    at + 1
+}
+
+fn push_unsigned(into: &mut Vec<u8>, mut rest: u64) {
+    while rest >= 0x80 {
+        into.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    into.push(rest as u8);
 }
 
 #[cfg(test)]
@@ -52,8 +63,9 @@ mod tests {
             (i64::MAX, 10),
             (i64::MIN, 10),
         ] {
-            let mut out = [0; 10];
-            assert_eq!(write_varint(&mut out, 0, value), bytes, "{value}");
+            let mut out = Vec::new();
+            push_varint(&mut out, value);
+            assert_eq!(out.len(), bytes, "{value}");
             assert_eq!(varint_bytes(value), bytes, "{value}");
             assert_eq!(unzigzag(zigzag(value)), value);
         }

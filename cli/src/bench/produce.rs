@@ -119,14 +119,14 @@ impl BenchProducer {
             if let Some(pace) = &pace {
                 self.wait_until(pace.due(number), &mut timed, &mut latencies).await;
             }
-            let record = Record::to(&self.topic).value(self.values.value(number));
-            if number % sample != 0 {
-                let _untimed = self.producer.send(record).await?;
+            let value = self.values.value(number);
+            if sample > 1 && number % SAMPLE != 0 {
+                let _untimed = self.producer.send(Record::to(&self.topic).value(value)).await?;
                 done(&mut timed, &mut latencies);
                 continue;
             }
             let sent = Instant::now();
-            let ack = self.producer.send(record).await?;
+            let ack = self.producer.send(Record::to(&self.topic).value(value)).await?;
             timed.push_back(Timed { ack, sent, records: sample.min(self.records - number) });
             done(&mut timed, &mut latencies);
             while self.in_flight.is_some_and(|most| timed.len() >= most) {

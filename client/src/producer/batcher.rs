@@ -23,7 +23,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_protocol::{
-    BatchHeader, Compression, HEADER_BYTES, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, rewrite,
+    BatchError, BatchHeader, Compression, HEADER_BYTES, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence,
+    Timestamp, rewrite,
 };
 
 use crate::error::{Error, ErrorCode};
@@ -109,6 +110,12 @@ pub(crate) struct Built {
 }
 
 impl Unbuilt {
+    #[inline(always)]
+    fn encode(&mut self, record: &Record<'_>, timestamp: i64) -> Result<(), BatchError> {
+        let headers = record.headers.iter().map(|(key, value)| (key.as_bytes().unwrap_or_default(), value.as_bytes()));
+        self.builder.append(Timestamp::new(timestamp), record.key_bytes(), record.value_bytes(), headers)
+    }
+
     /// Compresses the batch and completes its header. This is expensive, so it is called without the partition's lock.
     pub(crate) fn build(self) -> Built {
         let records = self.builder.record_count();
@@ -255,13 +262,32 @@ impl PartitionBatches {
         Self { pacer, ..self }
     }
 
+    /// Does what [`Self::append`] does in the usual case: the open batch has space for this record of at most `bytes`
+    /// bytes, and stays open. Returns the batch's pending result and the record's index in it. In any other case,
+    /// changes nothing and returns `None`.
+    #[inline(always)]
+    pub(crate) fn append_to_open(
+        &mut self,
+        record: &Record<'_>,
+        bytes: usize,
+        timestamp: i64,
+    ) -> Option<(Arc<Delivery>, i32)> {
+        let open = self.open.as_mut()?;
+        let used_after = open.builder.estimated_bytes() + bytes;
+        // `append` closes the batch if another record of this size would not fit.
+        if used_after > open.batch.buffer_space || used_after + bytes > self.settings.batch_bytes {
+            return None;
+        }
+        open.encode(record, timestamp).ok()?;
+        Some((open.batch.delivery.clone(), open.builder.record_count() - 1))
+    }
+
     /// Encodes a record into the batch that is being filled. Returns `None` if the producer's buffer has no space for
     /// it.
     ///
     /// `credit` is the number of buffer bytes that the caller has already reserved. If the batch needs more space and
     /// `credit` covers it, the batch takes all of `credit`. If `credit` is too small, this calls `reserve_space` with
     /// the number of bytes to reserve; that callback returns false if the buffer is full.
-    #[inline(always)]
     pub(crate) fn append(
         &mut self,
         record: &Record<'_>,
@@ -305,10 +331,7 @@ impl PartitionBatches {
         }
         let Some(open) = &mut self.open else { return Ok(None) };
         open.batch.buffer_space += granted;
-        let headers = record.headers.iter().map(|(key, value)| (key.as_bytes().unwrap_or_default(), value.as_bytes()));
-        let appended =
-            open.builder.append(Timestamp::new(timestamp), record.key_bytes(), record.value_bytes(), headers);
-        if let Err(error) = appended {
+        if let Err(error) = open.encode(record, timestamp) {
             // The record was not added. Only a batch above 2 GiB fails here, and the record limit prevents that.
             return Err(Error::from(flowstone_protocol::Error::from(error)).at(&self.topic, self.partition));
         }
@@ -871,6 +894,28 @@ mod tests {
 
     fn sequences(wire: &[OnWire]) -> Vec<(i16, i32)> {
         wire.iter().map(|wire| (wire.epoch, wire.sequence)).collect()
+    }
+
+    #[test]
+    fn shortcut_builds_the_same_batches_with_the_same_buffer_space() {
+        let settings = || BatchSettings { batch_bytes: 40_000, ..settings() };
+        let (mut quick, mut full) = (Bench::new(settings()), Bench::new(settings()));
+        let state = |bench: &Bench| {
+            let batches = bench.batches.ready.iter().chain(&bench.batches.open);
+            let sizes: Vec<_> = batches.map(|it| (it.builder.estimated_bytes(), it.batch.buffer_space)).collect();
+            (sizes, bench.batches.has_open())
+        };
+        let mut shortcuts = 0;
+        for number in 0..2000 {
+            let value = vec![b'v'; number * 37 % 700];
+            let record = Record::to("t").value(&value);
+            let shortcut = quick.batches.append_to_open(&record, record.bytes_max(), 1000);
+            shortcuts += usize::from(shortcut.is_some());
+            let index = shortcut.map_or_else(|| quick.add(value.len()).index, |(_, index)| index);
+            assert_eq!(index, full.add(value.len()).index);
+            assert_eq!(state(&quick), state(&full), "after record {number}");
+        }
+        assert!(shortcuts > 1500, "{shortcuts}");
     }
 
     #[test]

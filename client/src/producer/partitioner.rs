@@ -88,7 +88,9 @@ impl StickyPartition {
 
     #[inline]
     fn current(&self, partitions: i32) -> i32 {
-        self.0.load(Ordering::Relaxed) % partitions
+        let current = self.0.load(Ordering::Relaxed);
+        // Most records need no division, which is slow.
+        if current < partitions { current } else { current % partitions }
     }
 
     fn next(&self, partitions: i32) -> i32 {

@@ -10,27 +10,29 @@
 //! Lock order, outermost first: the topic map, a partition's batches, a `Link`, the timers, the first delivery error
 //! (`failure`). No lock is held across an await.
 
+mod append;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
 use tokio::sync::{Semaphore, mpsc, watch};
 
+pub(crate) use self::append::Attempt;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::locked;
 use crate::metadata::TopicInfo;
-use crate::producer::ack::{Ack, Outcome, SendNow};
-use crate::producer::batcher::{Added, Batch, BatchSettings, Ended, Identity, Next, PartitionBatches};
+use crate::producer::ack::{Outcome, SendNow};
+use crate::producer::batcher::{Batch, BatchSettings, Ended, Identity, Next, PartitionBatches};
 use crate::producer::link::{Link, Outbound, OutboundStream, PartitionQueue, QueueState, ReportUnanswered, Unanswered};
 use crate::producer::pacer::Pacer;
 use crate::producer::partitioner::{Partitioner, StickyPartition};
 use crate::producer::timers::Timers;
 use crate::quota_kind::QuotaKind;
-use crate::record::{Record, unix_millis};
 use crate::retry::{Backoff, BackoffPolicy};
 use crate::waiting::{WaitFor, Waiting};
 use crate::wire;
@@ -44,17 +46,6 @@ pub(crate) struct SenderSettings {
     pub(crate) paced: bool,
     /// Transactional id, which is sent with every batch; `None` if the producer is not transactional.
     pub(crate) transactional_id: Option<String>,
-}
-
-/// Result of one attempt to add a record to a batch.
-pub(crate) enum Attempt {
-    Added(Ack),
-    /// The topic's metadata is not loaded yet.
-    UnknownTopic,
-    /// The record was not added, because the producer's buffer is full. Holds the number of bytes that must be free
-    /// before the next attempt.
-    BufferFull(usize),
-    Refused(Error),
 }
 
 /// State of one producer, shared by its tasks and by all clones of the [`Producer`](super::Producer).
@@ -170,72 +161,6 @@ impl ProducerCore {
         });
         tokio::spawn(drive(core.clone()));
         core
-    }
-
-    /// Adds a record to a batch if its topic is known and the buffer has space. `credit` is buffer space that the
-    /// caller has already reserved.
-    pub(crate) fn try_append(&self, record: &Record<'_>, credit: &mut usize) -> Attempt {
-        if self.closing.load(Ordering::Relaxed) {
-            return Attempt::Refused(Error::closed("producer"));
-        }
-        if let Some(error) = self.abort_reason() {
-            return Attempt::Refused(error);
-        }
-        let bytes = record.bytes_max();
-        if bytes > self.settings.record_bytes_max {
-            let most = self.settings.record_bytes_max;
-            let message = format!("the record takes up to {bytes} bytes, this producer's limit is {most}");
-            return Attempt::Refused(Error::new(ErrorCode::MessageTooLarge, message).at_topic(record.topic));
-        }
-        let timestamp = record.timestamp.unwrap_or_else(|| unix_millis(SystemTime::now()));
-        if timestamp < 0 {
-            let message = format!("a record's timestamp must not be before 1970, but it is {timestamp} ms");
-            return Attempt::Refused(Error::new(ErrorCode::InvalidTimestamp, message).at_topic(record.topic));
-        }
-        let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(topic) = topics.get(record.topic) else { return Attempt::UnknownTopic };
-        let count = topic.info.partition_count();
-        let partition = match record.partition {
-            Some(partition) => partition,
-            None => self.settings.partitioner.choose(record, count, &topic.sticky),
-        };
-        let queue = usize::try_from(partition).ok().and_then(|number| topic.queues.get(number));
-        let Some(queue) = queue else {
-            let message = format!("there is no partition {partition}: the topic has 0 to {}", count - 1);
-            let error = Error::new(ErrorCode::UnknownPartition, message).at(record.topic, partition);
-            return Attempt::Refused(error);
-        };
-        let reserve_space = |bytes: usize| self.reserve_space(bytes);
-        let appended = locked(&queue.state).batches.append(record, timestamp, credit, Instant::now, reserve_space);
-        let Added { delivery, index, opened, sealed } = match appended {
-            Ok(Some(added)) => added,
-            // Assumes that the record needs a new batch with its header, so that the reserved space is always enough.
-            Ok(None) => return Attempt::BufferFull(bytes + flowstone_protocol::HEADER_BYTES),
-            Err(error) => return Attempt::Refused(error),
-        };
-        if opened.is_some() {
-            self.outstanding.fetch_add(1, Ordering::SeqCst);
-        }
-        if sealed {
-            topic.sticky.move_on(partition, &topic.info.leaders);
-        }
-        // The producer was closed during this call. The batch is sent at once, or fails at once if the tasks have
-        // ended.
-        let late = opened.is_some() && self.closing.load(Ordering::SeqCst);
-        let now_due = late || opened.is_some() && self.batching.linger.is_zero();
-        let dispatch = (sealed || now_due).then(|| queue.clone());
-        if let Some((number, due)) = opened {
-            if now_due || sealed {
-                self.timers.touch();
-            } else {
-                self.timers.linger(due, number, queue.clone());
-            }
-        }
-        drop(topics);
-        if let Some(queue) = dispatch {
-            self.dispatch(&queue);
-        }
-        Attempt::Added(Ack::new(delivery, index, timestamp))
     }
 
     /// Chooses another sticky partition for a topic if the partition of `queue` is the current one. The sticky

@@ -13,7 +13,7 @@ use super::{RecordView, Slice, Source, SourceError, records, seal, varint, varlo
 use crate::batch::{Attributes, BatchError, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, TimestampType};
 use crate::compression::Compression;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
-use crate::varint::{varint_bytes, write_varint};
+use crate::varint::{push_varint, varint_bytes};
 
 /// Result of removing records from a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -138,11 +138,9 @@ fn shifted(record: &[u8], shift: i64, into: &mut Vec<u8>) -> Result<(), SourceEr
     let delta = varlong(&mut source)?.wrapping_add(shift);
     let rest = &record[source.position()..];
     let length = (1 + varint_bytes(delta) + rest.len()) as i64;
-    let mut lead = [0; 21];
-    let mut at = write_varint(&mut lead, 0, length);
-    lead[at] = attributes;
-    at = write_varint(&mut lead, at + 1, delta);
-    into.extend_from_slice(&lead[..at]);
+    push_varint(into, length);
+    into.push(attributes);
+    push_varint(into, delta);
     into.extend_from_slice(rest);
     Ok(())
 }
