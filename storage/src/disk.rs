@@ -416,7 +416,7 @@ impl DiskFile for RealFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Bytes> {
-        mmap::map_file(&*self.file()?, len)
+        mmap::map_file(&self.file()?, len)
     }
 
     fn map_is_live(&self) -> bool {

@@ -43,6 +43,7 @@ pub mod install;
 pub mod log;
 mod log_start;
 mod lookup;
+mod mapped_files;
 mod mmap;
 mod open;
 mod protect;
@@ -76,6 +77,7 @@ pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use install::Install;
 pub use log::{Appended, EntryBody, EntryMeta, FlushDone, FlushJob, Log, LogConfig, LogEntry, NewLog};
 pub use log_start::LogStart;
+pub use mapped_files::MappedFrom;
 pub use range::{Range, RangeTicket};
 pub use read::{
     CountTicket, DECOMPRESSED_BYTES_MAX, FoundRecord, Lookup, LookupTicket, Read, ReadBytes, ReadTicket, RecordCount,

@@ -8,6 +8,7 @@ pub(crate) mod connections;
 pub(crate) mod guarded_calls;
 pub(crate) mod listener;
 pub(crate) mod receiving;
+mod send_file;
 mod slots;
 pub(crate) mod status_details;
 pub(crate) mod stream;

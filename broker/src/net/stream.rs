@@ -8,6 +8,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
+use super::send_file;
+
 /// Maximum number of encrypted bytes that are read from the socket with one system call.
 const READ_AHEAD_BYTES: usize = 64 << 10;
 /// Maximum number of bytes that TLS encrypts before it writes them to the socket.
@@ -69,7 +71,11 @@ impl AsyncWrite for ByteStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        write_to!(self.poll_write_vectored(cx, bufs))
+        match self.get_mut() {
+            Self::Plain(socket) => send_file::poll_write_parts(socket, cx, bufs),
+            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            Self::Local(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
