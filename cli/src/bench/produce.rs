@@ -138,9 +138,9 @@ impl BenchProducer {
         while !timed.is_empty() {
             oldest(&mut timed, &mut latencies).await;
         }
+        // With `acks=none`, many records may still be in flight. Only closing waits for them, so they are counted after it.
+        let _ = self.producer.clone().close(self.close_timeout).await;
         let stats = self.producer.stats();
-        // With `acks=none`, many records may still be in flight.
-        let _ = self.producer.close(self.close_timeout).await;
         Ok(Sent { latencies, acknowledged: stats.records_acknowledged, failed: stats.records_failed })
     }
 
