@@ -193,6 +193,7 @@ impl Log {
             reserved_bytes: 0,
             feature_level: 1,
             is_roll_overdue: false,
+            small_bytes: u32::MAX,
             poison: None,
             ahead: None,
             _counted: OpenLog::on(&*disk),

@@ -869,6 +869,28 @@ fn replicas_created_together_are_whole_or_absent_after_a_crash() {
     assert_eq!(counts, BTreeSet::from([0, 1, 2, 3]));
 }
 
+#[test]
+fn small_entry_after_a_large_one_gets_few_zeros() {
+    let disk = SimDisk::new(7).shared();
+    drop(filled(&disk, 0));
+    let config = LogConfig { headroom_bytes: 0, ..LogConfig::default() };
+    let mut log = Log::open(Arc::clone(&disk), Path::new(DIR), config, RaftIndex::new(2), NOW).expect("opens");
+    // Returns the length of the segment's file.
+    let mut append = |value_bytes: usize| {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.append(NOW, None, Some(&vec![7; value_bytes]), []).expect("a record");
+        let entry = LogEntry { body: EntryBody::Batch(builder.build()), ..entry(&log, 0) };
+        log.append(&[entry], NOW).expect("appended");
+        log.flush().expect("flushed");
+        disk.file_len(&files(&disk, ".log")[0]).expect("a segment")
+    };
+    let after_large = append(1_000_000);
+    assert!(append(100) - after_large < 32 << 10);
+    // If the entries stay small, the file grows in ever larger steps again.
+    let lengths: BTreeSet<u64> = (0..100).map(|_| append(10_000)).collect();
+    assert!(lengths.len() < 10, "{lengths:?}");
+}
+
 // ---- the real disk ----
 
 #[test]
@@ -884,7 +906,7 @@ fn many_logs_work_with_few_descriptors() {
         let mut log = Log::open(Arc::clone(&disk), &dir, config, RaftIndex::new(1), NOW).expect("opens");
         let no_op = EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::new() };
         log.append(&[LogEntry { index: RaftIndex::new(2), term: Term::new(2), body: no_op }], NOW).expect("appended");
-        log.flush().expect("flushed, since unflushed files stay open");
+        log.flush().expect("flushed");
         logs.push(log);
     }
     for value in 1..20 {

@@ -194,11 +194,13 @@ impl Log {
     /// `run_bytes` bytes that ends at byte `end`. Returns `end` if no zeros are needed.
     fn zeros_wanted(&mut self, end: u64, run_bytes: u64) -> u64 {
         let is_large = self.flushes.active_bytes() + run_bytes >= LARGE_GROUP_BYTES;
+        self.small_bytes = if is_large { 0 } else { self.small_bytes.saturating_add(run_bytes as u32) };
         if end <= self.active.zeroed_to || is_large || self.config.zero_ahead_bytes == 0 {
             return end;
         }
         let most = self.config.zero_ahead_bytes;
-        let ahead = end.clamp(ZERO_AHEAD_BYTES_MIN.min(most), most);
+        // A single small entry between large ones, such as a transaction's marker, gets few zeros.
+        let ahead = end.min(self.small_bytes.into()).clamp(ZERO_AHEAD_BYTES_MIN.min(most), most);
         let wanted = (end + ahead).next_multiple_of(BLOCK_BYTES as u64).min(self.segment_bytes().max(end));
         // Zeros are optional: if there is no disk space for them, the write must still succeed.
         if wanted > self.active.allocated_to
