@@ -4,14 +4,17 @@
 //! All code in this crate uses an `Arc<dyn Disk>`, so that tests can substitute [`SimDisk`](crate::sim_disk::SimDisk).
 //! `SimDisk` simulates torn writes, lost writes and I/O errors.
 
+mod large_flush;
+mod open_files;
+
 use std::any::Any;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
@@ -19,6 +22,7 @@ use flowstone_protocol::Timestamp;
 use rustix::fs::FallocateFlags;
 use rustix::io::{Errno, ReadWriteFlags};
 
+use self::open_files::{OpenFiles, RealFile};
 use crate::protect::{self, DIR_MODE, FILE_MODE};
 use crate::{file_system, mmap};
 
@@ -158,7 +162,7 @@ pub fn is_disk_full(error: &io::Error) -> bool {
 /// The real file system of this machine.
 ///
 /// The number of open files is limited. Above the limit, the least recently used files are closed, and reopened when
-/// needed. A file with unflushed writes stays open, because closing it could hide a write error.
+/// needed.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     open_files: Arc<OpenFiles>,
@@ -168,16 +172,7 @@ pub struct RealDisk {
 impl RealDisk {
     /// Returns a disk that keeps at most about `open_files_max` files open.
     pub fn new(open_files_max: usize) -> Self {
-        Self {
-            open_files: Arc::new(OpenFiles {
-                open_files_max: open_files_max.max(8),
-                open: AtomicUsize::new(0),
-                close_files_at: AtomicUsize::new(open_files_max.max(8)),
-                clock: AtomicU64::new(0),
-                files: Mutex::new(Vec::new()),
-            }),
-            open_logs: Arc::default(),
-        }
+        Self { open_files: Arc::new(OpenFiles::new(open_files_max.max(8))), open_logs: Arc::default() }
     }
 
     /// Creates a `RealDisk` that keeps at most half as many files open as the process's limit allows. The other half of
@@ -189,7 +184,7 @@ impl RealDisk {
 
     /// Returns the number of open files.
     pub fn open_files(&self) -> usize {
-        self.open_files.open.load(Ordering::Relaxed)
+        self.open_files.count()
     }
 }
 
@@ -199,156 +194,12 @@ impl Default for RealDisk {
     }
 }
 
-/// Tracks the files of one disk, and limits how many of them have an open descriptor.
-#[derive(Debug)]
-struct OpenFiles {
-    open_files_max: usize,
-    /// Number of files that currently have an open descriptor.
-    open: AtomicUsize,
-    /// Number of open files that triggers closing the least recently used files. It normally equals `open_files_max`.
-    /// It is raised if too few files could be closed last time, so that not every opening repeats the futile search.
-    close_files_at: AtomicUsize,
-    /// Logical clock for LRU eviction, incremented at each use of a file.
-    clock: AtomicU64,
-    /// All live file handles, with or without an open descriptor. Locked only while files are registered or closed, and
-    /// never while waiting for the disk.
-    files: Mutex<Vec<Weak<RealFile>>>,
-}
-
-impl OpenFiles {
-    fn register(self: &Arc<Self>, file: &Arc<RealFile>) {
-        let mut files = lock(&self.files);
-        // Remove dead entries only when the list is full, so that the average cost is constant.
-        if files.len() == files.capacity() {
-            files.retain(|file| file.strong_count() > 0);
-        }
-        files.push(Arc::downgrade(file));
-    }
-
-    /// Closes the least recently used files if the open-file limit is reached. Frees an eighth of the allowed
-    /// descriptors at once, so that eviction is rare.
-    fn close_files_at_limit(&self) {
-        let open = self.open.load(Ordering::Relaxed);
-        if open < self.close_files_at.load(Ordering::Relaxed) {
-            return;
-        }
-        let step = self.open_files_max.div_ceil(8);
-        self.close_oldest((open + step).saturating_sub(self.open_files_max).max(1));
-        // If most files have unflushed writes, few can be closed. Trying again at each opening would find no more, so
-        // raise the threshold.
-        let open = self.open.load(Ordering::Relaxed);
-        self.close_files_at.store(self.open_files_max.max(open + step / 2), Ordering::Relaxed);
-    }
-
-    /// Closes up to `count` files, least recently used first.
-    fn close_oldest(&self, count: usize) {
-        let files: Vec<Arc<RealFile>> = lock(&self.files).iter().filter_map(Weak::upgrade).collect();
-        let mut candidates: Vec<(u64, Arc<RealFile>)> = files
-            .into_iter()
-            .filter(|file| !file.dirty.load(Ordering::Acquire) && lock(&file.descriptor).is_some())
-            .map(|file| (file.last_use.load(Ordering::Relaxed), file))
-            .collect();
-        if count < candidates.len() {
-            candidates.select_nth_unstable_by_key(count, |(last_use, _)| *last_use);
-        }
-        // Files in use are skipped, and newer ones are closed instead.
-        let mut closed = 0;
-        for (_, file) in candidates {
-            if closed >= count {
-                break;
-            }
-            closed += usize::from(file.close_if_clean());
-        }
-    }
-
-    /// Opens a file. If the process has run out of file descriptors, closes some other files of this disk and tries
-    /// again. Without this retry, a flush that needs a descriptor could fail and stop a replica.
-    fn open(&self, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
-        self.close_files_at_limit();
-        match open() {
-            Err(error) if is_out_of_descriptors(&error) => {
-                self.close_oldest(self.open_files_max.div_ceil(8));
-                open()
-            }
-            opened => opened,
-        }
-    }
-}
-
-fn is_out_of_descriptors(error: &io::Error) -> bool {
-    [Errno::MFILE, Errno::NFILE].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
-}
-
-/// A file on the real disk. Its descriptor is opened on demand, and may be closed between uses.
-#[derive(Debug)]
-struct RealFile {
-    path: PathBuf,
-    writable: bool,
-    open_files: Arc<OpenFiles>,
-    last_use: AtomicU64,
-    /// Whether the file has unflushed writes. If so, its descriptor stays open, because the operating system reports a
-    /// write error only to descriptors that were open when the error occurred.
-    dirty: AtomicBool,
-    /// The file's descriptor, or `None` while the file is closed. The lock is held while the descriptor is opened or
-    /// cloned, but not during reads and writes.
-    descriptor: Mutex<Option<Arc<File>>>,
-}
-
-impl RealFile {
-    fn file(&self) -> io::Result<Arc<File>> {
-        self.last_use.store(self.open_files.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
-        if let Some(file) = lock(&self.descriptor).as_ref() {
-            return Ok(Arc::clone(file));
-        }
-        let opened = self.open_files.open(|| OpenOptions::new().read(true).write(self.writable).open(&self.path))?;
-        let mut descriptor = lock(&self.descriptor);
-        if let Some(file) = descriptor.as_ref() {
-            // Another thread has opened it meanwhile.
-            return Ok(Arc::clone(file));
-        }
-        let file = Arc::new(opened);
-        self.open_files.open.fetch_add(1, Ordering::Relaxed);
-        *descriptor = Some(Arc::clone(&file));
-        Ok(file)
-    }
-
-    /// Runs an operation that modifies the file, and marks the file as having unflushed writes.
-    fn change(&self, change: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-        let file = self.file()?;
-        self.dirty.store(true, Ordering::Release);
-        let changed = change(&file);
-        // Set it again: a flush that began during the change has cleared it and may not cover the change. Do so before
-        // this reference to the descriptor is dropped, so that the file is never seen as idle and clean.
-        self.dirty.store(true, Ordering::Release);
-        changed
-    }
-
-    fn close_if_clean(&self) -> bool {
-        let mut descriptor = lock(&self.descriptor);
-        // A use in progress holds a second reference. If it is a write, it may not have set `dirty` yet.
-        let idle = descriptor.as_ref().is_some_and(|file| Arc::strong_count(file) == 1);
-        if !idle || self.dirty.load(Ordering::Acquire) {
-            return false;
-        }
-        *descriptor = None;
-        self.open_files.open.fetch_sub(1, Ordering::Relaxed);
-        true
-    }
-}
-
-impl Drop for RealFile {
-    fn drop(&mut self) {
-        if lock(&self.descriptor).is_some() {
-            self.open_files.open.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-}
-
 /// Maximum number of parts that one `pwritev` accepts (`IOV_MAX`).
 const PARTS_MAX: usize = 1024;
 
 impl DiskFile for RealFile {
     fn write_vectored_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.note_write_at(position);
         self.change(|file| write_parts(file, parts, position))
     }
 
@@ -366,6 +217,9 @@ impl DiskFile for RealFile {
     }
 
     fn read_at_nowait(&self, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>> {
+        if self.must_close_others() {
+            return Ok(None);
+        }
         let file = self.file()?;
         let mut read = 0;
         while read < buffer.len() {
@@ -405,14 +259,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let file = self.file()?;
-        // Clear it first: a write during the flush may not be covered, and sets it again.
-        self.dirty.store(false, Ordering::Release);
-        let flushed = file.sync_data();
-        if flushed.is_err() {
-            self.dirty.store(true, Ordering::Release);
-        }
-        flushed
+        self.flush()
     }
 
     fn map(&self, len: u64) -> io::Result<Bytes> {
@@ -430,17 +277,7 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(writable).create_new(mode == OpenMode::CreateNew).mode(FILE_MODE);
         let file = self.open_files.open(|| options.open(path))?;
-        let file = Arc::new(RealFile {
-            path: path.to_owned(),
-            writable,
-            open_files: Arc::clone(&self.open_files),
-            last_use: AtomicU64::new(self.open_files.clock.fetch_add(1, Ordering::Relaxed)),
-            dirty: AtomicBool::new(false),
-            descriptor: Mutex::new(Some(Arc::new(file))),
-        });
-        self.open_files.open.fetch_add(1, Ordering::Relaxed);
-        self.open_files.register(&file);
-        Ok(file)
+        Ok(self.open_files.add(file, path, writable))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -568,9 +405,4 @@ fn retry_interrupted<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> io::
             Err(error) => return Err(error.into()),
         }
     }
-}
-
-/// Locks a mutex even if a thread panicked while it held the lock. The protected data is always consistent.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -28,13 +28,14 @@ impl FlushJob {
         self.covers
     }
 
-    /// Flushes this job's segment files, oldest first, and then the log's directory if it has changed.
+    /// Flushes this job's segment files, and then the log's directory if it has changed.
     pub fn run(&self) -> FlushDone {
         FlushDone { covers: self.covers, flushed: self.flush() }
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        for (name, file) in &self.files {
+        // The active segment comes first. It would grow during the long flush of a sealed one.
+        for (name, file) in self.files.iter().rev() {
             file.sync_data().map_err(StorageError::io_at("flush", || name.log_path(&self.dir)))?;
         }
         if self.sync_dir {

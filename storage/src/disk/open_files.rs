@@ -1,0 +1,322 @@
+//! Limits the number of file descriptors of a disk. Files are closed behind their users' backs, and opened again when
+//! needed.
+//!
+//! The operating system reports a write error only to descriptors that were open when it occurred. So a file with
+//! unflushed writes is closed only as a last resort, and is flushed first.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use rustix::io::Errno;
+
+use super::large_flush::flush_pieces;
+
+/// Maximum number of files that are flushed at once so that they can be closed.
+const CLOSING_FLUSHES_MAX: usize = 8;
+
+/// Tracks the files of one disk, and limits how many of them have an open descriptor.
+#[derive(Debug)]
+pub(super) struct OpenFiles {
+    open_files_max: usize,
+    /// Number of files that currently have an open descriptor.
+    open: AtomicUsize,
+    /// Number of open files that triggers closing the least recently used files. It normally equals `open_files_max`.
+    /// It is raised if too few files could be closed last time, so that not every opening repeats the futile search.
+    close_files_at: AtomicUsize,
+    /// Logical clock for LRU eviction, incremented at each use of a file.
+    clock: AtomicU64,
+    /// All live file handles, with or without an open descriptor. Locked only while files are registered or closed, and
+    /// never while waiting for the disk.
+    files: Mutex<Vec<Weak<RealFile>>>,
+}
+
+impl OpenFiles {
+    pub(super) fn new(open_files_max: usize) -> Self {
+        Self {
+            open_files_max,
+            open: AtomicUsize::new(0),
+            close_files_at: AtomicUsize::new(open_files_max),
+            clock: AtomicU64::new(0),
+            files: Mutex::default(),
+        }
+    }
+
+    /// Returns the number of files that have an open descriptor.
+    pub(super) fn count(&self) -> usize {
+        self.open.load(Ordering::Relaxed)
+    }
+
+    /// Takes over a file that was just opened at `path`.
+    pub(super) fn add(self: &Arc<Self>, file: File, path: &Path, writable: bool) -> Arc<RealFile> {
+        let file = Arc::new(RealFile {
+            path: path.to_owned(),
+            writable,
+            open_files: Arc::clone(self),
+            last_use: AtomicU64::new(self.clock.fetch_add(1, Ordering::Relaxed)),
+            dirty: AtomicBool::new(false),
+            written_from: AtomicU64::new(u64::MAX),
+            written_last: AtomicU64::new(0),
+            descriptor: Mutex::new(Descriptor { file: Some(Arc::new(file)), closing_flush: None }),
+        });
+        self.open.fetch_add(1, Ordering::Relaxed);
+        let mut files = lock(&self.files);
+        // Remove dead entries only when the list is full, so that the average cost is constant.
+        if files.len() == files.capacity() {
+            files.retain(|file| file.strong_count() > 0);
+        }
+        files.push(Arc::downgrade(&file));
+        file
+    }
+
+    fn is_at_limit(&self) -> bool {
+        self.count() >= self.close_files_at.load(Ordering::Relaxed)
+    }
+
+    /// Closes the least recently used files if the open-file limit is reached. Tries to free an eighth of the allowed
+    /// descriptors at once, so that eviction is rare.
+    fn close_files_at_limit(&self) {
+        if !self.is_at_limit() {
+            return;
+        }
+        let step = self.open_files_max.div_ceil(8);
+        self.close_oldest((self.count() + step).saturating_sub(self.open_files_max).max(1));
+        // Files in use cannot be closed. Trying again at each opening would find no more, so raise the threshold.
+        let open = self.count();
+        let next = if open < self.open_files_max { self.open_files_max } else { open + step / 2 };
+        self.close_files_at.store(next, Ordering::Relaxed);
+    }
+
+    /// Closes up to `count` files that are not in use: those without unflushed writes first, and of each kind the least
+    /// recently used first.
+    fn close_oldest(&self, count: usize) {
+        let files: Vec<Arc<RealFile>> = lock(&self.files).iter().filter_map(Weak::upgrade).collect();
+        let mut candidates: Vec<((bool, u64), Arc<RealFile>)> = files
+            .into_iter()
+            .filter(|file| file.descriptor.try_lock().is_ok_and(|descriptor| descriptor.file.is_some()))
+            .map(|file| ((file.dirty.load(Ordering::Acquire), file.last_use.load(Ordering::Relaxed)), file))
+            .collect();
+        candidates.sort_unstable_by_key(|(order, _)| *order);
+        let mut closed = 0;
+        for ((is_dirty, _), file) in candidates {
+            // Each flush delays the caller, so only a few are made at once.
+            if closed >= if is_dirty { count.min(CLOSING_FLUSHES_MAX) } else { count } {
+                break;
+            }
+            closed += usize::from(file.close_if_idle());
+        }
+    }
+
+    /// Opens a file. If the process has run out of file descriptors, closes some other files of this disk and tries
+    /// again. Without this retry, a flush that needs a descriptor could fail and stop a replica.
+    pub(super) fn open(&self, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
+        self.close_files_at_limit();
+        match open() {
+            Err(error) if is_out_of_descriptors(&error) => {
+                self.close_oldest(self.open_files_max.div_ceil(8));
+                open()
+            }
+            opened => opened,
+        }
+    }
+}
+
+fn is_out_of_descriptors(error: &io::Error) -> bool {
+    [Errno::MFILE, Errno::NFILE].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+}
+
+/// A file on the real disk. Its descriptor is opened on demand, and may be closed between uses.
+#[derive(Debug)]
+pub(super) struct RealFile {
+    path: PathBuf,
+    writable: bool,
+    open_files: Arc<OpenFiles>,
+    last_use: AtomicU64,
+    /// Whether the file has unflushed writes.
+    dirty: AtomicBool,
+    /// Lowest position that was written since the last flush began. Only the speed of a flush depends on it.
+    written_from: AtomicU64,
+    /// Position of the latest write.
+    written_last: AtomicU64,
+    /// Not locked during reads, writes and the user's flushes.
+    descriptor: Mutex<Descriptor>,
+}
+
+#[derive(Debug)]
+struct Descriptor {
+    /// `None` while the file is closed.
+    file: Option<Arc<File>>,
+    /// Result of the flush that was made to close the file. The user's next flush reports it. An error stays for good.
+    closing_flush: Option<Result<(), Errno>>,
+}
+
+impl Descriptor {
+    /// Returns whether the file was flushed for closing since the last call. Fails if such a flush has ever failed.
+    fn take_closing_flush(&mut self) -> io::Result<bool> {
+        self.closing_flush.transpose()?;
+        Ok(self.closing_flush.take().is_some())
+    }
+}
+
+impl RealFile {
+    /// Returns whether using the file would first close others, which may wait for their flushes.
+    pub(super) fn must_close_others(&self) -> bool {
+        self.open_files.is_at_limit() && !self.descriptor.try_lock().is_ok_and(|descriptor| descriptor.file.is_some())
+    }
+
+    pub(super) fn file(&self) -> io::Result<Arc<File>> {
+        self.last_use.store(self.open_files.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+        if let Some(file) = &lock(&self.descriptor).file {
+            return Ok(Arc::clone(file));
+        }
+        let opened = self.open_files.open(|| OpenOptions::new().read(true).write(self.writable).open(&self.path))?;
+        let mut descriptor = lock(&self.descriptor);
+        if let Some(file) = &descriptor.file {
+            // Another thread has opened it meanwhile.
+            return Ok(Arc::clone(file));
+        }
+        let file = Arc::new(opened);
+        self.open_files.open.fetch_add(1, Ordering::Relaxed);
+        descriptor.file = Some(Arc::clone(&file));
+        Ok(file)
+    }
+
+    pub(super) fn note_write_at(&self, position: u64) {
+        self.written_from.fetch_min(position, Ordering::Relaxed);
+        self.written_last.store(position, Ordering::Relaxed);
+    }
+
+    /// Runs an operation that modifies the file, and marks the file as having unflushed writes.
+    pub(super) fn change(&self, change: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        let file = self.file()?;
+        self.dirty.store(true, Ordering::Release);
+        let changed = change(&file);
+        // Set it again: a flush that began during the change has cleared it and may not cover the change. Do so before
+        // this reference to the descriptor is dropped, so that the file is never seen as idle and clean.
+        self.dirty.store(true, Ordering::Release);
+        changed
+    }
+
+    /// Makes the file's bytes and length durable.
+    pub(super) fn flush(&self) -> io::Result<()> {
+        let open = {
+            let mut descriptor = lock(&self.descriptor);
+            if descriptor.take_closing_flush()? && !self.dirty.load(Ordering::Acquire) {
+                // It may have been deleted since, and could then not be opened again.
+                return Ok(());
+            }
+            descriptor.file.clone()
+        };
+        let file = open.map_or_else(|| self.file(), Ok)?;
+        // It may have been written and closed meanwhile. From here on it is in use, so nobody closes it.
+        lock(&self.descriptor).take_closing_flush()?;
+        // Clear it first: a write during the flush may not be covered, and sets it again.
+        self.dirty.store(false, Ordering::Release);
+        self.flush_written(&file).inspect_err(|_| self.dirty.store(true, Ordering::Release))
+    }
+
+    fn flush_written(&self, file: &File) -> io::Result<()> {
+        let from = self.written_from.swap(u64::MAX, Ordering::Relaxed);
+        flush_pieces(file, from..self.written_last.load(Ordering::Relaxed))?;
+        file.sync_data()
+    }
+
+    /// Closes the file unless it is in use, and returns whether it did.
+    fn close_if_idle(&self) -> bool {
+        let Ok(mut descriptor) = self.descriptor.try_lock() else { return false };
+        // A use in progress holds a second reference. If it is a write, it may not have set `dirty` yet.
+        let Some(file) = descriptor.file.take_if(|file| Arc::strong_count(file) == 1) else { return false };
+        // The lock is held during the flush, so that the user's next flush waits for its result.
+        if self.dirty.swap(false, Ordering::AcqRel) && !matches!(descriptor.closing_flush, Some(Err(_))) {
+            let flushed = self.flush_written(&file).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO));
+            descriptor.closing_flush = Some(flushed);
+        }
+        self.open_files.open.fetch_sub(1, Ordering::Relaxed);
+        true
+    }
+}
+
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        if lock(&self.descriptor).file.is_some() {
+            self.open_files.open.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Locks a mutex even if a thread panicked while it held the lock. The protected data is always consistent.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Disk, DiskFile, OpenMode, RealDisk};
+
+    const OPEN_MAX: usize = 8;
+
+    /// Creates many more files than may be open, and writes each one's number into it without a flush.
+    fn unflushed_files(disk: &RealDisk, dir: &Path) -> Vec<Arc<dyn DiskFile>> {
+        let create = |number: u8| {
+            let file = disk.open(&dir.join(number.to_string()), OpenMode::CreateNew).expect("created");
+            file.write_at(&[number], 0).expect("written");
+            assert!(disk.open_files() <= OPEN_MAX, "{} files are open", disk.open_files());
+            file
+        };
+        (0..30).map(create).collect()
+    }
+
+    #[test]
+    fn unflushed_files_keep_the_limit_and_their_bytes() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        for (file, number) in unflushed_files(&disk, dir.path()).iter().zip(0..) {
+            let mut byte = [0];
+            file.read_exact_at(&mut byte, 0).expect("read");
+            assert_eq!(byte, [number]);
+            file.sync_data().expect("flushed");
+        }
+    }
+
+    #[test]
+    fn deleted_file_can_be_flushed_after_it_was_closed() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        let files = unflushed_files(&disk, dir.path());
+        disk.remove_file(&dir.path().join("0")).expect("removed");
+        files[0].sync_data().expect("flushed");
+    }
+
+    #[test]
+    fn read_that_must_not_wait_closes_no_file() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        let files = unflushed_files(&disk, dir.path());
+        assert_eq!(files[0].read_at_nowait(&mut [0], 0).expect("no error"), None);
+    }
+
+    #[test]
+    fn flushed_files_are_closed_first() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        let oldest = disk.open_files.add(tempfile::tempfile().expect("a file"), Path::new(""), true);
+        oldest.write_at(b"x", 0).expect("written");
+        let create = |number: u8| disk.open(&dir.path().join(number.to_string()), OpenMode::CreateNew);
+        let _others: Vec<_> = (0..30).map(|number| create(number).expect("created")).collect();
+        assert!(lock(&oldest.descriptor).file.is_some());
+    }
+
+    #[test]
+    fn failed_flush_before_closing_fails_the_later_flushes() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        // `/dev/null` can be written but not flushed. The file that is opened again in its place could be flushed.
+        let healthy = tempfile::NamedTempFile::new().expect("a file");
+        let broken = OpenOptions::new().write(true).open("/dev/null").expect("opened");
+        let file = disk.open_files.add(broken, healthy.path(), true);
+        file.write_at(b"lost", 0).expect("written");
+        let _others = unflushed_files(&disk, dir.path());
+        assert!(lock(&file.descriptor).file.is_none());
+        assert!(file.sync_data().is_err());
+        file.write_at(b"later", 4).expect("written");
+        assert!(file.sync_data().is_err());
+    }
+}
