@@ -404,7 +404,8 @@ impl Producer {
         }
     }
 
-    /// Sends all buffered records at once, and waits until each is acknowledged or has failed.
+    /// Sends all buffered records at once, and waits until each is acknowledged or has failed. With [`Acks::None`] it
+    /// waits until each is handed to its connection, however long the broker takes to read earlier ones.
     ///
     /// # Errors
     /// The first failure of any record since the last flush, even if its [`Ack`] already reported it.

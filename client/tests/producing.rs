@@ -448,6 +448,18 @@ async fn record_with_acks_none_is_done_when_sent() {
 }
 
 #[tokio::test]
+async fn flush_with_acks_none_waits_for_batches_that_are_queued_for_the_connection() {
+    let broker = FakeBroker::start(&[("t", 1)]).await;
+    let producer = client(&broker).await.producer().acks(Acks::None).batch_bytes(1).build().await.unwrap();
+    within("the connection", producer.send(Record::to("t").value("first")).await.unwrap()).await.unwrap();
+    // The test has one thread, so the connection cannot take these batches before the flush waits.
+    let queue = |number: u32| producer.try_send(&Record::to("t").value(number.to_string())).unwrap().unwrap();
+    let acks: Vec<_> = (0..10).map(queue).collect();
+    within("the flush", producer.flush()).await.unwrap();
+    assert!(acks.iter().all(|ack| ack.is_done()));
+}
+
+#[tokio::test]
 async fn refused_batches_with_leader_acks_keep_their_order() {
     let broker = FakeBroker::start(&[("t", 1)]).await;
     let producer = client(&broker).await.producer().acks(Acks::Leader).batch_bytes(1).build().await.unwrap();

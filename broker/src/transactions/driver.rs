@@ -16,7 +16,7 @@ use flowstone_coordination::transactions::commands::TransactionCommand;
 use flowstone_coordination::transactions::endings::{Ending, Endings, Turn};
 use flowstone_coordination::transactions::upkeep::{begin_decided, due_of};
 use flowstone_protocol::{BrokerId, ErrorCode, TopicPartition};
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use tokio::task::JoinSet;
 
 use super::led::led_tables;
@@ -208,11 +208,8 @@ async fn end(node: &Arc<Node>, partition: &OpenPartition, mut turn: Turn) -> Don
         }
     }
     if turn.left.is_empty() {
-        let written = TransactionCommand::Written { id: Arc::clone(id), decision: *decision };
-        let early = early.finish();
-        let begin_next = async { early.is_empty() || act(node, partition, TransactionCommand::Add(early)).await };
-        // Submits both commands in this order before it waits, so that they share one flush.
-        if join(act(node, partition, written), begin_next).await.0 {
+        let written = TransactionCommand::Written { id: Arc::clone(id), decision: *decision, next: early.finish() };
+        if act(node, partition, written).await {
             return Done::Ended(turn.ending);
         }
     } else {

@@ -1,7 +1,7 @@
 //! Remembers the partitions that a producer's next transaction has asked for while its previous one was being ended.
 //!
 //! The coordinator refuses such requests, and the partitions' leaders repeat them. When the previous transaction's last
-//! marker is written, the coordinator submits the remembered requests together with that transaction's completion, so
+//! marker is written, the remembered requests become part of the command that completes that transaction, so
 //! that both share one flush. A remembered request has the same effect as one that the network delayed.
 
 use std::collections::HashMap;

@@ -78,6 +78,10 @@ impl Delivery {
         !self.wanted.swap(true, Ordering::AcqRel)
     }
 
+    pub(crate) fn is_resolved(&self) -> bool {
+        self.outcome.get().is_some()
+    }
+
     /// Sets the outcome and wakes all waiting futures. Does nothing if an outcome is already set.
     pub(crate) fn resolve(&self, outcome: Outcome) {
         let waiting = {

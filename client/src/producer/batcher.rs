@@ -40,6 +40,9 @@ const RESERVE_STEP_BYTES: usize = 16 << 10;
 /// Number of bytes that each partition may have under way outside the producer's window. Each partition needs its own
 /// flushes, so a small window that is spread over hundreds of them would leave too little for each flush.
 const UNPACED_BYTES: usize = 512 << 10;
+/// If a transaction sent a whole batch's worth to a partition, the first batch of the next one is smaller by this factor.
+/// The first batches of all such partitions then reach the brokers early enough to share one flush of the coordinator.
+const FIRST_BATCH_DIVISOR: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(crate) struct BatchSettings {
@@ -199,6 +202,8 @@ pub(crate) struct PartitionBatches {
     open: Option<Unbuilt>,
     ready: VecDeque<Unbuilt>,
     sent: VecDeque<Sent>,
+    /// With `acks=none`: pending results of batches that have left `sent`, and may still wait for the connection.
+    leaving: VecDeque<Arc<Delivery>>,
     /// Pending result of the batch that is being compressed outside the partition's lock. Only one batch is compressed
     /// at a time, so that the batches keep their order.
     building: Option<Arc<Delivery>>,
@@ -221,6 +226,10 @@ pub(crate) struct PartitionBatches {
     next_number: u64,
     /// Size of the last full batch, used as the initial capacity of the next batch's buffer.
     last_bytes: usize,
+    /// Size limit of the open batch, or of the next one if none is open.
+    open_bytes_max: usize,
+    /// Total size of the batches that were closed in the current transaction.
+    transaction_bytes: usize,
 }
 
 impl PartitionBatches {
@@ -232,6 +241,8 @@ impl PartitionBatches {
         identity: Option<Identity>,
     ) -> Self {
         Self {
+            open_bytes_max: settings.batch_bytes,
+            transaction_bytes: 0,
             settings,
             topic,
             partition,
@@ -241,6 +252,7 @@ impl PartitionBatches {
             open: None,
             ready: VecDeque::new(),
             sent: VecDeque::new(),
+            leaving: VecDeque::new(),
             building: None,
             closed: None,
             draining: false,
@@ -275,7 +287,7 @@ impl PartitionBatches {
         let open = self.open.as_mut()?;
         let used_after = open.builder.estimated_bytes() + bytes;
         // `append` closes the batch if another record of this size would not fit.
-        if used_after > open.batch.buffer_space || used_after + bytes > self.settings.batch_bytes {
+        if used_after > open.batch.buffer_space || used_after + bytes > self.open_bytes_max {
             return None;
         }
         open.encode(record, timestamp).ok()?;
@@ -298,7 +310,7 @@ impl PartitionBatches {
     ) -> Result<Option<Added>, Error> {
         let bytes = record.bytes_max();
         let mut sealed = false;
-        if self.open.as_ref().is_some_and(|open| open.builder.estimated_bytes() + bytes > self.settings.batch_bytes) {
+        if self.open.as_ref().is_some_and(|open| open.builder.estimated_bytes() + bytes > self.open_bytes_max) {
             self.seal_open(now());
             sealed = true;
         }
@@ -323,7 +335,7 @@ impl PartitionBatches {
             opened = Some((batch.number, batch.created + self.settings.linger));
             // With some spare capacity, because growing the buffer would copy the whole batch.
             let expected = self.last_bytes + self.last_bytes / 8;
-            let capacity = expected.min(self.settings.batch_bytes).max(HEADER_BYTES + bytes);
+            let capacity = expected.min(self.open_bytes_max).max(HEADER_BYTES + bytes);
             let builder = RecordBatchBuilder::with_capacity(self.settings.compression, capacity)
                 .level(self.settings.compression_level);
             let builder = if self.settings.transactional { builder.transactional() } else { builder };
@@ -338,7 +350,7 @@ impl PartitionBatches {
         let added =
             Added { delivery: open.batch.delivery.clone(), index: open.builder.record_count() - 1, opened, sealed };
         // The next record probably has the same size. If it would not fit into the batch, the batch is closed now.
-        if open.builder.estimated_bytes() + bytes > self.settings.batch_bytes {
+        if open.builder.estimated_bytes() + bytes > self.open_bytes_max {
             self.seal_open(now());
             return Ok(Some(Added { sealed: true, ..added }));
         }
@@ -354,12 +366,17 @@ impl PartitionBatches {
 
     fn seal_open(&mut self, now: Instant) {
         if let Some(mut open) = self.open.take() {
-            self.last_bytes = open.builder.estimated_bytes();
+            let bytes = open.builder.estimated_bytes();
+            let was_first = self.open_bytes_max < self.settings.batch_bytes;
+            self.open_bytes_max = self.settings.batch_bytes;
+            // Full batches are likely to follow a transaction's small first one.
+            self.last_bytes = if was_first { bytes * FIRST_BATCH_DIVISOR } else { bytes };
+            self.transaction_bytes = self.transaction_bytes.saturating_add(bytes);
             if self.sent.is_empty() && self.ready.is_empty() && self.building.is_none() {
                 self.waits_since = Some(now);
             }
-            let counts = self.fills_window(self.last_bytes, now);
-            open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(self.last_bytes, counts, now));
+            let counts = self.fills_window(bytes, now);
+            open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(bytes, counts, now));
             self.ready.push_back(open);
         }
     }
@@ -395,7 +412,8 @@ impl PartitionBatches {
     pub(crate) fn deliveries(&self) -> impl Iterator<Item = &Arc<Delivery>> {
         let sent = self.sent.iter().map(|sent| &sent.batch.delivery);
         let waiting = self.ready.iter().chain(&self.open).map(|unbuilt| &unbuilt.batch.delivery);
-        sent.chain(&self.building).chain(waiting)
+        let leaving = self.leaving.iter().filter(|delivery| !delivery.is_resolved());
+        leaving.chain(sent).chain(&self.building).chain(waiting)
     }
 
     /// Returns the producer's next action for this partition, such as compressing a batch, sending one, or waiting.
@@ -467,6 +485,8 @@ impl PartitionBatches {
     pub(crate) fn sent(&mut self, number: u64, request_id: u64) -> Option<Batch> {
         let at = self.sent.iter().position(|sent| sent.batch.number == number && sent.state == SentState::Unsent)?;
         if !self.settings.answered {
+            while self.leaving.pop_front_if(|delivery| delivery.is_resolved()).is_some() {}
+            self.leaving.push_back(self.sent[at].batch.delivery.clone());
             return self.sent.remove(at).map(|sent| sent.batch);
         }
         self.sent[at].state = SentState::InFlight(request_id);
@@ -664,6 +684,8 @@ impl PartitionBatches {
         self.draining = false;
         self.retry_at = None;
         self.failures = 0;
+        let was_busy = std::mem::take(&mut self.transaction_bytes) >= self.settings.batch_bytes;
+        self.open_bytes_max = self.settings.batch_bytes / if was_busy { FIRST_BATCH_DIVISOR } else { 1 };
         self.set_identity(identity);
     }
 
@@ -954,6 +976,26 @@ mod tests {
         assert!(!fills(&bench, 1 << 20));
         bench.add_batches(1);
         assert!(fills(&bench, 1 << 20));
+    }
+
+    #[test]
+    fn first_batch_is_small_only_after_a_transaction_that_filled_one() {
+        let mut bench = Bench::new(BatchSettings { transactional: true, batch_bytes: 80_000, ..settings() });
+        // Returns the number of records in each batch of a transaction.
+        let mut transaction = |epoch, records| {
+            bench
+                .batches
+                .begin_transaction(Identity { producer_id: ProducerId::new(7), epoch: ProducerEpoch::new(epoch) });
+            (0..records).for_each(|_| drop(bench.add(3000)));
+            bench.pass(settings().linger);
+            let wire = bench.run();
+            wire.iter().for_each(|sent| bench.answer(*sent, Ok(0)));
+            wire.iter().map(|sent| sent.records).collect::<Vec<_>>()
+        };
+        assert_eq!(transaction(1, 30), [26, 4]);
+        assert_eq!(transaction(2, 30), [3, 26, 1]);
+        assert_eq!(transaction(3, 10), [3, 7]);
+        assert_eq!(transaction(4, 10), [10]);
     }
 
     #[test]

@@ -222,7 +222,7 @@ impl Transactions {
         let Some(decision) = self.read(&id, Transaction::decision).flatten() else {
             unreachable!("a transaction of {PARTITIONS} partitions is decided, and not yet ended")
         };
-        let (_, ended) = self.step(TransactionCommand::Written { id, decision })?;
+        let (_, ended) = self.step(TransactionCommand::Written { id, decision, next: Vec::new() })?;
         Ok(added + decided + ended)
     }
 }

@@ -50,7 +50,10 @@ pub enum TransactionCommand {
     /// cannot be bumped any further.
     Abort { id: String, fresh: ProducerId },
     /// Completes a transaction after its commit or abort marker has been written to all its partitions.
-    Written { id: Arc<str>, decision: Decision },
+    ///
+    /// `next` is what the producer's next transaction has asked to add meanwhile. It is added in the same write, so that
+    /// both share a flush. What cannot be added is left out; the repeated request then gets the error.
+    Written { id: Arc<str>, decision: Decision, next: Vec<Addition> },
     /// Removes those transactional ids in `ids` that are still unused and had expired at the time `by`. `by` is the
     /// time at which the caller selected the ids. Using that time ensures that a later forward jump of the clock cannot
     /// remove an id too early.
@@ -140,7 +143,10 @@ pub(super) fn decide(table: &TransactionTable, command: TransactionCommand, now:
             Ok((vec![(id, Some(decided(transaction, false, ForcedEnd::TimedOut, fresh)))], TransactionReply::Done))
         }
         TransactionCommand::Abort { id, fresh } => abort(table, &id, fresh),
-        TransactionCommand::Written { id, decision } => Ok((written(table, &id, decision), TransactionReply::Done)),
+        TransactionCommand::Written { id, decision, next } => {
+            let states = written(table, &id, decision, next, now);
+            Ok((states.into_iter().map(|state| (Arc::clone(&id), Some(state))).collect(), TransactionReply::Done))
+        }
         TransactionCommand::Forget { ids, by } => {
             let unused = |id: &Arc<str>| table.get(id).is_some_and(|it| table.is_unused(it, now.min(by)));
             let forgotten = ids.into_iter().filter(unused).map(|id| (id, None)).collect();
@@ -579,7 +585,14 @@ fn abort(table: &TransactionTable, id: &str, fresh: ProducerId) -> Result<Decide
     }
 }
 
-fn written(table: &TransactionTable, id: &Arc<str>, decision: Decision) -> Vec<(Arc<str>, Option<Transaction>)> {
+/// Returns the new states of the transactional id: the completed transaction, and then the next one if it begins.
+fn written(
+    table: &TransactionTable,
+    id: &str,
+    decision: Decision,
+    next: Vec<Addition>,
+    now: Timestamp,
+) -> Vec<Transaction> {
     let Some(known) = table.get(id).filter(|it| it.decision() == Some(decision)) else { return Vec::new() };
     let ended = Transaction {
         stage: if decision.commit { Stage::CompleteCommit } else { Stage::CompleteAbort },
@@ -588,5 +601,11 @@ fn written(table: &TransactionTable, id: &Arc<str>, decision: Decision) -> Vec<(
         groups: Default::default(),
         ..Transaction::clone(known)
     };
-    vec![(Arc::clone(id), Some(ended))]
+    let mut begun = ended.clone();
+    for addition in next {
+        if *addition.id == *id && grows(&begun, &addition).unwrap_or(false) {
+            grow(&mut begun, addition, now);
+        }
+    }
+    if begun.stage == Stage::Ongoing { vec![ended, begun] } else { vec![ended] }
 }

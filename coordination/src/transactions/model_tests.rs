@@ -42,6 +42,12 @@ struct Write {
     value: u64,
 }
 
+/// Returns the request that adds the partition of `write` to its transaction.
+fn addition_for(write: &Write) -> Addition {
+    let ((producer, epoch), partition) = (write.owner, Some(tp(write.partition as i32)));
+    Addition { id: "t".into(), producer, epoch, partition, group: None, kind: AdditionKind::Implicit }
+}
+
 /// A message between the model's clients, transaction coordinator and partitions, sent over a simulated network.
 #[derive(Clone, Debug)]
 enum Message {
@@ -333,7 +339,12 @@ impl Model {
             let missing: Vec<usize> =
                 (0..PARTITIONS).filter(|at| partitions.contains(&tp(*at as i32)) && !marked.contains(at)).collect();
             if missing.is_empty() {
-                self.command(TransactionCommand::Written { id, decision }, |_| None);
+                // As in a broker, additions that are waiting go with the completion. They are still delivered later.
+                let waiting = self.network.iter().filter_map(|message| match message {
+                    Message::Add(write) => Some(addition_for(write)),
+                    _ => None,
+                });
+                self.command(TransactionCommand::Written { id, decision, next: waiting.collect() }, |_| None);
             }
             for partition in missing {
                 self.network.push(Message::Mark { partition, decision, coordinator: epoch });
@@ -399,15 +410,7 @@ impl Model {
             }
             Message::Write(write) => self.network.push(Message::Add(write)),
             Message::Add(write) => {
-                let addition = Addition {
-                    id: "t".into(),
-                    producer: write.owner.0,
-                    epoch: write.owner.1,
-                    partition: Some(tp(write.partition as i32)),
-                    group: None,
-                    kind: AdditionKind::Implicit,
-                };
-                self.command(TransactionCommand::Add(vec![addition]), |answer| {
+                self.command(TransactionCommand::Add(vec![addition_for(&write)]), |answer| {
                     let Ok(TransactionReply::Added(mut results)) = answer else { panic!("{answer:?}") };
                     match results.remove(0).map_err(|error| error.code) {
                         Ok(_) => Some(Message::Added(write, None)),

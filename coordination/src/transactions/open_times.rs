@@ -216,7 +216,8 @@ mod tests {
         assert_eq!(overdue(&times, later), 0, "decided");
         assert_eq!(times.open_for("t", later), Some(10 * SECOND), "readers wait for its markers");
         let decision = table.get("t").and_then(|it| it.decision()).expect("decided");
-        let (records, _) = table.decide(TransactionCommand::Written { id: "t".into(), decision }, wall());
+        let (records, _) =
+            table.decide(TransactionCommand::Written { id: "t".into(), decision, next: Vec::new() }, wall());
         apply(&mut table, records);
         let add = TransactionCommand::Add(vec![Addition {
             id: "t".into(),

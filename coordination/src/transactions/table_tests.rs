@@ -125,7 +125,7 @@ fn ended(producer: i64, epoch: i16, commit: bool) -> TransactionCommand {
 
 fn written(epoch: i16, commit: bool) -> TransactionCommand {
     let decision = Decision { producer: ProducerId::new(7), epoch: ProducerEpoch::new(epoch), number: None, commit };
-    TransactionCommand::Written { id: id(), decision }
+    TransactionCommand::Written { id: id(), decision, next: Vec::new() }
 }
 
 fn forget(by: Timestamp) -> TransactionCommand {
@@ -134,6 +134,34 @@ fn forget(by: Timestamp) -> TransactionCommand {
 
 fn init(timeout: Duration) -> TransactionCommand {
     TransactionCommand::Init { id: "t".to_owned(), timeout, fresh: FRESH }
+}
+
+#[test]
+fn completion_with_early_additions_writes_what_separate_commands_would() {
+    let early = [addition(7, 5, 1), addition(7, 4, 2), addition(8, 5, 3), addition(7, 5, 4), addition(7, 5, 1)];
+    let additions = early.into_iter().flat_map(|command| match command {
+        TransactionCommand::Add(additions) => additions,
+        _ => unreachable!("`addition` returns `Add`"),
+    });
+    let mut additions: Vec<Addition> = additions.collect();
+    additions.push(Addition { id: "other".into(), partition: Some(tp(5)), ..additions[0].clone() });
+    for (stage, commit) in [(Stage::PrepareCommit, true), (Stage::PrepareAbort, false)] {
+        let mut table = at(stage, ForcedEnd::None);
+        let together = |epoch| {
+            let TransactionCommand::Written { id, decision, .. } = written(epoch, commit) else { unreachable!() };
+            table.decide(TransactionCommand::Written { id, decision, next: additions.clone() }, now()).0
+        };
+        assert!(together(4).is_empty(), "the markers are of an older transaction");
+        let together = together(5);
+        let mut separate = Vec::new();
+        for command in [written(5, commit), TransactionCommand::Add(additions.clone())] {
+            let (records, _) = table.decide(command, now());
+            separate.extend(records.clone());
+            apply(&mut table, records);
+        }
+        assert_eq!(together, separate);
+        assert_eq!(table.get("t").expect("known").partitions, BTreeSet::from([tp(1), tp(4)]));
+    }
 }
 
 #[test]
@@ -313,7 +341,8 @@ fn last_epoch_is_for_marker_and_next_transaction_gets_new_producer_id() {
     assert_eq!(outcome(&table, ended(7, i16::MAX - 1, true), now()), "= > 99/0", "the same again");
     let written =
         Decision { producer: ProducerId::new(7), epoch: ProducerEpoch::new(i16::MAX), number: None, commit: true };
-    let (records, _) = table.decide(TransactionCommand::Written { id: id(), decision: written }, now());
+    let (records, _) =
+        table.decide(TransactionCommand::Written { id: id(), decision: written, next: Vec::new() }, now());
     apply(&mut table, records);
     let (records, _) = table.decide(addition(99, 0, 4), now());
     apply(&mut table, records);
@@ -467,6 +496,7 @@ fn version_1_numbers_transactions_and_keeps_epoch_until_timeout() {
     let marked = |of| TransactionCommand::Written {
         id: id(),
         decision: Decision { producer, epoch, number: number(of), commit: true },
+        next: Vec::new(),
     };
     let time_out = |of| TransactionCommand::TimeOut { id: id(), owner: (producer, epoch, number(of)), fresh: FRESH };
     let steps = [

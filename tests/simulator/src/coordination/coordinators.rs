@@ -325,7 +325,7 @@ impl EndTurn {
     /// all of its partitions.
     pub(crate) fn written(&self) -> Command {
         let (_, _, id, decision) = &self.0.ending;
-        Command::transactions(TransactionCommand::Written { id: Arc::clone(id), decision: *decision })
+        Command::transactions(TransactionCommand::Written { id: Arc::clone(id), decision: *decision, next: Vec::new() })
     }
 }
 
