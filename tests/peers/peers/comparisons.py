@@ -7,11 +7,12 @@ from systems.support import apache_kafka
 
 from . import flowstone, iggy, kafka, nats
 from .flowstone import RELAXED, load
-from .table import Row, at_least, at_most
+from .table import CoresRow, Row, at_least, at_most
 from .turns import say, touch_memory
 
 ROUND_TRIPS = 5000
-SLOW_FLUSH_MS = 4
+# Milliseconds that are added to each flush. Goal 5 was set on a disk with about 2 ms per flush.
+SLOW_FLUSHES_MS = (2, 4)
 
 
 def relaxed(turns):
@@ -24,6 +25,9 @@ def relaxed(turns):
         )
         what = f"in, not flushed, {('one producer', 'two producers')[producers - 1]}, {partitions} partitions, MB/s"
         yield Row("1", what, got["flowstone"]["MB/s"], "Iggy", got["iggy"]["MB/s"], at_least(1.3))
+        if producers == 2:
+            yield CoresRow("1", f"two producers, {partitions} partitions", got["flowstone"])
+            yield CoresRow("", "the same with Iggy", got["iggy"])
 
 
 def reading(turns):
@@ -85,30 +89,38 @@ def transactions(turns):
         cluster = context.cluster(3)
         # The first transaction of a cluster creates an internal topic.
         flowstone.bench(cluster, "produce", "--records", 1, "--commit-every", "100ms")
-        return flowstone.bench(cluster, "produce", *load(turns.megabytes // 2), *options)
+        return flowstone.produce(cluster, *load(turns.megabytes), *options)
 
-    slow = (f", {SLOW_FLUSH_MS} ms more per flush", lambda: flowstone.slow_disk(SLOW_FLUSH_MS))
-    for disk, use_disk in (("", contextlib.nullcontext), slow):
-        with use_disk():
+    for flush_ms in (0, *SLOW_FLUSHES_MS):
+        with flowstone.slow_disk(flush_ms) if flush_ms else contextlib.nullcontext():
             ours, plain = turns.take(
-                copies=1.5, transactions=lambda context: write(context, "--commit-every", "100ms"), plain=write
+                copies=3, transactions=lambda context: write(context, "--commit-every", "100ms"), plain=write
             ).values()
+        disk = f", {flush_ms} ms more per flush" if flush_ms else ""
         what = f"transactions of 100 ms, three replicas{disk}, MB/s"
         yield Row("5", what, ours["MB/s"], "none", plain["MB/s"], at_least(0.9))
+        if flush_ms:
+            yield CoresRow("5", f"transactions{disk}", ours)
+            yield CoresRow("", "the same without transactions", plain)
 
 
 def replicated(turns):
     """Three brokers and three replicas, beside one broker and beside three of Kafka."""
     work = load(turns.megabytes)
     with turns.context() as servers:
-        three, one, theirs = turns.take(
+        three, one, bare_three, bare_one, theirs = turns.take(
             copies=3,
             three=lambda context: flowstone.write(context, *work, brokers=3),
             one=lambda context: flowstone.write(context, *work),
+            bare_three=lambda context: flowstone.bare_copies(context, turns.megabytes, 3),
+            bare_one=lambda context: flowstone.bare_copies(context, turns.megabytes, 1),
             kafka=_on(_apache_kafka(servers, 3), kafka.Brokers.write, turns.megabytes),
         ).values()
     yield Row("6", "in, three replicas, MB/s", three["MB/s"], "one broker", one["MB/s"], at_least(0.5))
     yield Row("6", "the same", three["MB/s"], "Kafka with its tool, not flushed", theirs["MB/s"], at_least(4))
+    yield Row("", "bare in Flowstone's place: three copies, MB/s", bare_three["MB/s"], "one copy", bare_one["MB/s"])
+    yield CoresRow("6", "three replicas", three)
+    yield CoresRow("", "one broker", one)
 
 
 def partitions(turns):
@@ -125,18 +137,23 @@ def kafka_tools(turns):
     with turns.context() as servers:
         both = {"flowstone": kafka.Brokers(servers.cluster(1).bootstrap), "kafka": _apache_kafka(servers, 1)}
 
-        def take(measure, *arguments):
-            return turns.take(**{name: _on(brokers, measure, *arguments) for name, brokers in both.items()}).values()
+        def take(measure, *arguments, **more):
+            measurements = {name: _on(brokers, measure, *arguments) for name, brokers in both.items()}
+            return turns.take(**measurements, **more).values()
 
         ours, theirs = take(kafka.Brokers.write_and_read, turns.megabytes)
         # In turns of their own, because brokers remove the large topics in the background.
-        ours_single, theirs_single = take(kafka.Brokers.one_by_one)
+        relaxed_topic = _on(both["flowstone"], kafka.Brokers.one_by_one, "--config", RELAXED[1])
+        ours_single, theirs_single, not_flushed = take(kafka.Brokers.one_by_one, relaxed=relaxed_topic)
     yield Row("9", "Kafka's tool: in, MB/s", ours["MB/s"], "Kafka, not flushed", theirs["MB/s"], at_least(1.3))
     yield Row("9", "Kafka's tool: out, MB/s", ours["read MB/s"], "Kafka", theirs["read MB/s"], at_least(1.5))
     for figure, bound in (("mean", 1), ("p99", 5)):
         what = f"Kafka's tool: one by one, {figure}, ms"
         yield Row("9", what, ours_single[figure], wanted=at_most(bound))
         yield Row("", "the same", ours_single[figure], "Kafka, not flushed", theirs_single[figure])
+    yield Row("", "Kafka's tool: one by one, not flushed, mean, ms", not_flushed["mean"], "Kafka", theirs_single["mean"])
+    yield CoresRow("9", "Kafka's tool: out", ours)
+    yield CoresRow("", "the same with Kafka", theirs)
 
 
 def protocols(turns):
@@ -145,6 +162,7 @@ def protocols(turns):
     for way, bound in (("in", 0.95), ("out", 1)):
         what = f"Kafka's protocol, prepared batches: {way}, MB/s"
         yield Row("9", what, got[f"{way}: Kafka's protocol"], "gRPC", got[f"{way}: gRPC"], at_least(bound))
+    yield Row("", "the same on two connections", got["out: two connections"], "gRPC", got["out: gRPC"])
 
 
 def _apache_kafka(servers, size):

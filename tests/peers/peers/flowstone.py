@@ -10,6 +10,8 @@ from unittest import mock
 from harness import Skipped, packages
 from harness.paths import FLOWSTONE
 
+from .cores import Cores
+
 RELAXED = ("-c", "flowstone.flush=relaxed")
 # Seconds for which replicas are left alone before their memory is read.
 IDLE_SECONDS = 20
@@ -17,7 +19,17 @@ IDLE_SECONDS = 20
 
 def bench(cluster, what, *options):
     """Runs `flowstone bench`, and returns its throughput and latency."""
-    report = cluster.json("bench", what, *options)
+    return _figures(cluster.json("bench", what, *options))
+
+
+def produce(cluster, *options):
+    """Runs `flowstone bench produce`. Also returns the shares of the cores."""
+    with Cores() as cores:
+        report = cluster.json("bench", "produce", *options)
+    return _figures(report) | cores.shares(report["seconds"])
+
+
+def _figures(report):
     speed = {"MB/s": report["mb_per_second"], "M/s": report["records_per_second"] / 1e6}
     return speed | {name: report["latency_ms"][name] for name in ("p50", "p99")}
 
@@ -29,7 +41,7 @@ def load(megabytes, size=1000, partitions=8, producers=1, topic="load"):
 
 
 def write(context, *options, brokers=1):
-    return bench(context.cluster(brokers), "produce", *options)
+    return produce(context.cluster(brokers), *options)
 
 
 def write_and_read(context, *options):
@@ -40,7 +52,7 @@ def write_and_read(context, *options):
 
 def one_by_one(context, records, *options):
     """Sends each record when the previous one is acknowledged. Returns latencies in microseconds."""
-    measured = write(context, "--size", 1000, "--records", records, "--in-flight", 1, *options)
+    measured = bench(context.cluster(1), "produce", "--size", 1000, "--records", records, "--in-flight", 1, *options)
     return {name: measured[name] * 1000 for name in ("p50", "p99")}
 
 
@@ -48,6 +60,11 @@ def bare_one_by_one(context, records):
     options = ["--round-trips", records, "--dir", context.directory, "-o", "json"]
     latency = json.loads(context.run([_beside_flowstone("bare"), "pingpong", *options]))["latency_us"]
     return {name: latency[name] for name in ("p50", "p99")}
+
+
+def bare_copies(context, megabytes, count):
+    options = ["--mib", megabytes * 1_000_000 >> 20, "--count", count, "--dir", context.directory, "-o", "json"]
+    return {"MB/s": json.loads(context.run([_beside_flowstone("bare"), "copies", *options]))["mb_per_second"]}
 
 
 def protocols(context, megabytes):

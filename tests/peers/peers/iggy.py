@@ -7,6 +7,8 @@ import socket
 
 from harness import Skipped, expect
 
+from .cores import Cores
+
 # Bytes in each of the tool's batches. Flowstone's producer fills its batches to the same size.
 BATCH_BYTES = 1_000_000
 
@@ -14,7 +16,10 @@ BATCH_BYTES = 1_000_000
 def write(context, megabytes, partitions, producers):
     """Each producer writes 1000-byte records to all partitions of one topic."""
     shape = ["balanced-producer", "--partitions", partitions, "--producers", producers]
-    return _bench(context, _start(context), megabytes, 1000, producers, shape)
+    address = _start(context)
+    with Cores() as cores:
+        measured = _bench(context, address, megabytes, 1000, producers, shape)
+    return measured | cores.shares(megabytes / measured["MB/s"])
 
 
 def write_and_read(context, megabytes, size):

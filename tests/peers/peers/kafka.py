@@ -5,6 +5,8 @@ import re
 
 from harness import expect, packages, tools
 
+from .cores import Cores
+
 MB_PER_MIB = 1.048576
 # At this rate, each record is acknowledged before the next one is sent.
 SINGLE_RECORDS, SINGLE_RATE = 1500, 200
@@ -18,9 +20,10 @@ class Brokers:
     def __init__(self, address, replicas=1):
         self._address, self._replicas = address, replicas
 
-    def one_by_one(self, context):
+    def one_by_one(self, context, *topic_options):
         """Returns latencies in milliseconds. The tool counts whole milliseconds."""
-        figure = self._produce(context, self._create(context, 1), SINGLE_RECORDS, SINGLE_RATE, "linger.ms=0")
+        topic = self._create(context, 1, *topic_options)
+        figure = self._produce(context, topic, SINGLE_RECORDS, SINGLE_RATE, "linger.ms=0")
         return {"mean": max(figure("ms avg"), 0.01), "p99": max(figure("ms 99th"), 1)}
 
     def write(self, context, megabytes, then_read=False):
@@ -29,20 +32,22 @@ class Brokers:
         figure = self._produce(context, topic, records, -1, *settings)
         measured = {"MB/s": figure("MB/sec") * MB_PER_MIB}
         if then_read:
-            output = self._tool(context, "ConsumerPerformance", "--topic", topic, "--messages", records)
+            with Cores() as cores:
+                output = self._tool(context, "ConsumerPerformance", "--topic", topic, "--messages", records)
             read = dict(zip(*(line.split(", ") for line in output.splitlines()[-2:])))
             expect(int(read["data.consumed.in.nMsg"]) >= records, f"not all records were read: {read}")
             measured["read MB/s"] = float(read["fetch.MB.sec"]) * MB_PER_MIB
+            measured |= cores.shares(megabytes / measured["read MB/s"])
         self._tool(context, "TopicCommand", "--delete", "--topic", topic)
         return measured
 
     def write_and_read(self, context, megabytes):
         return self.write(context, megabytes, then_read=True)
 
-    def _create(self, context, partitions):
+    def _create(self, context, partitions, *topic_options):
         topic = f"load-{next(_topic_numbers)}"
         options = ["--topic", topic, "--partitions", partitions, "--replication-factor", self._replicas]
-        self._tool(context, "TopicCommand", "--create", *options)
+        self._tool(context, "TopicCommand", "--create", *options, *topic_options)
         return topic
 
     def _produce(self, context, topic, records, rate, *settings):

@@ -54,5 +54,5 @@ def main():
             except Failed as failure:
                 say(f"FAILED {name}: {failure}")
                 status = 1
-    print(table.HEADING, *rows, sep="\n")
+    print(table.render(rows))
     return status

@@ -8,6 +8,11 @@ int fdatasync(int file) {
     return syscall(SYS_fdatasync, file);
 }
 
+int msync(void *address, size_t length, int flags) {
+    usleep(FLUSH_MS * 1000);
+    return syscall(SYS_msync, address, length, flags);
+}
+
 int fsync(int file) {
     usleep(FLUSH_MS * 1000);
     return syscall(SYS_fsync, file);

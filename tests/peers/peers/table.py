@@ -1,10 +1,10 @@
-"""Turns the figures of all turns into rows of a Markdown table."""
+"""Turns the figures of all turns into rows of two Markdown tables: the goals, and the shares of the cores."""
 
 import statistics
 from dataclasses import dataclass
 from typing import Optional
 
-HEADING = "| goal | what | Flowstone | compared with | ratio | wanted | |\n|---|---|---|---|---|---|---|"
+from .cores import SHARES
 
 
 @dataclass
@@ -38,6 +38,8 @@ def at_most(bound, always=False):
 class Row:
     """One line of the table. `ours` and `theirs` have one figure per turn; `other` names what `theirs` measured."""
 
+    COLUMNS = ("goal", "what", "Flowstone", "compared with", "ratio", "wanted", "")
+
     goal: str
     what: str
     ours: list
@@ -52,7 +54,35 @@ class Row:
         verdict = "" if not (self.wanted and judged) else "met" if self.wanted.is_met(judged) else "**missed**"
         compared = f"{self.other} {spread(self.theirs)}" if self.other else ""
         cells = [self.goal, self.what, spread(self.ours), compared, spread(ratios) if ratios else ""]
-        return "| " + " | ".join([*cells, str(self.wanted or ""), verdict]) + " |"
+        return _line([*cells, str(self.wanted or ""), verdict])
+
+
+@dataclass
+class CoresRow:
+    """What the cores did during one measurement. `figures` has each share once per turn."""
+
+    COLUMNS = ("goal", "% of the cores", *SHARES)
+
+    goal: str
+    what: str
+    figures: dict
+
+    def __str__(self):
+        shares = (f"{statistics.median(self.figures[name]):.0f}" if self.figures[name] else "" for name in SHARES)
+        return _line([self.goal, self.what, *shares])
+
+
+def render(rows):
+    """Returns one table for each kind of row that occurs."""
+    tables = []
+    for kind in (Row, CoresRow):
+        if lines := [str(row) for row in rows if isinstance(row, kind)]:
+            tables.append("\n".join([_line(kind.COLUMNS), "|---" * len(kind.COLUMNS) + "|", *lines]))
+    return "\n\n".join(tables)
+
+
+def _line(cells):
+    return "| " + " | ".join(cells) + " |"
 
 
 def spread(values):

@@ -33,17 +33,19 @@ pub(crate) fn protocols(cli: &Cli, programs: &Programs, folder: &Folder) -> Resu
     let broker = Broker::start(programs, &folder.0.join("protocols"))?;
     let address = broker.kafka.as_deref().ok_or("the broker does not listen for Kafka clients")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut figures: [Figures; 6] = Default::default();
+    let mut figures: [Figures; 7] = Default::default();
     for _ in 0..cli.pairs {
         let (grpc_in, grpc_out) = runtime.block_on(measure(cli, &broker, grpc::connect(&broker.server)))?;
-        let (kafka_in, kafka_out) = runtime.block_on(measure(cli, &broker, kafka::connect(address)))?;
-        let values = [grpc_in, kafka_in, kafka_in / grpc_in, grpc_out, kafka_out, kafka_out / grpc_out];
+        let (kafka_in, kafka_out) = runtime.block_on(measure(cli, &broker, kafka::connect(address, 1)))?;
+        let (_, overlapping) = runtime.block_on(measure(cli, &broker, kafka::connect(address, 2)))?;
+        let values = [grpc_in, kafka_in, kafka_in / grpc_in, grpc_out, kafka_out, kafka_out / grpc_out, overlapping];
         figures.iter_mut().zip(values).for_each(|(figures, value)| figures.push(value));
     }
     broker.stop()?;
     let names = ["in", "out"].into_iter().flat_map(|direction| {
         ["gRPC, MB/s", "Kafka's protocol, MB/s", "Kafka's protocol / gRPC"].map(|name| format!("{direction}: {name}"))
     });
+    let names = names.chain(["out: two connections, MB/s".to_owned()]);
     Ok(names.zip(&figures).map(|(name, figures)| figures.line(&name)).collect())
 }
 

@@ -3,12 +3,16 @@
 //!
 //! - `bare ingest` receives data over the loopback interface. It appends 1 MiB at a time to one of 8 files, and flushes
 //!   (`fdatasync`) the file before it reads more.
+//! - `bare copies` forwards such data between threads that stand for brokers. Each stores it, and flushes in the
+//!   background.
 //! - `bare pingpong` receives one record at a time on a gRPC stream. A writing thread appends the record to a file that
 //!   was filled with zeros in advance, flushes the file, and answers.
 //!
 //! The program uses no Flowstone code except the protocol's message types. It exits on its own and removes its files.
 
 #![forbid(unsafe_code)]
+
+mod copies;
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -66,6 +70,17 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
+    /// Receive bytes over a loopback connection, forward them to followers, and store each copy in 8 files.
+    Copies {
+        /// MiB to send.
+        #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..))]
+        mib: u64,
+        /// Number of copies, with that of the leader.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
+        count: u8,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Send one record at a time over a stream to a writing thread that flushes and answers.
     Pingpong {
         /// Number of round trips to measure.
@@ -114,27 +129,14 @@ fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Ingest { mib, files, options } => {
             let folder = Folder::new(options.dir.as_deref())?;
-            let chunks = mib;
-            let took = ingest(&folder.0, chunks, files, !options.no_flush)?;
-            let bytes = chunks * CHUNK_BYTES as u64;
-            let mb_per_second = bytes as f64 / 1e6 / took.as_secs_f64();
-            match options.output {
-                Form::Table => print(&format!(
-                    "{mb_per_second:.0} MB/s ({mib} MiB into {files} files in {:.2} s, {})",
-                    took.as_secs_f64(),
-                    if options.no_flush { "not flushed" } else { "flushed 1 MiB at a time" },
-                )),
-                Form::Json => print(
-                    &serde_json::json!({
-                        "bytes": bytes,
-                        "seconds": took.as_secs_f64(),
-                        "mb_per_second": mb_per_second,
-                        "files": files,
-                        "flush": !options.no_flush,
-                    })
-                    .to_string(),
-                ),
-            }
+            let took = ingest(&folder.0, mib, files, !options.no_flush)?;
+            print_rate(mib, files, took, "flushed 1 MiB at a time", &options);
+        }
+        Command::Copies { mib, count, options } => {
+            let folder = Folder::new(options.dir.as_deref())?;
+            let took = copies::store(&folder.0, mib, count, !options.no_flush)?;
+            let how = format!("{count} copies, flushed in the background");
+            print_rate(mib, copies::FILES * u64::from(count), took, &how, &options);
         }
         Command::Pingpong { round_trips, size, options } => {
             let folder = Folder::new(options.dir.as_deref())?;
@@ -167,6 +169,28 @@ fn run(command: Command) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Prints the throughput of sending `mib` MiB. `flushed` says how the files were flushed, if they were.
+fn print_rate(mib: u64, files: u64, took: Duration, flushed: &str, options: &Options) {
+    let (bytes, seconds) = (mib * CHUNK_BYTES as u64, took.as_secs_f64());
+    let mb_per_second = bytes as f64 / 1e6 / seconds;
+    match options.output {
+        Form::Table => print(&format!(
+            "{mb_per_second:.0} MB/s ({mib} MiB into {files} files in {seconds:.2} s, {})",
+            if options.no_flush { "not flushed" } else { flushed },
+        )),
+        Form::Json => print(
+            &serde_json::json!({
+                "bytes": bytes,
+                "seconds": seconds,
+                "mb_per_second": mb_per_second,
+                "files": files,
+                "flush": !options.no_flush,
+            })
+            .to_string(),
+        ),
+    }
 }
 
 fn print(line: &str) {

@@ -1,0 +1,73 @@
+"""Finds out what the cores do during a measurement, from the kernel's counters in `/proc`."""
+
+import contextlib
+import os
+import threading
+import time
+from pathlib import Path
+
+# The kernel counts in steps of 10 ms, and each look takes some time of the cores that it measures.
+LOOK_EVERY_SECONDS = 0.05
+# "idle" includes waiting for the disk. "stolen" is what the host of a virtual machine gave to others. "the rest" is
+# mostly the client.
+SHARES = ("idle", "stolen", "servers: own code", "servers: kernel", "the rest: own code", "the rest: kernel")
+
+
+class Cores:
+    """A context manager around the run of one client. All earlier child processes count as servers, idle ones too."""
+
+    def __enter__(self):
+        self._servers, self._looks, self._ended = _children(), [], threading.Event()
+        self._thread = threading.Thread(target=self._watch)
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_error):
+        self._ended.set()
+        self._thread.join()
+
+    def shares(self, seconds):
+        """Returns the percentages of all cores, by the names in `SHARES`. Returns none if the run was too short.
+
+        They are for the `seconds` in which the servers were busiest. This leaves out the client's start and end.
+        """
+        steps = min(int(seconds / LOOK_EVERY_SECONDS) - 1, len(self._looks) - 1)
+        if steps < 2:
+            return {}
+        spans = ([b - a for a, b in zip(first, last)] for first, last in zip(self._looks, self._looks[steps:]))
+        idle, stolen, user, kernel, servers_user, servers_kernel = max(spans, key=lambda span: span[4] + span[5])
+        ticks = (idle, stolen, servers_user, servers_kernel, user - servers_user, kernel - servers_kernel)
+        return {name: 100 * max(part, 0) / (idle + stolen + user + kernel) for name, part in zip(SHARES, ticks)}
+
+    def _watch(self):
+        due = time.monotonic()
+        while not self._ended.wait(due - time.monotonic()):
+            due += LOOK_EVERY_SECONDS
+            with open("/proc/stat") as counters:
+                user, nice, system, idle, disk_wait, irq, soft_irq, stolen = map(int, counters.readline().split()[1:9])
+            machine = (idle + disk_wait, stolen, user + nice, system + irq + soft_irq)
+            self._looks.append((*machine, *_ticks(self._servers)))
+
+
+def _stat(pid):
+    """Returns the fields of `/proc/PID/stat` after the name."""
+    return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+
+
+def _children():
+    children = []
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            if int(_stat(pid)[1]) == os.getpid():
+                children.append(pid)
+    return children
+
+
+def _ticks(pids):
+    """Returns the time that these processes have spent in their own code, and in the kernel."""
+    user = kernel = 0
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            fields = _stat(pid)
+            user, kernel = user + int(fields[11]), kernel + int(fields[12])
+    return user, kernel
