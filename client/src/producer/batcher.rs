@@ -40,9 +40,6 @@ const RESERVE_STEP_BYTES: usize = 16 << 10;
 /// Number of bytes that each partition may have under way outside the producer's window. Each partition needs its own
 /// flushes, so a small window that is spread over hundreds of them would leave too little for each flush.
 const UNPACED_BYTES: usize = 512 << 10;
-/// If a transaction sent a whole batch's worth to a partition, the first batch of the next one is smaller by this factor.
-/// The first batches of all such partitions then reach the brokers early enough to share one flush of the coordinator.
-const FIRST_BATCH_DIVISOR: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(crate) struct BatchSettings {
@@ -226,10 +223,6 @@ pub(crate) struct PartitionBatches {
     next_number: u64,
     /// Size of the last full batch, used as the initial capacity of the next batch's buffer.
     last_bytes: usize,
-    /// Size limit of the open batch, or of the next one if none is open.
-    open_bytes_max: usize,
-    /// Total size of the batches that were closed in the current transaction.
-    transaction_bytes: usize,
 }
 
 impl PartitionBatches {
@@ -241,8 +234,6 @@ impl PartitionBatches {
         identity: Option<Identity>,
     ) -> Self {
         Self {
-            open_bytes_max: settings.batch_bytes,
-            transaction_bytes: 0,
             settings,
             topic,
             partition,
@@ -287,7 +278,7 @@ impl PartitionBatches {
         let open = self.open.as_mut()?;
         let used_after = open.builder.estimated_bytes() + bytes;
         // `append` closes the batch if another record of this size would not fit.
-        if used_after > open.batch.buffer_space || used_after + bytes > self.open_bytes_max {
+        if used_after > open.batch.buffer_space || used_after + bytes > self.settings.batch_bytes {
             return None;
         }
         open.encode(record, timestamp).ok()?;
@@ -310,7 +301,7 @@ impl PartitionBatches {
     ) -> Result<Option<Added>, Error> {
         let bytes = record.bytes_max();
         let mut sealed = false;
-        if self.open.as_ref().is_some_and(|open| open.builder.estimated_bytes() + bytes > self.open_bytes_max) {
+        if self.open.as_ref().is_some_and(|open| open.builder.estimated_bytes() + bytes > self.settings.batch_bytes) {
             self.seal_open(now());
             sealed = true;
         }
@@ -335,7 +326,7 @@ impl PartitionBatches {
             opened = Some((batch.number, batch.created + self.settings.linger));
             // With some spare capacity, because growing the buffer would copy the whole batch.
             let expected = self.last_bytes + self.last_bytes / 8;
-            let capacity = expected.min(self.open_bytes_max).max(HEADER_BYTES + bytes);
+            let capacity = expected.min(self.settings.batch_bytes).max(HEADER_BYTES + bytes);
             let builder = RecordBatchBuilder::with_capacity(self.settings.compression, capacity)
                 .level(self.settings.compression_level);
             let builder = if self.settings.transactional { builder.transactional() } else { builder };
@@ -350,7 +341,7 @@ impl PartitionBatches {
         let added =
             Added { delivery: open.batch.delivery.clone(), index: open.builder.record_count() - 1, opened, sealed };
         // The next record probably has the same size. If it would not fit into the batch, the batch is closed now.
-        if open.builder.estimated_bytes() + bytes > self.open_bytes_max {
+        if open.builder.estimated_bytes() + bytes > self.settings.batch_bytes {
             self.seal_open(now());
             return Ok(Some(Added { sealed: true, ..added }));
         }
@@ -366,17 +357,12 @@ impl PartitionBatches {
 
     fn seal_open(&mut self, now: Instant) {
         if let Some(mut open) = self.open.take() {
-            let bytes = open.builder.estimated_bytes();
-            let was_first = self.open_bytes_max < self.settings.batch_bytes;
-            self.open_bytes_max = self.settings.batch_bytes;
-            // Full batches are likely to follow a transaction's small first one.
-            self.last_bytes = if was_first { bytes * FIRST_BATCH_DIVISOR } else { bytes };
-            self.transaction_bytes = self.transaction_bytes.saturating_add(bytes);
+            self.last_bytes = open.builder.estimated_bytes();
             if self.sent.is_empty() && self.ready.is_empty() && self.building.is_none() {
                 self.waits_since = Some(now);
             }
-            let counts = self.fills_window(bytes, now);
-            open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(bytes, counts, now));
+            let counts = self.fills_window(self.last_bytes, now);
+            open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(self.last_bytes, counts, now));
             self.ready.push_back(open);
         }
     }
@@ -684,8 +670,6 @@ impl PartitionBatches {
         self.draining = false;
         self.retry_at = None;
         self.failures = 0;
-        let was_busy = std::mem::take(&mut self.transaction_bytes) >= self.settings.batch_bytes;
-        self.open_bytes_max = self.settings.batch_bytes / if was_busy { FIRST_BATCH_DIVISOR } else { 1 };
         self.set_identity(identity);
     }
 
@@ -976,26 +960,6 @@ mod tests {
         assert!(!fills(&bench, 1 << 20));
         bench.add_batches(1);
         assert!(fills(&bench, 1 << 20));
-    }
-
-    #[test]
-    fn first_batch_is_small_only_after_a_transaction_that_filled_one() {
-        let mut bench = Bench::new(BatchSettings { transactional: true, batch_bytes: 80_000, ..settings() });
-        // Returns the number of records in each batch of a transaction.
-        let mut transaction = |epoch, records| {
-            bench
-                .batches
-                .begin_transaction(Identity { producer_id: ProducerId::new(7), epoch: ProducerEpoch::new(epoch) });
-            (0..records).for_each(|_| drop(bench.add(3000)));
-            bench.pass(settings().linger);
-            let wire = bench.run();
-            wire.iter().for_each(|sent| bench.answer(*sent, Ok(0)));
-            wire.iter().map(|sent| sent.records).collect::<Vec<_>>()
-        };
-        assert_eq!(transaction(1, 30), [26, 4]);
-        assert_eq!(transaction(2, 30), [3, 26, 1]);
-        assert_eq!(transaction(3, 10), [3, 7]);
-        assert_eq!(transaction(4, 10), [10]);
     }
 
     #[test]
