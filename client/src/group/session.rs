@@ -42,6 +42,8 @@ pub(crate) struct Session {
 /// Timeout for the coordinator to confirm that a member has left. A dropped consumer uses the same timeout for its
 /// final offset commits.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
+/// Time in which a runtime that is shutting down drops a waiting task.
+const SHUTDOWN_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of partitions in one lookup of start positions.
 const LOOKUP_MAX: usize = 1000;
 
@@ -71,6 +73,8 @@ struct Start {
 enum Left {
     /// The member left the group.
     Closed,
+    /// The member asked to leave the group, but the coordinator did not confirm it.
+    Unconfirmed,
     /// The membership ended permanently.
     Over(Error),
     Broken(Error),
@@ -95,13 +99,14 @@ impl Session {
         loop {
             let connected = tokio::select! {
                 connected = self.connect() => connected,
-                () = self.without_stream(&mut lookups) => return self.shared.ended(None),
+                () = self.without_stream(&mut lookups) => return self.end().await,
             };
             let error = match connected {
                 Ok((address, stream, outbound)) => {
                     waiting.over();
                     match self.talk(&address, stream, outbound, &mut lookups, &mut backoff).await {
                         Left::Closed => return self.shared.ended(None),
+                        Left::Unconfirmed => return self.end().await,
                         Left::Over(error) => return self.shared.ended(Some(error)),
                         Left::Broken(error) => {
                             self.shared.state().membership.broken();
@@ -118,9 +123,19 @@ impl Session {
             waiting.failed(WaitFor::GroupCoordinator { group }, &error);
             tokio::select! {
                 () = tokio::time::sleep(backoff.failed()) => {}
-                () = self.without_stream(&mut lookups) => return self.shared.ended(None),
+                () = self.without_stream(&mut lookups) => return self.end().await,
             }
         }
+    }
+
+    /// Ends the session of a member that the coordinator may still count.
+    async fn end(&self) {
+        // The stream may have broken only because the program exits, and its runtime drops one task after another.
+        // Then this task must be dropped too, and not end first: see the module `leaving`.
+        if self.shared.state().life.leaving() == Some(Closing::Dropped) {
+            tokio::time::sleep(SHUTDOWN_WAIT).await;
+        }
+        self.shared.ended(None);
     }
 
     async fn connect(
@@ -175,7 +190,7 @@ impl Session {
             self.open(&address, client.max_decoding_message_size(settings.message_bytes_max)).await?;
         let mut backoff = Backoff::new(BackoffPolicy::CONNECT);
         match self.talk(&address, stream, outbound, &mut Lookups::new(), &mut backoff).await {
-            Left::Closed => Ok(()),
+            Left::Closed | Left::Unconfirmed => Ok(()),
             Left::Over(error) | Left::Broken(error) => Err(error),
         }
     }
@@ -255,8 +270,7 @@ impl Session {
                 None => waiting.over(),
             }
             if leaves {
-                self.leave(outbound, stream).await;
-                return Left::Closed;
+                return self.leave(outbound, stream).await;
             }
             if let Some(at) = leave_at.filter(|at| *at > now) {
                 next = next.min(at);
@@ -325,13 +339,19 @@ impl Session {
         &self,
         outbound: mpsc::UnboundedSender<pb::SessionRequest>,
         mut stream: tonic::Streaming<pb::SessionResponse>,
-    ) {
+    ) -> Left {
         let until = tokio::time::Instant::now() + LEAVE_MAX;
         let leave = pb::session_request::Request::Leave(pb::LeaveGroup { keep_place: self.keep_place });
         let _ = outbound.send(pb::SessionRequest { request: Some(leave) });
         drop(outbound);
         // The coordinator ends the stream after it has recorded that the member left.
-        while let Ok(Ok(Some(_))) = tokio::time::timeout_at(until, stream.message()).await {}
+        loop {
+            match tokio::time::timeout_at(until, stream.message()).await {
+                Ok(Ok(Some(_))) => {}
+                Ok(Ok(None)) => return Left::Closed,
+                Ok(Err(_)) | Err(_) => return Left::Unconfirmed,
+            }
+        }
     }
 
     /// Starts to look up the start positions of newly assigned partitions.
