@@ -135,7 +135,10 @@ def partitions(turns):
 def kafka_tools(turns):
     """Kafka's own tools against Flowstone and against Kafka, one broker each."""
     with turns.context() as servers:
-        both = {"flowstone": kafka.Brokers(servers.cluster(1).bootstrap), "kafka": _apache_kafka(servers, 1)}
+        cluster = servers.cluster(1)
+        # Kafka's tool refuses to create a topic with a setting that Kafka does not have.
+        cluster.cli("topic", "create", "relaxed", "-p", 1, *RELAXED)
+        both = {"flowstone": kafka.Brokers(cluster.bootstrap), "kafka": _apache_kafka(servers, 1)}
 
         def take(measure, *arguments, **more):
             measurements = {name: _on(brokers, measure, *arguments) for name, brokers in both.items()}
@@ -143,7 +146,7 @@ def kafka_tools(turns):
 
         ours, theirs = take(kafka.Brokers.write_and_read, turns.megabytes)
         # In turns of their own, because brokers remove the large topics in the background.
-        relaxed_topic = _on(both["flowstone"], kafka.Brokers.one_by_one, "--config", RELAXED[1])
+        relaxed_topic = _on(both["flowstone"], kafka.Brokers.one_by_one, "relaxed")
         ours_single, theirs_single, not_flushed = take(kafka.Brokers.one_by_one, relaxed=relaxed_topic)
     yield Row("9", "Kafka's tool: in, MB/s", ours["MB/s"], "Kafka, not flushed", theirs["MB/s"], at_least(1.3))
     yield Row("9", "Kafka's tool: out, MB/s", ours["read MB/s"], "Kafka", theirs["read MB/s"], at_least(1.5))

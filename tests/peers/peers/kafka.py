@@ -20,9 +20,9 @@ class Brokers:
     def __init__(self, address, replicas=1):
         self._address, self._replicas = address, replicas
 
-    def one_by_one(self, context, *topic_options):
-        """Returns latencies in milliseconds. The tool counts whole milliseconds."""
-        topic = self._create(context, 1, *topic_options)
+    def one_by_one(self, context, topic=None):
+        """Writes to `topic`, or to a new one. Returns latencies in milliseconds. The tool counts whole milliseconds."""
+        topic = topic or self._create(context, 1)
         figure = self._produce(context, topic, SINGLE_RECORDS, SINGLE_RATE, "linger.ms=0")
         return {"mean": max(figure("ms avg"), 0.01), "p99": max(figure("ms 99th"), 1)}
 
@@ -44,10 +44,10 @@ class Brokers:
     def write_and_read(self, context, megabytes):
         return self.write(context, megabytes, then_read=True)
 
-    def _create(self, context, partitions, *topic_options):
+    def _create(self, context, partitions):
         topic = f"load-{next(_topic_numbers)}"
         options = ["--topic", topic, "--partitions", partitions, "--replication-factor", self._replicas]
-        self._tool(context, "TopicCommand", "--create", *options, *topic_options)
+        self._tool(context, "TopicCommand", "--create", *options)
         return topic
 
     def _produce(self, context, topic, records, rate, *settings):
