@@ -1,4 +1,4 @@
-//! Limits the number of file descriptors of a disk. Files are closed behind their users' backs, and opened again when
+//! Limits the number of file descriptors of a disk. A file that is not in use may be closed, and is opened again when
 //! needed.
 //!
 //! The operating system reports a write error only to descriptors that were open when it occurred. So a file with
@@ -210,7 +210,8 @@ impl RealFile {
             descriptor.file.clone()
         };
         let file = open.map_or_else(|| self.file(), Ok)?;
-        // It may have been written and closed meanwhile. From here on it is in use, so nobody closes it.
+        // Check again: another thread may have flushed and closed the file since the first check. That cannot happen
+        // any more, because `file` holds its descriptor.
         lock(&self.descriptor).take_closing_flush()?;
         // Clear it first: a write during the flush may not be covered, and sets it again.
         self.dirty.store(false, Ordering::Release);
