@@ -4,6 +4,7 @@ pub(crate) mod ack;
 mod batcher;
 mod clock;
 mod link;
+mod outbox;
 mod pacer;
 mod partitioner;
 pub(crate) mod sender;

@@ -460,6 +460,30 @@ async fn flush_with_acks_none_waits_for_batches_that_are_queued_for_the_connecti
 }
 
 #[tokio::test]
+async fn records_with_acks_none_time_out_if_the_broker_stops_reading() {
+    let cluster = FakeCluster::start(&["a"], &[("t", 1)]).await;
+    let client = cluster.client(1).await;
+    let producer = client.producer().acks(Acks::None).delivery_timeout(Duration::from_secs(3)).build().await.unwrap();
+    within("the connection", producer.send(Record::to("t").value("first")).await.unwrap()).await.unwrap();
+
+    cluster.proxy(1).go_silent();
+    // More than the connection's buffers take.
+    let value = "x".repeat(900_000);
+    let queue = |_| producer.try_send(&Record::to("t").value(&value)).unwrap().unwrap();
+    let acks: Vec<_> = (0..40).map(queue).collect();
+    let error = within("the flush", producer.flush()).await.unwrap_err();
+    assert_eq!(error.code(), ErrorCode::TimedOut, "{error}");
+    let sent = futures::future::join_all(acks).await.iter().filter(|ack| ack.is_ok()).count();
+
+    // The records that timed out are not sent later.
+    cluster.proxy(1).heal();
+    until("the sent records", || cluster.broker(1).produced() > sent).await;
+    within("the last record", producer.send(Record::to("t").value("last")).await.unwrap()).await.unwrap();
+    until("the last record", || cluster.broker(1).values("t", 0).last().is_some_and(|last| last == "last")).await;
+    assert_eq!(cluster.broker(1).values("t", 0).len(), sent + 2);
+}
+
+#[tokio::test]
 async fn refused_batches_with_leader_acks_keep_their_order() {
     let broker = FakeBroker::start(&[("t", 1)]).await;
     let producer = client(&broker).await.producer().acks(Acks::Leader).batch_bytes(1).build().await.unwrap();

@@ -68,6 +68,11 @@ impl Delivery {
         part
     }
 
+    /// Adds the batch's topic and partition to `error`.
+    pub(crate) fn with_partition(&self, error: Error) -> Error {
+        error.at(&self.topic, self.partition)
+    }
+
     pub(crate) fn is_wanted(&self) -> bool {
         self.wanted.load(Ordering::Acquire)
     }

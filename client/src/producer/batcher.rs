@@ -95,6 +95,12 @@ pub(crate) struct Batch {
     pub(crate) ticket: Option<Ticket>,
 }
 
+impl Batch {
+    pub(crate) fn is_older_than(&self, age: Duration, now: Instant) -> bool {
+        now.saturating_duration_since(self.created) >= age
+    }
+}
+
 /// A batch whose records are not compressed yet.
 #[derive(Debug)]
 pub(crate) struct Unbuilt {
@@ -690,7 +696,7 @@ impl PartitionBatches {
     /// Fails all batches that are older than the delivery timeout.
     pub(crate) fn expire(&mut self, now: Instant) -> Ended {
         let timeout = self.settings.delivery_timeout;
-        self.give_up(|batch| now.saturating_duration_since(batch.created) >= timeout, Self::timed_out)
+        self.give_up(|batch| batch.is_older_than(timeout, now), Self::timed_out)
     }
 
     /// Fails all pending batches with `error`, because a broker has refused this client, for example its credentials.

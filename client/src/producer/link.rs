@@ -1,25 +1,16 @@
 //! The produce streams to brokers, and the partitions whose batches are sent on them.
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flowstone_protocol::pb;
-use futures::Stream;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 
-use crate::error::Error;
 use crate::locked;
-use crate::producer::ack::Outcome;
-use crate::producer::batcher::{Batch, PartitionBatches};
-use crate::wire::Outgoing;
-
-/// Field number of `ProduceRequest.batch`. It is the last field of the message.
-const BATCH_TAG: u32 = 5;
+use crate::producer::batcher::PartitionBatches;
+use crate::producer::outbox::{Outbound, Outbox};
 
 /// The batches of one partition, and the produce stream to its leader.
 pub(crate) struct PartitionQueue {
@@ -52,7 +43,7 @@ pub(crate) struct Link {
 
 #[derive(Debug, Default)]
 struct LinkState {
-    outbound: Option<mpsc::UnboundedSender<Outbound>>,
+    outbound: Option<Outbox>,
     /// Id of the last produce request that was sent to this broker.
     last_request: u64,
     /// Maps the id of each unanswered produce request to its partition's queue.
@@ -63,50 +54,6 @@ struct LinkState {
     /// Time until which the producer assumes that a quota is delaying the broker's responses. `None` if the broker has
     /// not throttled this stream.
     throttled_until: Option<Instant>,
-}
-
-/// A produce request queued for a broker. The number of queued requests is bounded by the in-flight limit per partition
-/// or, with `acks=none`, by the producer's buffer size.
-#[derive(Debug)]
-pub(super) struct Outbound {
-    /// The produce request without its record data, which is kept separately in `batch` to avoid a copy.
-    pub(super) request: pb::ProduceRequest,
-    pub(super) batch: Bytes,
-    pub(super) unanswered: Option<Unanswered>,
-}
-
-/// A batch that is sent with `acks=none`, and so gets no response. The batch counts as delivered once it is handed to
-/// the connection. The batch fails if this struct is dropped before then.
-pub(super) struct Unanswered {
-    pub(super) batch: Option<Batch>,
-    pub(super) report: ReportUnanswered,
-}
-
-/// Function that reports the outcome of a batch sent with `acks=none`.
-pub(super) type ReportUnanswered = Arc<dyn Fn(Batch, Outcome) + Send + Sync>;
-
-impl std::fmt::Debug for Unanswered {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Unanswered").field("batch", &self.batch).finish_non_exhaustive()
-    }
-}
-
-impl Unanswered {
-    fn end(&mut self, outcome: Outcome) {
-        if let Some(batch) = self.batch.take() {
-            (self.report)(batch, outcome);
-        }
-    }
-}
-
-impl Drop for Unanswered {
-    fn drop(&mut self) {
-        if self.batch.is_some() {
-            self.end(Outcome::Failed(Error::unreachable(
-                "the connection broke before the record was sent; with acks=none it is not sent again",
-            )));
-        }
-    }
 }
 
 impl Link {
@@ -137,10 +84,17 @@ impl Link {
         if message.unanswered.is_none() {
             state.pending.insert(request_id, queue.clone());
         }
-        // If the receiver is gone, the link's task is about to handle the end of the stream and sends the message
-        // again.
-        let _ = outbound.send(message);
+        outbound.push(message);
         true
+    }
+
+    /// Fails the batches with `acks=none` that are older than `timeout` and still wait for the connection.
+    pub(super) fn expire_unsent(&self, now: Instant, timeout: Duration) {
+        // The outcomes are reported without this link's lock.
+        let queued = locked(&self.state).outbound.as_ref().and_then(Outbox::queued);
+        if let Some(queued) = queued {
+            queued.expire(now, timeout);
+        }
     }
 
     pub(super) fn take(&self, request_id: u64) -> Option<Arc<PartitionQueue>> {
@@ -184,7 +138,7 @@ impl Link {
         locked(&self.state).pending.retain(|_, pending| !Arc::ptr_eq(pending, queue));
     }
 
-    pub(super) fn up(&self, outbound: mpsc::UnboundedSender<Outbound>) {
+    pub(super) fn up(&self, outbound: Outbox) {
         locked(&self.state).outbound = Some(outbound);
     }
 
@@ -200,23 +154,5 @@ impl Link {
             }
         }
         queues
-    }
-}
-
-/// Queue of produce requests to one broker, which gRPC drains as fast as the connection allows.
-pub(super) struct OutboundStream(pub(super) mpsc::UnboundedReceiver<Outbound>);
-
-impl Stream for OutboundStream {
-    type Item = Outgoing;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_recv(context).map(|outbound| {
-            outbound.map(|mut outbound| {
-                if let Some(unanswered) = &mut outbound.unanswered {
-                    unanswered.end(Outcome::Stored { base_offset: -1, log_append_time: None });
-                }
-                Outgoing::with_payload(&outbound.request, BATCH_TAG, outbound.batch)
-            })
-        })
     }
 }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::append::Attempt;
 use crate::cluster::Cluster;
@@ -28,7 +28,8 @@ use crate::locked;
 use crate::metadata::TopicInfo;
 use crate::producer::ack::{Outcome, SendNow};
 use crate::producer::batcher::{Batch, BatchSettings, Ended, Identity, Next, PartitionBatches};
-use crate::producer::link::{Link, Outbound, OutboundStream, PartitionQueue, QueueState, ReportUnanswered, Unanswered};
+use crate::producer::link::{Link, PartitionQueue, QueueState};
+use crate::producer::outbox::{Outbound, Outbox, ReportUnanswered, Unanswered};
 use crate::producer::pacer::Pacer;
 use crate::producer::partitioner::{Partitioner, StickyPartition};
 use crate::producer::timers::Timers;
@@ -643,6 +644,9 @@ impl ProducerCore {
     /// or unresponsive.
     fn sweep(&self, now: Instant) {
         let links: Vec<_> = locked(&self.links).values().cloned().collect();
+        if !self.batching.answered {
+            links.iter().for_each(|link| link.expire_unsent(now, self.batching.delivery_timeout));
+        }
         let mut obstacle = None;
         for (link, queue) in
             links.iter().flat_map(|link| link.stalled_partitions().into_iter().map(move |queue| (link, queue)))
@@ -838,11 +842,11 @@ async fn serve_link(core: &Arc<ProducerCore>, link: &Arc<Link>, answered: &mut b
         Ok(channel) => channel,
         Err(error) => return error,
     };
-    let (sender, receiver) = mpsc::unbounded_channel();
-    let mut sender = Some(sender);
+    let (outbox, outbound) = Outbox::new();
+    let mut outbox = Some(outbox);
     let mut start_sending = || {
-        if let Some(sender) = sender.take() {
-            link.up(sender);
+        if let Some(outbox) = outbox.take() {
+            link.up(outbox);
             core.dispatch_link(link);
         }
     };
@@ -851,7 +855,6 @@ async fn serve_link(core: &Arc<ProducerCore>, link: &Arc<Link>, answered: &mut b
     if settings.access.is_plain() {
         start_sending();
     }
-    let outbound = OutboundStream(receiver);
     let call = wire::open(channel, "/flowstone.v1.Log/Produce", outbound, settings.message_bytes_max).await;
     let mut answers = match call {
         Ok(answers) => answers,
