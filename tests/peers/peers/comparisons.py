@@ -17,17 +17,20 @@ SLOW_FLUSHES_MS = (2, 4)
 
 def relaxed(turns):
     """Writing without a flush, beside Iggy."""
+    # Twice the usual amount, so that the run lasts beyond the first flush of a `relaxed` topic.
+    megabytes = 2 * turns.megabytes
     for producers, partitions in ((1, 2), (1, 8), (2, 2), (2, 8)):
-        work = load(turns.megabytes, partitions=partitions, producers=producers)
-        got = turns.take(
+        work = load(megabytes, partitions=partitions, producers=producers)
+        ours, theirs = turns.take(
+            copies=2,
             flowstone=lambda context: flowstone.write(context, *work, *RELAXED),
-            iggy=lambda context: iggy.write(context, turns.megabytes, partitions, producers),
-        )
-        what = f"in, not flushed, {('one producer', 'two producers')[producers - 1]}, {partitions} partitions, MB/s"
-        yield Row("1", what, got["flowstone"]["MB/s"], "Iggy", got["iggy"]["MB/s"], at_least(1.3))
-        if producers == 2:
-            yield CoresRow("1", f"two producers, {partitions} partitions", got["flowstone"])
-            yield CoresRow("", "the same with Iggy", got["iggy"])
+            iggy=lambda context: iggy.write(context, megabytes, partitions, producers),
+        ).values()
+        shape = f"{('one producer', 'two producers')[producers - 1]}, {partitions} partitions"
+        yield Row("1", f"in, not flushed, {shape}, MB/s", ours["MB/s"], "Iggy", theirs["MB/s"], at_least(1.3))
+        if partitions == 2:
+            yield CoresRow("1", shape, ours)
+            yield CoresRow("", "the same with Iggy", theirs)
 
 
 def reading(turns):
