@@ -89,7 +89,7 @@ fn main() {
             let spec = ReplicaSpec {
                 tp,
                 replica: *replica,
-                dir: data_dir.replica_dir(tp),
+                dir: data_dir.replica_dir(tp).into(),
                 log: LogConfig::default(),
                 flush: FlushMode::Quorum,
                 retention: RetentionConfig::default(),

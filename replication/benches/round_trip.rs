@@ -43,7 +43,7 @@ fn spec(data_dir: &DataDir, partition: i32, flush: FlushMode) -> ReplicaSpec {
     ReplicaSpec {
         tp,
         replica: ReplicaId::new(partition as u64 + 1),
-        dir: data_dir.replica_dir(tp),
+        dir: data_dir.replica_dir(tp).into(),
         log: LogConfig::default(),
         flush,
         retention: RetentionConfig::default(),

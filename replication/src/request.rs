@@ -1,6 +1,6 @@
 //! Types of the requests to a replica, and of its answers, settings and status.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,7 +44,7 @@ pub struct ReplicaSpec {
     /// Id of the replica. Replica ids are never reused.
     pub replica: ReplicaId,
     /// Directory of the replica's files.
-    pub dir: PathBuf,
+    pub dir: Arc<Path>,
     /// Storage settings of the replica's log, such as the segment size.
     pub log: LogConfig,
     /// Flush mode, which decides at what point a log entry counts as persisted.

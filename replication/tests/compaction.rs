@@ -141,7 +141,7 @@ fn start(config: &ShardsConfig, compaction: CompactionConfig) -> (World, Replica
     let spec = ReplicaSpec {
         tp: TP,
         replica: ReplicaId::new(1),
-        dir: dir.replica_dir(TP),
+        dir: dir.replica_dir(TP).into(),
         log: LogConfig { segment_bytes: 64 << 10, zero_ahead_bytes: 4 << 10, compaction, ..LogConfig::default() },
         flush: FlushMode::Quorum,
         retention: RetentionConfig::default(),

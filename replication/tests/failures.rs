@@ -45,7 +45,7 @@ impl Broker {
         let spec = ReplicaSpec {
             tp,
             replica: ReplicaId::new(1_000 + partition as u64),
-            dir: self.data_dir.replica_dir(tp),
+            dir: self.data_dir.replica_dir(tp).into(),
             log: LogConfig { segment_bytes: 64 << 10, zero_ahead_bytes: 4 << 10, ..LogConfig::default() },
             flush: FlushMode::Quorum,
             retention: RetentionConfig::default(),

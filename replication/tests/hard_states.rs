@@ -164,7 +164,7 @@ impl Broker {
         let spec = ReplicaSpec {
             tp,
             replica: ReplicaId::new(replica),
-            dir: self.dir.replica_dir(tp),
+            dir: self.dir.replica_dir(tp).into(),
             log: LogConfig::default(),
             flush: FlushMode::Quorum,
             retention: RetentionConfig::default(),

@@ -49,7 +49,7 @@ fn late_data_for_closed_replica_is_ignored() {
         let spec = ReplicaSpec {
             tp: TP,
             replica: ReplicaId::new(2),
-            dir: dir.replica_dir(TP),
+            dir: dir.replica_dir(TP).into(),
             log: LogConfig::default(),
             flush: FlushMode::Quorum,
             retention: RetentionConfig::default(),

@@ -33,7 +33,7 @@ fn lead(sim: &SimDisk, count: u64, before: impl FnOnce()) -> u64 {
         let spec = ReplicaSpec {
             tp,
             replica,
-            dir: dir.replica_dir(tp),
+            dir: dir.replica_dir(tp).into(),
             log: LogConfig::default(),
             flush: FlushMode::Quorum,
             retention: RetentionConfig::default(),

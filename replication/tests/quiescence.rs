@@ -143,7 +143,7 @@ impl World {
             let spec = ReplicaSpec {
                 tp: tp(group),
                 replica: replica_id(group, at),
-                dir: dir.replica_dir(tp(group)),
+                dir: dir.replica_dir(tp(group)).into(),
                 log: LogConfig::default(),
                 flush: FlushMode::Quorum,
                 retention: RetentionConfig::default(),

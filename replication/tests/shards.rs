@@ -48,7 +48,7 @@ fn spec(data_dir: &DataDir, partition: i32) -> ReplicaSpec {
     ReplicaSpec {
         tp: tp(partition),
         replica: ReplicaId::new(1_000 + partition as u64),
-        dir: data_dir.replica_dir(tp(partition)),
+        dir: data_dir.replica_dir(tp(partition)).into(),
         log: LogConfig::default(),
         flush: FlushMode::Quorum,
         retention: RetentionConfig::default(),

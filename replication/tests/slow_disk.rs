@@ -244,7 +244,7 @@ impl Cluster {
                 let spec = ReplicaSpec {
                     tp: tp(partition),
                     replica: replica_id(partition, at),
-                    dir: data_dir.replica_dir(tp(partition)),
+                    dir: data_dir.replica_dir(tp(partition)).into(),
                     log: LogConfig::default(),
                     flush: FlushMode::Quorum,
                     retention: RetentionConfig::default(),

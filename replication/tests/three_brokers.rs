@@ -233,7 +233,7 @@ impl Cluster {
         let spec = ReplicaSpec {
             tp: TP,
             replica: replica_id(replica),
-            dir: broker.data_dir.replica_dir(TP),
+            dir: broker.data_dir.replica_dir(TP).into(),
             log: self.log.clone(),
             flush: self.flush,
             retention: RetentionConfig::default(),

@@ -147,7 +147,7 @@ impl Log {
     }
 
     /// Returns the directory of the replica.
-    pub fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Arc<Path> {
         &self.dir
     }
 

@@ -91,7 +91,7 @@ pub(crate) fn metadata_spec(data_dir: &DataDir, replica: ReplicaId, peers: Peers
     ReplicaSpec {
         tp: METADATA_PARTITION,
         replica,
-        dir: data_dir.replica_dir(METADATA_PARTITION),
+        dir: data_dir.replica_dir(METADATA_PARTITION).into(),
         log: LogConfig { segment_bytes: METADATA_SEGMENT_BYTES, ..LogConfig::default() },
         flush: FlushMode::Quorum,
         retention: RetentionConfig { time: None, bytes: Some(METADATA_LOG_BYTES) },

@@ -457,7 +457,7 @@ impl Reconciler {
         let spec = ReplicaSpec {
             tp,
             replica: replica_id,
-            dir: self.data_dir.replica_dir(tp),
+            dir: self.data_dir.replica_dir(tp).into(),
             log: log_config(&config),
             flush: flush_mode(config.flush),
             retention: retention(&config),

@@ -9,7 +9,7 @@ use flowstone_storage::{HardState, StorageError};
 
 use super::peers::NEVER;
 use super::state::places::Places;
-use super::state::slot::{Closing, ReplicaSlot, State, is_in_doubt};
+use super::state::slot::{ReplicaSlot, State, is_in_doubt};
 use super::{Shard, gone};
 use crate::effects::{Ended, Event};
 use crate::new_replicas::Opening;
@@ -68,7 +68,7 @@ impl<M: Machine> Shard<M> {
             },
             ends: 0,
             running_since: self.now,
-            opened: Some(opened),
+            opened: Some(Box::new(opened)),
             closing: None,
             places,
             pull: None,
@@ -171,6 +171,8 @@ impl<M: Machine> Shard<M> {
                 replica.begin_at(self.ticks);
                 let (tp, id, says) = (slot.spec.tp, slot.spec.replica, replica.hard_state());
                 slot.relaxed = if replica.is_relaxed() { RelaxedNote::There } else { RelaxedNote::Not };
+                // The paths are equal. Sharing one saves memory.
+                slot.spec.dir = Arc::clone(replica.log().dir());
                 slot.state = State::Running(replica);
                 slot.running_since = self.now;
                 slot.events.clear();
@@ -335,7 +337,7 @@ impl<M: Machine> Shard<M> {
         };
         self.apply_skipped_heartbeats(index);
         let slot = &mut self.slots[index as usize];
-        let closing = slot.closing.get_or_insert(Closing { delete_files: false, closed: Vec::new() });
+        let closing = slot.closing.get_or_insert_default();
         closing.delete_files |= delete_files;
         closing.closed.push(closed);
         // Accepted requests are completed first, unless the replica's files are deleted anyway.

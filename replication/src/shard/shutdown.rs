@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 
 use super::Shard;
-use super::state::slot::{Closing, State, is_in_doubt};
+use super::state::slot::{State, is_in_doubt};
 use crate::effects::Event;
 use crate::hard_state_writer::HardStateWriter;
 use crate::port::shutting_down;
@@ -36,7 +36,7 @@ impl<M: Machine> Shard<M> {
         for index in 0..self.slots.len() as u32 {
             let slot = &mut self.slots[index as usize];
             if matches!(slot.state, State::Running(_)) {
-                slot.closing.get_or_insert(Closing { delete_files: false, closed: Vec::new() });
+                slot.closing.get_or_insert_default();
                 self.close_if_idle(index);
                 closing = true;
             }

@@ -383,7 +383,7 @@ impl Running {
         let spec = ReplicaSpec {
             tp,
             replica,
-            dir: self.data_dir.replica_dir(tp),
+            dir: self.data_dir.replica_dir(tp).into(),
             log: log_config(plan, kind),
             flush: if plan.is_relaxed(tp) { FlushMode::Relaxed } else { FlushMode::Quorum },
             retention: plan.retention(tp.topic),

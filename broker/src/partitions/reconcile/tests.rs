@@ -57,7 +57,7 @@ impl World {
         let spec = ReplicaSpec {
             tp: METADATA_PARTITION,
             replica: ReplicaId::new(1),
-            dir: data_dir.replica_dir(METADATA_PARTITION),
+            dir: data_dir.replica_dir(METADATA_PARTITION).into(),
             log: LogConfig::default(),
             flush: FlushMode::Quorum,
             retention: RetentionConfig::default(),
@@ -189,7 +189,7 @@ async fn aborted_opening_leaves_no_open_replica() {
     let spec = |start: Start| ReplicaSpec {
         tp,
         replica,
-        dir: dir.clone(),
+        dir: dir.clone().into(),
         log: LogConfig::default(),
         flush: FlushMode::Quorum,
         retention: RetentionConfig::default(),

@@ -18,7 +18,7 @@ use crate::state_machine::Machine;
 use crate::status_cell::StatusCell;
 
 /// Entry of a shard thread's replica table, with the state of one replica. After that replica is closed, the entry is
-/// reused for another.
+/// reused for another. Rarely used parts are boxed, because a broker has thousands of entries.
 #[derive(Debug)]
 pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) life: u32,
@@ -41,8 +41,8 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     /// Number of consecutive failures of the replica. Reset once it has run for long enough.
     pub(crate) ends: u32,
     pub(crate) running_since: Instant,
-    pub(crate) opened: Option<Reply<Result<OpenedSlot, Error>>>,
-    pub(crate) closing: Option<Closing>,
+    pub(crate) opened: Option<Box<Reply<Result<OpenedSlot, Error>>>>,
+    pub(crate) closing: Option<Box<Closing>>,
     pub(crate) places: Places,
     /// Snapshot transfer that is copying log data to this replica, if one is in progress.
     pub(crate) pull: Option<Box<Pull>>,
@@ -58,7 +58,7 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) relaxed: RelaxedNote,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Closing {
     pub(crate) delete_files: bool,
     pub(crate) closed: Vec<Reply<()>>,
