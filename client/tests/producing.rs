@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flowstone_client::{Acks, Client, Compression, ErrorCode, ErrorKind, Partitioner, Producer, Record};
+use flowstone_client::{Ack, Acks, Client, Compression, ErrorCode, ErrorKind, Partitioner, Producer, Record};
 use futures::StreamExt;
 use support::fake_broker::{FakeBroker, Verdict};
 use support::fake_cluster::FakeCluster;
@@ -459,18 +459,20 @@ async fn flush_with_acks_none_waits_for_batches_that_are_queued_for_the_connecti
     assert!(acks.iter().all(|ack| ack.is_done()));
 }
 
+/// Sends one record. Then stops the broker's reading, and queues more records than the connection's buffers take.
+async fn overfill_connection(cluster: &FakeCluster, producer: &Producer) -> Vec<Ack> {
+    within("the connection", producer.send(Record::to("t").value("first")).await.unwrap()).await.unwrap();
+    cluster.proxy(1).go_silent();
+    let value = "x".repeat(900_000);
+    (0..40).map(|_| producer.try_send(&Record::to("t").value(&value)).unwrap().unwrap()).collect()
+}
+
 #[tokio::test]
 async fn records_with_acks_none_time_out_if_the_broker_stops_reading() {
     let cluster = FakeCluster::start(&["a"], &[("t", 1)]).await;
     let client = cluster.client(1).await;
     let producer = client.producer().acks(Acks::None).delivery_timeout(Duration::from_secs(3)).build().await.unwrap();
-    within("the connection", producer.send(Record::to("t").value("first")).await.unwrap()).await.unwrap();
-
-    cluster.proxy(1).go_silent();
-    // More than the connection's buffers take.
-    let value = "x".repeat(900_000);
-    let queue = |_| producer.try_send(&Record::to("t").value(&value)).unwrap().unwrap();
-    let acks: Vec<_> = (0..40).map(queue).collect();
+    let acks = overfill_connection(&cluster, &producer).await;
     let error = within("the flush", producer.flush()).await.unwrap_err();
     assert_eq!(error.code(), ErrorCode::TimedOut, "{error}");
     let sent = futures::future::join_all(acks).await.iter().filter(|ack| ack.is_ok()).count();
@@ -481,6 +483,16 @@ async fn records_with_acks_none_time_out_if_the_broker_stops_reading() {
     within("the last record", producer.send(Record::to("t").value("last")).await.unwrap()).await.unwrap();
     until("the last record", || cluster.broker(1).values("t", 0).last().is_some_and(|last| last == "last")).await;
     assert_eq!(cluster.broker(1).values("t", 0).len(), sent + 2);
+}
+
+#[tokio::test]
+async fn close_fails_records_with_acks_none_that_wait_for_the_connection() {
+    let cluster = FakeCluster::start(&["a"], &[("t", 1)]).await;
+    let producer = cluster.client(1).await.producer().acks(Acks::None).build().await.unwrap();
+    let acks = overfill_connection(&cluster, &producer).await;
+    let error = producer.close(Duration::from_millis(100)).await.unwrap_err();
+    assert_eq!(error.code(), ErrorCode::TimedOut, "{error}");
+    assert!(acks.iter().all(Ack::is_done));
 }
 
 #[tokio::test]

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use crate::error::Error;
 use crate::locked;
-use crate::producer::batcher::PartitionBatches;
+use crate::producer::batcher::{Batch, PartitionBatches};
 use crate::producer::outbox::{Outbound, Outbox};
 
 /// The batches of one partition, and the produce stream to its leader.
@@ -88,12 +89,12 @@ impl Link {
         true
     }
 
-    /// Fails the batches with `acks=none` that are older than `timeout` and still wait for the connection.
-    pub(super) fn expire_unsent(&self, now: Instant, timeout: Duration) {
-        // The outcomes are reported without this link's lock.
-        let queued = locked(&self.state).outbound.as_ref().and_then(Outbox::queued);
-        if let Some(queued) = queued {
-            queued.expire(now, timeout);
+    /// Fails the batches with `acks=none` that still wait for the connection, and for which `is_late` is true.
+    pub(super) fn fail_unsent(&self, is_late: impl Fn(&Batch) -> bool, error: &Error) {
+        let Some(unsent) = locked(&self.state).outbound.as_ref().and_then(Outbox::unsent) else { return };
+        let late = locked(&unsent).take_late(is_late);
+        for batch in late {
+            batch.fail(error.clone());
         }
     }
 

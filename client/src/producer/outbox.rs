@@ -4,14 +4,13 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
 use futures::Stream;
 use tokio::sync::mpsc;
 
-use crate::error::{Error, ErrorCode};
+use crate::error::Error;
 use crate::locked;
 use crate::producer::ack::Outcome;
 use crate::producer::batcher::Batch;
@@ -47,7 +46,7 @@ impl std::fmt::Debug for Unanswered {
 }
 
 impl Unanswered {
-    fn fail(mut self, error: Error) {
+    pub(super) fn fail(mut self, error: Error) {
         if let Some(batch) = &self.batch {
             self.end(Outcome::Failed(batch.delivery.with_partition(error)));
         }
@@ -70,24 +69,21 @@ impl Drop for Unanswered {
     }
 }
 
-/// The end of the queue at which the producer adds requests. Dropping it ends the stream after the queued requests.
+/// Adds requests to the queue of one produce stream. Dropping it ends the stream after the queued requests.
 #[derive(Debug)]
 pub(super) struct Outbox {
     sender: mpsc::UnboundedSender<Outbound>,
     /// Weak, so that the queued requests are dropped with the stream.
-    queued: Weak<Queued>,
+    unsent: Weak<Mutex<Unsent>>,
 }
 
-/// The other end, which gRPC drains as fast as the connection allows.
-pub(super) struct OutboundStream(Arc<Queued>);
+/// Gives the queued requests to gRPC, as fast as the connection takes them.
+pub(super) struct OutboundStream(Arc<Mutex<Unsent>>);
 
-/// The queued requests.
+/// The queued requests. They are shared, so that the producer can remove some while the connection takes none.
 #[derive(Debug)]
-pub(super) struct Queued(Mutex<Queue>);
-
-#[derive(Debug)]
-struct Queue {
-    /// Requests that were taken from `receiver` to check their age. They are sent first.
+pub(super) struct Unsent {
+    /// Requests that were taken from `receiver` in search of late ones. They are sent first.
     checked: VecDeque<Outbound>,
     receiver: mpsc::UnboundedReceiver<Outbound>,
 }
@@ -95,46 +91,39 @@ struct Queue {
 impl Outbox {
     pub(super) fn new() -> (Self, OutboundStream) {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let queued = Arc::new(Queued(Mutex::new(Queue { checked: VecDeque::new(), receiver })));
-        (Self { sender, queued: Arc::downgrade(&queued) }, OutboundStream(queued))
+        let unsent = Arc::new(Mutex::new(Unsent { checked: VecDeque::new(), receiver }));
+        (Self { sender, unsent: Arc::downgrade(&unsent) }, OutboundStream(unsent))
     }
 
     pub(super) fn push(&self, request: Outbound) {
-        // If the stream is gone, the link's task is about to handle that, and sends the request again.
+        // If the stream is gone, a batch with `acks=none` fails here. The link's task sends any other one again.
         let _ = self.sender.send(request);
     }
 
     /// Returns `None` if the stream is gone.
-    pub(super) fn queued(&self) -> Option<Arc<Queued>> {
-        self.queued.upgrade()
+    pub(super) fn unsent(&self) -> Option<Arc<Mutex<Unsent>>> {
+        self.unsent.upgrade()
     }
 }
 
-impl Queued {
-    /// Removes and fails the batches with `acks=none` that are older than `timeout`.
-    pub(super) fn expire(&self, now: Instant, timeout: Duration) {
-        let is_late = |outbound: &Outbound| {
-            let batch = outbound.unanswered.as_ref().and_then(|unanswered| unanswered.batch.as_ref());
-            batch.is_some_and(|batch| batch.is_older_than(timeout, now))
-        };
-        let mut queue = locked(&self.0);
-        let Queue { checked, receiver } = &mut *queue;
-        let all = std::mem::take(checked).into_iter().chain(std::iter::from_fn(|| receiver.try_recv().ok()));
-        let (late, in_time): (VecDeque<_>, _) = all.partition(is_late);
-        *checked = in_time;
-        drop(queue);
-        let message =
-            format!("the record was not sent within {timeout:?} (it is not stored): the broker does not read");
-        for unanswered in late.into_iter().filter_map(|outbound| outbound.unanswered) {
-            unanswered.fail(Error::new(ErrorCode::TimedOut, message.clone()));
-        }
+impl Unsent {
+    /// Removes and returns the batches with `acks=none` for which `is_late` is true.
+    pub(super) fn take_late(&mut self, is_late: impl Fn(&Batch) -> bool) -> Vec<Unanswered> {
+        self.checked.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()));
+        let mut late = Vec::new();
+        self.checked.retain_mut(|outbound| {
+            let taken = outbound.unanswered.take_if(|unanswered| unanswered.batch.as_ref().is_some_and(&is_late));
+            let stays = taken.is_none();
+            late.extend(taken);
+            stays
+        });
+        late
     }
 
-    fn poll_next(&self, context: &mut Context<'_>) -> Poll<Option<Outbound>> {
-        let mut queue = locked(&self.0);
-        match queue.checked.pop_front() {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Outbound>> {
+        match self.checked.pop_front() {
             Some(outbound) => Poll::Ready(Some(outbound)),
-            None => queue.receiver.poll_recv(context),
+            None => self.receiver.poll_recv(context),
         }
     }
 }
@@ -143,7 +132,8 @@ impl Stream for OutboundStream {
     type Item = Outgoing;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Poll::Ready(ready!(self.0.poll_next(context)).map(|mut outbound| {
+        let next = ready!(locked(&self.0).poll_next(context));
+        Poll::Ready(next.map(|mut outbound| {
             if let Some(unanswered) = &mut outbound.unanswered {
                 unanswered.end(Outcome::Stored { base_offset: -1, log_append_time: None });
             }

@@ -8,7 +8,7 @@
 //! answers. A single driver task handles timers and metadata changes.
 //!
 //! Lock order, outermost first: the topic map, a partition's batches, a `Link`, the timers, the first delivery error
-//! (`failure`). No lock is held across an await.
+//! (`failure`). No other lock is held with that of a link's unsent requests, and none across an await.
 
 mod append;
 
@@ -597,6 +597,8 @@ impl ProducerCore {
         for queue in self.all_queues() {
             self.end_batches(&queue, |batches| batches.fail_all(error));
         }
+        let links: Vec<_> = locked(&self.links).values().cloned().collect();
+        links.iter().for_each(|link| link.fail_unsent(|_| true, error));
         self.stop();
     }
 
@@ -645,7 +647,10 @@ impl ProducerCore {
     fn sweep(&self, now: Instant) {
         let links: Vec<_> = locked(&self.links).values().cloned().collect();
         if !self.batching.answered {
-            links.iter().for_each(|link| link.expire_unsent(now, self.batching.delivery_timeout));
+            let timeout = self.batching.delivery_timeout;
+            let message = format!("the record could not be sent within {timeout:?} (it is not stored)");
+            let error = Error::new(ErrorCode::TimedOut, message);
+            links.iter().for_each(|link| link.fail_unsent(|batch| batch.is_older_than(timeout, now), &error));
         }
         let mut obstacle = None;
         for (link, queue) in
