@@ -8,7 +8,7 @@
 //! answers. A single driver task handles timers and metadata changes.
 //!
 //! Lock order, outermost first: the topic map, a partition's batches, a `Link`, the timers, the first delivery error
-//! (`failure`). No other lock is held with that of a link's unsent requests, and none across an await.
+//! (`failure`). The lock of a link's unsent requests is only taken alone. No lock is held across an await.
 
 mod append;
 
