@@ -22,11 +22,13 @@ pub(crate) struct Coordinator {
     key: String,
     /// Last known address of the coordinator. The lock is held only to access the address.
     known: Mutex<Option<ServerAddress>>,
+    /// Address at which a call to the coordinator last failed. The lock is held only to access the address.
+    last_failed: Mutex<Option<ServerAddress>>,
 }
 
 impl Coordinator {
     pub(crate) fn new(cluster: Arc<Cluster>, kind: CoordinatorKind, key: impl Into<String>) -> Self {
-        Self { cluster, kind, key: key.into(), known: Mutex::default() }
+        Self { cluster, kind, key: key.into(), known: Mutex::default(), last_failed: Mutex::default() }
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
@@ -60,15 +62,19 @@ impl Coordinator {
         Ok(address)
     }
 
-    /// Returns the coordinator's address; `None` if it is not known.
-    pub(crate) fn known_address(&self) -> Option<ServerAddress> {
-        locked(&self.known).clone()
+    /// Returns the coordinator's most likely address without asking the brokers; `None` if it was never found.
+    ///
+    /// This may be an address at which a call failed, because often only the connection broke.
+    pub(crate) fn likely_address(&self) -> Option<ServerAddress> {
+        let known = locked(&self.known).clone();
+        known.or_else(|| locked(&self.last_failed).clone())
     }
 
     /// Updates the cached coordinator address after a call to `address` failed. Switches to the address that `error`
     /// names, if any; otherwise the next call looks the coordinator up again.
     pub(crate) fn failed(&self, address: &ServerAddress, error: &Error) {
         let hint = error.leader_hint().and_then(|(_, hint)| ServerAddress::parse(hint).ok());
+        *locked(&self.last_failed) = Some(address.clone());
         let mut known = locked(&self.known);
         if known.as_ref() == Some(address) || hint.is_some() {
             *known = hint;

@@ -182,7 +182,7 @@ impl Session {
     /// # Errors
     /// Fails if the leave request does not reach the group coordinator.
     pub(crate) async fn leave_anew(&self) -> Result<()> {
-        let Some(address) = self.coordinator.known_address() else { return Ok(()) };
+        let Some(address) = self.coordinator.likely_address() else { return Ok(()) };
         let settings = self.coordinator.cluster().settings();
         let client = GroupsClient::new(settings.connect(&address).await?);
         self.shared.begin_close(Closing::Dropped);

@@ -1,16 +1,18 @@
 //! Tests how members leave consumer groups, and what the remaining members wait for afterwards.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_client::testkit::TestBroker;
-use flowstone_client::{Client, ErrorCode, NewTopic, Position};
+use flowstone_client::{Client, ErrorCode, NewTopic, Position, WaitFor};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::transactions_client::TransactionsClient;
 use futures::FutureExt;
 
+use crate::support::proxy::Proxy;
 use crate::support::within;
-use crate::{batch, member, produce, read, settle, start};
+use crate::{SETTINGS, batch, member, produce, read, settle, start};
 
 /// Imitates an application whose `main` returns an error while its consumer group member has an unprocessed batch.
 fn failing_program(address: String) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
@@ -43,6 +45,40 @@ async fn program_that_ends_on_an_error_leaves_its_group_at_once() {
     let mut next = member(&client).join().await.unwrap();
     assert_eq!(read(&mut next, 5).await[&0], [0, 1, 2, 3, 4], "the unprocessed batch is read again");
     next.close(Duration::from_secs(30)).await.unwrap();
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn program_that_ends_just_after_its_stream_broke_leaves_its_group() {
+    let proxy = Arc::new(Proxy::start("127.0.0.1:1".parse().unwrap()).await);
+    let address = proxy.address.to_string();
+    let broker = TestBroker::with_config(&[SETTINGS, &[("advertise.client", &*address)]].concat()).await.unwrap();
+    proxy.aim(broker.address().parse().unwrap());
+    let (network, server) = (Arc::clone(&proxy), address.clone());
+    let program = tokio::task::spawn_blocking(move || {
+        // With one thread, the member cannot connect again between the last `await` and the end of the runtime.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let (tell, mut waits) = tokio::sync::mpsc::unbounded_channel();
+            let client = Client::builder(server.as_str()).on_wait(move |wait| drop(tell.send(wait.what.clone())));
+            let client = client.connect().await.unwrap();
+            client.admin().create_topic(NewTopic::new("t")).await.unwrap();
+            let mut group = member(&client).session_timeout(Duration::from_secs(120)).join().await.unwrap();
+            settle(&mut group, 1).await;
+            while waits.try_recv().is_ok() {}
+            network.go_dark();
+            while !matches!(waits.recv().await.unwrap(), WaitFor::GroupCoordinator { .. }) {}
+            network.heal();
+        });
+    });
+    within("the program", program).await.unwrap();
+    let client = Client::connect(&address).await.unwrap();
+    within("the empty group", async {
+        while !client.admin().describe_group("g").await.unwrap().members.is_empty() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    })
+    .await;
     broker.stop().await;
 }
 
