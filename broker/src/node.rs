@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::metrics::Metrics;
+use crate::net::busy_poll::Poller;
 use crate::partitions::open::LocalReplicas;
 use crate::topic_creations::TopicCreations;
 use crate::transactions::progress::Transactions;
@@ -55,6 +56,8 @@ pub(crate) struct Node {
     /// Limits how many large produced batches are validated at the same time. Validation may decompress and recompress
     /// a batch.
     pub(crate) checks: Arc<Semaphore>,
+    /// Keeps a socket thread awake between small writes; `None` if `storage.busy_poll` is off.
+    pub(crate) poller: Option<Arc<Poller>>,
     pub(crate) ready_since: Instant,
 }
 

@@ -35,6 +35,7 @@ mod new_replicas;
 mod opening;
 mod parked;
 mod peer;
+mod poll_backoff;
 mod port;
 mod raft_adapter;
 mod raft_log;
@@ -55,6 +56,7 @@ pub use handle::ReplicaHandle;
 pub use membership::{Membership, MembershipChange, MembershipError};
 pub use metrics::{FLUSH_BUCKETS, ShardMetrics};
 pub use peer::{GroupHeartbeat, GroupHeartbeatAnswer, HeartbeatEntry, PeerBody, PeerMessage};
+pub use poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
 pub use replica::{CannotOpen, Replica, ReplicaConfig};
 pub use reply::{Permit, Reply};
 pub use request::{

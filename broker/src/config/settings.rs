@@ -211,7 +211,7 @@ pub struct OidcConfig {
 pub struct StorageConfig {
     /// Number of threads that run replicas; 0 stands for half of the machine's cores.
     pub shards: usize,
-    /// Whether these threads look for the next request for a moment after a small write, instead of sleeping at once.
+    /// Whether threads look for more work for a moment after a small write, instead of sleeping at once.
     pub busy_poll: bool,
     /// Number of threads that flush logs to disk.
     pub flush_threads: usize,

@@ -38,6 +38,7 @@ use super::stream_guard::StreamGuard;
 use super::{caller, parse_tp, unreadable};
 use crate::access::{Caller, Usage};
 use crate::metrics::Api;
+use crate::net::busy_poll::BusyPoll;
 use crate::net::receiving::CallReservations;
 use crate::node::Node;
 use crate::records::write::{Write, Writer};
@@ -72,6 +73,7 @@ struct ProduceSession {
     writer: Writer<Sender>,
     answers: Arc<Answers>,
     guard: StreamGuard,
+    busy_poll: BusyPoll,
     /// Result with which the stream ends once all requests are answered. `None` while the session still reads new
     /// requests.
     ending: Option<Result<(), Error>>,
@@ -110,6 +112,7 @@ impl ProduceSession {
     fn new(node: Arc<Node>, caller: Caller, requests: ProduceRequests, held: CallReservations) -> Self {
         Self {
             guard: StreamGuard::new(&node, &caller),
+            busy_poll: BusyPoll::new(node.poller.clone()),
             writer: Writer::new(Arc::clone(&node), caller, answer),
             node,
             requests,
@@ -170,7 +173,11 @@ impl ProduceSession {
             pb::Acks::Quorum | pb::Acks::Unspecified => Acks::Quorum,
         };
         self.holds_last = true;
-        self.answers.state.lock().in_flight += 1;
+        let mut state = self.answers.state.lock();
+        let is_alone = state.in_flight == 0 && state.ready.is_empty();
+        state.in_flight += 1;
+        drop(state);
+        self.busy_poll.received(request.batch.len(), is_alone);
         let sender = Sender { request_id: request.request_id, acks, answers: Arc::clone(&self.answers) };
         match parse_tp(&request.topic_id, request.partition) {
             Ok(tp) => self.writer.write(Write {
@@ -197,6 +204,8 @@ impl Stream for ProduceSession {
         let mut state = session.answers.state.lock();
         if !state.ready.is_empty() {
             let results = std::mem::take(&mut state.ready);
+            drop(state);
+            session.busy_poll.answered();
             return Poll::Ready(Some(Ok(pb::ProduceResponse {
                 results,
                 throttled_ms: session.guard.take_throttled_ms(),

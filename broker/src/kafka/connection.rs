@@ -39,6 +39,7 @@ use super::session::Session;
 use super::throttle::Throttle;
 use crate::access::Usage;
 use crate::net::buffer_space::Reserved;
+use crate::net::busy_poll::BusyPoll;
 use crate::net::connections::{CallGuard, ConnectionCalls};
 use crate::records::write::Writer;
 
@@ -82,6 +83,7 @@ struct Connection {
     next: Option<Arrived>,
     /// Pause imposed on a client that has exceeded a quota. No request of this connection starts during the pause.
     throttle: Throttle,
+    busy_poll: BusyPoll,
 }
 
 /// Serves a client until it closes the connection, or until the broker shuts down. Logs the reason if the broker closes
@@ -118,6 +120,7 @@ impl Connection {
         let writer = Writer::new(Arc::clone(&server.node), session.caller().clone(), Producing::answer);
         Self {
             software: server.metrics.software(""),
+            busy_poll: BusyPoll::new(server.node.poller.clone()),
             server,
             session,
             calls,
@@ -166,6 +169,7 @@ impl Connection {
                     let error = response.as_ref().map_or(ErrorCode::NONE, Frame::first_error);
                     self.server.metrics.handled(&self.software, api, version, arrived, error);
                     if let Some(response) = response {
+                        self.busy_poll.answered();
                         let holds_space =
                             frames.holds_space() || self.next.as_ref().is_some_and(|next| !next.reserved.is_empty());
                         self.send(write, response, holds_space).await?;
@@ -304,6 +308,7 @@ impl Connection {
             (ApiKey::Produce, Some(body)) => {
                 let request: ProduceRequest = body.decode()?;
                 let (is_answered, throttle) = (request.acks != 0, call.throttle);
+                self.busy_poll.received(bytes, is_answered && self.open.is_empty());
                 let written = self.producing.begin(call, request, reserved);
                 let handled = written.map(move |mut written| match written.error {
                     Some(error) if !is_answered => Err(Closed::Refused(error.message)),

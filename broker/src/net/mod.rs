@@ -4,6 +4,7 @@
 pub(crate) mod acceptor;
 pub(crate) mod admission;
 pub(crate) mod buffer_space;
+pub(crate) mod busy_poll;
 pub(crate) mod connections;
 pub(crate) mod guarded_calls;
 pub(crate) mod listener;

@@ -321,6 +321,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         metrics,
         disk_space,
         checks: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
+        poller: config.storage.busy_poll.then(Arc::default),
         ready_since: Instant::now(),
         config,
     });

@@ -6,49 +6,40 @@
 
 use std::time::Duration;
 
+use crate::poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
+
 /// Maximum time for which a shard polls before it sleeps.
 pub(crate) const POLL_MAX: Duration = Duration::from_micros(250);
-/// Size up to which a write counts as small. For a larger one, waking a thread is a small part of the work.
-const SMALL_BYTES_MAX: usize = 16 << 10;
-/// Maximum number of chances to poll that are skipped after a poll found nothing.
-const SKIPS_MAX: u32 = 255;
 
 #[derive(Debug, Default)]
 pub(crate) struct Polling {
     /// Whether the shard's last write since its last wait was small.
     follows_small_write: bool,
-    /// Number of chances that were to be skipped after the last poll. 0 if that poll found a message.
-    skips: u32,
-    skips_left: u32,
+    backoff: PollBackoff,
 }
 
 impl Polling {
     /// Notes that the shard has received a batch of `bytes` bytes.
     pub(crate) fn note_write(&mut self, bytes: usize) {
-        self.follows_small_write = bytes <= SMALL_BYTES_MAX;
+        self.follows_small_write = bytes <= POLLED_WRITE_BYTES_MAX;
     }
 
     /// Returns whether to poll before the next sleep. Call it once per wait. A shard that `awaits_flush` does not poll,
     /// because its client cannot go on before the flush.
     pub(crate) fn is_due(&mut self, awaits_flush: bool) -> bool {
-        if !std::mem::take(&mut self.follows_small_write) || awaits_flush {
-            return false;
-        }
-        let is_due = self.skips_left == 0;
-        self.skips_left = self.skips_left.saturating_sub(1);
-        is_due
+        std::mem::take(&mut self.follows_small_write) && !awaits_flush && self.backoff.is_due()
     }
 
     /// Notes whether a poll has found a message.
     pub(crate) fn polled(&mut self, has_found: bool) {
-        self.skips = if has_found { 0 } else { (2 * self.skips + 1).min(SKIPS_MAX) };
-        self.skips_left = self.skips;
+        self.backoff.polled(has_found);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::poll_backoff::SKIPS_MAX;
 
     /// Returns how often the shard polls during `writes` small writes.
     fn polls(polling: &mut Polling, writes: u32, has_found: bool) -> u32 {
