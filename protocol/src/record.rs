@@ -8,6 +8,7 @@
 //! ```
 
 pub mod cleaning;
+mod shortcut;
 
 use std::io::Read;
 
@@ -319,7 +320,7 @@ pub(crate) fn seal(mut batch: Vec<u8>, header: &BatchHeader) -> Bytes {
 }
 
 /// Positions of one record's parts within the batch's decompressed records.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Parts {
     timestamp_delta: i64,
     offset_delta: i32,
@@ -329,20 +330,25 @@ struct Parts {
     headers_at: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Span {
     at: usize,
     bytes: usize,
 }
 
 /// A forward reader of record bytes, from memory or from a decompressing stream.
-trait Source {
+trait Source: Sized {
     /// Returns the next byte.
     fn byte(&mut self) -> Result<u8, SourceError>;
     /// Advances the reader by `bytes` bytes without returning them.
     fn skip(&mut self, bytes: usize) -> Result<(), SourceError>;
     /// Returns the number of bytes read so far.
     fn position(&self) -> usize;
+    /// Reads and checks one record, and returns the positions of its parts.
+    #[inline(always)]
+    fn record(&mut self) -> Result<Parts, SourceError> {
+        parts(self)
+    }
 }
 
 enum SourceError {
@@ -391,6 +397,13 @@ impl Source for Slice<'_> {
     #[inline(always)]
     fn position(&self) -> usize {
         self.at
+    }
+
+    #[inline(always)]
+    fn record(&mut self) -> Result<Parts, SourceError> {
+        let Some((parts, next)) = shortcut::read(self.bytes, self.at) else { return parts(self) };
+        self.at = next;
+        Ok(parts)
     }
 }
 
@@ -532,7 +545,7 @@ fn header(source: &mut impl Source, end: usize) -> Result<(Span, Option<Span>), 
     Ok((key, nullable(source, end)?))
 }
 
-/// Reads and checks one record, and returns the positions of its parts.
+/// Reads and checks one record, and returns the positions of its parts. A new check belongs in [`shortcut`] too.
 #[inline(always)]
 fn parts(source: &mut impl Source) -> Result<Parts, SourceError> {
     let length = varint(source)?;
@@ -602,7 +615,7 @@ fn walk_source(
     let mut max_timestamp = i64::MIN;
     for record in 0..header.record_count {
         let start = source.position();
-        let parts = match parts(source) {
+        let parts = match source.record() {
             Ok(parts) => parts,
             // The data ended between two records: the count is wrong, the records are not.
             Err(SourceError::Record(RecordError::CutShort)) if source.position() == start => {
@@ -755,7 +768,7 @@ impl RecordIter {
         }
         let record = self.next;
         let mut source = Slice { bytes: &self.records, at: self.at };
-        match parts(&mut source) {
+        match source.record() {
             Ok(parts) => {
                 self.at = source.at;
                 self.next += 1;
