@@ -64,7 +64,7 @@ impl Coordinator {
 
     /// Returns the coordinator's most likely address without asking the brokers; `None` if it was never found.
     ///
-    /// This may be an address at which a call failed, because often only the connection broke.
+    /// This may be an address at which a call failed: the coordinator is usually still there after a connection breaks.
     pub(crate) fn likely_address(&self) -> Option<ServerAddress> {
         let known = locked(&self.known).clone();
         known.or_else(|| locked(&self.last_failed).clone())

@@ -2,19 +2,19 @@
 
 /// Size up to which a write is worth polling for. For a larger one, waking a thread is a small part of the work.
 pub const POLLED_WRITE_BYTES_MAX: usize = 16 << 10;
-/// Maximum number of chances to poll that are skipped after a poll found nothing.
+/// Maximum number of waits without polling after a poll has found nothing.
 pub(crate) const SKIPS_MAX: u32 = 255;
 
-/// Decides which chances to poll are taken. Each poll that finds nothing doubles the number that are skipped.
+/// Decides during which waits a thread polls. Each poll that finds nothing doubles the number of waits that are skipped.
 #[derive(Debug, Default)]
 pub struct PollBackoff {
-    /// Number of chances that were to be skipped after the last poll. 0 if that poll found a message.
+    /// Number of waits between the last poll and the next one. 0 if the last poll found a message.
     skips: u32,
     skips_left: u32,
 }
 
 impl PollBackoff {
-    /// Returns whether to poll now. Call it once per chance.
+    /// Returns whether to poll now. Call it once per wait.
     pub fn is_due(&mut self) -> bool {
         let is_due = self.skips_left == 0;
         self.skips_left = self.skips_left.saturating_sub(1);

@@ -295,8 +295,8 @@ pub const KEYS: &[Key] = &[
         storage.busy_poll,
         parsed,
         shown,
-        "After a small write, these threads and one thread for sockets look for more work for up to 0.5 ms before \
-         they sleep. Lowers latency; thousands of small writes per second then keep a core busy for each thread."
+        "After a small write, threads look for more work for up to 0.5 ms before they sleep. Lowers latency. \
+         Thousands of small writes per second can then keep `storage.shards` cores busy, and one more."
     ),
     key!(
         "storage.flush_threads",

@@ -1,4 +1,4 @@
-//! Keeps a socket thread awake for a client that sends one small write after another.
+//! Keeps a thread that serves sockets awake for a client that sends one small write after another.
 //!
 //! The thread would sleep twice per write: until the answer is ready, and until the next request arrives. In a virtual
 //! machine, waking it can take longer than the write. So it looks at its sockets in a loop instead, which is called
@@ -29,7 +29,7 @@ impl Poller {
 
     async fn run(self: Arc<Self>) {
         loop {
-            // Tokio runs all other tasks, and looks at its sockets without sleeping.
+            // Tokio runs all other tasks. It also looks at the sockets, unless another of its threads waits for them.
             tokio::task::yield_now().await;
             if self.until.lock().take_if(|until| *until <= Instant::now()).is_some() {
                 return;
@@ -40,7 +40,7 @@ impl Poller {
     }
 }
 
-/// Follows the writes on one stream or connection, and starts the [`Poller`] when that is likely to pay.
+/// Follows the writes on one stream or connection, and starts the [`Poller`] when that is likely to help.
 #[derive(Debug)]
 pub(crate) struct BusyPoll {
     /// `None` if `storage.busy_poll` is off.
@@ -53,7 +53,7 @@ impl BusyPoll {
         Self { poller, waits: Waits::default() }
     }
 
-    /// Notes that a write of `bytes` bytes has arrived. It `is_alone` if all earlier requests are answered.
+    /// Notes that a write of `bytes` bytes has arrived. `is_alone` says whether all earlier requests are answered.
     pub(crate) fn received(&mut self, bytes: usize, is_alone: bool) {
         self.change(|waits, now| waits.received(is_alone && bytes <= POLLED_WRITE_BYTES_MAX, now));
     }
@@ -95,11 +95,15 @@ impl Waits {
     }
 
     fn answered(&mut self, now: Instant) {
-        let polled_for_answer = self.polls_until.take();
+        let polled_until = self.polls_until.take();
         if !std::mem::take(&mut self.awaits_answer) {
+            // If there was a poll, it was for the next write, and another kind of request came instead.
+            if polled_until.is_some() {
+                self.requests.polled(false);
+            }
             return;
         }
-        if let Some(until) = polled_for_answer {
+        if let Some(until) = polled_until {
             self.answers.polled(now < until);
         }
         self.polls_until = self.requests.is_due().then(|| now + POLL_MAX);
@@ -137,6 +141,18 @@ mod tests {
         assert!(slow_client.0 <= 1 && slow_client.1 < 15, "{slow_client:?}");
         let quick_again = polls(&mut waits, &mut now, SHORT, SHORT);
         assert!(quick_again.0 > 450 && quick_again.1 > 700, "{quick_again:?}");
+    }
+
+    #[test]
+    fn other_requests_between_the_writes_make_polls_rare() {
+        let (mut waits, now, mut polls) = (Waits::default(), Instant::now(), 0);
+        for _ in 0..1000 {
+            waits.received(true, now);
+            waits.answered(now);
+            polls += u32::from(waits.polls_until.is_some());
+            waits.answered(now);
+        }
+        assert!(polls < 15, "{polls}");
     }
 
     #[tokio::test]
