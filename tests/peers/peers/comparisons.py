@@ -41,6 +41,7 @@ def reading(turns):
         return turns.take(
             # Iggy stores some 60 bytes with each record.
             copies=1 + 64 / size,
+            is_close_call=size == 100,
             flowstone=lambda context: flowstone.write_and_read(context, *work, *RELAXED),
             iggy=lambda context: iggy.write_and_read(context, turns.megabytes, size),
         ).values()
@@ -73,15 +74,18 @@ def latency(turns):
 def full_load(turns):
     """Latency of a producer that sends as fast as it can, and its throughput beside no pacing and beside NATS."""
     work = load(turns.megabytes)
-    ours, unpaced, theirs = turns.take(
-        flowstone=lambda context: flowstone.write(context, *work),
-        unpaced=lambda context: flowstone.write(context, *work, "--unpaced"),
-        nats=lambda context: nats.write(context, turns.megabytes // 4),
+
+    def write(context, *options):
+        return flowstone.write(context, *work, *options)
+
+    ours, unpaced = turns.take(
+        is_close_call=True, flowstone=write, unpaced=lambda context: write(context, "--unpaced")
     ).values()
     yield Row("4", "in, full load, MB/s", ours["MB/s"], "`--unpaced`", unpaced["MB/s"], at_least(0.95))
     yield Row("4", "the same, p50, ms", ours["p50"], wanted=at_most(10))
     yield Row("4", "the same, p99, ms", ours["p99"], wanted=at_most(50))
     yield Row("", "the same with `--unpaced`, p50, ms", unpaced["p50"])
+    ours, theirs = turns.take(flowstone=write, nats=lambda context: nats.write(context, turns.megabytes // 4)).values()
     yield Row("", "in, full load, MB/s", ours["MB/s"], "NATS, not flushed, four clients", theirs["MB/s"])
 
 
@@ -97,7 +101,10 @@ def transactions(turns):
     for flush_ms in (0, *SLOW_FLUSHES_MS):
         with flowstone.slow_disk(flush_ms) if flush_ms else contextlib.nullcontext():
             ours, plain = turns.take(
-                copies=3, transactions=lambda context: write(context, "--commit-every", "100ms"), plain=write
+                copies=3,
+                is_close_call=flush_ms == SLOW_FLUSHES_MS[0],
+                transactions=lambda context: write(context, "--commit-every", "100ms"),
+                plain=write,
             ).values()
         disk = f", {flush_ms} ms more per flush" if flush_ms else ""
         what = f"transactions of 100 ms, three replicas{disk}, MB/s"
@@ -164,7 +171,9 @@ def kafka_tools(turns):
 
 def protocols(turns):
     """Kafka's protocol beside gRPC on one broker, with clients that only move prepared batches."""
-    [got] = turns.take(flowstone=lambda context: flowstone.protocols(context, turns.megabytes)).values()
+    [got] = turns.take(
+        is_close_call=True, flowstone=lambda context: flowstone.protocols(context, turns.megabytes)
+    ).values()
     for way, bound in (("in", 0.95), ("out", 1)):
         what = f"Kafka's protocol, prepared batches: {way}, MB/s"
         yield Row("9", what, got[f"{way}: Kafka's protocol"], "gRPC", got[f"{way}: gRPC"], at_least(bound))

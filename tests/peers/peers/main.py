@@ -24,7 +24,7 @@ def main():
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="comparisons to run (default: all)")
-    parser.add_argument("--turns", type=int, default=5, help="turns after the warm-up (default: 5)")
+    parser.add_argument("--turns", type=int, default=5, help="turns; close calls get three times as many (default: 5)")
     parser.add_argument("--megabytes", type=int, default=1000, help="MB per run; `relaxed` doubles it (default: 1000)")
     parser.add_argument("--dir", type=Path, default=REPOSITORY / "target", help="folder for data (default: target)")
     options = parser.parse_args()

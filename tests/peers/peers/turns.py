@@ -13,6 +13,8 @@ from harness import Context, Skipped
 
 # Memory that brokers and clients need besides the page cache.
 SPARE_MEGABYTES = 600
+# Comparisons whose ratio lies within the machine's noise of its goal get this many times the turns.
+CLOSE_CALL_FACTOR = 3
 
 
 class Turns:
@@ -32,7 +34,7 @@ class Turns:
             shutil.rmtree(directory)
             os.sync()
 
-    def take(self, copies=1, **measurements):
+    def take(self, copies=1, is_close_call=False, **measurements):
         """Runs all measurements once per turn, and returns their figures as `figures[name][key][turn]`.
 
         A measurement is a function from a `Context` to a dictionary of numbers. One that raises `Skipped` has no
@@ -41,7 +43,7 @@ class Turns:
         """
         figures = {name: collections.defaultdict(list) for name in measurements}
         order = collections.deque(measurements)
-        for turn in range(self.count + 1):
+        for turn in range(self.count * (CLOSE_CALL_FACTOR if is_close_call else 1) + 1):
             for name in list(order):
                 try:
                     with self.context() as context:
