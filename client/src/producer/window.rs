@@ -23,7 +23,8 @@ const BYTES_MIN: usize = 1 << 20;
 /// Latency without a queue from which a disk or network counts as slow.
 const SLOW_FROM: Duration = Duration::from_millis(4);
 /// Least allowed latency. A shorter queue runs empty whenever one of the threads on the way has to wait for a core.
-pub(crate) const ALLOWED_MIN: Duration = Duration::from_millis(6);
+/// A longer one would raise the median latency at 1 GB/s to 10 ms.
+pub(crate) const ALLOWED_MIN: Duration = Duration::from_micros(7_500);
 /// The same for a transactional producer. It needs a longer queue to keep working while the brokers end its previous
 /// transaction. In return, a commit at full load waits for that queue.
 pub(crate) const ALLOWED_MIN_IN_TRANSACTIONS: Duration = Duration::from_millis(50);
