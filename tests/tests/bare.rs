@@ -33,6 +33,15 @@ fn ingest_prints_rate() {
 }
 
 #[test]
+fn copies_print_rate_latency_and_commits() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let told = bare(folder.path(), &["copies", "--mib", "9", "--window-mib", "2", "--commit-every-ms", "0"]);
+    assert_eq!(told["commits"], 9);
+    let of = |name: &str| told[name].as_f64().expect("a figure");
+    assert!(of("mb_per_second") > 0.0 && 0.0 < of("p50_ms") && of("p50_ms") < of("seconds") * 1000.0, "{told}");
+}
+
+#[test]
 fn pingpong_prints_latencies() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let told = bare(folder.path(), &["pingpong", "--round-trips", "50"]);

@@ -13,6 +13,10 @@ from .turns import say, touch_memory
 ROUND_TRIPS = 5000
 # Milliseconds that are added to each flush. Goal 5 was set on a disk with about 2 ms per flush.
 SLOW_FLUSHES_MS = (2, 4)
+# MiB that `bare` has under way in place of a paced producer. That is 10 ms, the bound of goal 4, at 1700 MB/s.
+BARE_WINDOW_MIB = 16
+# The same in place of `--unpaced`: the size of a producer's buffer.
+BUFFER_MIB = 64
 
 
 def relaxed(turns):
@@ -78,13 +82,23 @@ def full_load(turns):
     def write(context, *options):
         return flowstone.write(context, *work, *options)
 
-    ours, unpaced = turns.take(
-        is_close_call=True, flowstone=write, unpaced=lambda context: write(context, "--unpaced")
+    def bare(window_mib):
+        return lambda context: flowstone.bare_copies(context, turns.megabytes, 1, "--window-mib", window_mib)
+
+    ours, unpaced, bare_paced, bare_unpaced = turns.take(
+        is_close_call=True,
+        flowstone=write,
+        unpaced=lambda context: write(context, "--unpaced"),
+        bare_paced=bare(BARE_WINDOW_MIB),
+        bare_unpaced=bare(BUFFER_MIB),
     ).values()
     yield Row("4", "in, full load, MB/s", ours["MB/s"], "`--unpaced`", unpaced["MB/s"], at_least(0.95))
     yield Row("4", "the same, p50, ms", ours["p50"], wanted=at_most(10))
     yield Row("4", "the same, p99, ms", ours["p99"], wanted=at_most(50))
     yield Row("", "the same with `--unpaced`, p50, ms", unpaced["p50"])
+    what = f"bare in Flowstone's place: {BARE_WINDOW_MIB} MiB under way, MB/s"
+    yield Row("", what, bare_paced["MB/s"], f"{BUFFER_MIB} MiB", bare_unpaced["MB/s"])
+    yield Row("", "the same, p50, ms", bare_paced["p50"])
     ours, theirs = turns.take(flowstone=write, nats=lambda context: nats.write(context, turns.megabytes // 4)).values()
     yield Row("", "in, full load, MB/s", ours["MB/s"], "NATS, not flushed, four clients", theirs["MB/s"])
 
@@ -98,18 +112,24 @@ def transactions(turns):
         flowstone.bench(cluster, "produce", "--records", 1, "--commit-every", "100ms")
         return flowstone.produce(cluster, *load(turns.megabytes), *options)
 
+    def bare(*options):
+        return lambda context: flowstone.bare_copies(context, turns.megabytes, 3, *options)
+
     for flush_ms in (0, *SLOW_FLUSHES_MS):
+        measurements = {"transactions": lambda context: write(context, "--commit-every", "100ms"), "plain": write}
+        if flush_ms:
+            # Flowstone's producer, too, has more under way in transactions than without them.
+            measurements["bare_commits"] = bare("--window-mib", BUFFER_MIB, "--commit-every-ms", 100)
+            measurements["bare"] = bare("--window-mib", BARE_WINDOW_MIB)
         with flowstone.slow_disk(flush_ms) if flush_ms else contextlib.nullcontext():
-            ours, plain = turns.take(
-                copies=3,
-                is_close_call=flush_ms == SLOW_FLUSHES_MS[0],
-                transactions=lambda context: write(context, "--commit-every", "100ms"),
-                plain=write,
-            ).values()
+            figures = turns.take(copies=3, is_close_call=True, **measurements)
+        ours, plain = figures["transactions"], figures["plain"]
         disk = f", {flush_ms} ms more per flush" if flush_ms else ""
         what = f"transactions of 100 ms, three replicas{disk}, MB/s"
         yield Row("5", what, ours["MB/s"], "none", plain["MB/s"], at_least(0.9))
         if flush_ms:
+            what = "bare in Flowstone's place: a commit every 100 ms, MB/s"
+            yield Row("", what, figures["bare_commits"]["MB/s"], "none", figures["bare"]["MB/s"])
             yield CoresRow("5", f"transactions{disk}", ours)
             yield CoresRow("", "the same without transactions", plain)
 

@@ -62,9 +62,10 @@ def bare_one_by_one(context, records):
     return {name: latency[name] for name in ("p50", "p99")}
 
 
-def bare_copies(context, megabytes, count):
-    options = ["--mib", megabytes * 1_000_000 >> 20, "--count", count, "--dir", context.directory, "-o", "json"]
-    return {"MB/s": json.loads(context.run([_beside_flowstone("bare"), "copies", *options]))["mb_per_second"]}
+def bare_copies(context, megabytes, count, *options):
+    options = ["--mib", megabytes * 1_000_000 >> 20, "--count", count, *options, "--dir", context.directory]
+    report = json.loads(context.run([_beside_flowstone("bare"), "copies", *options, "-o", "json"]))
+    return {"MB/s": report["mb_per_second"], "p50": report["p50_ms"]}
 
 
 def protocols(context, megabytes):

@@ -4,7 +4,7 @@
 //! - `bare ingest` receives data over the loopback interface. It appends 1 MiB at a time to one of 8 files, and flushes
 //!   (`fdatasync`) the file before it reads more.
 //! - `bare copies` forwards such data between threads that stand for brokers. Each stores it, and flushes in the
-//!   background.
+//!   background. The producer can wait for these flushes as a paced or transactional one does.
 //! - `bare pingpong` receives one record at a time on a gRPC stream. A writing thread appends the record to a file that
 //!   was filled with zeros in advance, flushes the file, and answers.
 //!
@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod copies;
+mod producer;
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -41,6 +42,8 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
+
+use crate::producer::{Sent, Waits};
 
 /// Number of bytes that are received, appended and flushed at once.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -78,6 +81,12 @@ enum Command {
         /// Number of copies, with that of the leader.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
         count: u8,
+        /// Maximum MiB that are sent but not yet flushed by a majority of the copies; no limit by default.
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+        window_mib: Option<u16>,
+        /// Commit after this many milliseconds: wait until all is flushed, and then for the flush of a decision.
+        #[arg(long)]
+        commit_every_ms: Option<u64>,
         #[command(flatten)]
         options: Options,
     },
@@ -130,13 +139,16 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Ingest { mib, files, options } => {
             let folder = Folder::new(options.dir.as_deref())?;
             let took = ingest(&folder.0, mib, files, !options.no_flush)?;
-            print_rate(mib, files, took, "flushed 1 MiB at a time", &options);
+            print_rate(mib, files, took, None, "flushed 1 MiB at a time", &options);
         }
-        Command::Copies { mib, count, options } => {
+        Command::Copies { mib, count, window_mib, commit_every_ms, options } => {
             let folder = Folder::new(options.dir.as_deref())?;
-            let took = copies::store(&folder.0, mib, count, !options.no_flush)?;
+            let waits =
+                Waits { window: window_mib.map(usize::from), commit_every: commit_every_ms.map(Duration::from_millis) };
+            let (took, sent) = copies::store(&folder.0, mib, count, !options.no_flush, waits)?;
             let how = format!("{count} copies, flushed in the background");
-            print_rate(mib, copies::FILES * u64::from(count), took, &how, &options);
+            let files = copies::FILES as u64 * u64::from(count);
+            print_rate(mib, files, took, Some(&sent), &how, &options);
         }
         Command::Pingpong { round_trips, size, options } => {
             let folder = Folder::new(options.dir.as_deref())?;
@@ -171,13 +183,16 @@ fn run(command: Command) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints the throughput of sending `mib` MiB. `flushed` says how the files were flushed, if they were.
-fn print_rate(mib: u64, files: u64, took: Duration, flushed: &str, options: &Options) {
+/// Prints the throughput of sending `mib` MiB, and what the producer has measured, if anything. `flushed` says how the
+/// files were flushed, if they were.
+fn print_rate(mib: u64, files: u64, took: Duration, sent: Option<&Sent>, flushed: &str, options: &Options) {
     let (bytes, seconds) = (mib * CHUNK_BYTES as u64, took.as_secs_f64());
     let mb_per_second = bytes as f64 / 1e6 / seconds;
+    let p50_ms = sent.map(|sent| sent.latency.as_secs_f64() * 1000.0);
     match options.output {
         Form::Table => print(&format!(
-            "{mb_per_second:.0} MB/s ({mib} MiB into {files} files in {seconds:.2} s, {})",
+            "{mb_per_second:.0} MB/s{} ({mib} MiB into {files} files in {seconds:.2} s, {})",
+            p50_ms.map(|ms| format!(", p50 {ms:.1} ms")).unwrap_or_default(),
             if options.no_flush { "not flushed" } else { flushed },
         )),
         Form::Json => print(
@@ -185,6 +200,8 @@ fn print_rate(mib: u64, files: u64, took: Duration, flushed: &str, options: &Opt
                 "bytes": bytes,
                 "seconds": seconds,
                 "mb_per_second": mb_per_second,
+                "p50_ms": p50_ms,
+                "commits": sent.map_or(0, |sent| sent.commits),
                 "files": files,
                 "flush": !options.no_flush,
             })
