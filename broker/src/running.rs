@@ -254,7 +254,8 @@ impl BrokerTasks {
 
 impl Drop for BrokerTasks {
     fn drop(&mut self) {
-        for end in [&self.stopping, &self.drain, &self.cut, &self.stop_admin] {
+        // `stopping` stays false. Otherwise a last heartbeat might announce a clean shutdown before its task is aborted.
+        for end in [&self.drain, &self.cut, &self.stop_admin] {
             end.send_replace(true);
         }
         if let Some(network) = &self.network {
