@@ -193,7 +193,7 @@ pub(crate) async fn run(args: ProduceArgs, common: &Common) -> Outcome {
             sent.say_stored(&args.topic, is_file, began.elapsed());
             return sent.outcome(end);
         }
-        AnyProducer::Transactional(producer) => producer,
+        AnyProducer::Transactional(producer) => *producer,
     };
     let id = args.transactional_id.as_deref().unwrap_or_default();
     let transaction = producer.begin().await?;
@@ -235,7 +235,7 @@ struct Setup {
 
 enum AnyProducer {
     Plain(Producer),
-    Transactional(TransactionalProducer),
+    Transactional(Box<TransactionalProducer>),
 }
 
 async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcome<Setup> {
@@ -255,7 +255,7 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
         None => AnyProducer::Plain(producer.build().await?),
         Some(id) => {
             let producer = producer.transactional_id(id).transaction_timeout(args.transaction_timeout);
-            AnyProducer::Transactional(producer.build().await?)
+            AnyProducer::Transactional(Box::new(producer.build().await?))
         }
     };
     Ok(Setup { input, client, producer, line_bytes_max: LINE_BYTES_MAX.max(message_bytes_max) })

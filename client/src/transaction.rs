@@ -1,6 +1,6 @@
 //! Transactions: records in many partitions and consumed offsets that are committed together or not at all.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -81,8 +81,18 @@ impl TransactionalBuilder {
         let identity = id.init().await?;
         let producer = self.producer.start(Some(identity), Some(name));
         let begun = AtomicBool::new(false);
-        Ok(TransactionalProducer { producer, id, identity, open: false, begun, retry_for: self.retry_for })
+        let (inherited, retry_for) = (BTreeSet::new(), self.retry_for);
+        Ok(TransactionalProducer { producer, id, identity, open: false, begun, inherited, retry_for })
     }
+}
+
+/// How a transaction ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    Abort,
+    Commit,
+    /// The commit begins the next transaction, with the same partitions.
+    CommitAndBegin,
 }
 
 /// A transactional id and its coordinator, which assigns a producer id and epoch for each transaction.
@@ -118,8 +128,9 @@ impl TransactionalId {
 
     /// Commits or aborts the transaction that runs under `identity` (a producer id and epoch). Returns the producer id
     /// and epoch for the next transaction. The request is idempotent.
-    async fn end(&self, identity: Identity, commit: bool) -> Result<Identity> {
-        let request = pb::EndTransactionRequest { transaction: Some(self.reference(identity)), commit };
+    async fn end(&self, identity: Identity, end: End) -> Result<Identity> {
+        let (commit, begin_next) = (end != End::Abort, end == End::CommitAndBegin);
+        let request = pb::EndTransactionRequest { transaction: Some(self.reference(identity)), commit, begin_next };
         let answer = self
             .coordinator
             .call(|coordinator| {
@@ -135,9 +146,9 @@ impl TransactionalId {
 
     /// Commits the transaction that runs under `identity` (a producer id and epoch), retrying until `deadline`. Returns
     /// the producer id and epoch for the next transaction.
-    async fn commit(&self, identity: Identity, deadline: Instant) -> Result<Identity> {
+    async fn commit(&self, identity: Identity, end: End, deadline: Instant) -> Result<Identity> {
         loop {
-            match self.end(identity, true).await {
+            match self.end(identity, end).await {
                 Err(error) if error.is_retriable() && Instant::now() < deadline => {
                     tracing::debug!(%error, "no response to the transaction's commit; retrying");
                 }
@@ -157,10 +168,10 @@ impl TransactionalId {
     /// for the next transaction. The returned `bool` is true if the abort came too late: an earlier commit had
     /// succeeded, but its response was lost.
     async fn abort(&self, identity: Identity) -> Result<(Identity, bool)> {
-        let next = match self.end(identity, false).await {
+        let next = match self.end(identity, End::Abort).await {
             // The transaction is already committed. Repeating the commit returns the next identity.
             Err(error) if error.code() == ErrorCode::InvalidTransactionState => {
-                return Ok((self.end(identity, true).await?, true));
+                return Ok((self.end(identity, End::Commit).await?, true));
             }
             // The transactional id was unused for so long that the cluster deleted it.
             Err(error) if error.code() == ErrorCode::UnknownTransaction => self.init().await,
@@ -219,9 +230,10 @@ pub struct TransactionalProducer {
     identity: Identity,
     /// Whether a transaction has begun and is not known to have ended.
     open: bool,
-    /// Whether records or offsets were sent in the current transaction. If not, the transaction can end without
-    /// contacting the coordinator.
+    /// Whether the coordinator may know the current transaction. If not, the transaction can end without contacting it.
     begun: AtomicBool,
+    /// Topics and partitions that the last commit request has passed on to the transaction after it.
+    inherited: BTreeSet<(Arc<str>, i32)>,
     retry_for: Duration,
 }
 
@@ -276,8 +288,8 @@ impl TransactionalProducer {
             };
             let done = body(&transaction).await;
             let (error, owned) = match done {
-                Ok(value) => match transaction.finish(deadline).await {
-                    Ok(()) => return Ok(value),
+                Ok(value) => match transaction.finish(End::Commit, deadline).await {
+                    Ok(_) => return Ok(value),
                     Err(Unfinished::Aborted { error, owned }) => (error, owned),
                     Err(Unfinished::Fatal(error)) => return Err(error),
                 },
@@ -323,6 +335,9 @@ impl TransactionalProducer {
             true => self.id.abort(self.identity).await?,
             false => (self.identity, false),
         };
+        if !is_committed {
+            self.inherited.clear();
+        }
         self.next(identity);
         if is_committed {
             let message = "the previous transaction is committed, although its commit was not answered; continue with the \
@@ -332,11 +347,22 @@ impl TransactionalProducer {
         Ok(())
     }
 
+    /// Decides what the next transaction inherits, and returns the commit that brings this about. It inherits nothing if
+    /// an inherited partition got no record. Otherwise that partition would get markers for ever.
+    fn pass_on_partitions(&mut self, wanted: End) -> End {
+        let written = match wanted {
+            End::CommitAndBegin => self.producer.core().written_partitions(),
+            End::Commit | End::Abort => BTreeSet::new(),
+        };
+        self.inherited = if written.is_superset(&self.inherited) { written } else { BTreeSet::new() };
+        if self.inherited.is_empty() { End::Commit } else { End::CommitAndBegin }
+    }
+
     /// Records that the current transaction has ended. `identity` is the producer id and epoch for the next one.
     fn next(&mut self, identity: Identity) {
         self.identity = identity;
         self.producer.core().begin_transaction(identity);
-        self.begun.store(false, Ordering::SeqCst);
+        self.begun.store(!self.inherited.is_empty(), Ordering::SeqCst);
         self.open = false;
     }
 
@@ -402,6 +428,14 @@ enum Unfinished {
     Fatal(Error),
 }
 
+impl Unfinished {
+    fn into_error(self) -> Error {
+        match self {
+            Self::Aborted { error, .. } | Self::Fatal(error) => error,
+        }
+    }
+}
+
 /// Converts the error that made a transaction abort into the error for the caller. Retriable errors and an expired
 /// transactional id become `TRANSACTION_ABORTED`, because a new transaction may succeed. Other errors are returned
 /// unchanged.
@@ -413,7 +447,7 @@ fn aborted_by(error: Error) -> Error {
     Error::new(ErrorCode::TransactionAborted, message).caused_by(error)
 }
 
-impl Transaction<'_> {
+impl<'a> Transaction<'a> {
     /// Sends a record as part of the transaction, as [`Producer::send`] does. The [`Ack`] tells where the record is
     /// stored. `read_committed` consumers receive the record only after the transaction is committed.
     ///
@@ -466,27 +500,60 @@ impl Transaction<'_> {
     /// - `PRODUCER_FENCED` if another producer took over the transactional id, or an operator aborted the transaction.
     ///   If the answer to the commit was lost before that, the transaction may still be committed.
     pub async fn commit(self) -> Result<()> {
-        self.finish(Instant::now()).await.map_err(|unfinished| match unfinished {
-            Unfinished::Aborted { error, .. } | Unfinished::Fatal(error) => error,
-        })
+        self.finish(End::Commit, Instant::now()).await.map(drop).map_err(Unfinished::into_error)
+    }
+
+    /// Commits the transaction, as [`commit`](Self::commit) does, and returns the next one. For a producer that keeps
+    /// writing to the same partitions, this is faster than `commit` and [`begin`](TransactionalProducer::begin): the
+    /// next transaction inherits the partitions, so its first records need not wait for the coordinator.
+    ///
+    /// - The next transaction can time out before its first record. Before a pause, call `commit` instead.
+    /// - An inherited partition gets a marker, which takes an offset, even if it gets no record. The transaction after
+    ///   that inherits nothing. Inherited partitions count towards the limit of 10 000.
+    /// - If one partition fails before it has its marker, the next transaction cannot end until that partition is back.
+    ///   Meanwhile it holds up readers of committed records in the other partitions, even past its timeout.
+    ///
+    /// ```no_run
+    /// # async fn run(mut producer: flowstone_client::TransactionalProducer) -> flowstone_client::Result<()> {
+    /// let mut transaction = producer.begin().await?;
+    /// for number in 1..=1_000_000 {
+    ///     transaction.send(flowstone_client::Record::to("numbers").value(number.to_string())).await?;
+    ///     if number % 10_000 == 0 {
+    ///         transaction = transaction.commit_and_begin().await?;
+    ///     }
+    /// }
+    /// transaction.commit().await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit).
+    pub async fn commit_and_begin(self) -> Result<Transaction<'a>> {
+        let producer = self.finish(End::CommitAndBegin, Instant::now()).await.map_err(Unfinished::into_error)?;
+        producer.begin().await
     }
 
     /// Flushes and commits the transaction, retrying the commit until `deadline`. Aborts it if flushing fails or the
     /// commit fails with an abortable error.
-    async fn finish(self, deadline: Instant) -> std::result::Result<(), Unfinished> {
+    async fn finish(
+        self,
+        end: End,
+        deadline: Instant,
+    ) -> std::result::Result<&'a mut TransactionalProducer, Unfinished> {
         let prepared = self.prepare().await;
         let owned = self.is_owned();
         let producer = self.producer;
+        let end = producer.pass_on_partitions(end);
         let error = match prepared {
             Err(error) => error,
             Ok(()) if !producer.begun.load(Ordering::SeqCst) => {
                 producer.next(producer.identity);
-                return Ok(());
+                return Ok(producer);
             }
-            Ok(()) => match producer.id.commit(producer.identity, deadline).await {
+            Ok(()) => match producer.id.commit(producer.identity, end, deadline).await {
                 Ok(identity) => {
                     producer.next(identity);
-                    return Ok(());
+                    return Ok(producer);
                 }
                 // The transaction is not committed: it has ended, or the cluster does not know it. The next attempt
                 // gets another identity.

@@ -483,3 +483,98 @@ async fn consumer_built_right_after_a_commit_reads_the_transaction() {
         assert_eq!(committed(&client).await.len(), round * PARTITIONS as usize);
     }
 }
+
+/// Waits until the transaction of `a` is in this state, with these partitions.
+async fn until_described(client: &Client, state: TransactionState, partitions: i32) {
+    within("the transaction's state", async {
+        loop {
+            let summary = client.admin().describe_transaction("a").await.unwrap().summary;
+            if (summary.state, summary.partitions) == (state, partitions) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn commit_and_begin_passes_partitions_on_while_all_get_records() {
+    let (broker, client) = start(3).await;
+    let mut tx = build(&client, "a").await;
+    let mut open = tx.begin().await.unwrap();
+    let steps: [(&[i32], TransactionState, i32); 5] = [
+        (&[], TransactionState::Empty, 0),
+        (&[0, 1], TransactionState::Ongoing, 2),
+        (&[0, 1, 2], TransactionState::Ongoing, 3),
+        (&[0, 1], TransactionState::CompleteCommit, 0),
+        (&[2], TransactionState::Ongoing, 1),
+    ];
+    for (number, (partitions, state, inherited)) in steps.into_iter().enumerate() {
+        for partition in partitions {
+            drop(open.send(to(*partition, &number.to_string())).await.unwrap());
+        }
+        open = within("the commit", open.commit_and_begin()).await.unwrap();
+        until_described(&client, state, inherited).await;
+    }
+    // The last transaction is open at the coordinator, although it has no record.
+    within("the commit", open.commit()).await.unwrap();
+    until_described(&client, TransactionState::CompleteCommit, 0).await;
+    until_committed(&client, &["1", "2", "3", "1", "2", "3", "2", "4"]).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn abort_after_commit_and_begin_drops_only_the_second_transaction() {
+    let (broker, client) = start(1).await;
+    let mut tx = build(&client, "a").await;
+    for number in 0..20 {
+        let open = tx.begin().await.unwrap();
+        drop(open.send(to(0, &number.to_string())).await.unwrap());
+        let open = within("the commit", open.commit_and_begin()).await.unwrap();
+        drop(open.send(to(0, "aborted")).await.unwrap());
+        within("the flush", open.flush()).await.unwrap();
+        within("the abort", open.abort()).await.unwrap();
+    }
+    let wanted: Vec<String> = (0..20).map(|number| number.to_string()).collect();
+    until_committed(&client, &wanted.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn producer_continues_after_an_inherited_transaction_timed_out() {
+    let (broker, client) = start(1).await;
+    let builder = producer(&client, "a").transaction_timeout(Duration::from_secs(2));
+    let mut tx = within("a producer", builder.build()).await.unwrap();
+    let open = tx.begin().await.unwrap();
+    drop(open.send(to(0, "first")).await.unwrap());
+    let open = within("the commit", open.commit_and_begin()).await.unwrap();
+    until_described(&client, TransactionState::CompleteAbort, 0).await;
+    drop(open.send(to(0, "late")).await.unwrap());
+    let error = within("the commit", open.commit()).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Abortable, "{error}");
+    put(&mut tx, 0, "next").await.unwrap();
+    until_committed(&client, &["first", "next"]).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn unheard_commit_and_begin_is_reported_once() {
+    let (broker, client) = start(1).await;
+    let mut tx = build(&client, "a").await;
+    let open = tx.begin().await.unwrap();
+    within("the ack", open.send(to(0, "unheard")).await.unwrap()).await.unwrap();
+    {
+        let mut commit = std::pin::pin!(open.commit_and_begin());
+        assert!(commit.as_mut().now_or_never().is_none(), "it takes an answer");
+        until_committed(&client, &["unheard"]).await;
+    }
+    let told = put(&mut tx, 0, "unheard").await.unwrap_err();
+    assert_eq!(told.code(), ErrorCode::InvalidTransactionState, "{told}");
+    // An empty transaction ends the one that the unheard commit has begun.
+    within("the commit", tx.begin().await.unwrap().commit()).await.unwrap();
+    until_described(&client, TransactionState::CompleteCommit, 0).await;
+    put(&mut tx, 0, "last").await.unwrap();
+    until_committed(&client, &["unheard", "last"]).await;
+    broker.stop().await;
+}

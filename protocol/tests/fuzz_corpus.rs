@@ -183,7 +183,11 @@ fn requests() -> [(&'static str, Vec<u8>); 7] {
     [
         ("join_group", pb::SessionRequest { request: Some(pb::session_request::Request::Join(join)) }.encode_to_vec()),
         ("commit_offsets", commit.encode_to_vec()),
-        ("end_transaction", pb::EndTransactionRequest { transaction: Some(transaction), commit: true }.encode_to_vec()),
+        (
+            "end_transaction",
+            pb::EndTransactionRequest { transaction: Some(transaction), commit: true, begin_next: false }
+                .encode_to_vec(),
+        ),
         ("find_coordinators", find.encode_to_vec()),
         ("move_partition", movement.encode_to_vec()),
         ("appends", appends.encode_to_vec()),

@@ -60,6 +60,8 @@ pub enum Event<M: Machine> {
     Marker {
         /// Marker to append, which identifies the transaction and says whether it commits or aborts.
         marker: Marker,
+        /// Gets `Ok` as soon as this leader's log has the marker. Dropped if the marker is refused.
+        appended: Option<Reply<Result<(), Error>>>,
         /// Channel for the result, which is sent once the marker is committed.
         reply: Reply<Result<(), Error>>,
     },

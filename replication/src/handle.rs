@@ -150,7 +150,13 @@ impl<M: Machine> ReplicaHandle<M> {
     /// Errors: `PRODUCER_FENCED` if the producer has begun a later transaction, `NOT_COORDINATOR` if a newer
     /// coordinator has written a marker.
     pub fn marker(&self, marker: Marker, reply: Reply<Result<(), Error>>) {
-        self.send(Event::Marker { marker, reply });
+        self.send(Event::Marker { marker, appended: None, reply });
+    }
+
+    /// Does what [`Self::marker`] does. Also calls `appended` as soon as this leader's log has the marker, which may be
+    /// long before it is committed. `appended` is not called if the marker is refused.
+    pub fn marker_then(&self, marker: Marker, appended: Reply<Result<(), Error>>, reply: Reply<Result<(), Error>>) {
+        self.send(Event::Marker { marker, appended: Some(appended), reply });
     }
 
     /// Asks the replica to read committed record batches from its log. `reply` gets the result.

@@ -285,7 +285,7 @@ impl<M: Machine> Replica<M> {
             Event::Read { request, reply } => self.read(request, reply, fx),
             Event::ListOffset { query, reply } => self.list_offset(query, reply, fx),
             Event::Trim { to, reply } => self.trim(to, reply, fx),
-            Event::Marker { marker, reply } => self.marker(&marker, reply, now, fx),
+            Event::Marker { marker, appended, reply } => self.marker(&marker, appended, reply, now, fx),
             Event::ChangeMembership { change, reply } => self.propose_membership(change, reply, fx),
             Event::ReadIndex { reply } => self.linearize(Linearizable::Read { reply }, fx),
             Event::Group { reply } => fx.answers.push(Answer::Group { reply, result: Ok(self.group()) }),

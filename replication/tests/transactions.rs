@@ -137,16 +137,19 @@ fn write(shell: &mut Shell<OneProducer>, transactional: bool) -> i64 {
     answered(shell.produce((batch, header), Acks::Quorum)).unwrap().base_offset.get()
 }
 
-fn end(shell: &mut Shell<OneProducer>, epoch: i16, commit: bool) -> Answer<()> {
-    let marker = Marker {
+fn marker(epoch: i16, commit: bool) -> Marker {
+    Marker {
         producer_id: ProducerId::new(7),
         producer_epoch: ProducerEpoch::new(epoch),
         number: None,
         commit,
         coordinator_epoch: LeaderEpoch::new(1),
-    };
+    }
+}
+
+fn end(shell: &mut Shell<OneProducer>, epoch: i16, commit: bool) -> Answer<()> {
     let (reply, answer) = reply();
-    shell.step([Event::Marker { marker, reply }]);
+    shell.step([Event::Marker { marker: marker(epoch, commit), appended: None, reply }]);
     answer
 }
 
@@ -306,4 +309,26 @@ fn last_records_are_those_that_a_reader_receives() {
     };
     assert_eq!([1, 2, 3].map(|records| last(OffsetQuery::RecordsFromEnd(records))), [5, 4, 1]);
     assert_eq!([1, 2, 3].map(|records| last(OffsetQuery::UncommittedFromEnd(records))), [5, 4, 2]);
+}
+
+#[test]
+fn appended_marker_is_reported_before_its_flush() {
+    let place = place();
+    let mut shell = place.leader();
+    write(&mut shell, true);
+    for (epoch, is_accepted) in [(2, true), (1, false)] {
+        let ((appended, is_appended), (reply, answer)) = (reply(), reply());
+        let event = Event::Marker { marker: marker(epoch, true), appended: Some(appended), reply };
+        let effects = shell.replica.step([event], shell.now);
+        shell.perform(effects);
+        if is_accepted {
+            answered(is_appended).unwrap();
+            let answer = unanswered(answer);
+            shell.work();
+            answered(answer).unwrap();
+        } else {
+            assert_eq!(answered(answer).unwrap_err().code, ErrorCode::ProducerFenced);
+            assert!(is_appended.blocking_recv().is_err(), "dropped without an answer");
+        }
+    }
 }

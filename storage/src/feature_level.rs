@@ -36,3 +36,7 @@ pub const SMALL_SEGMENTS: u32 = 2;
 /// Minimum feature level for serving Kafka clients. These clients create state that older brokers cannot read: groups
 /// with client-side partition assignment, and transactions that do not bump the producer epoch.
 pub const KAFKA_CLIENTS: u32 = 2;
+
+/// Minimum feature level at which a commit may begin the producer's next transaction. An older coordinator would forget
+/// that transaction, and never end it.
+pub const COMMIT_BEGINS_NEXT: u32 = 2;

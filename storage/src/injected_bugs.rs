@@ -49,6 +49,8 @@ pub enum Bug {
     LoseMarkers,
     /// Injected bug: lets a transaction write to a partition that was never added to it at the transaction coordinator.
     WriteUnadded,
+    /// Injected bug: the coordinator forgets the transaction that a commit has begun.
+    ForgetNext,
     /// Injected bug: lets a new producer take over a transactional id while the previous transaction is still
     /// committing or aborting.
     KeepPreparing,
@@ -103,7 +105,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs that can be injected.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 45] = [
         Self::AckBeforeFlush,
         Self::VoteBeforeFlush,
         Self::ReleaseOutOfOrder,
@@ -126,6 +128,7 @@ impl Bug {
         Self::TakeOldEpochs,
         Self::LoseMarkers,
         Self::WriteUnadded,
+        Self::ForgetNext,
         Self::KeepPreparing,
         Self::TakeStaleCommits,
         Self::GiveTwice,

@@ -93,7 +93,7 @@ async fn end(
         epoch: ProducerEpoch::new(epoch),
         version: TransactionVersion::V2,
     };
-    let (producer, epoch) = calls::end(node, caller, transaction, request.commit).await?;
+    let (producer, epoch) = calls::end_in_turn(node, caller, &transaction, request.commit, request.begin_next).await?;
     Ok(pb::EndTransactionResponse { producer_id: producer.get(), producer_epoch: epoch.get().into() })
 }
 

@@ -1,13 +1,15 @@
 //! Caches which open transactions a partition has been added to, so that only the first batch of a transaction has to
-//! be checked with the transaction coordinator.
+//! be checked with the transaction coordinator. If a commit begins the next transaction, its marker is the confirmation.
 //!
 //! An outdated entry does no harm: the partition refuses batches of a transaction that a marker has already ended.
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::{LeaderEpoch, ProducerEpoch, ProducerId, TransactionNumber};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 /// Maximum number of producers cached per partition. At this limit the cache is cleared, so each producer's next batch
 /// is checked with the transaction coordinator again.
@@ -26,15 +28,18 @@ pub(crate) struct Confirmation {
     pub(crate) leader_epoch: LeaderEpoch,
 }
 
-type ByProducer = HashMap<ProducerId, (Confirmation, Instant)>;
-
 /// Cache of the open transactions that one partition has been added to, as confirmed by their coordinators.
 #[derive(Debug, Default)]
 pub(crate) struct AddedTransactions {
-    /// Cached confirmations by producer id, each with the time at which it was cached. A confirmation is the
-    /// coordinator's answer that the producer's open transaction includes this partition. The lock is never held across
-    /// an `await`. `None` until the first transaction.
-    added: Mutex<Option<Box<ByProducer>>>,
+    /// Created at the first transaction, so that other partitions need less memory.
+    cache: OnceLock<Box<Cache>>,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    /// Each producer's confirmation, with the time at which it was cached. Never locked across an `await`.
+    by_producer: Mutex<HashMap<ProducerId, (Confirmation, Instant)>>,
+    inserted: Notify,
 }
 
 impl AddedTransactions {
@@ -44,24 +49,59 @@ impl AddedTransactions {
         epoch: ProducerEpoch,
         leader_epoch: LeaderEpoch,
     ) -> Option<Confirmation> {
-        let (known, since) = *self.added.lock().as_ref()?.get(&producer)?;
+        let (known, since) = *self.cache.get()?.by_producer.lock().get(&producer)?;
         (known.epoch == epoch && known.leader_epoch == leader_epoch && since.elapsed() < ADDED_FOR).then_some(known)
     }
 
-    pub(crate) fn insert(&self, producer: ProducerId, confirmation: Confirmation) {
-        let mut added = self.added.lock();
-        let added = added.get_or_insert_default();
-        if added.len() >= ADDED_MAX {
-            added.clear();
+    /// Waits until [`Self::get`] finds a confirmation.
+    pub(crate) async fn wait(&self, producer: ProducerId, epoch: ProducerEpoch, leader_epoch: LeaderEpoch) {
+        loop {
+            let inserted = self.cache().inserted.notified();
+            if self.get(producer, epoch, leader_epoch).is_some() {
+                return;
+            }
+            inserted.await;
         }
-        added.insert(producer, (confirmation, Instant::now()));
+    }
+
+    pub(crate) fn insert(&self, producer: ProducerId, confirmation: Confirmation) {
+        let cache = self.cache();
+        let mut by_producer = cache.by_producer.lock();
+        if by_producer.len() >= ADDED_MAX {
+            by_producer.clear();
+        }
+        by_producer.insert(producer, (confirmation, Instant::now()));
+        drop(by_producer);
+        cache.inserted.notify_waiters();
     }
 
     /// Removes a producer's ended transaction from this partition's cache of open transactions. The producer's next
     /// batch is then checked with the transaction coordinator.
     pub(crate) fn remove(&self, producer: ProducerId) {
-        if let Some(added) = &mut *self.added.lock() {
-            added.remove(&producer);
+        if let Some(cache) = self.cache.get() {
+            cache.by_producer.lock().remove(&producer);
         }
+    }
+
+    fn cache(&self) -> &Cache {
+        self.cache.get_or_init(Box::default)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn wait_ends_only_with_the_confirmation_of_its_epoch() {
+        let (added, producer, leader_epoch) = (AddedTransactions::default(), ProducerId::new(7), LeaderEpoch::new(1));
+        let mut wait = std::pin::pin!(added.wait(producer, ProducerEpoch::new(5), leader_epoch));
+        for epoch in [4, 5] {
+            assert!(wait.as_mut().now_or_never().is_none());
+            added.insert(producer, Confirmation { epoch: ProducerEpoch::new(epoch), number: None, leader_epoch });
+        }
+        assert!(wait.now_or_never().is_some());
     }
 }

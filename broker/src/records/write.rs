@@ -284,9 +284,14 @@ impl<T: Send + 'static> Writer<T> {
         };
         let (node, partition) = (Arc::clone(&self.node), Arc::clone(&checked.partition));
         self.additions.push(Box::pin(async move {
-            let added = add_partitions::add_for_batch(&node, addition).await;
-            let added =
-                added.map(|number| partition.added.insert(producer, Confirmation { epoch, number, leader_epoch }));
+            let added = tokio::select! {
+                biased;
+                // The marker of the producer's previous transaction may arrive after this batch, and confirm it.
+                () = partition.added.wait(producer, epoch, leader_epoch) => Ok(()),
+                added = add_partitions::add_for_batch(&node, addition) => {
+                    added.map(|number| partition.added.insert(producer, Confirmation { epoch, number, leader_epoch }))
+                }
+            };
             (partition, added)
         }));
         self.adding.insert(tp, vec![(checked, permit)]);

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
 use flowstone_coordination::transactions::commands::{TransactionCommand, TransactionReply, check_id};
 use flowstone_coordination::transactions::open_times::OpenTimes;
 use flowstone_coordination::transactions::state::{Stage, Transaction, TransactionTable, TransactionVersion};
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use flowstone_storage::feature_level;
 use futures::future::join_all;
 use regex::Regex;
 use tokio::time::Instant;
@@ -27,6 +29,9 @@ use crate::producer_ids::fresh_producer;
 /// Maximum time that [`init`] waits for the end of a transaction that an earlier producer with the same transactional
 /// id left open. After that, the client has to try again.
 const INIT_MAX: Duration = Duration::from_secs(10);
+/// Maximum time that [`end_in_turn`] waits for the markers of the producer's previous transaction. They usually take
+/// two flushes. After that, the client has to try again.
+const END_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Maximum number of transactions in a listing. The rest are omitted, so that the response fits the usual message size
 /// limit.
 const LISTED_MAX: usize = 20_000;
@@ -128,12 +133,37 @@ pub(crate) async fn end(
     transaction: OpenTransaction,
     commit: bool,
 ) -> Result<(ProducerId, ProducerEpoch), Error> {
-    let OpenTransaction { id, producer, epoch, version } = transaction;
-    check_id(&id)?;
-    caller.check(Operation::Write, Resource::TransactionalId(&id))?;
-    let command =
-        TransactionCommand::End { id: id.to_string(), producer, epoch, commit, version, fresh: fresh_producer() };
-    match decided(node, &id, command).await? {
+    check_id(&transaction.id)?;
+    caller.check(Operation::Write, Resource::TransactionalId(&transaction.id))?;
+    end_at_once(node, &transaction, commit, false).await
+}
+
+/// Does what [`end`] does, but first waits briefly if the producer's previous transaction is still being ended. With
+/// `begins_next`, a commit also begins the next transaction if the cluster's feature level allows that.
+pub(crate) async fn end_in_turn(
+    node: &Node,
+    caller: &Caller,
+    transaction: &OpenTransaction,
+    commit: bool,
+    begins_next: bool,
+) -> Result<(ProducerId, ProducerEpoch), Error> {
+    check_id(&transaction.id)?;
+    caller.check(Operation::Write, Resource::TransactionalId(&transaction.id))?;
+    let level = node.table.with(MetadataTable::feature_level).unsigned_abs();
+    let begins_next = begins_next && level >= feature_level::COMMIT_BEGINS_NEXT;
+    after_ending(node, &transaction.id, END_WAIT_MAX, || end_at_once(node, transaction, commit, begins_next)).await
+}
+
+async fn end_at_once(
+    node: &Node,
+    transaction: &OpenTransaction,
+    commit: bool,
+    begins_next: bool,
+) -> Result<(ProducerId, ProducerEpoch), Error> {
+    let &OpenTransaction { ref id, producer, epoch, version } = transaction;
+    let fresh = fresh_producer();
+    let command = TransactionCommand::End { id: id.to_string(), producer, epoch, commit, begins_next, version, fresh };
+    match decided(node, id, command).await? {
         TransactionReply::Producer { producer, epoch } => Ok((producer, epoch)),
         _ => Err(odd_answer()),
     }

@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use super::add_partitions::{detail, result};
 use crate::coordinator_routing::submit;
 use crate::node::Node;
+use crate::partitions::added_transactions::Confirmation;
 use crate::routing::local_replica;
 
 /// Maximum duration of a call that writes markers on another broker.
@@ -58,6 +59,7 @@ pub(super) async fn write(
             partition: tp.partition.get(),
             groups: Vec::new(),
             number: decision.number.map_or(0, TransactionNumber::get),
+            begins_next: decision.begins_next,
         };
         let request = WriteMarkersRequest { caller: None, markers: tps.iter().map(marker).collect() };
         match node.control.peers.write_markers(broker, request, CALL_MAX).await {
@@ -76,7 +78,7 @@ pub(super) async fn write(
 async fn mark(node: &Arc<Node>, tp: TopicPartition, decision: Decision, coordinator: LeaderEpoch) -> Result<(), Error> {
     let partition = local_replica(node, tp)?;
     if InternalTopic::named(&partition.topic) == Some(InternalTopic::Groups) {
-        let Decision { producer, epoch, number, commit } = decision;
+        let Decision { producer, epoch, number, commit, .. } = decision;
         let command = GroupCommand::EndPending { producer, epoch, number, commit };
         // Large numbers of offsets are handled by several commands.
         while let PartitionReply::Groups(GroupReply::More) =
@@ -86,7 +88,17 @@ async fn mark(node: &Arc<Node>, tp: TopicPartition, decision: Decision, coordina
     }
     let marker = marker_of(decision, coordinator);
     let (sender, receiver) = oneshot::channel();
-    partition.replica.marker(marker, Reply::from(sender));
+    if decision.begins_next {
+        // The next transaction's batches must follow the marker in this leader's log. If one came first, the marker
+        // would be refused as outdated, and the coordinator would stop sending it, even if this leader is replaced.
+        let leader_epoch = partition.replica.status().leader_epoch();
+        let (open, confirmation) =
+            (Arc::clone(&partition), Confirmation { epoch: decision.epoch, number: None, leader_epoch });
+        let appended = Reply::new(move |_| open.added.insert(decision.producer, confirmation));
+        partition.replica.marker_then(marker, appended, Reply::from(sender));
+    } else {
+        partition.replica.marker(marker, Reply::from(sender));
+    }
     let stopped = || Error::new(ErrorCode::ShuttingDown, "this broker is shutting down; try again when it is back");
     let written = receiver.await.unwrap_or_else(|_| Err(stopped()));
     if decision.number.is_some() {
@@ -108,6 +120,7 @@ pub(crate) async fn answer_markers(node: &Arc<Node>, request: WriteMarkersReques
             epoch,
             number: TransactionNumber::new(marker.number),
             commit: marker.commit,
+            begins_next: marker.begins_next,
         };
         mark(node, tp, decision, LeaderEpoch::new(marker.coordinator_epoch)).await
     });

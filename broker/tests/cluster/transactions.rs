@@ -266,7 +266,8 @@ async fn a_coordinator_leaves_at_every_step(how: Leaves) {
             "deciding" | "aborting" => {
                 // The response may be lost, but the decision to commit or abort must not be.
                 let mut asked = transactions(&world, leaves);
-                let request = pb::EndTransactionRequest { transaction: Some(tx.reference()), commit };
+                let request =
+                    pb::EndTransactionRequest { transaction: Some(tx.reference()), commit, begin_next: false };
                 let asking = tokio::spawn(async move { asked.end_transaction(request).await });
                 how.leave(&mut world, leaves).await;
                 drop(asking.await);

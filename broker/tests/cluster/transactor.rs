@@ -139,7 +139,16 @@ impl Transactor {
 
     /// Commits or aborts the transaction, and prepares the producer for the next one.
     pub(crate) async fn end(&mut self, world: &World, commit: bool) -> Result<(), Error> {
-        let request = pb::EndTransactionRequest { transaction: Some(self.reference()), commit };
+        self.end_by(world, commit, false).await
+    }
+
+    /// Commits the transaction, and begins the next one with the same partitions.
+    pub(crate) async fn commit_and_begin(&mut self, world: &World) -> Result<(), Error> {
+        self.end_by(world, true, true).await
+    }
+
+    async fn end_by(&mut self, world: &World, commit: bool, begin_next: bool) -> Result<(), Error> {
+        let request = pb::EndTransactionRequest { transaction: Some(self.reference()), commit, begin_next };
         let next =
             at_coordinator(world, &self.id, async |mut client| client.end_transaction(request.clone()).await).await?;
         self.producer = next.producer_id;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_protocol::{ErrorCode, pb};
 
-use super::transactor::{Transactor, produce};
+use super::transactor::{Transactor, committed, coordinator, produce, settled};
 use super::world::{World, error_of, free_address, soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,4 +64,39 @@ async fn batch_of_blocked_transaction_is_refused_early() {
     world.start(away).await;
     tx.write(&world, &topic, partition, "two").await.expect("written after the previous transaction ends");
     tx.end(&world, true).await.expect("decided");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_begun_by_commit_writes_before_all_markers_exist() {
+    let mut world = World::of(3).await;
+    let topic = world.any().create("bills", 3, 1).await.expect("created");
+    let mut tx = Transactor::begin(&world, "billing", 600_000).await.expect("begun");
+    world.healthy().await;
+    let away = world.leader(1, "bills", 0).await;
+    let mut near = Vec::new();
+    for partition in [1, 2] {
+        if world.leader(1, "bills", partition).await != away {
+            near.push(partition);
+        }
+    }
+    assert!(!near.is_empty(), "not all on one broker");
+    for partition in [0].iter().chain(&near) {
+        tx.write(&world, &topic, *partition, "one").await.expect("written");
+    }
+    world.kill(away).await;
+    // Partition 0 cannot get its marker, so the coordinator refuses to add partitions. The others need not ask it.
+    tx.commit_and_begin(&world).await.expect("decided");
+    for partition in &near {
+        tx.write(&world, &topic, *partition, "two").await.expect("written");
+    }
+    world.start(away).await;
+    // A new coordinator too must know the second transaction, and end it in all partitions.
+    let coordinator = coordinator(&world, "billing").await;
+    world.kill(coordinator).await;
+    world.start(coordinator).await;
+    Transactor::begin(&world, "billing", 600_000).await.expect("taken over");
+    for partition in near.into_iter().chain([0]) {
+        let end = settled(&world, &topic, partition).await;
+        assert_eq!(committed(&world, None, &topic, partition, end).await, ["one"]);
+    }
 }

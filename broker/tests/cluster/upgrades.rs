@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use flowstone_protocol::pb;
 use flowstone_storage::{Disk, RealDisk, ReplicaIdentity};
 
+use super::transactor::{Transactor, at_coordinator};
 use super::world::{World, soon, until};
 
 /// Returns the feature levels (versions of the storage formats) at which the replicas in the broker's data directory
@@ -120,4 +122,23 @@ async fn new_cluster_starts_at_lowest_level_of_its_seeds() {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_begins_no_transaction_at_level_1() {
+    let mut world = World::places(1).await;
+    world.install(1, 1);
+    world.start_all(&[1]).await;
+    let topic = world.any().create("bills", 1, 1).await.expect("created");
+    let mut tx = Transactor::begin(&world, "billing", 600_000).await.expect("begun");
+    tx.write(&world, &topic, 0, "one").await.expect("written");
+    tx.commit_and_begin(&world).await.expect("decided");
+    until("no open transaction", async || {
+        let request = pb::DescribeTransactionRequest { transactional_id: "billing".to_owned() };
+        let told =
+            at_coordinator(&world, "billing", async |mut client| client.describe_transaction(request.clone()).await);
+        let state = told.await.expect("described").transaction.expect("told").state();
+        if state == pb::TransactionState::CompleteCommit { Ok(()) } else { Err(format!("{state:?}")) }
+    })
+    .await;
 }

@@ -106,8 +106,8 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     unpaced: bool,
 
-    /// Write in transactions of this duration, as in 100ms; latency is then the time until a record is committed. Not
-    /// with --rate, --in-flight, --acks or bench e2e
+    /// Write in transactions of this duration, as in 100ms. Each commit begins the next one. Latency is then the time
+    /// until a record is committed. Not with --rate, --in-flight, --acks or bench e2e
     #[arg(long, value_name = "TIME", value_parser = parse_span, conflicts_with_all = ["rate", "in_flight", "acks"])]
     commit_every: Option<Duration>,
 }

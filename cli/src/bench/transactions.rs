@@ -19,8 +19,8 @@ pub(super) async fn write(
     commit_every: Duration,
 ) -> Outcome<Latencies> {
     let (mut latencies, mut sent) = (Latencies::new(), 0);
-    while sent < records {
-        let transaction = producer.begin().await?;
+    let mut open = Some(producer.begin().await?);
+    while let Some(transaction) = open.take() {
         let (began, mut looks) = (Instant::now(), Vec::new());
         while sent < records && (looks.is_empty() || began.elapsed() < commit_every) {
             let count = RECORDS_PER_LOOK.min(records - sent);
@@ -30,7 +30,10 @@ pub(super) async fn write(
             }
             sent += count;
         }
-        transaction.commit().await?;
+        match sent < records {
+            true => open = Some(transaction.commit_and_begin().await?),
+            false => transaction.commit().await?,
+        }
         let committed = Instant::now();
         for (at, count) in looks {
             latencies.record(committed - at, count);

@@ -385,6 +385,11 @@ impl PartitionBatches {
         !(is_little || is_stuck || joins_transaction)
     }
 
+    /// Returns the topic and the partition if a batch was sent with the current producer id and epoch.
+    pub(crate) fn written(&self) -> Option<(Arc<str>, i32)> {
+        (self.next_sequence != Sequence::new(0)).then(|| (Arc::clone(&self.topic), self.partition))
+    }
+
     /// Returns whether the batch with this number is still open for records.
     pub(crate) fn is_open(&self, number: u64) -> bool {
         self.open.as_ref().is_some_and(|open| open.batch.number == number)

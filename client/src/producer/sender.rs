@@ -12,7 +12,7 @@
 
 mod append;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
@@ -556,6 +556,11 @@ impl ProducerCore {
         for queue in self.all_queues() {
             self.end_batches(&queue, |batches| batches.fail_all(&error));
         }
+    }
+
+    /// Returns the topics and partitions to which the open transaction has sent records.
+    pub(crate) fn written_partitions(&self) -> BTreeSet<(Arc<str>, i32)> {
+        self.all_queues().iter().filter_map(|queue| locked(&queue.state).batches.written()).collect()
     }
 
     /// Starts the next transaction with this producer id and epoch, after the previous transaction has ended.

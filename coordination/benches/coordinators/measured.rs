@@ -216,6 +216,7 @@ impl Transactions {
             producer,
             epoch,
             commit: true,
+            begins_next: false,
             version: TransactionVersion::V2,
             fresh,
         })?;

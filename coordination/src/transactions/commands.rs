@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionNumber};
 
-use super::state::{Decision, ForcedEnd, Owner, Stage, Transaction, TransactionTable, TransactionVersion};
+use super::state::{Decision, ForcedEnd, Link, Owner, Stage, Transaction, TransactionTable, TransactionVersion};
 use crate::coordinator::PIECE_BYTES;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
@@ -14,6 +14,9 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 pub const PARTITIONS_MAX: usize = 10_000;
 /// Maximum number of consumer groups whose offsets are in one transaction.
 const GROUPS_MAX: usize = 1_000;
+/// One epoch in this many inherits no partitions, even if its producer asks. Otherwise a partition that is no longer used,
+/// or whose topic is deleted, could be passed on for ever.
+const INHERITING_EPOCHS: i16 = 64;
 /// Maximum length of a transactional id, in bytes.
 const ID_BYTES_MAX: usize = 249;
 /// Maximum number of bytes that one partition adds to the log record that stores a transaction's state.
@@ -40,6 +43,8 @@ pub enum TransactionCommand {
         producer: ProducerId,
         epoch: ProducerEpoch,
         commit: bool,
+        /// Whether a commit also begins the next transaction, with the same partitions. Needs feature level 2.
+        begins_next: bool,
         version: TransactionVersion,
         fresh: ProducerId,
     },
@@ -132,8 +137,8 @@ pub(super) fn decide(table: &TransactionTable, command: TransactionCommand, now:
         TransactionCommand::Init { id, timeout, fresh } => init(table, &id, timeout, fresh),
         TransactionCommand::Renew { id, known, timeout, fresh } => renew(table, &id, known, timeout, fresh),
         TransactionCommand::Add(additions) => Ok(add(table, additions, now)),
-        TransactionCommand::End { id, producer, epoch, commit, version, fresh } => {
-            end(table, &id, (producer, epoch), commit, version, fresh)
+        TransactionCommand::End { id, producer, epoch, commit, begins_next, version, fresh } => {
+            end(table, &id, (producer, epoch), commit, begins_next, version, fresh)
         }
         TransactionCommand::TimeOut { id, owner, fresh } => {
             let is_it = |it: &&Arc<Transaction>| it.stage == Stage::Ongoing && it.open_owner() == Some(owner);
@@ -211,6 +216,7 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
             cut: ForcedEnd::None,
             version: TransactionVersion::V2,
             numbered: 0,
+            link: Link::None,
         };
         return Ok((vec![(id.into(), Some(first))], producer(fresh, ProducerEpoch::new(0))));
     };
@@ -234,6 +240,7 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
                 timeout,
                 last_ended: None,
                 cut: ForcedEnd::TakenOver,
+                link: Link::None,
                 ..Transaction::clone(known)
             };
             Ok((vec![(Arc::clone(key), Some(begun))], producer(next, epoch)))
@@ -272,6 +279,7 @@ fn renew(
                 timeout,
                 last_ended: Some((known.epoch, false)),
                 cut: ForcedEnd::None,
+                link: Link::None,
                 ..Transaction::clone(known)
             };
             Ok((vec![(Arc::clone(key), Some(begun))], producer(next, epoch)))
@@ -326,6 +334,8 @@ fn decided_with(
         started_at,
         last_ended: Some((transaction.epoch, commit)),
         cut,
+        // After a timeout the link is still needed; see `is_linked_predecessor`.
+        link: if cut == ForcedEnd::TimedOut { transaction.link } else { Link::None },
         ..transaction.clone()
     }
 }
@@ -482,6 +492,7 @@ fn grow(transaction: &mut Transaction, addition: Addition, now: Timestamp) {
     if transaction.stage != Stage::Ongoing {
         transaction.stage = Stage::Ongoing;
         transaction.started_at = now;
+        transaction.link = Link::None;
         let is_numbered = addition.kind == AdditionKind::Explicit;
         transaction.version = if is_numbered { TransactionVersion::V1 } else { TransactionVersion::V2 };
         transaction.numbered += u64::from(is_numbered);
@@ -496,6 +507,7 @@ fn end(
     id: &str,
     from: (ProducerId, ProducerEpoch),
     commit: bool,
+    begins_next: bool,
     version: TransactionVersion,
     fresh: ProducerId,
 ) -> Result<Decided, Error> {
@@ -504,6 +516,10 @@ fn end(
     // commits such transactions with requests of version 1, from another producer.
     let needs_epoch = known.stage == Stage::Ongoing && known.version == TransactionVersion::V2;
     match epoch_age(known, from) {
+        EpochAge::Older if is_linked_predecessor(known, from) => match commit {
+            true => Ok((Vec::new(), producer(known.producer, known.epoch))),
+            false => Err(already_ended(id, true)),
+        },
         EpochAge::Older if !is_injected(Bug::ObeyZombies) => Err(fenced(id, known, from)),
         EpochAge::Ended => match (known.cut, known.last_ended) {
             (ForcedEnd::Operator | ForcedEnd::TakenOver, _) => Err(fenced(id, known, from)),
@@ -511,13 +527,7 @@ fn end(
             // succeeds, too.
             (_, Some((_, ended))) if ended == commit => Ok((Vec::new(), producer(known.producer, known.epoch))),
             (ForcedEnd::TimedOut, _) => Err(timed_out(id, known)),
-            (ForcedEnd::None, _) => Err(Error::new(
-                ErrorCode::InvalidTransactionState,
-                format!(
-                    "the transaction of `{id}` was already {}; its outcome cannot be changed",
-                    if commit { "aborted" } else { "committed" }
-                ),
-            )),
+            (ForcedEnd::None, _) => Err(already_ended(id, !commit)),
         },
         EpochAge::Current if version == TransactionVersion::V1 && !needs_epoch => {
             let next = end_keeping_epoch(id, known, commit)?;
@@ -533,10 +543,33 @@ fn end(
             if next.partitions.is_empty() {
                 next.groups.clear();
             }
+            // This also excludes a new producer id, which has epoch 0. The markers do not name it.
+            let may_begin = next.epoch.get() % INHERITING_EPOCHS != 0;
+            if begins_next && may_begin && next.stage == Stage::PrepareCommit {
+                next.link = Link::BeginsNext;
+            }
             let reply = producer(next.producer, next.epoch);
             Ok((vec![(Arc::clone(key), Some(next))], reply))
         }
     }
+}
+
+/// Returns whether `from` identifies a committed transaction whose commit began the next one, which then timed out.
+/// That happens to a producer that never gets the answer to its commit. It must still be able to learn the outcome.
+fn is_linked_predecessor(known: &Transaction, (producer, epoch): (ProducerId, ProducerEpoch)) -> bool {
+    let follows = |(ended, _): (ProducerEpoch, bool)| ended.get().checked_sub(1) == Some(epoch.get());
+    known.link == Link::BegunByCommit
+        && known.cut == ForcedEnd::TimedOut
+        && producer == known.ended_producer()
+        && known.last_ended.is_some_and(follows)
+}
+
+fn already_ended(id: &str, is_committed: bool) -> Error {
+    let outcome = if is_committed { "committed" } else { "aborted" };
+    Error::new(
+        ErrorCode::InvalidTransactionState,
+        format!("the transaction of `{id}` was already {outcome}; its outcome cannot be changed"),
+    )
 }
 
 /// Returns a transaction's state after an `EndTxn` request under transaction protocol version 1, which keeps the
@@ -599,9 +632,18 @@ fn written(
         started_at: Timestamp::NONE,
         partitions: Default::default(),
         groups: Default::default(),
+        link: if decision.begins_next { Link::None } else { known.link },
         ..Transaction::clone(known)
     };
     let mut begun = ended.clone();
+    if decision.begins_next && !is_injected(Bug::ForgetNext) {
+        begun.stage = Stage::Ongoing;
+        begun.started_at = now;
+        begun.version = TransactionVersion::V2;
+        begun.partitions.clone_from(&known.partitions);
+        begun.groups.clone_from(&known.groups);
+        begun.link = Link::BegunByCommit;
+    }
     for addition in next {
         if *addition.id == *id && grows(&begun, &addition).unwrap_or(false) {
             grow(&mut begun, addition, now);

@@ -139,8 +139,13 @@ mod tests {
     use super::*;
 
     fn ending(id: i64) -> Ending {
-        let decision =
-            Decision { producer: ProducerId::new(id), epoch: ProducerEpoch::new(1), number: None, commit: true };
+        let decision = Decision {
+            producer: ProducerId::new(id),
+            epoch: ProducerEpoch::new(1),
+            number: None,
+            commit: true,
+            begins_next: false,
+        };
         (tp(0), LeaderEpoch::new(1), id.to_string().into(), decision)
     }
 

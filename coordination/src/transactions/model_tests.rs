@@ -113,6 +113,8 @@ struct Partition {
     stable: i64,
     /// Pending replies, as (log index, message). Each message is sent once the log is committed up to its index.
     replies: Vec<(usize, Message)>,
+    /// The transaction that a marker has begun. Its batches are written without asking the coordinator.
+    begun: Option<Owner>,
 }
 
 impl Partition {
@@ -157,7 +159,11 @@ impl Partition {
         let bytes = encode_marker(&marker, Timestamp::new(1));
         let header = BatchHeader::parse(&bytes).expect("built here");
         let admission = self.machine.admit_marker(&marker);
-        self.offer(admission, header, Some(bytes), 0)
+        let needed = self.offer(admission, header, Some(bytes), 0)?;
+        if decision.begins_next {
+            self.begun = Some((decision.producer, decision.epoch));
+        }
+        Ok(needed)
     }
 
     fn commit(&mut self, up_to: usize) -> Vec<Message> {
@@ -173,6 +179,7 @@ impl Partition {
     fn change_leader(&mut self) {
         self.machine.step_down();
         self.log.truncate(self.committed);
+        self.begun = None;
         self.replies.clear();
     }
 
@@ -234,6 +241,8 @@ struct Model {
     /// commit.
     promised: BTreeSet<u64>,
     answered: usize,
+    /// Number of batches that a marker has admitted in place of the coordinator.
+    unasked: usize,
 }
 
 impl Model {
@@ -254,6 +263,7 @@ impl Model {
             decisions: BTreeMap::new(),
             promised: BTreeSet::new(),
             answered: 0,
+            unasked: 0,
         }
     }
 
@@ -408,6 +418,10 @@ impl Model {
             Message::Write(write) if self.fault == Some(Fault::AddsNothing) => {
                 self.network.push(Message::Added(write, None));
             }
+            Message::Write(write) if self.partitions[write.partition].begun == Some(write.owner) => {
+                self.unasked += 1;
+                self.deliver(Message::Added(write, None));
+            }
             Message::Write(write) => self.network.push(Message::Add(write)),
             Message::Add(write) => {
                 self.command(TransactionCommand::Add(vec![addition_for(&write)]), |answer| {
@@ -458,6 +472,7 @@ impl Model {
                     producer,
                     epoch,
                     commit,
+                    begins_next: epoch.get() % 3 != 2,
                     version: TransactionVersion::V2,
                     fresh,
                 };
@@ -561,8 +576,9 @@ impl Model {
     /// transactions.
     fn settle(&mut self) {
         self.network.clear();
-        self.now += 1_000_000;
         for _ in 0..20 {
+            // The last commit may still begin a transaction, which must time out too.
+            self.now += 1_000_000;
             self.drive();
             self.commit_coordinator(self.coordinator.log.len());
             for message in std::mem::take(&mut self.network) {
@@ -642,15 +658,17 @@ fn run(seed: u64, fault: Option<Fault>) -> Option<Model> {
 
 #[test]
 fn random_faults_keep_transactions_atomic() {
-    let (mut promised, mut answered, mut aborted) = (0, 0, 0);
+    let (mut promised, mut answered, mut aborted, mut unasked) = (0, 0, 0, 0);
     for seed in 0..80 {
         let Some(model) = run(seed, None) else { panic!("seed {seed}") };
         promised += model.promised.len();
         answered += model.answered;
+        unasked += model.unasked;
         aborted += model.decisions.values().filter(|commit| !**commit).count();
     }
     // Checks that the runs contained enough events to be a test.
     assert!(promised > 500 && answered > 1_500 && aborted > 800, "{promised} {answered} {aborted}");
+    assert!(unasked > 200, "{unasked}");
 }
 
 #[test]

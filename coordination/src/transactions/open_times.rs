@@ -206,6 +206,7 @@ mod tests {
             producer,
             epoch,
             commit: true,
+            begins_next: false,
             version: TransactionVersion::V2,
             fresh,
         };

@@ -10,7 +10,7 @@ use flowstone_protocol::{
 };
 use prost::{DecodeError, Message};
 
-use super::state::{ForcedEnd, Stage, Transaction, TransactionVersion};
+use super::state::{ForcedEnd, Link, Stage, Transaction, TransactionVersion};
 use crate::coordinator::LoggedRecord;
 
 /// One record of `__transaction_state`. A record without a value removes the transactional id.
@@ -60,6 +60,7 @@ pub(super) fn to_value(transaction: &Transaction) -> TransactionValue {
         last_ended_epoch: transaction.last_ended.map_or(-1, |(epoch, _)| epoch.get().into()),
         last_ended_commit: transaction.last_ended.is_some_and(|(_, commit)| commit),
         fenced_reason: transaction.cut.as_str().to_owned(),
+        link: transaction.link as i32,
     }
 }
 
@@ -103,5 +104,6 @@ pub(super) fn from_value(value: &TransactionValue) -> Result<Transaction, Error>
         cut: ForcedEnd::named(&value.fenced_reason),
         version,
         numbered: value.number,
+        link: Link::from_number(value.link).ok_or_else(|| unknown(&format!("link {}", value.link)))?,
     })
 }

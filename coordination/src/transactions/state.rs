@@ -12,6 +12,8 @@
 //!    +--- init: epoch + 1 ---+----------------- add: Ongoing again, epoch 5 <--------------------------------+
 //! ```
 //!
+//! A commit can also begin the next transaction ([`Link`]). `all markers` then leads straight on to `Ongoing`.
+//!
 //! If a transaction has the second-highest possible epoch, its markers use the highest one, and the next transaction
 //! gets a new producer id.
 //!
@@ -143,6 +145,29 @@ impl ForcedEnd {
     }
 }
 
+/// Whether a commit has begun the producer's next transaction, with the same partitions. The numbers are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(i32)]
+pub enum Link {
+    None = 0,
+    /// This transaction is committed, and its markers are being written. A partition that has its marker may already
+    /// hold records of the next transaction.
+    BeginsNext = 1,
+    /// The previous commit began this transaction, which is open or has timed out.
+    BegunByCommit = 2,
+}
+
+impl Link {
+    pub(super) const fn from_number(number: i32) -> Option<Self> {
+        Some(match number {
+            0 => Self::None,
+            1 => Self::BeginsNext,
+            2 => Self::BegunByCommit,
+            _ => return None,
+        })
+    }
+}
+
 /// State of one transactional id, with its current or last transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
@@ -175,6 +200,7 @@ pub struct Transaction {
     /// also the serial number of the latest such transaction. In that version, several transactions can share a
     /// producer epoch, so the epoch alone does not identify one.
     pub numbered: u64,
+    pub link: Link,
 }
 
 /// Unique identity of a transaction: its producer id, its producer epoch and, under Kafka's transaction protocol
@@ -193,6 +219,8 @@ pub struct Decision {
     /// the transaction does not bump the epoch, as in Kafka's transaction protocol version 1.
     pub number: Option<TransactionNumber>,
     pub commit: bool,
+    /// Whether the transaction's partitions belong to the next transaction too, whose epoch is `epoch`.
+    pub begins_next: bool,
 }
 
 impl Transaction {
@@ -212,12 +240,11 @@ impl Transaction {
     pub fn decision(&self) -> Option<Decision> {
         let (epoch, commit) = self.last_ended.filter(|_| self.stage.is_preparing())?;
         let producer = self.ended_producer();
-        Some(match (producer, epoch) == (self.producer, self.epoch) {
-            true => Decision { producer, epoch, number: self.number(), commit },
-            false => {
-                Decision { producer, epoch: ProducerEpoch::new(epoch.get().saturating_add(1)), number: None, commit }
-            }
-        })
+        let (epoch, number) = match (producer, epoch) == (self.producer, self.epoch) {
+            true => (epoch, self.number()),
+            false => (ProducerEpoch::new(epoch.get().saturating_add(1)), None),
+        };
+        Some(Decision { producer, epoch, number, commit, begins_next: self.link == Link::BeginsNext })
     }
 
     /// Identifies the transaction that is open or whose markers are being written; `None` if there is none. Returns its

@@ -12,7 +12,9 @@ use flowstone_protocol::{
 
 use super::commands::{Addition, AdditionKind, TransactionCommand, TransactionReply, check_id};
 use super::records::{self, TransactionRecord};
-use super::state::{Decision, ForcedEnd, Stage, Transaction, TransactionRules, TransactionTable, TransactionVersion};
+use super::state::{
+    Decision, ForcedEnd, Link, Stage, Transaction, TransactionRules, TransactionTable, TransactionVersion,
+};
 use crate::coordinator::{LoggedRecord, PIECE_BYTES, StateMachine};
 
 /// Step of the test clock. The transaction timeout is a hundred steps.
@@ -56,6 +58,7 @@ fn at(stage: Stage, cut: ForcedEnd) -> TransactionTable {
         cut,
         version: TransactionVersion::V2,
         numbered: 0,
+        link: Link::None,
     };
     let mut table = table();
     apply(&mut table, vec![TransactionRecord { id: id(), value: Some(records::to_value(&it)) }]);
@@ -118,13 +121,20 @@ fn ended(producer: i64, epoch: i16, commit: bool) -> TransactionCommand {
         producer,
         epoch,
         commit,
+        begins_next: false,
         version: TransactionVersion::V2,
         fresh: FRESH,
     }
 }
 
 fn written(epoch: i16, commit: bool) -> TransactionCommand {
-    let decision = Decision { producer: ProducerId::new(7), epoch: ProducerEpoch::new(epoch), number: None, commit };
+    let decision = Decision {
+        producer: ProducerId::new(7),
+        epoch: ProducerEpoch::new(epoch),
+        number: None,
+        commit,
+        begins_next: false,
+    };
     TransactionCommand::Written { id: id(), decision, next: Vec::new() }
 }
 
@@ -339,8 +349,13 @@ fn last_epoch_is_for_marker_and_next_transaction_gets_new_producer_id() {
     }
     let mut table = ways.swap_remove(0);
     assert_eq!(outcome(&table, ended(7, i16::MAX - 1, true), now()), "= > 99/0", "the same again");
-    let written =
-        Decision { producer: ProducerId::new(7), epoch: ProducerEpoch::new(i16::MAX), number: None, commit: true };
+    let written = Decision {
+        producer: ProducerId::new(7),
+        epoch: ProducerEpoch::new(i16::MAX),
+        number: None,
+        commit: true,
+        begins_next: false,
+    };
     let (records, _) =
         table.decide(TransactionCommand::Written { id: id(), decision: written, next: Vec::new() }, now());
     apply(&mut table, records);
@@ -492,10 +507,18 @@ fn version_1_numbers_transactions_and_keeps_epoch_until_timeout() {
         }])
     };
     let version = TransactionVersion::V1;
-    let end = |commit| TransactionCommand::End { id: "t".to_owned(), producer, epoch, commit, version, fresh: FRESH };
+    let end = |commit| TransactionCommand::End {
+        id: "t".to_owned(),
+        producer,
+        epoch,
+        commit,
+        begins_next: false,
+        version,
+        fresh: FRESH,
+    };
     let marked = |of| TransactionCommand::Written {
         id: id(),
-        decision: Decision { producer, epoch, number: number(of), commit: true },
+        decision: Decision { producer, epoch, number: number(of), commit: true, begins_next: false },
         next: Vec::new(),
     };
     let time_out = |of| TransactionCommand::TimeOut { id: id(), owner: (producer, epoch, number(of)), fresh: FRESH };
@@ -528,4 +551,82 @@ fn version_1_numbers_transactions_and_keeps_epoch_until_timeout() {
         let (records, _) = table.decide(command, now());
         apply(&mut table, records);
     }
+}
+
+/// Applies a command that must succeed.
+fn obey(table: &mut TransactionTable, command: TransactionCommand) {
+    let (records, reply) = table.decide(command, now());
+    reply.expect("accepted");
+    apply(table, records);
+}
+
+/// Returns the command that ends the transaction of producer 7 with this epoch, and asks to begin the next one.
+fn ended_and_begun(epoch: i16, commit: bool) -> TransactionCommand {
+    let (producer, epoch, version) = (ProducerId::new(7), ProducerEpoch::new(epoch), TransactionVersion::V2);
+    TransactionCommand::End { id: "t".to_owned(), producer, epoch, commit, begins_next: true, version, fresh: FRESH }
+}
+
+fn complete(table: &mut TransactionTable) {
+    let decision = table.get("t").and_then(|it| it.decision()).expect("decided");
+    obey(table, TransactionCommand::Written { id: id(), decision, next: Vec::new() });
+}
+
+/// Returns a table in which the commit of epoch 5 has begun the transaction of epoch 6.
+fn begun_by_commit() -> TransactionTable {
+    let mut table = at(Stage::Ongoing, ForcedEnd::None);
+    obey(&mut table, ended_and_begun(5, true));
+    complete(&mut table);
+    table
+}
+
+#[test]
+fn commit_begins_the_next_transaction_with_its_partitions() {
+    let mut table = begun_by_commit();
+    assert_eq!(outcome(&table, addition(7, 6, 0), now()), "= > added");
+    assert_eq!(outcome(&table, ended_and_begun(5, true), now()), "= > 7/6", "the same again");
+    assert_eq!(outcome(&table, init(TIMEOUT), now()), "PrepareAbort 7/7 > busy");
+    obey(&mut table, ended(7, 6, true));
+    assert_eq!(table.get("t").expect("known").partitions, BTreeSet::from([tp(0)]));
+    complete(&mut table);
+    assert_eq!(table.get("t").expect("known").stage, Stage::CompleteCommit, "only if it is asked for");
+}
+
+#[test]
+fn abort_every_64th_epoch_and_new_producer_id_begin_nothing() {
+    let committed = Stage::CompleteCommit;
+    for (epoch, commit, stage) in
+        [(5, false, Stage::CompleteAbort), (63, true, committed), (i16::MAX - 1, true, committed)]
+    {
+        let mut table = at(Stage::Ongoing, ForcedEnd::None);
+        let it = Transaction { epoch: ProducerEpoch::new(epoch), ..Transaction::clone(table.get("t").expect("known")) };
+        apply(&mut table, vec![TransactionRecord { id: id(), value: Some(records::to_value(&it)) }]);
+        obey(&mut table, ended_and_begun(epoch, commit));
+        complete(&mut table);
+        assert_eq!(table.get("t").expect("known").stage, stage);
+    }
+}
+
+#[test]
+fn unanswered_commit_is_known_after_the_next_transaction_timed_out() {
+    let time_out = |table: &mut TransactionTable, epoch| {
+        let owner = (ProducerId::new(7), ProducerEpoch::new(epoch), None);
+        obey(table, TransactionCommand::TimeOut { id: id(), owner, fresh: FRESH });
+    };
+    let mut table = begun_by_commit();
+    time_out(&mut table, 6);
+    assert_eq!(outcome(&table, ended(7, 5, true), now()), "= > 7/7");
+    complete(&mut table);
+    assert_eq!(outcome(&table, ended(7, 5, true), now()), "= > 7/7");
+    assert_eq!(outcome(&table, ended(7, 5, false), now()), "INVALID_TRANSACTION_STATE");
+    assert_eq!(outcome(&table, ended(7, 6, true), now()), "TRANSACTION_ABORTED");
+    assert_eq!(outcome(&table, ended(7, 4, true), now()), "PRODUCER_FENCED");
+
+    let mut taken_over = table.clone();
+    obey(&mut taken_over, init(TIMEOUT));
+    assert_eq!(outcome(&taken_over, ended(7, 5, true), now()), "PRODUCER_FENCED");
+
+    // No commit began epoch 7. So its timeout must not make epoch 6, which was aborted, look committed.
+    obey(&mut table, addition(7, 7, 0));
+    time_out(&mut table, 7);
+    assert_eq!(outcome(&table, ended(7, 6, true), now()), "PRODUCER_FENCED");
 }

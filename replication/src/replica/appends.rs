@@ -126,11 +126,16 @@ impl<M: Machine> Replica<M> {
     pub(super) fn marker(
         &mut self,
         marker: &Marker,
+        appended: Option<Reply<Result<(), Error>>>,
         reply: Reply<Result<(), Error>>,
         now: Timestamp,
         fx: &mut Effects<M>,
     ) {
-        match self.try_marker(marker, now) {
+        let result = self.try_marker(marker, now);
+        if let Some(reply) = appended.filter(|_| result.is_ok()) {
+            fx.answers.push(Answer::Marker { reply, result: Ok(()) });
+        }
+        match result {
             Ok(index) if index > self.applied => self.parked.park(index, false, Waiting::Marker { reply }),
             result => fx.answers.push(Answer::Marker { reply, result: result.map(|_| ()) }),
         }

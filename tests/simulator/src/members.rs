@@ -458,7 +458,8 @@ impl World {
                 }
                 let transactions = self.group_with(Kind::Transactions)?;
                 it.waits_for = Some(Wait::End);
-                let ask = Ask::End { id, owner: (producer, epoch), commit, version: it.version };
+                let begins_next = self.begins_next(epoch, it.version);
+                let ask = Ask::End { id, owner: (producer, epoch), commit, begins_next, version: it.version };
                 self.ask(client, transactions, it.believes[1], Request::Ask(ask), 0, None);
             }
         }

@@ -32,6 +32,8 @@ pub(crate) enum Out {
     Answered { operation: u64, answer: Answer },
     /// Result of appending a transactional batch. The field `of` holds the batch's partition and producer id.
     Transacted { operation: u64, of: (TopicPartition, ProducerId), result: Result<Produced, Error> },
+    /// The leader of `tp` has appended a marker that begins the producer's next transaction.
+    NextBegun { tp: TopicPartition, marker: Marker },
     /// Result of a coordinator or controller command that the broker has submitted for its own work, not for a client.
     Commanded { result: Commanded },
     /// Response to the broker `to`, which asked to add a partition to a transaction or to write a transaction marker.

@@ -115,7 +115,13 @@ impl World {
     /// # Errors
     /// The coordinator's error code.
     pub fn end_with(&mut self, id: &str, owner: Owner, commit: bool) -> Result<Owner, ErrorCode> {
-        let request = Request::Ask(Ask::End { id: id.to_owned(), owner, commit, version: TransactionVersion::V2 });
+        let request = Request::Ask(Ask::End {
+            id: id.to_owned(),
+            owner,
+            commit,
+            begins_next: false,
+            version: TransactionVersion::V2,
+        });
         owner_from(self.ask_until_answered(self.partition_of(Kind::Transactions), &request))
     }
 

@@ -42,6 +42,7 @@ pub(crate) enum Ask {
         id: String,
         owner: (ProducerId, ProducerEpoch),
         commit: bool,
+        begins_next: bool,
         version: TransactionVersion,
     },
     /// Request to add partitions and a consumer group to a transaction. Used only in transaction protocol version 1.
@@ -108,8 +109,9 @@ pub(crate) enum Errand {
         group: Option<String>,
         version: TransactionVersion,
     },
-    /// Writes a transaction's commit or abort marker to the partition `tp`.
-    Mark { tp: TopicPartition, marker: Marker },
+    /// Writes a transaction's commit or abort marker to the partition `tp`. With `begins_next`, the partition belongs
+    /// to the producer's next transaction too.
+    Mark { tp: TopicPartition, marker: Marker, begins_next: bool },
 }
 
 /// What a broker does next when one of its transaction-related calls to another broker has succeeded.
@@ -167,6 +169,19 @@ impl World {
             true => TransactionVersion::V1,
             false => TransactionVersion::V2,
         }
+    }
+
+    /// Returns whether a producer's commit of the transaction with this epoch also begins the next one. Two in three do.
+    pub(crate) fn begins_next(&self, epoch: ProducerEpoch, version: TransactionVersion) -> bool {
+        self.feature_level >= feature_level::COMMIT_BEGINS_NEXT
+            && version == TransactionVersion::V2
+            && epoch.get() % 3 != 2
+    }
+
+    /// Lets a producer's next transaction write to the partition `tp`, whose leader has appended the marker that begins it.
+    pub(crate) fn on_next_begun(&mut self, broker: usize, tp: TopicPartition, marker: &Marker) {
+        let Some(running) = &mut self.brokers[broker].running else { return };
+        running.transacting.added.insert((tp, marker.producer_id), (marker.producer_epoch, None));
     }
 
     /// Handles a transactional batch that arrived at a broker. Before the transaction's first write to a partition, the
@@ -247,7 +262,9 @@ impl World {
             Ask::Add { id, owner, tps, group } => {
                 Command::add_to_transaction(id, *owner, tps, group.as_deref(), AdditionKind::Explicit)
             }
-            Ask::End { id, owner, commit, version } => Command::end_transaction(id, *owner, *commit, *version, fresh),
+            Ask::End { id, owner, commit, begins_next, version } => {
+                Command::end_transaction(id, *owner, *commit, *begins_next, *version, fresh)
+            }
             Ask::Abort { id } => Command::abort_transaction(id, fresh),
             _ => return self.on_group_ask(broker, operation, tp, ask),
         };
@@ -345,19 +362,24 @@ impl World {
                 });
                 handle.command(command, reply);
             }
-            Errand::Mark { tp, marker } if Kind::of(tp.topic) == Kind::Groups => {
+            Errand::Mark { tp, marker, .. } if Kind::of(tp.topic) == Kind::Groups => {
                 let reply =
                     running.outbox.reply(move |result| Out::EndPending { to: from, life, number, marker, result });
                 handle.command(Command::end_pending(&marker), reply);
             }
-            Errand::Mark { tp, marker } => {
+            Errand::Mark { tp, marker, begins_next } => {
                 let reply = running.outbox.reply(move |result: Result<(), Error>| Out::ErrandDone {
                     to: from,
                     life,
                     number,
                     result: result.map(|()| None),
                 });
-                handle.marker(marker, reply);
+                match begins_next {
+                    true => {
+                        handle.marker_then(marker, running.outbox.reply(move |_| Out::NextBegun { tp, marker }), reply)
+                    }
+                    false => handle.marker(marker, reply),
+                }
                 if marker.number.is_some()
                     && self.random.one_in(2)
                     && let Some(running) = &mut self.brokers[to].running
@@ -527,7 +549,7 @@ impl World {
 
     fn begin_turn(&mut self, broker: usize, turn: EndTurn) {
         let number = self.new_number();
-        let (left, marker) = (turn.left().clone(), turn.marker());
+        let (left, marker, begins_next) = (turn.left().clone(), turn.marker(), turn.begins_next());
         let Some(running) = &mut self.brokers[broker].running else { return };
         running.transacting.turns.insert(number, (turn, left.clone()));
         if left.is_empty() {
@@ -536,7 +558,12 @@ impl World {
         for tp in left {
             let is_torn = is_injected(Bug::TearTransactions) && tp.partition.get() > 0;
             let marker = Marker { commit: marker.commit && !is_torn, ..marker };
-            self.errand(broker, Errand::Mark { tp, marker }, Purpose::Marked { turn: number, tp }, Duration::ZERO);
+            self.errand(
+                broker,
+                Errand::Mark { tp, marker, begins_next },
+                Purpose::Marked { turn: number, tp },
+                Duration::ZERO,
+            );
         }
     }
 

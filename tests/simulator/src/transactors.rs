@@ -209,7 +209,8 @@ impl World {
             if commit {
                 self.history.committing(open.transaction);
             }
-            let ask = Ask::End { id: it.id(), owner: (owner.producer, owner.epoch), commit, version: owner.version };
+            let (version, begins_next) = (owner.version, self.begins_next(owner.epoch, owner.version));
+            let ask = Ask::End { id: it.id(), owner: (owner.producer, owner.epoch), commit, begins_next, version };
             self.ask_coordinator(client, it, ask);
             return None;
         }
@@ -473,7 +474,7 @@ impl World {
             }
             (Ok(Answered::Producer { producer, epoch }), Some(commit)) => {
                 let owner = it.owner.as_mut()?;
-                let sender = owner.sender;
+                let (sender, has_begun_next) = (owner.sender, commit && self.begins_next(owner.epoch, owner.version));
                 if owner.version == TransactionVersion::V2 {
                     (owner.producer, owner.epoch) = (producer, epoch);
                 } else if it.open.as_ref()?.writes.iter().all(|write| write.is_done) {
@@ -492,7 +493,8 @@ impl World {
                     self.history.report(Anomaly::ZombieAccepted, self.logs[0], None, detail);
                 }
                 self.give_up(client, it, if commit { TransactionEnd::Committed } else { TransactionEnd::Aborted });
-                Some(self.random.millis(1, 300))
+                // Without a pause, the next batches race with the markers.
+                Some(if has_begun_next { self.random.micros(100, 5_000) } else { self.random.millis(1, 300) })
             }
             (Ok(Answered::Added(_)), _) => {
                 it.open.as_mut()?.must_add = false;

@@ -801,6 +801,7 @@ impl World {
                 });
             }
             Out::Transacted { operation, of, result } => self.on_appended(broker, operation, of, result),
+            Out::NextBegun { tp, marker } => self.on_next_begun(broker, tp, &marker),
             Out::ErrandDone { to, life, number, result } => self.send_errand_done(broker, to, life, number, result),
             Out::EndPending { to, life, number, marker, result } => {
                 self.on_end_pending(broker, to, life, number, &marker, result);

@@ -12,7 +12,7 @@ use flowstone_storage::injected_bugs::{Bug, inject};
 /// One row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum number of seeds
 /// to try. Each maximum is about ten times the number of seeds that it currently takes to find the bug. The margin is
 /// needed because any change to the simulator changes which seed finds a bug. See `docs/testing.md`.
-const FOUND_WITHIN: [(Bug, &str, u64); 44] = [
+const FOUND_WITHIN: [(Bug, &str, u64); 45] = [
     (Bug::CutWithoutMark, "", 8_000),
     (Bug::AckBeforeFlush, "committed on a quorum", 20),
     (Bug::VoteBeforeFlush, "", 800),
@@ -42,6 +42,7 @@ const FOUND_WITHIN: [(Bug, &str, u64); 44] = [
     (Bug::TakeOldEpochs, "", 150),
     (Bug::LoseMarkers, "stuck", 150),
     (Bug::WriteUnadded, "", 150),
+    (Bug::ForgetNext, "", 150),
     (Bug::KeepPreparing, "", 150),
     (Bug::TakeStaleCommits, "regression", 800),
     (Bug::GiveTwice, "", 200),

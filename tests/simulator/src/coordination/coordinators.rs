@@ -220,10 +220,19 @@ impl Command {
         id: &str,
         (producer, epoch): (ProducerId, ProducerEpoch),
         commit: bool,
+        begins_next: bool,
         version: TransactionVersion,
         fresh: ProducerId,
     ) -> Self {
-        Self::transactions(TransactionCommand::End { id: id.to_owned(), producer, epoch, commit, version, fresh })
+        Self::transactions(TransactionCommand::End {
+            id: id.to_owned(),
+            producer,
+            epoch,
+            commit,
+            begins_next,
+            version,
+            fresh,
+        })
     }
 
     /// Returns the command with which an operator aborts the open transaction of a transactional id. The coordinator
@@ -314,6 +323,11 @@ impl EndTurn {
     /// Returns the commit or abort marker that must be written to each partition of the transaction.
     pub(crate) fn marker(&self) -> Marker {
         marker_of(self.0.ending.3, self.0.ending.1)
+    }
+
+    /// Returns whether the transaction's partitions belong to the producer's next transaction too.
+    pub(crate) fn begins_next(&self) -> bool {
+        self.0.ending.3.begins_next
     }
 
     /// Records whether the transaction marker was written to partition `tp`.
