@@ -92,7 +92,7 @@ fn transactions(mut group: GroupConsumer, mut producer: TransactionalProducer) {
             let by_hand = producer.begin().await?;
             by_hand.send(Record::to("t")).await?;
             by_hand.flush().await?;
-            by_hand.commit().await?;
+            by_hand.commit_and_begin().await?.commit().await?;
             producer.begin().await?.abort().await?;
         }
         producer.close(SOON).await
