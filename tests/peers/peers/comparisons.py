@@ -99,6 +99,8 @@ def full_load(turns):
     what = f"bare in Flowstone's place: {BARE_WINDOW_MIB} MiB under way, MB/s"
     yield Row("", what, bare_paced["MB/s"], f"{BUFFER_MIB} MiB", bare_unpaced["MB/s"])
     yield Row("", "the same, p50, ms", bare_paced["p50"])
+    yield CoresRow("4", "full load", ours)
+    yield CoresRow("", "the same with `--unpaced`", unpaced)
     ours, theirs = turns.take(flowstone=write, nats=lambda context: nats.write(context, turns.megabytes // 4)).values()
     yield Row("", "in, full load, MB/s", ours["MB/s"], "NATS, not flushed, four clients", theirs["MB/s"])
 

@@ -1,7 +1,8 @@
-"""Finds out what the cores do during a measurement, from the kernel's counters in `/proc`."""
+"""Finds out what the cores do during a measurement, and how much goes to the disks, from the counters in `/proc`."""
 
 import contextlib
 import os
+import re
 import threading
 import time
 from pathlib import Path
@@ -11,6 +12,8 @@ LOOK_EVERY_SECONDS = 0.05
 # "idle" includes waiting for the disk. "stolen" is what the host of a virtual machine gave to others. "the rest" is
 # mostly the client.
 SHARES = ("idle", "stolen", "servers: own code", "servers: kernel", "the rest: own code", "the rest: kernel")
+# If the cores are idle and this is as much as the disk can write, the disk is the limit.
+TO_DISK = "to the disk, MB/s"
 
 
 class Cores:
@@ -27,7 +30,7 @@ class Cores:
         self._thread.join()
 
     def shares(self, seconds):
-        """Returns the percentages of all cores, by the names in `SHARES`. Returns none if the run was too short.
+        """Returns the percentages of all cores by the names in `SHARES`, and `TO_DISK`. A too short run has none.
 
         They are for the `seconds` in which the servers were busiest. This leaves out the client's start and end.
         """
@@ -35,9 +38,11 @@ class Cores:
         if steps < 2:
             return {}
         spans = ([b - a for a, b in zip(first, last)] for first, last in zip(self._looks, self._looks[steps:]))
-        idle, stolen, user, kernel, servers_user, servers_kernel = max(spans, key=lambda span: span[4] + span[5])
+        busiest = max(spans, key=lambda span: span[4] + span[5])
+        idle, stolen, user, kernel, servers_user, servers_kernel, written, elapsed = busiest
         ticks = (idle, stolen, servers_user, servers_kernel, user - servers_user, kernel - servers_kernel)
-        return {name: 100 * max(part, 0) / (idle + stolen + user + kernel) for name, part in zip(SHARES, ticks)}
+        shares = {name: 100 * max(part, 0) / (idle + stolen + user + kernel) for name, part in zip(SHARES, ticks)}
+        return shares | {TO_DISK: written / 1e6 / elapsed}
 
     def _watch(self):
         due = time.monotonic()
@@ -46,7 +51,12 @@ class Cores:
             with open("/proc/stat") as counters:
                 user, nice, system, idle, disk_wait, irq, soft_irq, stolen = map(int, counters.readline().split()[1:9])
             machine = (idle + disk_wait, stolen, user + nice, system + irq + soft_irq)
-            self._looks.append((*machine, *_ticks(self._servers)))
+            self._looks.append((*machine, *_ticks(self._servers), _written_bytes(), time.monotonic()))
+
+
+def _written_bytes():
+    """Returns how much the machine has written to its disks. Despite its name, the counter is in KiB."""
+    return 1024 * int(re.search(r"^pgpgout (\d+)", Path("/proc/vmstat").read_text(), re.MULTILINE)[1])
 
 
 def _stat(pid):

@@ -4,7 +4,7 @@ import statistics
 from dataclasses import dataclass
 from typing import Optional
 
-from .cores import SHARES
+from .cores import SHARES, TO_DISK
 
 
 @dataclass
@@ -61,15 +61,15 @@ class Row:
 class CoresRow:
     """What the cores did during one measurement. `figures` has each share once per turn."""
 
-    COLUMNS = ("goal", "% of the cores", *SHARES)
+    COLUMNS = ("goal", "% of the cores", *SHARES, TO_DISK)
 
     goal: str
     what: str
     figures: dict
 
     def __str__(self):
-        shares = (f"{statistics.median(self.figures[name]):.0f}" if self.figures[name] else "" for name in SHARES)
-        return _line([self.goal, self.what, *shares])
+        columns = (self.figures[name] for name in (*SHARES, TO_DISK))
+        return _line([self.goal, self.what, *(f"{statistics.median(turns):.0f}" if turns else "" for turns in columns)])
 
 
 def render(rows):
