@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::iter;
 use std::ops::Range;
 
 use memmap2::MmapOptions;
@@ -10,11 +11,17 @@ use memmap2::MmapOptions;
 const PIECE_BYTES: u64 = 8 << 20;
 /// Smallest amount that is flushed in pieces. It is more than producers usually have waiting for one partition's flush.
 const LARGE_BYTES: u64 = 32 << 20;
+/// Amount after which a flush no longer follows new writes, so that it ends even if they never pause. It is the default
+/// size of a segment.
+const FOLLOWED_BYTES_MAX: u64 = 1 << 30;
 
-/// Flushes the bytes of `file` at the positions `written`, if they are many. The caller must flush the whole file
-/// afterwards. The operating system reports a write error only once, so an error here is a failure of that flush.
-pub(super) fn flush_pieces(file: &File, written: Range<u64>) -> io::Result<()> {
-    for piece in pieces(written) {
+/// Flushes `file` in pieces for as long as much of it is unflushed. `take_written` returns the positions that were
+/// written since its last call.
+///
+/// The caller must flush the whole file afterwards. The operating system reports a write error only once, so an error
+/// here is a failure of that flush.
+pub(super) fn flush_pieces(file: &File, take_written: impl FnMut() -> Range<u64>) -> io::Result<()> {
+    for piece in pieces(take_written) {
         // `msync` is the call that flushes a part of a file. The map is never read.
         let len = (piece.end - piece.start) as usize;
         let Ok(map) = MmapOptions::new().offset(piece.start).len(len).map_raw_read_only(file) else { break };
@@ -23,9 +30,18 @@ pub(super) fn flush_pieces(file: &File, written: Range<u64>) -> io::Result<()> {
     Ok(())
 }
 
-fn pieces(written: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-    let is_large = written.end.saturating_sub(written.start) >= LARGE_BYTES;
-    let numbers = if is_large { written.start / PIECE_BYTES..written.end / PIECE_BYTES } else { 0..0 };
+/// Asks for more after each amount. On a slow disk the file has grown meanwhile, and the caller's flush would send all
+/// of that at once.
+fn pieces(mut take_written: impl FnMut() -> Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    let mut total = 0;
+    let amounts = iter::from_fn(move || {
+        let written = take_written();
+        let bytes = written.end.saturating_sub(written.start);
+        let goes_in_pieces = bytes >= LARGE_BYTES && total < FOLLOWED_BYTES_MAX;
+        total += bytes;
+        goes_in_pieces.then_some(written)
+    });
+    let numbers = amounts.flat_map(|written| written.start / PIECE_BYTES..written.end / PIECE_BYTES);
     numbers.map(|number| number * PIECE_BYTES..(number + 1) * PIECE_BYTES)
 }
 
@@ -33,11 +49,28 @@ fn pieces(written: Range<u64>) -> impl Iterator<Item = Range<u64>> {
 mod tests {
     use super::*;
 
+    const MIB: u64 = 1 << 20;
+
+    /// Returns where each piece starts, for a file that is written from each of `positions` to the next. All in MiB.
+    fn starts(positions: &[u64]) -> Vec<u64> {
+        let mut amounts = positions.windows(2).map(|pair| pair[0] * MIB..pair[1] * MIB);
+        pieces(|| amounts.next().unwrap_or_default()).map(|piece| piece.start / MIB).collect()
+    }
+
     #[test]
     fn only_large_amounts_are_cut_and_less_than_a_piece_remains() {
-        const MIB: u64 = 1 << 20;
-        assert_eq!(pieces(100 * MIB..131 * MIB).count(), 0);
-        let starts: Vec<u64> = pieces(100 * MIB..135 * MIB).map(|piece| piece.start / MIB).collect();
-        assert_eq!(starts, [96, 104, 112, 120]);
+        assert_eq!(starts(&[100, 131]).len(), 0);
+        assert_eq!(starts(&[100, 135]), [96, 104, 112, 120]);
+    }
+
+    #[test]
+    fn writes_during_the_flush_are_cut_too_until_they_are_few() {
+        assert_eq!(starts(&[100, 135, 170, 200, 300]), [96, 104, 112, 120, 128, 136, 144, 152, 160]);
+    }
+
+    #[test]
+    fn flush_ends_although_the_writes_go_on() {
+        assert_eq!(starts(&[0, 512, 1024, 1536, 2048]).last(), Some(&1016));
+        assert_eq!(starts(&[0, 2048, 4096]).last(), Some(&2040), "the first amount is cut whatever its size");
     }
 }

@@ -219,8 +219,10 @@ impl RealFile {
     }
 
     fn flush_written(&self, file: &File) -> io::Result<()> {
-        let from = self.written_from.swap(u64::MAX, Ordering::Relaxed);
-        flush_pieces(file, from..self.written_last.load(Ordering::Relaxed))?;
+        flush_pieces(file, || {
+            let from = self.written_from.swap(u64::MAX, Ordering::Relaxed);
+            from..self.written_last.load(Ordering::Relaxed)
+        })?;
         file.sync_data()
     }
 

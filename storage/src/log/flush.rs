@@ -34,8 +34,8 @@ impl FlushJob {
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        // The active segment comes first. It would grow during the long flush of a sealed one.
-        for (name, file) in self.files.iter().rev() {
+        // Oldest first: the flush of a growing segment can take long, and its entries are useless without the older ones.
+        for (name, file) in &self.files {
             file.sync_data().map_err(StorageError::io_at("flush", || name.log_path(&self.dir)))?;
         }
         if self.sync_dir {
