@@ -136,7 +136,7 @@ pub(super) struct RealFile {
     last_use: AtomicU64,
     /// Whether the file has unflushed writes.
     dirty: AtomicBool,
-    /// Lowest position that was written since the last flush began. Only the speed of a flush depends on it.
+    /// Lowest position that was written since a flush last looked. Only the speed of a flush depends on it.
     written_from: AtomicU64,
     /// Position of the latest write.
     written_last: AtomicU64,
