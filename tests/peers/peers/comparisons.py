@@ -6,9 +6,10 @@ from harness import Skipped
 from systems.support import apache_kafka
 
 from . import flowstone, iggy, kafka, nats
+from .cores import READ
 from .flowstone import RELAXED, load
 from .table import CoresRow, Row, at_least, at_most
-from .turns import say, touch_memory
+from .turns import say
 
 ROUND_TRIPS = 5000
 # Milliseconds that are added to each flush. Goal 5 was set on a disk with about 2 ms per flush.
@@ -26,7 +27,6 @@ def relaxed(turns):
     for producers, partitions in ((1, 2), (1, 8), (2, 2), (2, 8)):
         work = load(megabytes, partitions=partitions, producers=producers)
         ours, theirs = turns.take(
-            copies=2,
             flowstone=lambda context: flowstone.write(context, *work, *RELAXED),
             iggy=lambda context: iggy.write(context, megabytes, partitions, producers),
         ).values()
@@ -43,8 +43,6 @@ def reading(turns):
     def measure(size):
         work = load(turns.megabytes, size, partitions=2, producers=2)
         return turns.take(
-            # Iggy stores some 60 bytes with each record.
-            copies=1 + 64 / size,
             is_close_call=size == 100,
             flowstone=lambda context: flowstone.write_and_read(context, *work, *RELAXED),
             iggy=lambda context: iggy.write_and_read(context, turns.megabytes, size),
@@ -55,6 +53,8 @@ def reading(turns):
     yield Row("2", what, ours["M/s"], "Iggy", theirs["M/s"], at_least(1.3))
     what = "100 B out, two consumers, million records/s"
     yield Row("2", what, ours["read M/s"], "Iggy", theirs["read M/s"], at_least(2))
+    yield CoresRow("2", "100 B out", ours, READ)
+    yield CoresRow("", "the same with Iggy", theirs, READ)
     ours, theirs = measure(1000)
     yield Row("", "out, two consumers, MB/s", ours["read MB/s"], "Iggy", theirs["read MB/s"])
     yield Row("", "full load, not flushed, p50, ms", ours["p50"], "Iggy", theirs["p50"])
@@ -124,7 +124,7 @@ def transactions(turns):
             measurements["bare_commits"] = bare("--window-mib", BUFFER_MIB, "--commit-every-ms", 100)
             measurements["bare"] = bare("--window-mib", BARE_WINDOW_MIB)
         with flowstone.slow_disk(flush_ms) if flush_ms else contextlib.nullcontext():
-            figures = turns.take(copies=3, is_close_call=True, **measurements)
+            figures = turns.take(is_close_call=True, **measurements)
         ours, plain = figures["transactions"], figures["plain"]
         disk = f", {flush_ms} ms more per flush" if flush_ms else ""
         what = f"transactions of 100 ms, three replicas{disk}, MB/s"
@@ -141,7 +141,6 @@ def replicated(turns):
     work = load(turns.megabytes)
     with turns.context() as servers:
         three, one, bare_three, bare_one, theirs = turns.take(
-            copies=3,
             three=lambda context: flowstone.write(context, *work, brokers=3),
             one=lambda context: flowstone.write(context, *work),
             bare_three=lambda context: flowstone.bare_copies(context, turns.megabytes, 3),
@@ -158,7 +157,6 @@ def replicated(turns):
 def partitions(turns):
     """Ten topics of 1000 partitions on three brokers. Runs once: the spread is over brokers and topics."""
     with turns.context() as context:
-        touch_memory(2000)
         seconds, kib = flowstone.many_partitions(context, topics=10, partitions=1000)
     yield Row("7", "one of 10 000 idle replicas, KiB resident", kib, wanted=at_most(8))
     yield Row("8", "creating each of ten topics of 1000 × 3 replicas, s", seconds, wanted=at_most(2, always=True))
@@ -187,8 +185,9 @@ def kafka_tools(turns):
         yield Row("9", what, ours_single[figure], wanted=at_most(bound))
         yield Row("", "the same", ours_single[figure], "Kafka, not flushed", theirs_single[figure])
     yield Row("", "Kafka's tool: one by one, not flushed, mean, ms", not_flushed["mean"], "Kafka", theirs_single["mean"])
-    yield CoresRow("9", "Kafka's tool: out", ours)
-    yield CoresRow("", "the same with Kafka", theirs)
+    for way, prefix in (("in", ""), ("out", READ)):
+        yield CoresRow("9", f"Kafka's tool: {way}", ours, prefix)
+        yield CoresRow("", "the same with Kafka", theirs, prefix)
 
 
 def protocols(turns):

@@ -14,6 +14,8 @@ LOOK_EVERY_SECONDS = 0.05
 SHARES = ("idle", "stolen", "servers: own code", "servers: kernel", "the rest: own code", "the rest: kernel")
 # If the cores are idle and this is as much as the disk can write, the disk is the limit.
 TO_DISK = "to the disk, MB/s"
+# A measurement that writes and then reads puts this before the names of its figures for reading.
+READ = "read "
 
 
 class Cores:
@@ -29,10 +31,11 @@ class Cores:
         self._ended.set()
         self._thread.join()
 
-    def shares(self, seconds):
+    def shares(self, seconds, prefix=""):
         """Returns the percentages of all cores by the names in `SHARES`, and `TO_DISK`. A too short run has none.
 
         They are for the `seconds` in which the servers were busiest. This leaves out the client's start and end.
+        `prefix` is put before each name.
         """
         steps = min(int(seconds / LOOK_EVERY_SECONDS) - 1, len(self._looks) - 1)
         if steps < 2:
@@ -41,8 +44,9 @@ class Cores:
         busiest = max(spans, key=lambda span: span[4] + span[5])
         idle, stolen, user, kernel, servers_user, servers_kernel, written, elapsed = busiest
         ticks = (idle, stolen, servers_user, servers_kernel, user - servers_user, kernel - servers_kernel)
-        shares = {name: 100 * max(part, 0) / (idle + stolen + user + kernel) for name, part in zip(SHARES, ticks)}
-        return shares | {TO_DISK: written / 1e6 / elapsed}
+        total = idle + stolen + user + kernel
+        shares = {prefix + name: 100 * max(part, 0) / total for name, part in zip(SHARES, ticks)}
+        return shares | {prefix + TO_DISK: written / 1e6 / elapsed}
 
     def _watch(self):
         due = time.monotonic()

@@ -10,7 +10,7 @@ from unittest import mock
 from harness import Skipped, packages
 from harness.paths import FLOWSTONE
 
-from .cores import Cores
+from .cores import READ, Cores
 
 RELAXED = ("-c", "flowstone.flush=relaxed")
 # Seconds for which replicas are left alone before their memory is read.
@@ -46,8 +46,11 @@ def write(context, *options, brokers=1):
 
 def write_and_read(context, *options):
     cluster = context.cluster(1)
-    written, read = bench(cluster, "produce", *options), bench(cluster, "consume", *options)
-    return written | {"read MB/s": read["MB/s"], "read M/s": read["M/s"]}
+    written = bench(cluster, "produce", *options)
+    with Cores() as cores:
+        report = cluster.json("bench", "consume", *options)
+    read = _figures(report)
+    return written | {"read MB/s": read["MB/s"], "read M/s": read["M/s"]} | cores.shares(report["seconds"], READ)
 
 
 def one_by_one(context, records, *options):

@@ -5,7 +5,7 @@ import re
 
 from harness import expect, packages, tools
 
-from .cores import Cores
+from .cores import READ, Cores
 
 MB_PER_MIB = 1.048576
 # At this rate, each record is acknowledged before the next one is sent.
@@ -29,15 +29,18 @@ class Brokers:
     def write(self, context, megabytes, then_read=False):
         topic, records = self._create(context, 8), megabytes * 1000
         settings = ["linger.ms=5", "batch.size=262144", "buffer.memory=134217728"]
-        figure = self._produce(context, topic, records, -1, *settings)
+        with Cores() as cores:
+            figure = self._produce(context, topic, records, -1, *settings)
         measured = {"MB/s": figure("MB/sec") * MB_PER_MIB}
+        # The figure is for the last two thirds of the records.
+        measured |= cores.shares(megabytes * 2 / 3 / measured["MB/s"])
         if then_read:
             with Cores() as cores:
                 output = self._tool(context, "ConsumerPerformance", "--topic", topic, "--messages", records)
             read = dict(zip(*(line.split(", ") for line in output.splitlines()[-2:])))
             expect(int(read["data.consumed.in.nMsg"]) >= records, f"not all records were read: {read}")
             measured["read MB/s"] = float(read["fetch.MB.sec"]) * MB_PER_MIB
-            measured |= cores.shares(megabytes / measured["read MB/s"])
+            measured |= cores.shares(megabytes / measured["read MB/s"], READ)
         self._tool(context, "TopicCommand", "--delete", "--topic", topic)
         return measured
 

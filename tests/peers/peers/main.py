@@ -11,7 +11,13 @@ from harness import Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
 
 from . import comparisons, table
+from .memory import ready_memory
 from .turns import Turns, say
+
+# The largest measurement stores its data three times.
+COPIES_MAX = 3
+# Memory that brokers and clients need besides the page cache.
+SPARE_MEGABYTES = 1600
 
 
 def main():
@@ -43,7 +49,8 @@ def main():
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _frame: sys.exit(128 + number))
     rows, status = [], 0
-    with tempfile.TemporaryDirectory(prefix="peers-", dir=options.dir.absolute()) as directory:
+    memory = ready_memory(COPIES_MAX * options.megabytes + SPARE_MEGABYTES)
+    with memory, tempfile.TemporaryDirectory(prefix="peers-", dir=options.dir.absolute()) as directory:
         turns = Turns(directory, options.turns, options.megabytes)
         for name in options.names or comparisons.ALL:
             say(f"==> {name}")

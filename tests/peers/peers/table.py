@@ -59,16 +59,17 @@ class Row:
 
 @dataclass
 class CoresRow:
-    """What the cores did during one measurement. `figures` has each share once per turn."""
+    """What the cores did during one measurement. `figures` has each share once per turn, named with `prefix`."""
 
     COLUMNS = ("goal", "% of the cores", *SHARES, TO_DISK)
 
     goal: str
     what: str
     figures: dict
+    prefix: str = ""
 
     def __str__(self):
-        columns = (self.figures[name] for name in (*SHARES, TO_DISK))
+        columns = (self.figures[self.prefix + name] for name in (*SHARES, TO_DISK))
         return _line([self.goal, self.what, *(f"{statistics.median(turns):.0f}" if turns else "" for turns in columns)])
 
 

@@ -2,7 +2,6 @@
 
 import collections
 import contextlib
-import mmap
 import os
 import shutil
 import sys
@@ -11,8 +10,6 @@ from pathlib import Path
 
 from harness import Context, Skipped
 
-# Memory that brokers and clients need besides the page cache.
-SPARE_MEGABYTES = 600
 # Comparisons whose ratio lies within the machine's noise of its goal get this many times the turns.
 CLOSE_CALL_FACTOR = 3
 
@@ -34,12 +31,11 @@ class Turns:
             shutil.rmtree(directory)
             os.sync()
 
-    def take(self, copies=1, is_close_call=False, **measurements):
+    def take(self, is_close_call=False, **measurements):
         """Runs all measurements once per turn, and returns their figures as `figures[name][key][turn]`.
 
         A measurement is a function from a `Context` to a dictionary of numbers. One that raises `Skipped` has no
-        figures. `copies` is how many times `megabytes` the largest measurement stores. A first turn does not count:
-        it meets code that a JVM has not compiled yet.
+        figures. A first turn does not count: it meets code that a JVM has not compiled yet.
         """
         figures = {name: collections.defaultdict(list) for name in measurements}
         order = collections.deque(measurements)
@@ -47,7 +43,6 @@ class Turns:
             for name in list(order):
                 try:
                     with self.context() as context:
-                        touch_memory(int(self.megabytes * copies) + SPARE_MEGABYTES)
                         measured = measurements[name](context)
                 except Skipped as reason:
                     say(f"SKIPPED {name}: {reason}")
@@ -60,19 +55,6 @@ class Turns:
             # No measurement always comes first.
             order.rotate(-1)
         return figures
-
-
-def touch_memory(megabytes):
-    """Uses and frees memory, so that the next measurement gets pages that exist.
-
-    The host of a virtual machine may take free memory back. Its first use then costs more than a broker's work.
-    """
-    size = min(megabytes * 1_000_000, os.sysconf("SC_AVPHYS_PAGES") * mmap.PAGESIZE // 2)
-    with mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE) as memory:
-        with contextlib.suppress(OSError):
-            memory.madvise(mmap.MADV_HUGEPAGE)
-        for at in range(0, size, mmap.PAGESIZE):
-            memory[at] = 1
 
 
 def say(text):
