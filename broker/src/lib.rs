@@ -42,6 +42,7 @@ mod coordinator_topics;
 mod disk_space;
 mod groups;
 mod grpc;
+mod hand_over;
 mod kafka;
 mod metrics;
 mod named_partitions;

@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::coordinator::Published;
-use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::{BrokerId, ClusterId};
-use flowstone_replication::{Role, Shards};
-use futures::StreamExt;
+use flowstone_replication::Shards;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::hand_over::hand_over;
 use crate::metrics::Metrics;
-use crate::partitions::calls;
-use crate::partitions::open::{LocalReplica, LocalReplicas, OpenPartition, Replica};
+use crate::partitions::open::LocalReplicas;
 use crate::peer::PeerNetwork;
 use crate::readiness::Readiness;
 use crate::telemetry::LogLevel;
@@ -25,8 +24,6 @@ use crate::tls::Certificates;
 
 /// Maximum time that a shutdown waits for connections to close after it has aborted their calls.
 const CUT_MAX: Duration = Duration::from_secs(2);
-/// Maximum number of partitions whose leadership is transferred at the same time during a shutdown.
-const HANDED_OVER_AT_ONCE: usize = 64;
 /// Maximum time for transferring leaderships during a shutdown. The rest of the shutdown deadline is needed to finish
 /// requests and flush the logs.
 const HAND_OVER_MAX: Duration = Duration::from_secs(4);
@@ -100,7 +97,9 @@ impl RunningBroker {
         let began = Instant::now();
         self.life.readiness.hold("shutdown", "the broker is draining");
         self.life.stopping.send_replace(true);
-        self.hand_over(HAND_OVER_MAX.min(deadline / 2)).await;
+        if let Some(network) = &self.life.network {
+            hand_over(&self.replicas, &network.lost(), HAND_OVER_MAX.min(deadline / 2)).await;
+        }
         self.life.drain.send_replace(true);
         let mut serving = std::mem::take(&mut self.life.serving);
         let left = deadline.saturating_sub(began.elapsed());
@@ -144,40 +143,6 @@ impl RunningBroker {
         let report = ShutdownReport { drained, took: began.elapsed() };
         tracing::debug!(drained, took = ?report.took, "the broker has stopped");
         report
-    }
-
-    /// Transfers all of this broker's leaderships to other brokers, so that after a planned shutdown no partition has
-    /// to wait for an election timeout. The leadership of the metadata log is transferred last. Gives up after the
-    /// duration `within`; this broker then leads the remaining partitions until it stops.
-    async fn hand_over(&self, within: Duration) {
-        let led = |metadata: bool| -> Vec<Replica> {
-            let open = self.replicas.all().into_iter().filter_map(|(tp, slot)| match slot {
-                LocalReplica::Open(partition) if (tp == METADATA_PARTITION) == metadata => Some(partition),
-                _ => None,
-            });
-            let leads = |partition: &Arc<OpenPartition>| {
-                partition.has_peers() && matches!(partition.replica.status().role, Role::Leader | Role::Elected)
-            };
-            open.filter(leads).map(|partition| partition.replica.clone()).collect()
-        };
-        let handing = async {
-            for metadata in [false, true] {
-                futures::stream::iter(led(metadata))
-                    .for_each_concurrent(HANDED_OVER_AT_ONCE, |replica| async move {
-                        if let Err(error) = calls::transfer(&replica, None).await {
-                            tracing::debug!(tp = %replica.tp(), %error, "cannot transfer a leadership before shutdown");
-                        }
-                    })
-                    .await;
-            }
-        };
-        if tokio::time::timeout(within, handing).await.is_err() {
-            tracing::warn!(
-                ?within,
-                "cannot transfer the leadership of some partitions: they have no leader until another replica is \
-                 elected or this broker is back"
-            );
-        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use flowstone_coordination::config::topic::TopicConfig;
 use flowstone_coordination::metadata::wanted_replica::Peers;
 use flowstone_coordination::partition_machine::{MachineView, PartitionMachine};
-use flowstone_protocol::{Error, ReplicaId, TopicPartition};
+use flowstone_protocol::{BrokerId, Error, ReplicaId, TopicPartition};
 use flowstone_replication::ReplicaHandle;
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -69,6 +69,11 @@ impl OpenPartition {
     /// Returns whether the partition has replicas on other brokers.
     pub(crate) fn has_peers(&self) -> bool {
         self.peers.read().iter().any(|(replica, _)| *replica != self.replica_id)
+    }
+
+    /// Returns the brokers of `replicas`. Leaves out replicas that the cluster metadata does not list.
+    pub(crate) fn brokers_of(&self, replicas: &[ReplicaId]) -> Vec<BrokerId> {
+        self.peers.read().iter().filter(|(replica, _)| replicas.contains(replica)).map(|(_, broker)| *broker).collect()
     }
 
     /// Replaces the list of the partition's replicas and their brokers, if it has changed.

@@ -1,6 +1,6 @@
 //! Network of one broker: its connections to and from the other brokers.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -47,6 +47,7 @@ impl PeerNetwork {
             events: OnceLock::new(),
             peers: RwLock::new(HashMap::new()),
             accepted: Mutex::new(HashMap::new()),
+            lost: watch::Sender::default(),
             stop: watch::Sender::new(false),
             counters: Counters::default(),
             refusals: Mutex::default(),
@@ -120,6 +121,12 @@ impl PeerNetwork {
         }
         self.shared.channels.forget(broker);
         self.shared.accepted.lock().retain(|(from, _), _| *from != broker);
+    }
+
+    /// Returns the changing set of the brokers whose connection has ended or could not be opened. A broker that is back
+    /// stays listed until the next heartbeat or vote is sent to it.
+    pub(crate) fn lost(&self) -> watch::Receiver<BTreeSet<BrokerId>> {
+        self.shared.lost.subscribe()
     }
 
     /// Returns a snapshot of this network's metrics.

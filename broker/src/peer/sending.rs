@@ -95,6 +95,7 @@ pub(crate) async fn run(link: Arc<Link>, shared: Arc<NetworkState>) {
             _ = stop.wait_for(|stop| *stop) => return,
         };
         link.log_end(&end);
+        link.set_lost(&shared, true);
         // The queued messages would be outdated by the time the next stream is open. Raft sends the important ones
         // again.
         shared.counters.dropped(link.queue.clear());
@@ -130,6 +131,7 @@ impl Link {
         *backoff = shared.config.backoff_min;
         self.log_open(&stream.address);
         self.connected.store(true, Ordering::Relaxed);
+        self.set_lost(shared, false);
         shared.counters.connected();
         let end = stream.pump(self, shared).await;
         self.connected.store(false, Ordering::Relaxed);
@@ -141,6 +143,14 @@ impl Link {
     async fn is_address_reused(&self, shared: &Arc<NetworkState>) -> bool {
         let Some(entry) = shared.book.get(self.to).filter(|entry| !entry.address.is_empty()) else { return false };
         PeerClient::new(Arc::clone(shared)).other_broker(self.to, &entry.address).await.is_some()
+    }
+
+    /// Records whether the other broker is out of reach. Only the vote stream counts: a leader's heartbeats soon open it
+    /// again, while the append stream stays closed until there are entries to send.
+    fn set_lost(&self, shared: &NetworkState, is_lost: bool) {
+        if self.kind == StreamKind::Votes {
+            shared.lost.send_if_modified(|lost| if is_lost { lost.insert(self.to) } else { lost.remove(&self.to) });
+        }
     }
 
     fn log_open(&self, address: &str) {

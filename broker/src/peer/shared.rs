@@ -1,6 +1,6 @@
 //! State that all tasks of the peer network use.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -40,6 +40,8 @@ pub(crate) struct NetworkState {
     pub(crate) receive_limits: ReceiveLimits,
     pub(crate) serve_limits: ServeLimits,
     pub(crate) channels: Channels,
+    /// Brokers to which the vote stream has broken or could not be opened, and has not been opened since.
+    pub(super) lost: watch::Sender<BTreeSet<BrokerId>>,
     /// True once the peer network has stopped.
     pub(crate) stop: watch::Sender<bool>,
     pub(crate) counters: Counters,

@@ -7,7 +7,7 @@ use flowstone_protocol::{ErrorCode, pb, peer};
 use futures::FutureExt;
 use prost::Message;
 
-use super::world::{World, batch, soon, until};
+use super::world::{PATIENCE, World, batch, soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_broker_killed_in_turn_loses_no_records() {
@@ -171,6 +171,31 @@ async fn stopping_broker_hands_over_its_leaderships() {
         world.start(stops).await;
     }
     panic!("one election, no more; who stopped, then who led and after how many elections: {stops_seen:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_broker_does_not_wait_for_brokers_that_have_ended() {
+    /// A transfer to a broker that has ended fails after 0.6 s or more.
+    const QUICK: Duration = Duration::from_millis(500);
+    let mut world = World::of(3).await;
+    world.any().create("orders", 6, 3).await.expect("created");
+    // A busy machine can delay any shutdown, so one quick shutdown is enough.
+    let mut took = Vec::new();
+    for _ in 0..10 {
+        world.healthy().await;
+        let last = world.leader(1, "orders", 0).await;
+        let broker = world.running.remove(&last).expect("it runs");
+        world.running.clear();
+        took.push(soon("shutdown", broker.shutdown(PATIENCE)).await.took);
+        if took.last() < Some(&QUICK) {
+            return;
+        }
+        for id in 1..=3 {
+            world.ended(id).await;
+        }
+        world.start_all(&[1, 2, 3]).await;
+    }
+    panic!("no shutdown was quick: {took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -103,6 +103,8 @@ async fn ended_broker_is_reported_and_reached_after_restart() {
     let address = second.kill().await;
     let told = first.until(|told| matches!(told, NetworkEvent::Gone(broker) if *broker == id(2))).await;
     assert!(!told.iter().any(|told| matches!(told, NetworkEvent::Gone(broker) if *broker == id(3))));
+    let mut lost = first.network.lost();
+    timeout(LONG, lost.wait_for(|lost| lost.iter().eq([&id(2)]))).await.expect("in time").expect("the network runs");
     // Messages to the other brokers still arrive.
     first.send(&third, vec![append(2, &[10])]);
     third.delivered(1).await;
@@ -113,6 +115,7 @@ async fn ended_broker_is_reported_and_reached_after_restart() {
     second.knows(&first);
     until_connected(&first, &mut second).await;
     until_connected(&second, &mut first).await;
+    assert!(lost.borrow().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
