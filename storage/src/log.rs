@@ -25,6 +25,7 @@ mod reserve;
 mod roll;
 mod tail;
 mod truncate;
+mod zeros;
 
 use std::collections::VecDeque;
 use std::io;

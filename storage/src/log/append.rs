@@ -8,18 +8,12 @@ use flowstone_protocol::control::{ControlFormat, encode_control};
 use flowstone_protocol::{BatchHeader, ControlType, LeaderEpoch, Offset, Term, Timestamp};
 
 use super::config::SEGMENT_OFFSETS_MAX;
-use super::reserve::ZERO_AHEAD_BYTES_MIN;
+use super::zeros::write_with_zeros;
 use super::{Appended, EntryBody, Log, LogConfig, LogEntry, TailEntry};
-use crate::batch_index::{BLOCK_BYTES, BLOCK_SLOTS, Slot};
+use crate::batch_index::{BLOCK_SLOTS, Slot};
 use crate::checkpoint::EpochStart;
 use crate::error::StorageError;
 use crate::log_start::LogStart;
-use crate::walk::ZEROS;
-
-/// Number of unflushed bytes from which appends stop pre-filling the segment file with zeros ahead of the data.
-/// Pre-filling makes flushes of small appends faster. But a large append would write every byte of the file twice:
-/// first as a zero, then as data.
-const LARGE_GROUP_BYTES: u64 = 128 << 10;
 
 /// An entry whose offset and leader epoch are set, ready to be written.
 struct Stamped {
@@ -139,18 +133,12 @@ impl Log {
         let position = self.active.end;
         let end = position + run_bytes;
         let zeroed_to = self.zeros_wanted(end, run_bytes);
-        let mut parts = Vec::with_capacity(run.len() * 2 + 16);
+        let mut parts = Vec::with_capacity(run.len() * 2 + 1);
         for next in &run {
             parts.push(IoSlice::new(&next.prefix));
             parts.push(IoSlice::new(&next.batch[next.prefix.len()..]));
         }
-        let mut zeros = zeroed_to.saturating_sub(end) as usize;
-        while zeros > 0 {
-            let part = zeros.min(ZEROS.len());
-            parts.push(IoSlice::new(&ZEROS[..part]));
-            zeros -= part;
-        }
-        let written = self.active.log.write_vectored_at(&parts, position);
+        let written = write_with_zeros(&*self.active.log, parts, position, end..zeroed_to);
         written.map_err(StorageError::io_at("write", || self.active.name.log_path(&self.dir)))?;
 
         self.active.zeroed_to = self.active.zeroed_to.max(zeroed_to).max(end);
@@ -188,27 +176,6 @@ impl Log {
             self.write_index_blocks(false);
         }
         Ok(())
-    }
-
-    /// Returns the position up to which the active segment file should be pre-filled with zeros, after a write of
-    /// `run_bytes` bytes that ends at byte `end`. Returns `end` if no zeros are needed.
-    fn zeros_wanted(&mut self, end: u64, run_bytes: u64) -> u64 {
-        let is_large = self.flushes.active_bytes() + run_bytes >= LARGE_GROUP_BYTES;
-        self.small_bytes = if is_large { 0 } else { self.small_bytes.saturating_add(run_bytes as u32) };
-        if end <= self.active.zeroed_to || is_large || self.config.zero_ahead_bytes == 0 {
-            return end;
-        }
-        let most = self.config.zero_ahead_bytes;
-        // A single small entry between large ones, such as a transaction's marker, gets few zeros.
-        let ahead = end.min(self.small_bytes.into()).clamp(ZERO_AHEAD_BYTES_MIN.min(most), most);
-        let wanted = (end + ahead).next_multiple_of(BLOCK_BYTES as u64).min(self.segment_bytes().max(end));
-        // Zeros are optional: if there is no disk space for them, the write must still succeed.
-        if wanted > self.active.allocated_to
-            && self.allocate_disk_space(wanted, self.config.headroom_on(&*self.disk)).is_err()
-        {
-            return end;
-        }
-        wanted
     }
 }
 
