@@ -26,14 +26,23 @@ def relaxed(turns):
     megabytes = 2 * turns.megabytes
     for producers, partitions in ((1, 2), (1, 8), (2, 2), (2, 8)):
         work = load(megabytes, partitions=partitions, producers=producers)
-        ours, theirs = turns.take(
-            flowstone=lambda context: flowstone.write(context, *work, *RELAXED),
-            iggy=lambda context: iggy.write(context, megabytes, partitions, producers),
-        ).values()
+        measurements = {
+            "flowstone": lambda context: flowstone.write(context, *work, *RELAXED),
+            "iggy": lambda context: iggy.write(context, megabytes, partitions, producers),
+        }
+        # Few partitions soon reach the size for a checkpoint, so Flowstone flushes during most of the run.
+        flushes_early = partitions == 2
+        if flushes_early:
+            measurements["no_flushes"] = lambda context: flowstone.write_without_flushes(context, *work, *RELAXED)
+        figures = turns.take(is_close_call=flushes_early, **measurements)
+        ours, theirs = figures["flowstone"], figures["iggy"]
         shape = f"{('one producer', 'two producers')[producers - 1]}, {partitions} partitions"
         yield Row("1", f"in, not flushed, {shape}, MB/s", ours["MB/s"], "Iggy", theirs["MB/s"], at_least(1.3))
-        if partitions == 2:
+        if flushes_early:
+            what = "the same with Flowstone's background flushes skipped"
+            yield Row("", what, figures["no_flushes"]["MB/s"], "Iggy", theirs["MB/s"])
             yield CoresRow("1", shape, ours)
+            yield CoresRow("", "the same with flushes skipped", figures["no_flushes"])
             yield CoresRow("", "the same with Iggy", theirs)
 
 
@@ -63,6 +72,7 @@ def reading(turns):
 def latency(turns):
     """One record at a time, beside a bare round trip and NATS."""
     ours, bare, theirs, our_relaxed, their_relaxed = turns.take(
+        is_close_call=True,
         flowstone=lambda context: flowstone.one_by_one(context, ROUND_TRIPS),
         bare=lambda context: flowstone.bare_one_by_one(context, ROUND_TRIPS),
         nats=lambda context: nats.one_by_one(context, ROUND_TRIPS, nats.FLUSHED),

@@ -1,4 +1,4 @@
-"""Finds out what the cores do during a measurement, and how much goes to the disks, from the counters in `/proc`."""
+"""Finds out what the cores do during a measurement, and what the disks do, from the counters in `/proc`."""
 
 import contextlib
 import os
@@ -12,8 +12,8 @@ LOOK_EVERY_SECONDS = 0.05
 # "idle" includes waiting for the disk. "stolen" is what the host of a virtual machine gave to others. "the rest" is
 # mostly the client.
 SHARES = ("idle", "stolen", "servers: own code", "servers: kernel", "the rest: own code", "the rest: kernel")
-# If the cores are idle and this is as much as the disk can write, the disk is the limit.
-TO_DISK = "to the disk, MB/s"
+# If the cores are idle and the disk is nearly always busy, the disk is the limit.
+DISK = ("to the disk, MB/s", "disk busy, %")
 # A measurement that writes and then reads puts this before the names of its figures for reading.
 READ = "read "
 
@@ -32,7 +32,7 @@ class Cores:
         self._thread.join()
 
     def shares(self, seconds, prefix=""):
-        """Returns the percentages of all cores by the names in `SHARES`, and `TO_DISK`. A too short run has none.
+        """Returns the percentages of all cores by the names in `SHARES`, and `DISK`. A too short run has none.
 
         They are for the `seconds` in which the servers were busiest. This leaves out the client's start and end.
         `prefix` is put before each name.
@@ -42,20 +42,30 @@ class Cores:
             return {}
         spans = ([b - a for a, b in zip(first, last)] for first, last in zip(self._looks, self._looks[steps:]))
         busiest = max(spans, key=lambda span: span[4] + span[5])
-        idle, stolen, user, kernel, servers_user, servers_kernel, written, elapsed = busiest
+        idle, stolen, user, kernel, servers_user, servers_kernel, written, busy_looks, elapsed = busiest
         ticks = (idle, stolen, servers_user, servers_kernel, user - servers_user, kernel - servers_kernel)
         total = idle + stolen + user + kernel
         shares = {prefix + name: 100 * max(part, 0) / total for name, part in zip(SHARES, ticks)}
-        return shares | {prefix + TO_DISK: written / 1e6 / elapsed}
+        disk = (written / 1e6 / elapsed, 100 * busy_looks / steps)
+        return shares | {prefix + name: figure for name, figure in zip(DISK, disk)}
 
     def _watch(self):
-        due = time.monotonic()
+        due, busy_looks = time.monotonic(), 0
         while not self._ended.wait(due - time.monotonic()):
             due += LOOK_EVERY_SECONDS
+            busy_looks += _is_disk_busy()
             with open("/proc/stat") as counters:
                 user, nice, system, idle, disk_wait, irq, soft_irq, stolen = map(int, counters.readline().split()[1:9])
             machine = (idle + disk_wait, stolen, user + nice, system + irq + soft_irq)
-            self._looks.append((*machine, *_ticks(self._servers), _written_bytes(), time.monotonic()))
+            self._looks.append((*machine, *_ticks(self._servers), _written_bytes(), busy_looks, time.monotonic()))
+
+
+def _is_disk_busy():
+    """Returns whether any disk has a request in progress.
+
+    The kernel's own busy time is too coarse: it counts a whole timer tick for even the shortest request.
+    """
+    return any(int(disk.split()[11]) for disk in Path("/proc/diskstats").read_text().splitlines())
 
 
 def _written_bytes():

@@ -86,10 +86,21 @@ def _beside_flowstone(name):
 
 def slow_disk(flush_ms):
     """Returns a context manager. Within it, new processes wait this long at each flush."""
-    source = Path(__file__).with_name("slow_flush.c")
-    command = [packages.tool("cc"), "-shared", "-fPIC", f"-DFLUSH_MS={flush_ms}", "-o", "slow_flush.so", source]
-    directory = packages.cached("slow-flush", [source, str(flush_ms)], lambda context: context.run(command))
-    return mock.patch.dict(os.environ, LD_PRELOAD=str(directory / "slow_flush.so"))
+    return _preloaded("slow_flush", f"-DFLUSH_MS={flush_ms}")
+
+
+def write_without_flushes(context, *options):
+    """Like `write`, but the broker's flushes do nothing. The difference is what they cost on this machine."""
+    with _preloaded("no_flush"):
+        return write(context, *options)
+
+
+def _preloaded(name, *flags):
+    """Returns a context manager. Within it, the functions of the C file `name` replace libc's in new processes."""
+    source = Path(__file__).with_name(f"{name}.c")
+    command = [packages.tool("cc"), "-shared", "-fPIC", *flags, "-o", f"{name}.so", source]
+    directory = packages.cached(name, [source, *flags], lambda context: context.run(command))
+    return mock.patch.dict(os.environ, LD_PRELOAD=str(directory / f"{name}.so"))
 
 
 def many_partitions(context, topics, partitions):

@@ -4,7 +4,7 @@ import statistics
 from dataclasses import dataclass
 from typing import Optional
 
-from .cores import SHARES, TO_DISK
+from .cores import DISK, SHARES
 
 
 @dataclass
@@ -61,7 +61,7 @@ class Row:
 class CoresRow:
     """What the cores did during one measurement. `figures` has each share once per turn, named with `prefix`."""
 
-    COLUMNS = ("goal", "% of the cores", *SHARES, TO_DISK)
+    COLUMNS = ("goal", "% of the cores", *SHARES, *DISK)
 
     goal: str
     what: str
@@ -69,7 +69,7 @@ class CoresRow:
     prefix: str = ""
 
     def __str__(self):
-        columns = (self.figures[self.prefix + name] for name in (*SHARES, TO_DISK))
+        columns = (self.figures[self.prefix + name] for name in (*SHARES, *DISK))
         return _line([self.goal, self.what, *(f"{statistics.median(turns):.0f}" if turns else "" for turns in columns)])
 
 
