@@ -891,6 +891,34 @@ fn small_entry_after_a_large_one_gets_few_zeros() {
     assert!(lengths.len() < 10, "{lengths:?}");
 }
 
+#[test]
+fn crash_between_pieces_of_zeros_keeps_the_flushed_entries() {
+    let append = |log: &mut Log| {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.append(NOW, None, Some(&[7; 50_000]), []).expect("a record");
+        log.append(&[LogEntry { body: EntryBody::Batch(builder.build()), ..entry(log, 0) }], NOW)?;
+        log.flush()
+    };
+    // These operations include appends with two, four and more pieces of zeros.
+    for operations in 0..40 {
+        let sim = SimDisk::new(operations);
+        let mut flushed = filled(&sim.shared(), 0).flushed_index();
+        let open = |flushed| Log::open(sim.shared(), Path::new(DIR), LogConfig::default(), flushed, NOW);
+        let mut log = open(flushed).expect("opens");
+        sim.crash_after(operations);
+        while let Ok(index) = append(&mut log) {
+            flushed = index;
+        }
+        drop(log);
+        sim.restart(Crash::Power);
+        // Opening checks every batch, and fails if a flushed one is missing or damaged.
+        let last = append(&mut open(flushed).expect("opens after the crash")).expect("appended");
+        sim.restart(Crash::Power);
+        assert!(last > flushed);
+        assert_eq!(open(last).expect("opens again").last_index(), last);
+    }
+}
+
 // ---- the real disk ----
 
 #[test]

@@ -10,9 +10,8 @@ use crate::batch_index::BLOCK_BYTES;
 use crate::disk::DiskFile;
 use crate::walk::ZEROS;
 
-/// Number of unflushed bytes from which appends stop pre-filling the segment file with zeros ahead of the data.
-/// Pre-filling makes flushes of small appends faster. But a large append would write every byte of the file twice:
-/// first as a zero, then as data.
+/// Number of unflushed bytes from which appends write no zeros. A busy log would otherwise write every byte of the
+/// file twice: first as a zero, then as data.
 const LARGE_GROUP_BYTES: u64 = 128 << 10;
 /// Maximum number of zeros in one write. Linux may cache a whole write as one large page (a folio). Each later flush of
 /// a small append then visits all blocks of that page.
@@ -20,7 +19,7 @@ const PIECE_BYTES: u64 = 64 << 10;
 const _: () = assert!(PIECE_BYTES <= ZEROS.len() as u64);
 
 impl Log {
-    /// Returns the position up to which the active segment file should be pre-filled with zeros, after a write of
+    /// Returns the position up to which the active segment file should be filled with zeros, after a write of
     /// `run_bytes` bytes that ends at byte `end`. Returns `end` if no zeros are needed.
     pub(super) fn zeros_wanted(&mut self, end: u64, run_bytes: u64) -> u64 {
         let is_large = self.flushes.active_bytes() + run_bytes >= LARGE_GROUP_BYTES;
