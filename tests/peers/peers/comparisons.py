@@ -39,11 +39,11 @@ def relaxed(turns):
         shape = f"{('one producer', 'two producers')[producers - 1]}, {partitions} partitions"
         yield Row("1", f"in, not flushed, {shape}, MB/s", ours["MB/s"], "Iggy", theirs["MB/s"], at_least(1.3))
         if flushes_early:
-            what = "the same with Flowstone's background flushes skipped"
+            what = "the same with Flowstone's flushes skipped"
             yield Row("", what, figures["no_flushes"]["MB/s"], "Iggy", theirs["MB/s"])
             yield CoresRow("1", shape, ours)
-            yield CoresRow("", "the same with flushes skipped", figures["no_flushes"])
             yield CoresRow("", "the same with Iggy", theirs)
+            yield CoresRow("", "Flowstone with its flushes skipped", figures["no_flushes"])
 
 
 def reading(turns):

@@ -7,12 +7,13 @@ import threading
 import time
 from pathlib import Path
 
-# The kernel counts in steps of 10 ms, and each look takes some time of the cores that it measures.
-LOOK_EVERY_SECONDS = 0.05
+# The kernel counts in steps of 10 ms, and each look takes some time of the cores that it measures. The odd
+# interval keeps the looks out of step with commits every 100 ms.
+LOOK_EVERY_SECONDS = 0.047
 # "idle" includes waiting for the disk. "stolen" is what the host of a virtual machine gave to others. "the rest" is
 # mostly the client.
 SHARES = ("idle", "stolen", "servers: own code", "servers: kernel", "the rest: own code", "the rest: kernel")
-# If the cores are idle and the disk is nearly always busy, the disk is the limit.
+# "busy" is the share of looks with a request in progress. A disk that works on many requests at once may take more.
 DISK = ("to the disk, MB/s", "disk busy, %")
 # A measurement that writes and then reads puts this before the names of its figures for reading.
 READ = "read "
@@ -32,7 +33,7 @@ class Cores:
         self._thread.join()
 
     def shares(self, seconds, prefix=""):
-        """Returns the percentages of all cores by the names in `SHARES`, and `DISK`. A too short run has none.
+        """Returns the figures that `SHARES` and `DISK` name, or none if the run is too short.
 
         They are for the `seconds` in which the servers were busiest. This leaves out the client's start and end.
         `prefix` is put before each name.

@@ -90,7 +90,7 @@ def slow_disk(flush_ms):
 
 
 def write_without_flushes(context, *options):
-    """Like `write`, but the broker's flushes do nothing. The difference is what they cost on this machine."""
+    """Runs `write` with a broker whose flushes do nothing, to show how much throughput flushing costs."""
     with _preloaded("no_flush"):
         return write(context, *options)
 

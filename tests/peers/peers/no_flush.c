@@ -1,4 +1,4 @@
-/* Loaded with LD_PRELOAD, it makes every flush of a file succeed without doing anything. Only for measurements. */
+/* Loaded with LD_PRELOAD, it makes flushes of single files succeed without doing anything. Only for measurements. */
 #include <stddef.h>
 
 int fdatasync(int file) { return 0; }

@@ -49,6 +49,8 @@ use crate::producer::{Sent, Waits};
 const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum size of the file that `bare pingpong` writes. At this size, writing wraps around to the beginning.
 const PINGPONG_FILE_BYTES_MAX: u64 = 256 << 20;
+/// Number of zeros per write when that file is prepared, as in a broker. Larger writes make the later flushes slower.
+const ZEROS_BYTES: usize = 64 << 10;
 /// Number of unmeasured warm-up round trips.
 const PINGPONG_WARM_UP: u64 = 500;
 
@@ -348,10 +350,10 @@ fn one_thread() -> io::Result<tokio::runtime::Runtime> {
 /// Creates a zero-filled file, so that later writes need not allocate blocks or change the file's size.
 fn zeroed(path: &Path, bytes: u64) -> io::Result<File> {
     let file = File::options().write(true).create_new(true).open(path)?;
-    let zeros = vec![0; CHUNK_BYTES];
+    let zeros = vec![0; ZEROS_BYTES];
     let mut at = 0;
     while at < bytes {
-        let part = (bytes - at).min(CHUNK_BYTES as u64);
+        let part = (bytes - at).min(ZEROS_BYTES as u64);
         file.write_all_at(&zeros[..part as usize], at)?;
         at += part;
     }
