@@ -81,6 +81,7 @@ def latency(turns):
     ).values()
     yield Row("3", "one by one, p50, us", ours["p50"], "bare", bare["p50"], at_most(1.2))
     yield Row("3", "one by one, p99, us", ours["p99"], "bare", bare["p99"], at_most(1.3))
+    yield Row("", "one by one, p99.9, us", ours["p999"], "bare", bare["p999"])
     yield Row("3", "one by one, p50, us", ours["p50"], "NATS", theirs["p50"], at_most(1, always=True))
     yield Row("", "one by one, not flushed, p50, us", our_relaxed["p50"], "NATS", their_relaxed["p50"])
 

@@ -13,6 +13,7 @@ from harness.paths import FLOWSTONE
 from .cores import READ, Cores
 
 RELAXED = ("-c", "flowstone.flush=relaxed")
+PERCENTILES = ("p50", "p99", "p999")
 # Seconds for which replicas are left alone before their memory is read.
 IDLE_SECONDS = 20
 
@@ -31,7 +32,7 @@ def produce(cluster, *options):
 
 def _figures(report):
     speed = {"MB/s": report["mb_per_second"], "M/s": report["records_per_second"] / 1e6}
-    return speed | {name: report["latency_ms"][name] for name in ("p50", "p99")}
+    return speed | {name: report["latency_ms"][name] for name in PERCENTILES}
 
 
 def load(megabytes, size=1000, partitions=8, producers=1, topic="load"):
@@ -56,13 +57,13 @@ def write_and_read(context, *options):
 def one_by_one(context, records, *options):
     """Sends each record when the previous one is acknowledged. Returns latencies in microseconds."""
     measured = bench(context.cluster(1), "produce", "--size", 1000, "--records", records, "--in-flight", 1, *options)
-    return {name: measured[name] * 1000 for name in ("p50", "p99")}
+    return {name: measured[name] * 1000 for name in PERCENTILES}
 
 
 def bare_one_by_one(context, records):
     options = ["--round-trips", records, "--dir", context.directory, "-o", "json"]
     latency = json.loads(context.run([_beside_flowstone("bare"), "pingpong", *options]))["latency_us"]
-    return {name: latency[name] for name in ("p50", "p99")}
+    return {name: latency[name] for name in PERCENTILES}
 
 
 def bare_copies(context, megabytes, count, *options):
