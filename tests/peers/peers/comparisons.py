@@ -1,4 +1,8 @@
-"""What is compared with what, and the goals. Each function takes `Turns` and yields rows of the table."""
+"""What is compared with what, and the goals. Each function takes `Turns` and yields rows of the table.
+
+`bare copies` always has turns of its own. After it, the disk of a virtual machine can pause for half a second, and that
+would nearly always hit the same measurement.
+"""
 
 import contextlib
 
@@ -96,12 +100,11 @@ def full_load(turns):
     def bare(window_mib):
         return lambda context: flowstone.bare_copies(context, turns.megabytes, 1, "--window-mib", window_mib)
 
-    ours, unpaced, bare_paced, bare_unpaced = turns.take(
-        is_close_call=True,
-        flowstone=write,
-        unpaced=lambda context: write(context, "--unpaced"),
-        bare_paced=bare(BARE_WINDOW_MIB),
-        bare_unpaced=bare(BUFFER_MIB),
+    ours, unpaced = turns.take(
+        is_close_call=True, flowstone=write, unpaced=lambda context: write(context, "--unpaced")
+    ).values()
+    bare_paced, bare_unpaced = turns.take(
+        is_close_call=True, bare_paced=bare(BARE_WINDOW_MIB), bare_unpaced=bare(BUFFER_MIB)
     ).values()
     yield Row("4", "in, full load, MB/s", ours["MB/s"], "`--unpaced`", unpaced["MB/s"], at_least(0.95))
     yield Row("4", "the same, p50, ms", ours["p50"], wanted=at_most(10))
@@ -130,12 +133,15 @@ def transactions(turns):
 
     for flush_ms in (0, *SLOW_FLUSHES_MS):
         measurements = {"transactions": lambda context: write(context, "--commit-every", "100ms"), "plain": write}
-        if flush_ms:
-            # Flowstone's producer, too, has more under way in transactions than without them.
-            measurements["bare_commits"] = bare("--window-mib", BUFFER_MIB, "--commit-every-ms", 100)
-            measurements["bare"] = bare("--window-mib", BARE_WINDOW_MIB)
         with flowstone.slow_disk(flush_ms) if flush_ms else contextlib.nullcontext():
             figures = turns.take(is_close_call=True, **measurements)
+            if flush_ms:
+                # Flowstone's producer, too, has more under way in transactions than without them.
+                figures |= turns.take(
+                    is_close_call=True,
+                    bare_commits=bare("--window-mib", BUFFER_MIB, "--commit-every-ms", 100),
+                    bare=bare("--window-mib", BARE_WINDOW_MIB),
+                )
         ours, plain = figures["transactions"], figures["plain"]
         disk = f", {flush_ms} ms more per flush" if flush_ms else ""
         what = f"transactions of 100 ms, three replicas{disk}, MB/s"
@@ -151,13 +157,15 @@ def replicated(turns):
     """Three brokers and three replicas, beside one broker and beside three of Kafka."""
     work = load(turns.megabytes)
     with turns.context() as servers:
-        three, one, bare_three, bare_one, theirs = turns.take(
+        three, one, theirs = turns.take(
             three=lambda context: flowstone.write(context, *work, brokers=3),
             one=lambda context: flowstone.write(context, *work),
-            bare_three=lambda context: flowstone.bare_copies(context, turns.megabytes, 3),
-            bare_one=lambda context: flowstone.bare_copies(context, turns.megabytes, 1),
             kafka=_on(_apache_kafka(servers, 3), kafka.Brokers.write, turns.megabytes),
         ).values()
+    bare_three, bare_one = turns.take(
+        bare_three=lambda context: flowstone.bare_copies(context, turns.megabytes, 3),
+        bare_one=lambda context: flowstone.bare_copies(context, turns.megabytes, 1),
+    ).values()
     yield Row("6", "in, three replicas, MB/s", three["MB/s"], "one broker", one["MB/s"], at_least(0.5))
     yield Row("6", "the same", three["MB/s"], "Kafka with its tool, not flushed", theirs["MB/s"], at_least(4))
     yield Row("", "bare in Flowstone's place: three copies, MB/s", bare_three["MB/s"], "one copy", bare_one["MB/s"])
