@@ -30,24 +30,18 @@ def relaxed(turns):
     megabytes = 2 * turns.megabytes
     for producers, partitions in ((1, 2), (1, 8), (2, 2), (2, 8)):
         work = load(megabytes, partitions=partitions, producers=producers)
-        measurements = {
-            "flowstone": lambda context: flowstone.write(context, *work, *RELAXED),
-            "iggy": lambda context: iggy.write(context, megabytes, partitions, producers),
-        }
-        # Few partitions soon reach the size for a checkpoint, so Flowstone flushes during most of the run.
-        flushes_early = partitions == 2
-        if flushes_early:
-            measurements["no_flushes"] = lambda context: flowstone.write_without_flushes(context, *work, *RELAXED)
-        figures = turns.take(is_close_call=flushes_early, **measurements)
-        ours, theirs = figures["flowstone"], figures["iggy"]
+        ours, theirs, no_flushes = turns.take(
+            is_close_call=True,
+            flowstone=lambda context: flowstone.write(context, *work, *RELAXED),
+            iggy=lambda context: iggy.write(context, megabytes, partitions, producers),
+            no_flushes=lambda context: flowstone.write_without_flushes(context, *work, *RELAXED),
+        ).values()
         shape = f"{('one producer', 'two producers')[producers - 1]}, {partitions} partitions"
         yield Row("1", f"in, not flushed, {shape}, MB/s", ours["MB/s"], "Iggy", theirs["MB/s"], at_least(1.3))
-        if flushes_early:
-            what = "the same with Flowstone's flushes skipped"
-            yield Row("", what, figures["no_flushes"]["MB/s"], "Iggy", theirs["MB/s"])
-            yield CoresRow("1", shape, ours)
-            yield CoresRow("", "the same with Iggy", theirs)
-            yield CoresRow("", "Flowstone with its flushes skipped", figures["no_flushes"])
+        yield Row("", "the same with Flowstone's flushes skipped", no_flushes["MB/s"], "Iggy", theirs["MB/s"])
+        yield CoresRow("1", shape, ours)
+        yield CoresRow("", "the same with Iggy", theirs)
+        yield CoresRow("", "Flowstone with its flushes skipped", no_flushes)
 
 
 def reading(turns):
