@@ -18,8 +18,8 @@ from .turns import say
 ROUND_TRIPS = 5000
 # Milliseconds that are added to each flush. Goal 5 was set on a disk with about 2 ms per flush.
 SLOW_FLUSHES_MS = (2, 4)
-# MiB that `bare` has under way in place of a paced producer. That is 10 ms, the bound of goal 4, at 1700 MB/s.
-BARE_WINDOW_MIB = 16
+# MiB that `bare` has under way in place of a paced producer. They last 10 ms, the bound of goal 4, at 200 to 1700 MB/s.
+BARE_WINDOWS_MIB = (2, 4, 8, 16)
 # The same in place of `--unpaced`: the size of a producer's buffer.
 BUFFER_MIB = 64
 
@@ -34,7 +34,7 @@ def relaxed(turns):
             is_close_call=True,
             flowstone=lambda context: flowstone.write(context, *work, *RELAXED),
             iggy=lambda context: iggy.write(context, megabytes, partitions, producers),
-            no_flushes=lambda context: flowstone.write_without_flushes(context, *work, *RELAXED),
+            no_flushes=lambda context: flowstone.produce(flowstone.broker_without_flushes(context), *work, *RELAXED),
         ).values()
         shape = f"{('one producer', 'two producers')[producers - 1]}, {partitions} partitions"
         yield Row("1", f"in, not flushed, {shape}, MB/s", ours["MB/s"], "Iggy", theirs["MB/s"], at_least(1.3))
@@ -97,16 +97,16 @@ def full_load(turns):
     ours, unpaced = turns.take(
         is_close_call=True, flowstone=write, unpaced=lambda context: write(context, "--unpaced")
     ).values()
-    bare_paced, bare_unpaced = turns.take(
-        is_close_call=True, bare_paced=bare(BARE_WINDOW_MIB), bare_unpaced=bare(BUFFER_MIB)
-    ).values()
+    windows = {f"bare_{mib}": bare(mib) for mib in (*BARE_WINDOWS_MIB, BUFFER_MIB)}
+    *bare_paced, bare_unpaced = turns.take(**windows).values()
     yield Row("4", "in, full load, MB/s", ours["MB/s"], "`--unpaced`", unpaced["MB/s"], at_least(0.95))
     yield Row("4", "the same, p50, ms", ours["p50"], wanted=at_most(10))
     yield Row("4", "the same, p99, ms", ours["p99"], wanted=at_most(50))
     yield Row("", "the same with `--unpaced`, p50, ms", unpaced["p50"])
-    what = f"bare in Flowstone's place: {BARE_WINDOW_MIB} MiB under way, MB/s"
-    yield Row("", what, bare_paced["MB/s"], f"{BUFFER_MIB} MiB", bare_unpaced["MB/s"])
-    yield Row("", "the same, p50, ms", bare_paced["p50"])
+    for mib, figures in zip(BARE_WINDOWS_MIB, bare_paced):
+        what = f"bare in Flowstone's place: {mib} MiB under way, MB/s"
+        yield Row("", what, figures["MB/s"], f"{BUFFER_MIB} MiB", bare_unpaced["MB/s"])
+        yield Row("", "the same, p50, ms", figures["p50"])
     yield CoresRow("4", "full load", ours)
     yield CoresRow("", "the same with `--unpaced`", unpaced)
     ours, theirs = turns.take(flowstone=write, nats=lambda context: nats.write(context, turns.megabytes // 4)).values()
@@ -132,9 +132,8 @@ def transactions(turns):
             if flush_ms:
                 # Flowstone's producer, too, has more under way in transactions than without them.
                 figures |= turns.take(
-                    is_close_call=True,
                     bare_commits=bare("--window-mib", BUFFER_MIB, "--commit-every-ms", 100),
-                    bare=bare("--window-mib", BARE_WINDOW_MIB),
+                    bare=bare("--window-mib", max(BARE_WINDOWS_MIB)),
                 )
         ours, plain = figures["transactions"], figures["plain"]
         disk = f", {flush_ms} ms more per flush" if flush_ms else ""
@@ -181,23 +180,35 @@ def kafka_tools(turns):
         cluster = servers.cluster(1)
         # Kafka's tool refuses to create a topic with a setting that Kafka does not have.
         cluster.cli("topic", "create", "relaxed", "-p", 1, *RELAXED)
-        both = {"flowstone": kafka.Brokers(cluster.bootstrap), "kafka": _apache_kafka(servers, 1)}
+        our_broker, their_broker = kafka.Brokers(cluster.bootstrap), _apache_kafka(servers, 1)
 
-        def take(measure, *arguments, **more):
-            measurements = {name: _on(brokers, measure, *arguments) for name, brokers in both.items()}
-            return turns.take(**measurements, **more).values()
+        def write_without_flushes(context):
+            return kafka.Brokers(flowstone.broker_without_flushes(context).bootstrap).write(context, turns.megabytes)
 
-        ours, theirs = take(kafka.Brokers.write_and_read, turns.megabytes)
+        def one_by_one(context):
+            return flowstone.with_broker_times(cluster.brokers[0], lambda: our_broker.one_by_one(context))
+
+        ours, theirs, no_flushes = turns.take(
+            flowstone=_on(our_broker, kafka.Brokers.write_and_read, turns.megabytes),
+            kafka=_on(their_broker, kafka.Brokers.write_and_read, turns.megabytes),
+            no_flushes=write_without_flushes,
+        ).values()
         # In turns of their own, because brokers remove the large topics in the background.
-        relaxed_topic = _on(both["flowstone"], kafka.Brokers.one_by_one, "relaxed")
-        ours_single, theirs_single, not_flushed = take(kafka.Brokers.one_by_one, relaxed=relaxed_topic)
+        ours_single, theirs_single, not_flushed = turns.take(
+            flowstone=one_by_one,
+            kafka=_on(their_broker, kafka.Brokers.one_by_one),
+            relaxed=_on(our_broker, kafka.Brokers.one_by_one, "relaxed"),
+        ).values()
     yield Row("9", "Kafka's tool: in, MB/s", ours["MB/s"], "Kafka, not flushed", theirs["MB/s"], at_least(1.3))
+    yield Row("", "the same with Flowstone's flushes skipped", no_flushes["MB/s"], "Kafka", theirs["MB/s"])
     yield Row("9", "Kafka's tool: out, MB/s", ours["read MB/s"], "Kafka", theirs["read MB/s"], at_least(1.5))
     for figure, bound in (("mean", 1), ("p99", 5)):
         what = f"Kafka's tool: one by one, {figure}, ms"
         yield Row("9", what, ours_single[figure], wanted=at_most(bound))
         yield Row("", "the same", ours_single[figure], "Kafka, not flushed", theirs_single[figure])
-    yield Row("", "Kafka's tool: one by one, not flushed, mean, ms", not_flushed["mean"], "Kafka", theirs_single["mean"])
+        yield Row("", "the same, not flushed", not_flushed[figure], "Kafka", theirs_single[figure])
+    what = "Kafka's tool: one by one, mean inside the broker, ms"
+    yield Row("", what, ours_single["in broker"], "its flush", ours_single["flush"])
     for way, prefix in (("in", ""), ("out", READ)):
         yield CoresRow("9", f"Kafka's tool: {way}", ours, prefix)
         yield CoresRow("", "the same with Kafka", theirs, prefix)

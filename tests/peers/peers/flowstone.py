@@ -79,6 +79,23 @@ def protocols(context, megabytes):
     return {name: float(speed) for name, speed in re.findall(r"(\S.*), MB/s +([\d.]+)", output)}
 
 
+def with_broker_times(broker, measure):
+    """Calls `measure`, and adds to its figures the broker's mean time for Kafka's `Produce` and for a flush, in ms."""
+    before, measured, after = broker.metrics(), measure(), broker.metrics()
+
+    def mean_ms(histogram, labels=""):
+        names = (f"flowstone_{histogram}_latency_seconds_{part}{labels}" for part in ("sum", "count"))
+        seconds, count = (_metric(after, name) - _metric(before, name) for name in names)
+        return 1000 * seconds / count
+
+    return measured | {"in broker": mean_ms("kafka_request", '{api="Produce"}'), "flush": mean_ms("flush")}
+
+
+def _metric(metrics, name):
+    """A metric with labels is missing until it has counted something."""
+    return sum(map(float, re.findall(rf"^{re.escape(name)} (\S+)", metrics, re.MULTILINE)))
+
+
 def _beside_flowstone(name):
     if (program := FLOWSTONE.with_name(name)).exists():
         return program
@@ -90,10 +107,10 @@ def slow_disk(flush_ms):
     return _preloaded("slow_flush", f"-DFLUSH_MS={flush_ms}")
 
 
-def write_without_flushes(context, *options):
-    """Runs `write` with a broker whose flushes do nothing, to show how much throughput flushing costs."""
+def broker_without_flushes(context):
+    """Starts a cluster of one broker whose flushes do nothing, to show how much throughput flushing costs."""
     with _preloaded("no_flush"):
-        return write(context, *options)
+        return context.cluster(1)
 
 
 def _preloaded(name, *flags):
