@@ -18,9 +18,10 @@ from .turns import say
 ROUND_TRIPS = 5000
 # Milliseconds that are added to each flush. Goal 5 was set on a disk with about 2 ms per flush.
 SLOW_FLUSHES_MS = (2, 4)
-# MiB that `bare` has under way in place of a paced producer. They last 10 ms, the bound of goal 4, at 200 to 1700 MB/s.
+# MiB that `bare` has under way in place of a paced producer.
+# Goal 4 allows 10 ms. In that time a disk writes 2 MiB at 200 MB/s, and 16 MiB at 1700 MB/s.
 BARE_WINDOWS_MIB = (2, 4, 8, 16)
-# The same in place of `--unpaced`: the size of a producer's buffer.
+# MiB that `bare` has under way in place of `--unpaced`: the size of a producer's buffer.
 BUFFER_MIB = 64
 
 

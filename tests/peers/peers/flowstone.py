@@ -81,7 +81,9 @@ def protocols(context, megabytes):
 
 def with_broker_times(broker, measure):
     """Calls `measure`, and adds to its figures the broker's mean time for Kafka's `Produce` and for a flush, in ms."""
-    before, measured, after = broker.metrics(), measure(), broker.metrics()
+    before = broker.metrics()
+    measured = measure()
+    after = broker.metrics()
 
     def mean_ms(histogram, labels=""):
         names = (f"flowstone_{histogram}_latency_seconds_{part}{labels}" for part in ("sum", "count"))
@@ -92,7 +94,7 @@ def with_broker_times(broker, measure):
 
 
 def _metric(metrics, name):
-    """A metric with labels is missing until it has counted something."""
+    """Returns the value of a metric, or 0 if it is missing. One with labels appears only after its first use."""
     return sum(map(float, re.findall(rf"^{re.escape(name)} (\S+)", metrics, re.MULTILINE)))
 
 
