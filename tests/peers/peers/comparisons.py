@@ -177,14 +177,12 @@ def partitions(turns):
 
 def kafka_tools(turns):
     """Kafka's own tools against Flowstone and against Kafka, one broker each."""
-    with turns.context() as servers:
+    with turns.context() as servers, turns.context() as spare:
         cluster = servers.cluster(1)
         # Kafka's tool refuses to create a topic with a setting that Kafka does not have.
         cluster.cli("topic", "create", "relaxed", "-p", 1, *RELAXED)
         our_broker, their_broker = kafka.Brokers(cluster.bootstrap), _apache_kafka(servers, 1)
-
-        def write_without_flushes(context):
-            return kafka.Brokers(flowstone.broker_without_flushes(context).bootstrap).write(context, turns.megabytes)
+        not_flushing = _without_flushes(spare)
 
         def one_by_one(context):
             return flowstone.with_broker_times(cluster.brokers[0], lambda: our_broker.one_by_one(context))
@@ -192,7 +190,7 @@ def kafka_tools(turns):
         ours, theirs, no_flushes = turns.take(
             flowstone=_on(our_broker, kafka.Brokers.write_and_read, turns.megabytes),
             kafka=_on(their_broker, kafka.Brokers.write_and_read, turns.megabytes),
-            no_flushes=write_without_flushes,
+            no_flushes=_on(not_flushing, kafka.Brokers.write, turns.megabytes),
         ).values()
         # In turns of their own, because brokers remove the large topics in the background.
         ours_single, theirs_single, not_flushed = turns.take(
@@ -232,6 +230,15 @@ def _apache_kafka(servers, size):
         return kafka.Brokers(apache_kafka.start(servers, for_speed=True, size=size), replicas=size)
     except Skipped as reason:
         say(f"SKIPPED kafka: {reason}")
+        return None
+
+
+def _without_flushes(servers):
+    """Starts Flowstone for all turns, with its flushes skipped. Returns `None` without a C compiler."""
+    try:
+        return kafka.Brokers(flowstone.broker_without_flushes(servers).bootstrap)
+    except Skipped as reason:
+        say(f"SKIPPED no_flushes: {reason}")
         return None
 
 
