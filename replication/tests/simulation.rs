@@ -671,7 +671,7 @@ fn run_all(setups: impl Iterator<Item = Setup>) -> Seen {
 
 #[test]
 fn acknowledged_records_survive_any_crash() {
-    // For more seeds: FLOWSTONE_SEEDS=10000 cargo test --release -p flowstone-replication --test simulation
+    // For more seeds: FLOWSTONE_SEEDS=10000 cargo test --profile fast-tests -p flowstone-replication --test simulation
     let seeds = std::env::var("FLOWSTONE_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(60);
     let seen = run_all((0..seeds).map(|seed| Setup { seed, flush: FlushMode::Quorum, power: true }));
     eprintln!("{seen:?}");

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use flowstone_simulator::{Counts, hear_panics, run, seeds};
 
 /// Number of simulator seeds that the test runs in an optimized build. To run more, use
-/// `cargo run -p flowstone-simulator --release --bin sim -- --seeds 100000`.
+/// `cargo run -p flowstone-simulator --profile long-run --bin sim -- --seeds 100000`.
 const SEEDS: u64 = 200;
 /// Further seeds run, up to this number, while a kind of event has not occurred. The rarest kind occurs about once in
 /// 150 seeds.
