@@ -53,8 +53,8 @@ pub(crate) struct Node {
     pub(crate) expiry_clock: ExpiryClock,
     /// Free disk space of the data directory.
     pub(crate) disk_space: DiskSpace,
-    /// Limits how many large produced batches are validated at the same time. Validation may decompress and recompress
-    /// a batch.
+    /// Limits how many extra threads check batches at the same time. They validate large produced batches, which may
+    /// decompress and recompress them, and verify the checksums of large fetch responses.
     pub(crate) checks: Arc<Semaphore>,
     /// Keeps a socket thread awake between small writes; `None` if `storage.busy_poll` is off.
     pub(crate) poller: Option<Arc<Poller>>,

@@ -9,8 +9,10 @@
 //! of the log. Checksums are verified once, at the end.
 
 mod partition;
+mod two_threads;
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_protocol::{BrokerId, Error};
@@ -20,6 +22,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::partition::PolledPartition;
 pub(crate) use self::partition::{Content, PollFrom, Polled};
+use self::two_threads::map_on_two_threads;
 use super::leader_epoch::Refusal;
 use crate::access::Caller;
 use crate::node::{Node, shutting_down};
@@ -32,6 +35,9 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of partition reads that one fetch runs at the same time. Each read may exceed its byte limit by one
 /// batch.
 const READS_AT_ONCE: usize = 32;
+/// A second thread helps to verify a response that has at least this many bytes outside its largest partition. One
+/// partition is never split between threads.
+const SHARED_BYTES_MIN: usize = 2 << 20;
 
 /// Settings that apply to all partitions of one long-polling fetch.
 #[derive(Debug)]
@@ -69,7 +75,7 @@ pub(crate) async fn poll(
     poll.ask_leaders().await;
     let is_drained = poll.gather(deadline).await;
     let mut results = Vec::with_capacity(poll.partitions.len());
-    for partition in poll.partitions {
+    for partition in poll.verify_if_large().await {
         results.push(match partition {
             Ok(partition) if is_drained && partition.bytes() == 0 => Err(shutting_down().into()),
             Ok(partition) => partition.finish(node).await,
@@ -193,6 +199,20 @@ impl LongPoll<'_> {
             }
         }
         self.is_due |= is_full;
+    }
+
+    /// Returns the partitions. If the response is large, two threads verify their checksums first, because the client
+    /// gets nothing until all are verified. Otherwise that is left to [`PolledPartition::finish`].
+    async fn verify_if_large(self) -> Vec<Result<PolledPartition, Refusal>> {
+        let largest = self.partitions.iter().flatten().map(PolledPartition::bytes).max().unwrap_or(0);
+        // The last permit is left to producers. With a single core, it is the only one.
+        if self.bytes >= largest + SHARED_BYTES_MIN
+            && self.node.checks.available_permits() > 1
+            && let Ok(permit) = Arc::clone(&self.node.checks).try_acquire_owned()
+        {
+            return map_on_two_threads(self.partitions, permit, |slot| slot.map(PolledPartition::verify)).await;
+        }
+        self.partitions
     }
 
     fn refuse(&mut self, at: usize, refusal: Refusal) {

@@ -90,7 +90,8 @@ impl PartitionReader {
     }
 
     /// Verifies the checksums of a completed read, and advances the reader's position past the returned batches.
-    /// Returns `None` if a batch is corrupt and the read must be repeated one batch at a time.
+    /// Returns `None` if a batch is corrupt and the read must be repeated one batch at a time. A large Kafka fetch
+    /// verifies its reads itself, and calls this only for damaged ones.
     ///
     /// # Errors
     /// Fails if the partition cannot be read at the reader's position.

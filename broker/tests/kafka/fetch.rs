@@ -1,5 +1,8 @@
 //! Tests of `Fetch`. All of them read the topic `orders`.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use flowstone_kafka::messages::{
@@ -322,6 +325,38 @@ async fn offsets_without_records_come_in_a_form_that_the_client_skips() {
     world.stop().await;
 }
 
+/// Flips a bit of the byte at `position`.
+fn damage_oldest_segment(dir: &Path, topic: Uuid, partition: i32, position: u64) {
+    let files = std::fs::read_dir(dir.join(format!("data/topics/{topic}/{partition}"))).expect("readable");
+    let paths = files.map(|file| file.expect("readable").path());
+    let oldest = paths.filter(|path| path.extension().is_some_and(|it| it == "log")).min().expect("a segment");
+    let file = File::options().read(true).write(true).open(oldest).expect("opened");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, position).expect("read");
+    file.write_all_at(&[byte[0] ^ 1], position).expect("written");
+}
+
+#[tokio::test]
+async fn damage_is_found_in_a_large_response() {
+    let mut world = start(&[]).await;
+    let topic = world.create("orders", 6).await;
+    // More than `SHARED_BYTES_MIN` in total, so that a second thread may help to verify.
+    let value = |partition: i32| partition.to_string().repeat(400_000);
+    for partition in (0..6).chain(0..6) {
+        world.produce(&topic, partition, batch(&[&value(partition)])).await.expect("stored");
+    }
+    // The files may change under the running broker, because nothing has read them yet.
+    damage_oldest_segment(world.dir.path(), topic_id(&topic), 0, 1_000);
+    damage_oldest_segment(world.dir.path(), topic_id(&topic), 5, 500_000);
+
+    let mut client = Client::of(&world).await;
+    let answers = fetch(&mut client, VERSION, &request((0..6).map(|partition| at(partition, 0)))).await;
+    assert_eq!(answers[0].error_code, ErrorCode::CORRUPT_MESSAGE);
+    assert_eq!(counts(&answers[1..]), [2, 2, 2, 2, 1]);
+    assert!(answers[1..].iter().all(|answer| values(answer)[0] == value(answer.partition_index)));
+    world.stop().await;
+}
+
 #[tokio::test]
 async fn batches_before_damage_are_returned_and_then_an_error() {
     let mut world = start(&[]).await;
@@ -331,12 +366,7 @@ async fn batches_before_damage_are_returned_and_then_an_error() {
         world.produce(&topic, 0, batch(&[&"x".repeat(20_000)])).await.expect("stored");
     }
     let dir = world.stop().await;
-    let files = std::fs::read_dir(dir.path().join(format!("data/topics/{}/0", topic_id(&topic)))).expect("readable");
-    let paths = files.map(|file| file.expect("readable").path());
-    let oldest = paths.filter(|path| path.extension().is_some_and(|it| it == "log")).min().expect("a segment");
-    let mut bytes = std::fs::read(&oldest).expect("readable");
-    bytes[30_000] ^= 1;
-    std::fs::write(&oldest, bytes).expect("written");
+    damage_oldest_segment(dir.path(), topic_id(&topic), 0, 30_000);
 
     let world = World::at(dir, &[("listen.kafka", "127.0.0.1:0")]).await;
     let mut client = Client::of(&world).await;

@@ -37,6 +37,12 @@ pub(crate) struct Polled {
     pub(crate) content: Content,
 }
 
+impl From<ReadAnswer> for Polled {
+    fn from(ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted }: ReadAnswer) -> Self {
+        Self { log_start, high_watermark, last_stable_offset, content: Content::Batches { bytes, aborted } }
+    }
+}
+
 /// What a fetch has found in one partition at the offset that the client requested.
 #[derive(Debug)]
 pub(crate) enum Content {
@@ -60,8 +66,10 @@ pub(super) struct PolledPartition {
     committed: bool,
     /// The replica's status, such as its high watermark, as this fetch last saw it.
     status: ReplicaStatus,
-    /// Batches that this fetch last read from the partition. Their checksums have not been verified yet.
+    /// Batches that this fetch last read from the partition.
     answer: Option<Box<ReadAnswer>>,
+    /// Whether `answer` has passed [`ReadBytes::verify`].
+    is_verified: bool,
     /// Result to return instead of records, if the client must continue at another offset or at another broker.
     redirect: Option<Box<Content>>,
 }
@@ -77,7 +85,7 @@ impl PolledPartition {
         let start =
             ReadFrom { offset: from.offset, last_epoch: None, any_replica, known_high_watermark: None, committed };
         let reader = PartitionReader::new(Arc::clone(&partition), start);
-        Ok(Self { partition, reader, from, committed, status, answer: None, redirect: None })
+        Ok(Self { partition, reader, from, committed, status, answer: None, is_verified: false, redirect: None })
     }
 
     /// Returns whether this replica must check for a redirect before it serves the fetch. Only the leader checks, and
@@ -172,10 +180,16 @@ impl PolledPartition {
     /// result.
     pub(super) fn keep(&mut self, answer: ReadAnswer) {
         self.answer = Some(Box::new(answer));
+        self.is_verified = false;
     }
 
-    /// Verifies the checksums of the batches read from this partition, and returns the partition's part of the fetch
-    /// response.
+    /// Runs [`ReadBytes::verify`] ahead of [`Self::finish`], on any thread. Damage is left for `finish` to handle.
+    pub(super) fn verify(mut self) -> Self {
+        self.is_verified = self.answer.as_mut().is_some_and(|answer| answer.bytes.verify().is_ok());
+        self
+    }
+
+    /// Returns the partition's part of the fetch response. Verifies the checksums, unless that is done already.
     pub(super) async fn finish(mut self, node: &Node) -> Result<Polled, Refusal> {
         let Some(answer) = self.answer else {
             let ReplicaStatus { log_start, high_watermark, last_stable_offset, .. } = self.status;
@@ -185,14 +199,17 @@ impl PolledPartition {
             let content = self.redirect.map_or(Content::Nothing, |content| *content);
             return Ok(Polled { log_start, high_watermark, last_stable_offset, content });
         };
+        if self.is_verified {
+            // The reader is dropped here, so its position need not advance.
+            return Ok(Polled::from(*answer));
+        }
         let bytes_max = answer.bytes.len();
         let mut read = Ok(*answer);
-        let ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted } = loop {
+        loop {
             if let Some(answer) = self.reader.finish(node, read)? {
-                break answer;
+                return Ok(Polled::from(answer));
             }
             read = self.reader.read_now(bytes_max).await;
-        };
-        Ok(Polled { log_start, high_watermark, last_stable_offset, content: Content::Batches { bytes, aborted } })
+        }
     }
 }
