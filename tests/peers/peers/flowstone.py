@@ -11,6 +11,7 @@ from harness import Skipped, packages
 from harness.paths import FLOWSTONE
 
 from .cores import READ, Cores
+from .turns import finish_writing
 
 RELAXED = ("-c", "flowstone.flush=relaxed")
 PERCENTILES = ("p50", "p99", "p999")
@@ -48,6 +49,7 @@ def write(context, *options, brokers=1):
 def write_and_read(context, *options):
     cluster = context.cluster(1)
     written = bench(cluster, "produce", *options)
+    finish_writing()
     with Cores() as cores:
         report = cluster.json("bench", "consume", *options)
     read = _figures(report)

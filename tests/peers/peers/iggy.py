@@ -8,6 +8,7 @@ import socket
 from harness import Skipped, expect
 
 from .cores import READ, Cores
+from .turns import finish_writing
 
 # Bytes in each of the tool's batches. Flowstone's producer fills its batches to the same size.
 BATCH_BYTES = 1_000_000
@@ -26,6 +27,7 @@ def write_and_read(context, megabytes, size):
     """Two producers write to one partition each. Then two consumers read one partition each."""
     address = _start(context)
     written = _bench(context, address, megabytes, size, 2, ["pinned-producer", "--streams", 2, "--producers", 2])
+    finish_writing()
     with Cores() as cores:
         read = _bench(context, address, megabytes, size, 2, ["pinned-consumer", "--streams", 2, "--consumers", 2])
     return written | {"read MB/s": read["MB/s"], "read M/s": read["M/s"]} | cores.shares(megabytes / read["MB/s"], READ)

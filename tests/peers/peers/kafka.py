@@ -6,6 +6,7 @@ import re
 from harness import expect, packages, tools
 
 from .cores import READ, Cores
+from .turns import finish_writing
 
 MB_PER_MIB = 1.048576
 # At this rate, each record is acknowledged before the next one is sent.
@@ -35,6 +36,7 @@ class Brokers:
         # The figure is for the last two thirds of the records.
         measured |= cores.shares(megabytes * 2 / 3 / measured["MB/s"])
         if then_read:
+            finish_writing()
             with Cores() as cores:
                 output = self._tool(context, "ConsumerPerformance", "--topic", topic, "--messages", records)
             read = dict(zip(*(line.split(", ") for line in output.splitlines()[-2:])))

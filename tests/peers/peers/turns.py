@@ -57,5 +57,13 @@ class Turns:
         return figures
 
 
+def finish_writing():
+    """Waits until all that was written is on the disk, so that a flush does not slow down the reading that follows.
+
+    The records stay in the page cache.
+    """
+    os.sync()
+
+
 def say(text):
     print(text, file=sys.stderr, flush=True)
