@@ -28,6 +28,7 @@ pub mod effects;
 mod handle;
 mod hard_state_writer;
 mod inbox;
+mod journal_queue;
 mod membership;
 pub mod membership_plan;
 mod metrics;

@@ -26,8 +26,8 @@ use flowstone_protocol::{BatchHeader, ControlType, RaftIndex, ReplicaId, Term, T
 use flowstone_storage::checkpoint::{CREATION_INDEX, Checkpoint};
 use flowstone_storage::recovery::Answered;
 use flowstone_storage::{
-    DataDir, Disk, DiskFile, EntryBody, HardState, Install, KeptLog, Log, LogStart, NewLog, OpenError, OpenMode,
-    ReplicaIdentity, StorageError,
+    DataDir, Disk, DiskFile, EntryBody, HardState, Install, Journal, KeptLog, Log, LogStart, NewLog, OpenError,
+    OpenMode, ReplicaIdentity, StorageError,
 };
 
 use crate::membership::Membership;
@@ -110,6 +110,7 @@ pub(crate) fn close_log(log: Log) -> Option<RaftIndex> {
 /// Everything that is needed to open a replica.
 pub(crate) struct OpenJob {
     pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) journal: Arc<Journal>,
     pub(crate) spec: ReplicaSpec,
     pub(crate) hard_state: Option<HardState>,
     /// Hard state of the surviving replica whose log the new replica takes over. Set only for the forced recovery of a
@@ -192,10 +193,11 @@ impl OpenJob {
             }
             Err(unusable) => Err(unusable),
         };
-        let log = match begun {
+        let mut log = match begun {
             Ok(log) => log,
             Err(unusable) => return self.unusable(unusable, machine),
         };
+        log.set_journal(Arc::clone(&self.journal));
         if matches!(self.spec.start, Start::Recovered { .. }) && self.hard_state.is_none() {
             self.hard_state = Some(self.recovered_state(&log));
             self.is_new = true;
@@ -354,6 +356,8 @@ impl OpenJob {
             flushed: self.hard_state.map_or(CREATION_INDEX, |state| state.flushed),
             written: self.relaxed_in() == Relaxed::Now,
         };
+        // Opening writes again only what lies above the flushed index, and ends the log's key.
+        self.journal.settle(self.spec.tp)?;
         let log = Log::open(Arc::clone(&self.disk), &self.spec.dir, self.spec.log.clone(), answered, self.now)?;
         if log.control_format() != self.spec.control_format {
             return Err(Unusable::Final(format!(
@@ -376,6 +380,7 @@ impl OpenJob {
     fn recover<M: Machine>(&mut self, machine: &mut M) -> Result<(), Unusable> {
         let flushed = self.state_before().map_or(CREATION_INDEX, |state| state.flushed);
         let Self { disk, spec, .. } = &*self;
+        self.journal.settle(spec.tp)?;
         let mut log = Log::open(Arc::clone(disk), &spec.dir, spec.log.clone(), flushed, self.now)?;
         let (first, last) = (log.checkpoint().applied.next(), log.last_index());
         let final_error = |what: String| Unusable::Final(format!("cannot recover {}: {what}", spec.tp));

@@ -8,8 +8,8 @@ use std::time::Duration;
 use flowstone_protocol::{BrokerId, Error, Offset, RaftIndex, ReplicaId, TopicPartition};
 use flowstone_storage::hard_state::HardStateFlushDone;
 use flowstone_storage::{
-    CheckpointDone, Compaction, CompactionStep, FlushDone, HardState, Install, KeptLog, OffsetCopy, ReadError, Repair,
-    RepairDone, Scrubbed, StorageError,
+    CheckpointDone, Compaction, CompactionStep, FlushDone, FlushJob, HardState, Install, KeptLog, OffsetCopy,
+    ReadError, Repair, RepairDone, Scrubbed, StorageError,
 };
 
 use crate::effects::{Counted, Event, Fetched};
@@ -76,6 +76,12 @@ pub(crate) enum Message<M: Machine> {
     Flushed {
         slot: SlotKey,
         done: FlushDone,
+        took: Duration,
+    },
+    /// The journal has made the flushes in `done` durable. It could not take those in `refused`.
+    Journaled {
+        done: Vec<(SlotKey, FlushDone)>,
+        refused: Vec<(SlotKey, FlushJob)>,
         took: Duration,
     },
     CheckpointWritten {
@@ -187,6 +193,7 @@ impl<M: Machine> Message<M> {
             }
             Self::Opened { .. }
             | Self::Flushed { .. }
+            | Self::Journaled { .. }
             | Self::CheckpointWritten { .. }
             | Self::Removed { .. }
             | Self::HardStatesFlushed { .. }

@@ -297,7 +297,7 @@ impl<M: Machine> Replica<M> {
 
             Event::Flushed(done) => self.on_flushed(done, fx)?,
             Event::HardStateFlushed(number) => self.hard_states.flushed_to(number),
-            Event::CheckpointWritten(done) => self.on_checkpoint_written(done),
+            Event::CheckpointWritten(done) => self.on_checkpoint_written(done)?,
             Event::Counted(counted) => {
                 if let Err(error) = self.records.counted(counted) {
                     tracing::warn!(

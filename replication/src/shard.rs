@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  inbox -> events by replica -> step -> hard states: one append and one flush per file
-//!                                     -> log flushes: in parallel on a thread pool; a single fast one on this thread
+//!                                     -> log flushes: small ones together in the journal, others on a thread pool
 //!                                     -> answers to callers
 //!                                     -> reads from the disk: on another thread pool, which sends the answers
 //! ```
@@ -64,6 +64,7 @@ use self::state::slot::{ReplicaSlot, State};
 use self::state::timers::Timers;
 use crate::effects::{Answer, Event};
 use crate::hard_state_writer::HardStateWriter;
+use crate::journal_queue::JournalQueue;
 use crate::new_replicas::NewReplicas;
 use crate::opening::Lost;
 use crate::peer::PeerMessage;
@@ -121,6 +122,7 @@ pub(crate) struct Shard<M: Machine> {
     new_replicas: Arc<NewReplicas<M>>,
     touched: Vec<u32>,
     flushes: LogFlushes,
+    journal: Arc<JournalQueue<M>>,
     polling: Polling,
     answers: Vec<Answer<M>>,
     /// Messages to send to each broker at the end of the current event-loop iteration.
@@ -156,6 +158,7 @@ impl<M: Machine> Shard<M> {
     pub(crate) fn new(
         shared: ShardContext,
         port: Arc<Port<M>>,
+        journal: Arc<JournalQueue<M>>,
         hard_states: BTreeMap<u32, HardStateWriter>,
         sessions: HeartbeatSessions,
     ) -> Self {
@@ -177,6 +180,7 @@ impl<M: Machine> Shard<M> {
             by_partition: HashMap::new(),
             touched: Vec::new(),
             flushes: LogFlushes::default(),
+            journal,
             polling: Polling::default(),
             answers: Vec::new(),
             outgoing: BTreeMap::new(),
@@ -196,7 +200,10 @@ impl<M: Machine> Shard<M> {
     pub(crate) fn run(mut self) {
         loop {
             let deadline = self.next_deadline();
-            if self.shared.config.busy_poll && self.polling.is_due(self.flushes.in_flight > 0) {
+            if self.shared.config.busy_poll
+                && self.port.inbox.is_empty()
+                && self.polling.is_due(self.flushes.in_flight > 0)
+            {
                 self.polling.polled(self.port.inbox.poll(POLL_MAX));
             }
             self.port.inbox.take(&mut self.taken, deadline);
@@ -242,11 +249,8 @@ impl<M: Machine> Shard<M> {
             Message::Open { spec, machine, opened } => self.on_open(*spec, machine, opened),
             Message::Close { tp, delete_files, closed } => self.on_close(tp, delete_files, closed),
             Message::Opened { slot, outcome } => self.on_opened(slot, outcome),
-            Message::Flushed { slot, done, took } => {
-                self.flushes.in_flight -= 1;
-                self.note_flush_time(took);
-                self.report(slot, Event::Flushed(done));
-            }
+            Message::Flushed { slot, done, took } => self.on_flushed(slot, done, took),
+            Message::Journaled { done, refused, took } => self.on_journaled(done, refused, took),
             Message::CheckpointWritten { slot, done } => self.report(slot, Event::CheckpointWritten(done)),
             Message::Removed { slot } => self.on_removed(slot),
             Message::HardStatesFlushed { file, done } => self.on_hard_states_flushed(file, done),

@@ -7,12 +7,13 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use flowstone_protocol::{BrokerId, Error, TopicPartition};
-use flowstone_storage::DataDir;
+use flowstone_storage::{DataDir, JournalMetrics};
 use tokio::sync::{oneshot, watch};
 
 use crate::handle::ReplicaHandle;
 use crate::hard_state_writer::HardStateWriter;
 use crate::inbox::Refused;
+use crate::journal_queue::JournalQueue;
 use crate::metrics::ShardMetrics;
 use crate::opening::{mark_running, mark_stopped};
 use crate::port::{Message, OpenedSlot, Port};
@@ -87,6 +88,8 @@ impl<M: Machine> Shards<M> {
         // Later starts get larger numbers, as far as the clock is right. Otherwise a new session takes a moment to
         // replace an old one.
         let start = u64::try_from(clock().get()).unwrap_or_default();
+        data_dir.enable_journal(config.journal);
+        let journal = JournalQueue::new(Arc::clone(data_dir.journal()), Arc::clone(&workers));
         let context = ShardContext {
             config: config.clone(),
             data_dir,
@@ -105,6 +108,7 @@ impl<M: Machine> Shards<M> {
             cores.push(Shard::new(
                 context.clone(),
                 Arc::clone(&port),
+                Arc::clone(&journal),
                 hard_states,
                 HeartbeatSessions::new(number, start),
             ));
@@ -232,6 +236,11 @@ impl<M: Machine> Shards<M> {
         self.ports.iter().map(|port| port.counters.read(port.inbox.len(), port.budget.free())).collect()
     }
 
+    /// Returns the metrics of the journal, which all shards share.
+    pub fn journal_metrics(&self) -> JournalMetrics {
+        self.data_dir.journal().metrics()
+    }
+
     /// Stops the shards: refuses new requests, completes accepted ones, writes checkpoints, closes the logs cleanly and
     /// joins the threads.
     pub fn shutdown(self) {
@@ -255,6 +264,7 @@ impl<M: Machine> Drop for Shards<M> {
         for thread in self.threads.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
             drop(thread.join());
         }
+        self.data_dir.journal().close();
         if clean {
             mark_stopped(&self.data_dir, &self.boot_id);
         }
@@ -333,6 +343,7 @@ impl<M: Machine> ManualShards<M> {
         if *left > 0 {
             return None;
         }
+        self.shards.data_dir.journal().close();
         if self.clean {
             mark_stopped(&self.shards.data_dir, &self.shards.boot_id);
         }

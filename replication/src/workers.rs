@@ -14,6 +14,8 @@ use flowstone_storage::flush::Job;
 pub enum JobKind {
     /// Flushes of logs and hard-state files. Acknowledgements that require durability wait for these jobs.
     Flush,
+    /// Flushes of the journal, one at a time. Each stands for the flushes of many logs.
+    Journal,
     /// Reads of old data from the disk.
     Read,
     /// General disk work: opening a replica, writing a checkpoint, or removing files.
@@ -36,6 +38,7 @@ pub trait Workers: Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct ThreadPools {
     flush: FlushPool,
+    journal: FlushPool,
     read: FlushPool,
     work: FlushPool,
     clean: FlushPool,
@@ -45,6 +48,7 @@ impl ThreadPools {
     pub(crate) fn start(flush: usize, read: usize, work: usize) -> std::io::Result<Self> {
         Ok(Self {
             flush: FlushPool::new("flush", flush)?,
+            journal: FlushPool::new("journal", 1)?,
             read: FlushPool::new("read", read)?,
             work: FlushPool::new("work", work)?,
             clean: FlushPool::new("clean", 1)?,
@@ -56,6 +60,7 @@ impl Workers for ThreadPools {
     fn submit(&self, kind: JobKind, job: Job) {
         let pool = match kind {
             JobKind::Flush => &self.flush,
+            JobKind::Journal => &self.journal,
             JobKind::Read => &self.read,
             JobKind::Work => &self.work,
             JobKind::Clean => &self.clean,

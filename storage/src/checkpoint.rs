@@ -15,6 +15,8 @@ use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, RaftIndex, ReplicaId,
 use crate::disk::Disk;
 use crate::disk::small_file::{self, Fields, FrameError};
 use crate::error::{OpenError, ReadError, StorageError};
+use crate::log::journaled::JournaledSegments;
+use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Name of the manifest, the file that stores a replica's identity.
 pub(crate) const MANIFEST_NAME: &str = "replica";
@@ -270,6 +272,8 @@ impl Checkpoint {
 pub struct CheckpointJob {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
+    /// Flushed first: opening trusts the index below a checkpoint, and would not see a hole there.
+    pub(crate) segments: JournaledSegments,
     pub(crate) checkpoint: Checkpoint,
     /// Whether the checkpoint to write is newer than the log's newest durable checkpoint. If false, the job does
     /// nothing.
@@ -291,9 +295,11 @@ impl CheckpointJob {
             return CheckpointDone { checkpoint: self.checkpoint, written: Ok(()) };
         }
         let path = self.dir.join(Checkpoint::file_name(self.checkpoint.applied));
-        let written = small_file::replace_file(&self.disk, &path, &self.checkpoint.encode())
-            .map(|_| ())
-            .map_err(StorageError::io("write", &path));
+        let flushed = if is_injected(Bug::CheckpointUnflushed) { Ok(()) } else { self.segments.flush(&self.dir) };
+        let written = flushed.and_then(|()| {
+            let replaced = small_file::replace_file(&self.disk, &path, &self.checkpoint.encode());
+            replaced.map(|_| ()).map_err(StorageError::io("write", &path))
+        });
         CheckpointDone { checkpoint: self.checkpoint, written }
     }
 }

@@ -12,9 +12,12 @@
 //!                                          broker
 //! set-aside/                               folders of replicas that are no longer used, but were not deleted
 //! hard-state-00000 ...                     the hard-state files
+//! journal/                                 the newest bytes of many logs, until their segments are flushed
 //! topics/<topic id>/<partition>/           a replica
 //! topics/<topic id>/<partition>.incoming/  a replica that is being copied from other brokers
 //! ```
+
+pub(crate) mod layout;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,17 +26,17 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::{ClusterId, DirectoryId, PartitionId, ReplicaId, TopicId, TopicPartition};
 
+use self::layout::{MANIFEST_NAME, TOPICS_NAME};
 use crate::checkpoint::ReplicaIdentity;
 use crate::disk::{DirLock, Disk};
 use crate::error::{OpenError, StorageError};
 use crate::hard_state::{HardState, HardStateFile};
+use crate::journal::{Journal, JournalConfig};
 use crate::repair::incoming::{INCOMING_SUFFIX, incoming_dir};
 
 use crate::disk::small_file::{self, Fields, FrameError};
 
 const LOCK_NAME: &str = "LOCK";
-const MANIFEST_NAME: &str = "manifest";
-const TOPICS_NAME: &str = "topics";
 const BOOTSTRAP_NAME: &str = "founding";
 const BOOTSTRAP_MAGIC: [u8; 8] = *b"FLOWFOUN";
 const BOOTSTRAP_FORMAT_VERSION: u32 = 1;
@@ -51,8 +54,10 @@ pub const LOCAL_SOCKET_NAME: &str = "admin.sock";
 /// Name of a directory in which `flowstone dev --secure` keeps certificates.
 const TLS_NAME: &str = "tls";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWDATA";
-/// Newest format version of a data directory.
-pub const DATA_DIR_FORMAT_VERSION: u32 = 1;
+/// Format version of a new data directory.
+const FIRST_FORMAT_VERSION: u32 = 1;
+/// Newest format version of a data directory. A directory gets it before its first journal file.
+pub const DATA_DIR_FORMAT_VERSION: u32 = 2;
 /// Feature level (a version number for stored formats) that is written to the file `manifest` of a new data directory.
 /// The levels for the cluster as a whole are defined in [`feature_level`](crate::feature_level).
 pub const FEATURE_LEVEL: u32 = 1;
@@ -65,6 +70,7 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     manifest: Manifest,
+    journal: Arc<Journal>,
     _lock: DirLock,
 }
 
@@ -76,6 +82,7 @@ impl std::fmt::Debug for DataDir {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Manifest {
+    version: u32,
     id: DirectoryId,
     cluster: Option<ClusterId>,
     hard_state_files: u32,
@@ -90,15 +97,17 @@ impl Manifest {
         body.put_u128_le(self.cluster.map_or(0, ClusterId::get));
         body.put_u32_le(self.hard_state_files);
         body.put_u32_le(self.feature_level);
-        small_file::frame(MANIFEST_MAGIC, DATA_DIR_FORMAT_VERSION, &body)
+        small_file::frame(MANIFEST_MAGIC, self.version, &body)
     }
 
     fn decode(file: &[u8]) -> Result<Self, FrameError> {
-        let mut fields = Fields(small_file::unframe(MANIFEST_MAGIC, DATA_DIR_FORMAT_VERSION, file)?);
+        let (version, body) = small_file::unframe_version(MANIFEST_MAGIC, DATA_DIR_FORMAT_VERSION, file)?;
+        let mut fields = Fields(body);
         let id = DirectoryId::new(fields.u128()?);
         let is_bootstrapped = fields.take(1)? != [0];
         let cluster = ClusterId::new(fields.u128()?);
         let manifest = Self {
+            version,
             id,
             cluster: is_bootstrapped.then_some(cluster),
             hard_state_files: fields.u32()?,
@@ -114,7 +123,8 @@ impl Manifest {
 
 impl DataDir {
     /// Opens a data directory, or creates it if it does not exist. A new directory gets the random id `new_id`.
-    /// `hard_state_files` sets its number of files for Raft hard state; this number never changes.
+    /// `hard_state_files` sets its number of files for Raft hard state; this number never changes. After a crash, the journal is
+    /// replayed.
     ///
     /// Fails if another process uses the directory, if the directory cannot be written, or if a newer release created
     /// it.
@@ -143,6 +153,7 @@ impl DataDir {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let manifest = Manifest {
+                    version: FIRST_FORMAT_VERSION,
                     id: new_id,
                     cluster: None,
                     hard_state_files: hard_state_files.clamp(1, HARD_STATE_FILES_MAX),
@@ -161,7 +172,8 @@ impl DataDir {
                  -R go-rwx` on it"
             );
         }
-        Ok(Self { disk, path: path.to_owned(), manifest, _lock: lock })
+        let journal = Arc::new(Journal::open(Arc::clone(&disk), path).map_err(DataDirError::storage(path))?);
+        Ok(Self { disk, path: path.to_owned(), manifest, journal, _lock: lock })
     }
 
     /// Creates the files of a data directory. The manifest is written last, so an interrupted creation starts over the
@@ -201,6 +213,18 @@ impl DataDir {
         }
         let manifest_path = path.join(MANIFEST_NAME);
         small_file::replace_file(disk, &manifest_path, &manifest.encode()).map(|_| ()).map_err(DataDirError::io(path))
+    }
+
+    /// Returns the journal of the data directory.
+    pub fn journal(&self) -> &Arc<Journal> {
+        &self.journal
+    }
+
+    /// Lets logs use the journal. Call it once, and only after [`Self::set_cluster`]: the journal writes the manifest
+    /// anew before it creates its first file, so that older releases refuse the directory.
+    pub fn enable_journal(&self, config: JournalConfig) {
+        let newest = Manifest { version: DATA_DIR_FORMAT_VERSION, ..self.manifest };
+        self.journal.enable(config, (newest != self.manifest).then(|| newest.encode()));
     }
 
     /// Returns the id of the data directory, which was chosen at random when the directory was created.
@@ -274,6 +298,7 @@ impl DataDir {
     pub fn set_diverged_aside(&self, tp: TopicPartition, replica: ReplicaId) -> io::Result<PathBuf> {
         let (from, aside) = (self.replica_dir(tp), self.path.join(SET_ASIDE_NAME));
         let to = aside.join(format!("{}-{}-{:016x}{DIVERGED_SUFFIX}", tp.topic, tp.partition, replica.get()));
+        self.journal.settle(tp).map_err(io::Error::other)?;
         self.disk.create_dir_all(&aside)?;
         self.disk.sync_dir(&self.path)?;
         if self.disk.exists(&from)? {
@@ -321,11 +346,7 @@ impl DataDir {
 
     /// Returns the directory of a partition's replica.
     pub fn replica_dir(&self, topic_partition: TopicPartition) -> PathBuf {
-        let topic = self.topics_dir().join(topic_partition.topic.to_string());
-        let mut dir = topic.join(topic_partition.partition.to_string());
-        // Each open replica keeps this path.
-        dir.shrink_to_fit();
-        dir
+        layout::replica_dir(&self.path, topic_partition)
     }
 
     /// Returns the partitions that have a replica directory on disk, sorted. Includes replicas that are partly created
@@ -383,6 +404,12 @@ impl DataDir {
     /// Durably deletes a partition's replica directory and any snapshot being received for it. Succeeds if neither
     /// exists.
     pub fn remove_replica(&self, topic_partition: TopicPartition) -> Result<(), DataDirError> {
+        self.remove_replica_files(topic_partition)?;
+        self.journal.forget(topic_partition);
+        Ok(())
+    }
+
+    fn remove_replica_files(&self, topic_partition: TopicPartition) -> Result<(), DataDirError> {
         let dir = self.replica_dir(topic_partition);
         let mut removed_any = false;
         // Remove the install first: a complete one would replace the removed replica.

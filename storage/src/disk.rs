@@ -94,6 +94,10 @@ pub trait Disk: Send + Sync + Debug {
     /// Returns the shared counter of logs that are open on this disk. The reserve of free disk space grows with this
     /// count, because each log must write a little before it can delete data from a full disk.
     fn open_logs(&self) -> &Arc<AtomicUsize>;
+    /// Returns how many files can be open at once. Beyond that, files are flushed and closed behind their handles.
+    fn open_files_max(&self) -> usize {
+        usize::MAX
+    }
     /// Locks the file at `path` for this process, creating it if needed. Returns `None` if another process holds the
     /// lock.
     fn lock(&self, path: &Path) -> io::Result<Option<DirLock>>;
@@ -378,6 +382,10 @@ impl Disk for RealDisk {
 
     fn open_logs(&self) -> &Arc<AtomicUsize> {
         &self.open_logs
+    }
+
+    fn open_files_max(&self) -> usize {
+        self.open_files.max()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<DirLock>> {

@@ -52,3 +52,6 @@ pub const SETTINGS_AS_GIVEN: u32 = 3;
 /// Minimum feature level at which groups store negative offsets, the empty group id and patterns in RE2's syntax. Older
 /// coordinators cannot read them.
 pub const KAFKA_GROUP_VALUES: u32 = 3;
+
+/// Minimum feature level at which logs use the [journal](crate::journal). An older release would not replay it.
+pub const JOURNAL: u32 = 3;

@@ -23,6 +23,7 @@
 //! | `disk/` | files, memory maps, permissions, and the threads that wait for the disk |
 //! | `segment/` | one segment: its name, its index, and walking over its batches |
 //! | `log/` | changes to a log: append, flush, commit, truncate, roll, retention |
+//! | `journal/` | one flush for the small appends of many logs |
 //! | `read/` | lookups and reads, for consumers and for other replicas |
 //! | `recovery/` | opening a log |
 //! | `repair/` | finding damage, and filling a log from other replicas |
@@ -38,6 +39,7 @@ pub mod disk;
 pub mod error;
 pub mod feature_level;
 pub mod hard_state;
+pub mod journal;
 pub mod log;
 pub mod read;
 pub mod recovery;
@@ -66,6 +68,7 @@ pub use disk::mapped_files::MappedFrom;
 pub use disk::{Disk, DiskFile, FileSystem, OpenMode, RealDisk};
 pub use error::{OpenError, ReadError, StorageError};
 pub use hard_state::{HardState, HardStateDamage, HardStateFile};
+pub use journal::{Journal, JournalConfig, JournalMetrics};
 pub use log::log_start::LogStart;
 pub use log::retention::RetentionConfig;
 pub use log::{Appended, EntryBody, EntryMeta, FlushDone, FlushJob, Log, LogConfig, LogEntry, NewLog};

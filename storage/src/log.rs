@@ -23,13 +23,14 @@ mod create;
 mod entry;
 pub(crate) mod epochs;
 mod flush;
+pub(crate) mod journaled;
 pub(crate) mod log_start;
 mod reserve;
 pub mod retention;
 mod roll;
 mod tail;
 mod truncate;
-mod zeros;
+pub(crate) mod zeros;
 
 use std::collections::VecDeque;
 use std::io;
@@ -47,6 +48,7 @@ pub use self::entry::{Appended, EntryBody, EntryMeta, LogEntry};
 use self::epochs::Epochs;
 pub(crate) use self::flush::Flushes;
 pub use self::flush::{FlushDone, FlushJob};
+use self::journaled::Journaled;
 pub(crate) use self::tail::{Tail, TailEntry};
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, MANIFEST_NAME, ReplicaIdentity};
 use crate::compaction::LogCompaction;
@@ -88,6 +90,7 @@ pub struct Log {
     pub(crate) end_offset: Offset,
     pub(crate) tail: Tail,
     pub(crate) flushes: Flushes,
+    pub(crate) journaled: Journaled,
     /// The most recently used index blocks of sealed segments.
     pub(crate) index_blocks: VecDeque<IndexBlock>,
     /// Reference count that shows whether a segment is being repaired: a running repair holds a clone of this `Arc`.
@@ -131,8 +134,9 @@ impl Log {
         }
         self.write_index_blocks(true);
         if is_long || self.flushes.active_bytes() > 0 || self.flushes.is_running() {
-            self.active.log.sync_data().map_err(StorageError::io("flush", &path))?;
+            self.journaled.flush_of(self.active.name, Arc::clone(&self.active.log)).run(&self.dir)?;
         }
+        self.journaled.segments().flush(&self.dir)?;
         if self.flushes.is_running() {
             self.flushes.note_dir_changed();
         }

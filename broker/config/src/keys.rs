@@ -61,6 +61,7 @@ pub const NEW_KEYS: &[&str] = &[
     "limits.kafka_connections_per_address",
     "listen.local",
     "storage.busy_poll",
+    "storage.journal_bytes",
     "tls.certificate",
     "tls.key",
     "tls.ca",
@@ -316,6 +317,15 @@ pub const KEYS: &[Key] = &[
         "After a small write, threads look for more work for up to 0.5 ms before they sleep. Lowers latency. \
          Thousands of small writes per second can then keep `storage.shards` cores busy, and one more. Has no \
          effect under a CPU quota of less than `storage.shards` plus two cores."
+    ),
+    key!(
+        "storage.journal_bytes",
+        "128 MiB",
+        storage.journal_bytes,
+        journal_size,
+        size_u64,
+        "Maximum size of the journal, which lets small writes to many partitions share one flush. A larger one saves \
+         more flushes with thousands of busy partitions, and makes a start after a crash longer. 0: no journal."
     ),
     key!(
         "storage.flush_threads",

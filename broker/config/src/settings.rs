@@ -217,6 +217,8 @@ pub struct StorageConfig {
     pub shards: usize,
     /// Whether threads look for more work for a moment after a small write, instead of sleeping at once.
     pub busy_poll: bool,
+    /// Maximum size of the journal, through which small flushes of many logs share one; 0 turns it off.
+    pub journal_bytes: u64,
     /// Number of threads that flush logs to disk.
     pub flush_threads: usize,
     /// Number of threads that read data which is not in the page cache.

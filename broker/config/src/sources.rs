@@ -164,6 +164,7 @@ impl Config {
             storage: StorageConfig {
                 shards: 0,
                 busy_poll: false,
+                journal_bytes: 0,
                 flush_threads: 0,
                 read_threads: 0,
                 free_bytes_min: 0,

@@ -209,6 +209,14 @@ pub(super) fn decompressed_size(text: &str) -> Result<usize, String> {
     }
 }
 
+/// Parses the size of the journal. A start after a crash reads an eighth of it into memory at once.
+pub(super) fn journal_size(text: &str) -> Result<u64, String> {
+    match parse_bytes(text)? {
+        bytes if bytes == 0 || (2 << 20..=4 << 30).contains(&bytes) => Ok(bytes),
+        _ => Err("must be between 2 MiB and 4 GiB, or 0 for no journal".to_owned()),
+    }
+}
+
 pub(super) fn size32(text: &str) -> Result<u32, String> {
     u32::try_from(size64(text)?).map_err(|_| "too large".to_owned())
 }

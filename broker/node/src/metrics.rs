@@ -2,6 +2,7 @@
 //! `flowstone_<what>_<unit>[_total]`. Each label has only few different values.
 
 pub mod collector;
+mod journal;
 mod process;
 mod rows;
 mod shard_totals;

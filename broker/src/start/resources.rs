@@ -10,7 +10,7 @@ use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::{ClusterId, DirectoryId};
 use flowstone_replication::{PeerTransport, Shards, ShardsConfig, StartError as ShardsError, system_clock};
-use flowstone_storage::{DataDir, Disk};
+use flowstone_storage::{DataDir, Disk, JournalConfig};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::error::StartError;
@@ -68,6 +68,7 @@ pub(super) async fn start_shards(
         shards,
         flush_threads: config.storage.flush_threads,
         read_threads: config.storage.read_threads,
+        journal: JournalConfig { bytes_max: config.storage.journal_bytes, seed: rand::random() },
         busy_poll,
         inbox_bytes_max: in_flight_bytes_max,
         parked_reads_max: PARKED_READS_MAX,

@@ -65,16 +65,18 @@ impl<M: Machine> Replica<M> {
         });
     }
 
-    pub(super) fn on_checkpoint_written(&mut self, done: CheckpointDone) {
+    pub(super) fn on_checkpoint_written(&mut self, done: CheckpointDone) -> Result<(), Ended> {
         let written = self.raft.log_mut().checkpoint_done(done);
         self.checkpoints.end(written.is_ok());
         match written {
             Ok(()) => delete_trimmed(self.raft.log_mut()),
+            Err(error) if self.log().is_poisoned() => return Err(error.into()),
             // Without the checkpoint the log is still complete, but takes longer to replay, and trimmed segments keep
             // their disk space. A full disk accepts no entries that would make the next checkpoint due, so a retry is
             // scheduled.
             Err(error) => tracing::warn!(tp = %self.config.tp, %error, "cannot write a checkpoint"),
         }
+        Ok(())
     }
 
     /// Adds a write of the Raft hard state to `fx`, the I/O actions that the caller will perform. Returns the sequence

@@ -1,12 +1,13 @@
 //! Settings of a broker's shards, the threads that run its replicas.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
 use flowstone_protocol::{ReplicaId, Timestamp};
-use flowstone_storage::{DataDirError, OpenError};
+use flowstone_storage::{DataDirError, JournalConfig, OpenError};
 
 use crate::replica::SoftState;
 
@@ -63,6 +64,8 @@ pub struct ShardsConfig {
     /// such inline flushes. A shard flushes inline only if a single replica needs a flush, no message is waiting, and
     /// recent flushes were fast.
     pub inline_flush_bytes_max: u64,
+    /// Settings of the journal, through which small flushes of many logs share one.
+    pub journal: JournalConfig,
     /// Whether a shard looks for the next request for a moment after a small write, instead of sleeping at once.
     pub busy_poll: bool,
     /// Replication lag in bytes at which a follower gets a snapshot instead of Raft appends. Only the data up to the
@@ -115,6 +118,7 @@ impl Default for ShardsConfig {
             retention_every: Duration::from_secs(30),
             relaxed_flush_within: Duration::from_secs(1),
             inline_flush_bytes_max: 256 << 10,
+            journal: JournalConfig { bytes_max: 128 << 20, seed: RandomState::new().hash_one(()) },
             busy_poll: true,
             snapshot_after_bytes: 64 << 20,
             pull_bytes: 1 << 20,

@@ -1,12 +1,15 @@
-//! Flushes the logs of a shard's replicas to disk, either on a thread pool or on the shard's own thread.
+//! Flushes the logs of a shard's replicas to disk, through the journal, on a thread pool or on the shard's own thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flowstone_storage::{FlushDone, FlushJob};
+
 use super::Shard;
 use crate::effects::Event;
-use crate::port::Message;
+use crate::journal_queue::Flushes;
+use crate::port::{Message, SlotKey};
 use crate::replica::SLOW_FLUSH_TICKS;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
@@ -16,7 +19,7 @@ use crate::workers::JobKind;
 const INLINE_FLUSH_TIME_MAX: Duration = Duration::from_micros(500);
 
 impl<M: Machine> Shard<M> {
-    pub(super) fn note_flush_time(&mut self, took: Duration) {
+    fn note_flush_time(&mut self, took: Duration) {
         // A moving average over about eight flushes. A single slow flush counts at once, as the next one could block
         // the shard.
         self.port.counters.flushed(took);
@@ -26,38 +29,68 @@ impl<M: Machine> Shard<M> {
         self.flushes.average_time = (self.flushes.average_time * 7 + took) / 8;
     }
 
+    pub(super) fn on_flushed(&mut self, slot: SlotKey, done: FlushDone, took: Duration) {
+        self.flushes.in_flight -= 1;
+        self.note_flush_time(took);
+        self.report(slot, Event::Flushed(done));
+    }
+
+    pub(super) fn on_journaled(&mut self, done: Vec<(SlotKey, FlushDone)>, refused: Flushes, took: Duration) {
+        for (slot, done) in done {
+            self.on_flushed(slot, done, took);
+        }
+        for (slot, job) in refused {
+            self.flush_in_pool(slot, job);
+        }
+    }
+
     pub(super) fn submit_flushes(&mut self) {
-        loop {
-            let alone = self.flushes.requested.len() == 1
-                && self.flushes.in_flight == 0
-                && self.flushes.requested[0].1.bytes <= self.shared.config.inline_flush_bytes_max
-                && self.shared.config.inline_flush_bytes_max > 0
-                && self.flushes.average_time < INLINE_FLUSH_TIME_MAX
-                && self.port.inbox.is_empty();
-            if alone {
-                self.send_messages();
-                self.send_answers();
-                self.flush_inline();
-                // The step after the flush may have ordered the next one. Requests that arrived meanwhile go first.
-                continue;
-            }
-            for (slot, order) in std::mem::take(&mut self.flushes.requested) {
-                self.flushes.in_flight += 1;
-                let (port, workers) = (Arc::clone(&self.port), Arc::clone(&self.shared.workers));
-                self.shared.workers.submit(
-                    JobKind::Flush,
-                    Box::new(move || {
-                        let began = workers.now();
-                        let done = order.job.run();
-                        let took = workers.now().saturating_duration_since(began);
-                        drop(port.inbox.report(Message::Flushed { slot, done, took }));
-                    }),
-                );
-            }
+        let has_flushes = !self.flushes.requested.is_empty();
+        while self.is_flush_alone() {
             self.send_messages();
             self.send_answers();
-            return;
+            // The step after the flush may order the next one. Requests that arrived meanwhile go first.
+            self.flush_inline();
         }
+        let mut small = Vec::new();
+        for (slot, order) in std::mem::take(&mut self.flushes.requested) {
+            self.flushes.in_flight += 1;
+            match order.job.is_for_journal() {
+                true => small.push((slot, order.job)),
+                false => self.flush_in_pool(slot, order.job),
+            }
+        }
+        if !small.is_empty() && self.journal.add(&self.port, small) {
+            self.journal.submit();
+        }
+        self.send_messages();
+        self.send_answers();
+        if has_flushes && self.shared.data_dir.journal().begin_upkeep() {
+            let journal = Arc::clone(self.shared.data_dir.journal());
+            self.shared.workers.submit(JobKind::Work, Box::new(move || journal.keep_up()));
+        }
+    }
+
+    /// Returns whether a single small flush is all that the shard has to do, on a fast disk.
+    fn is_flush_alone(&self) -> bool {
+        let bytes_max = self.shared.config.inline_flush_bytes_max;
+        matches!(&self.flushes.requested[..], [(_, order)] if order.bytes <= bytes_max && bytes_max > 0)
+            && self.flushes.in_flight == 0
+            && self.flushes.average_time < INLINE_FLUSH_TIME_MAX
+            && self.port.inbox.is_empty()
+    }
+
+    fn flush_in_pool(&self, slot: SlotKey, job: FlushJob) {
+        let (port, workers) = (Arc::clone(&self.port), Arc::clone(&self.shared.workers));
+        self.shared.workers.submit(
+            JobKind::Flush,
+            Box::new(move || {
+                let began = workers.now();
+                let done = job.run();
+                let took = workers.now().saturating_duration_since(began);
+                drop(port.inbox.report(Message::Flushed { slot, done, took }));
+            }),
+        );
     }
 
     /// Runs a log flush on the shard's own thread. Used if a single replica needs a flush, no message is waiting and
@@ -68,17 +101,32 @@ impl<M: Machine> Shard<M> {
     /// flush keeps the average flush time far above [`INLINE_FLUSH_TIME_MAX`] even after dozens of fast flushes.
     fn flush_inline(&mut self) {
         let Some((key, order)) = self.flushes.requested.pop() else { return };
-        self.port.counters.flushes_inline.fetch_add(1, Ordering::Relaxed);
+        if order.job.is_for_journal() {
+            self.flushes.in_flight += 1;
+            // The result comes through the inbox, like that of a flush which another thread has taken along.
+            if self.journal.add(&self.port, vec![(key, order.job)]) {
+                self.blocking(|| self.journal.run());
+            }
+            return;
+        }
         let began = self.shared.workers.now();
-        self.port.counters.waits_for_flush(Some(began + self.shared.config.tick * SLOW_FLUSH_TICKS));
-        let done = order.job.run();
+        let done = self.blocking(|| order.job.run());
         let ended = self.shared.workers.now();
-        self.port.counters.waits_for_flush(None);
         self.now = ended;
         self.note_flush_time(ended - began);
         self.report(key, Event::Flushed(done));
         // The flushed index is written before the answers are sent.
         self.settle(ended);
         self.send_answers();
+    }
+
+    /// Runs `flush` on this thread, so that other threads notice if it hangs.
+    fn blocking<T>(&self, flush: impl FnOnce() -> T) -> T {
+        let slow_from = self.shared.workers.now() + self.shared.config.tick * SLOW_FLUSH_TICKS;
+        self.port.counters.flushes_inline.fetch_add(1, Ordering::Relaxed);
+        self.port.counters.waits_for_flush(Some(slow_from));
+        let done = flush();
+        self.port.counters.waits_for_flush(None);
+        done
     }
 }

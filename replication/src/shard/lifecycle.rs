@@ -121,6 +121,7 @@ impl<M: Machine> Shard<M> {
         slot.jobs += 1;
         let job = OpenJob {
             disk: Arc::clone(&self.disk),
+            journal: Arc::clone(self.shared.data_dir.journal()),
             spec: slot.spec.clone(),
             hard_state: writer.state(slot.spec.replica),
             hard_state_before: before,
@@ -303,7 +304,9 @@ impl<M: Machine> Shard<M> {
         }
         self.port.counters.replicas_ended.fetch_add(1, Ordering::Relaxed);
         let slot = &mut self.slots[index as usize];
-        if let Ended::Storage(StorageError::Corrupt { offset, .. }) = ended {
+        if let Ended::Storage(StorageError::Corrupt { offset, segment, position, .. }) = ended
+            && !replica.log().is_only_in_journal(segment, *position)
+        {
             // Reopening the replica would only find the same damage.
             if slot.spec.has_peers() {
                 let sealed = if slot.closing.is_none() { replica.seal_at(*offset) } else { Ok(()) };

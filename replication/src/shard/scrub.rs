@@ -125,6 +125,12 @@ impl<M: Machine> Shard<M> {
         if slot.closing.is_some() || self.stopping.is_some() || slot.repair.is_some() {
             return;
         }
+        // The system may have dropped a page that it could not write. A flush reveals that, and the journal has the bytes.
+        let (journal, tp) = (Arc::clone(self.shared.data_dir.journal()), slot.spec.tp);
+        if replica.log().depends_on_journal() {
+            // If this fails, so does the log's next flush, and the replica is reopened.
+            self.shared.workers.submit(JobKind::Work, Box::new(move || drop(journal.settle(tp))));
+        }
         if slot.spec.has_peers()
             && let Err(error) = replica.seal_at(offset)
         {

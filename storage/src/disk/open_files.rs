@@ -49,6 +49,10 @@ impl OpenFiles {
         self.open.load(Ordering::Relaxed)
     }
 
+    pub(super) fn max(&self) -> usize {
+        self.open_files_max
+    }
+
     /// Takes over a file that was just opened at `path`.
     pub(super) fn add(self: &Arc<Self>, file: File, path: &Path, writable: bool) -> Arc<RealFile> {
         let file = Arc::new(RealFile {

@@ -143,6 +143,8 @@ impl Log {
 
         self.active.zeroed_to = self.active.zeroed_to.max(zeroed_to).max(end);
         self.flushes.note_written(run_bytes);
+        let parts = run.iter().flat_map(|next| [&next.prefix[..], &next.batch[next.prefix.len()..]]);
+        self.journaled.copy(parts, self.flushes.active_bytes());
         if run.iter().any(|next| next.header.data_records() > 0) {
             self.active.born.get_or_insert(now);
             self.active.written_at = now;

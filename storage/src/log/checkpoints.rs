@@ -95,16 +95,18 @@ impl Log {
         if is_new && let Err(problem) = checkpoint.check() {
             panic!("invalid checkpoint of {} in {}: {problem:?}", checkpoint.applied, self.dir.display());
         }
-        CheckpointJob { disk: Arc::clone(&self.disk), dir: self.dir.to_path_buf(), checkpoint, is_new }
+        let (disk, dir, segments) = (Arc::clone(&self.disk), self.dir.to_path_buf(), self.journaled.segments());
+        CheckpointJob { disk, dir, segments, checkpoint, is_new }
     }
 
     /// Handles the result of a checkpoint job. Keeps the previous checkpoint as a fallback and deletes older ones. If
-    /// the job failed, the previous checkpoint stays current and the log stays writable.
+    /// the job failed, the previous checkpoint stays current and the log stays writable, unless the flush of a segment
+    /// has failed.
     ///
     /// The previous checkpoint is deleted too if the Raft membership has changed: a replica that restarted from that
     /// outdated checkpoint could hold an election among former members.
     pub fn checkpoint_done(&mut self, done: CheckpointDone) -> Result<(), StorageError> {
-        done.written?;
+        done.written.map_err(|error| if self.journaled.has_failed() { self.poisoned_by(error) } else { error })?;
         if done.checkpoint.applied <= self.checkpoint.applied {
             return Ok(());
         }

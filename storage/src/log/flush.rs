@@ -6,8 +6,10 @@ use std::sync::Arc;
 use flowstone_protocol::RaftIndex;
 
 use super::Log;
+use super::journaled::SegmentFlush;
 use crate::disk::{Disk, DiskFile};
 use crate::error::StorageError;
+use crate::journal::{Append, Journal};
 use crate::segment::segment_name::SegmentName;
 
 /// A flush of all entries written before the job was created. Run it on a thread pool and pass the result to
@@ -16,9 +18,11 @@ use crate::segment::segment_name::SegmentName;
 pub struct FlushJob {
     disk: Arc<dyn Disk>,
     dir: Arc<Path>,
-    files: Vec<(SegmentName, Arc<dyn DiskFile>)>,
+    files: Vec<SegmentFlush>,
     /// Whether the directory must be flushed too. True if a segment was created or removed since the last flush.
     sync_dir: bool,
+    /// What the journal can store in place of this flush.
+    append: Option<Append>,
     covers: RaftIndex,
 }
 
@@ -30,14 +34,25 @@ impl FlushJob {
 
     /// Flushes this job's segment files, and then the log's directory if it has changed.
     pub fn run(&self) -> FlushDone {
-        FlushDone { covers: self.covers, flushed: self.flush() }
+        FlushDone { covers: self.covers, flushed: self.flush(), used_journal: false }
+    }
+
+    /// Returns whether the job should go to [`Self::run_together`].
+    pub fn is_for_journal(&self) -> bool {
+        self.append.is_some()
+    }
+
+    /// Does the work of many jobs with one flush of their logs' journal. Returns the results of the first jobs. There
+    /// are fewer results than jobs if the journal is full or fails: the others must be [run](Self::run) by themselves.
+    pub fn run_together(journal: &Journal, jobs: &[&Self]) -> Vec<FlushDone> {
+        let appends: Vec<_> = jobs.iter().map_while(|job| job.append.as_ref()).collect();
+        let done = |job: &&Self| FlushDone { covers: job.covers, flushed: Ok(()), used_journal: true };
+        jobs[..journal.write(&appends)].iter().map(done).collect()
     }
 
     fn flush(&self) -> Result<(), StorageError> {
         // Oldest first: the flush of a growing segment can take long, and its entries are useless without the older ones.
-        for (name, file) in &self.files {
-            file.sync_data().map_err(StorageError::io_at("flush", || name.log_path(&self.dir)))?;
-        }
+        self.files.iter().try_for_each(|file| file.run(&self.dir))?;
         if self.sync_dir {
             self.disk.sync_dir(&self.dir).map_err(StorageError::io("flush", &self.dir))?;
         }
@@ -50,6 +65,7 @@ impl FlushJob {
 pub struct FlushDone {
     covers: RaftIndex,
     flushed: Result<(), StorageError>,
+    used_journal: bool,
 }
 
 impl FlushDone {
@@ -122,6 +138,11 @@ impl Flushes {
         self.dirty.active_bytes
     }
 
+    /// Returns whether the next flush must cover a sealed segment or the directory.
+    pub(super) fn has_more_than_appends(&self) -> bool {
+        self.dirty.dir || !self.dirty.sealed.is_empty()
+    }
+
     pub(super) fn note_written(&mut self, bytes: u64) {
         self.dirty.active_bytes += bytes;
     }
@@ -182,13 +203,13 @@ impl Log {
         if !self.is_flush_due() {
             return None;
         }
-        let Dirty { sealed: mut files, active_bytes, dir: sync_dir } = std::mem::take(&mut self.flushes.dirty);
-        if active_bytes > 0 {
-            files.push((self.active.name, Arc::clone(&self.active.log)));
-        }
+        let append = self.append_for_journal();
+        let Dirty { sealed, active_bytes, dir: sync_dir } = std::mem::take(&mut self.flushes.dirty);
+        let active = (active_bytes > 0).then(|| (self.active.name, Arc::clone(&self.active.log)));
+        let files = sealed.into_iter().chain(active).map(|(name, file)| self.journaled.flush_of(name, file)).collect();
         self.flushes.running = Running::Whole;
         let (disk, dir, covers) = (Arc::clone(&self.disk), Arc::clone(&self.dir), self.last_index());
-        Some(FlushJob { disk, dir, files, sync_dir, covers })
+        Some(FlushJob { disk, dir, files, sync_dir, append, covers })
     }
 
     /// Returns whether a flush should start: the log is writable, has unflushed changes, and no flush is running.
@@ -208,6 +229,7 @@ impl Log {
     /// writes.
     pub fn flush_done(&mut self, done: FlushDone) -> Result<RaftIndex, StorageError> {
         let ran = std::mem::replace(&mut self.flushes.running, Running::No);
+        self.journaled.was_used = done.used_journal;
         done.flushed.map_err(|error| self.poisoned_by(error))?;
         self.check_writable()?;
         let covers = match ran {

@@ -90,6 +90,7 @@ impl Log {
         self.write_index_blocks(true);
         let closed = std::mem::replace(&mut self.active, next);
         self.flushes.note_sealed(closed.name, Arc::clone(&closed.log));
+        self.journaled.drop_copy();
         if let Some(previous) = self.sealed.back_mut() {
             previous.map = None;
         }

@@ -46,6 +46,7 @@ impl Log {
     }
 
     fn cut_from(&mut self, from: RaftIndex) -> Result<(), StorageError> {
+        self.end_key()?;
         while self.active.name.first_index > from {
             // The previous segment becomes active again.
             let slots = self.all_slots_of_newest_sealed()?;

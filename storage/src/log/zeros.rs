@@ -24,7 +24,8 @@ impl Log {
     pub(super) fn zeros_wanted(&mut self, end: u64, run_bytes: u64) -> u64 {
         let is_large = self.flushes.active_bytes() + run_bytes >= LARGE_GROUP_BYTES;
         self.small_bytes = if is_large { 0 } else { self.small_bytes.saturating_add(run_bytes as u32) };
-        if end <= self.active.zeroed_to || is_large || self.config.zero_ahead_bytes == 0 {
+        // A log that uses the journal does not wait for the flush of its segment.
+        if end <= self.active.zeroed_to || is_large || self.journaled.was_used || self.config.zero_ahead_bytes == 0 {
             return end;
         }
         let most = self.config.zero_ahead_bytes;
@@ -42,7 +43,7 @@ impl Log {
 }
 
 /// Writes `parts` at `position`, and fills the range `zeros` with zeros. That range must begin where `parts` end.
-pub(super) fn write_with_zeros(
+pub(crate) fn write_with_zeros(
     file: &dyn DiskFile,
     mut parts: Vec<IoSlice<'_>>,
     position: u64,

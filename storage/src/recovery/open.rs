@@ -24,7 +24,9 @@ use crate::compaction::{COMPACTED_NAME, CleanedSegment, Cleaning, LogCompaction}
 use crate::disk::small_file::TEMPORARY_SUFFIX;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::OpenError;
+use crate::journal::key::Key;
 use crate::log::epochs::Epochs;
+use crate::log::journaled::Journaled;
 use crate::log::{Flushes, Log, LogConfig, OpenLog, Tail};
 use crate::recovery::{
     Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd,
@@ -57,6 +59,8 @@ impl Log {
     ///
     /// `answered` (see [`Answered`]) gives the flushed index, and whether the replica has also acknowledged unflushed
     /// entries. The time `now` does not influence which entries are kept.
+    ///
+    /// If the log has used a journal, [`Journal::settle`](crate::Journal::settle) must have succeeded for it.
     ///
     /// Fails with [`OpenError::Quarantine`] if a required entry is missing or unreadable. An entry is required if it
     /// was flushed or acknowledged, or if the checkpoint covers it. No file is changed after such a failure.
@@ -135,6 +139,12 @@ impl Log {
         if !dropped.is_empty() || !found.superseded.is_empty() {
             disk.sync_dir(dir).map_err(OpenError::io("flush", dir))?;
         }
+        // Other bytes may take the place of a torn tail, so the journal's entries must become invalid.
+        let advance = |key: Key| match is_injected(Bug::OpenKeepsKey) {
+            true => Ok(key),
+            false => key.end(key.next_at(now), &*disk, dir).map_err(OpenError::io("rename", &key.path(dir))),
+        };
+        let key = found.key.map(advance).transpose()?;
         let orphans = found.index_files.iter().filter(|name| !found.segments.contains(name));
         let superseded = found.superseded.iter().copied();
         let gone = found.cleaning.segments.iter().filter(|segment| !cleaned.contains(segment));
@@ -190,6 +200,7 @@ impl Log {
             end_offset,
             tail: Tail::new(last_index.next()),
             flushes: Flushes::new(last_index),
+            journaled: Journaled::with_key(key),
             index_blocks: VecDeque::new(),
             repairing: Arc::default(),
             reserved_bytes: 0,
@@ -230,6 +241,8 @@ pub(crate) struct FoundFiles {
     index_files: Vec<SegmentName>,
     /// Applied indexes of the checkpoints, in descending order.
     checkpoints: Vec<RaftIndex>,
+    /// The key of the log's entries in the journal.
+    key: Option<Key>,
     temporary: Vec<String>,
     /// Whether the directory contains the file that records the progress of installing a snapshot from another replica.
     was_installed: bool,
@@ -259,6 +272,11 @@ impl FoundFiles {
                 }
             } else if let Some(applied) = Checkpoint::index_of_name(&name) {
                 found.checkpoints.push(applied);
+            } else if let Some(key) = Key::of_file(&name) {
+                // A second one is left from a failed attempt to create the first. All entries are replayed by now.
+                if *found.key.get_or_insert(key) != key {
+                    found.temporary.push(name);
+                }
             } else if name.ends_with(TEMPORARY_SUFFIX) {
                 found.temporary.push(name);
             } else if name == PROGRESS_NAME {

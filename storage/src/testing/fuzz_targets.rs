@@ -12,6 +12,7 @@ use crate::checkpoint::{Checkpoint, ReplicaIdentity};
 use crate::disk::Disk;
 use crate::error::{OpenError, StorageError};
 use crate::hard_state::{self, HardStateFile};
+use crate::journal::entry::entries;
 use crate::log::{Log, LogConfig};
 use crate::read::{Lookup, Read};
 use crate::repair::incoming::incoming_dir;
@@ -24,13 +25,14 @@ use crate::testing::sim_disk::SimDisk;
 pub type Target = fn(&[u8]);
 
 /// All fuzz targets with their names. Each target's corpus directory has the same name.
-pub const TARGETS: [(&str, Target); 6] = [
+pub const TARGETS: [(&str, Target); 7] = [
     ("recover_log", recover_log),
     ("read_index", read_index),
     ("read_hard_state", read_hard_state),
     ("read_checkpoint", read_checkpoint),
     ("pull_range", pull_range),
     ("resume_install", resume_install),
+    ("read_journal", read_journal),
 ];
 
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
@@ -175,4 +177,13 @@ pub fn resume_install(bytes: &[u8]) {
         !Log::exists(&disk, dir).expect("a simulated disk without faults"),
         "arbitrary files must not create a replica"
     );
+}
+
+/// Searches arbitrary bytes for the entries of a journal file. Checks that the entries do not overlap, and that each
+/// one is written as it was read.
+pub fn read_journal(bytes: &[u8]) {
+    let mut again = Vec::new();
+    entries(bytes).for_each(|entry| entry.encode(&mut again));
+    assert!(again.len() <= bytes.len().next_multiple_of(8), "entries overlap");
+    assert!(entries(bytes).eq(entries(&again)), "an entry changes when it is written again");
 }

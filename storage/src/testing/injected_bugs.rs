@@ -101,10 +101,50 @@ pub enum Bug {
     /// Injected bug: makes a partition accept a delayed batch of a transaction that has already ended. Normally the
     /// partition refuses such a batch, because the batch's transaction number identifies the ended transaction.
     TakeLateBatches,
+    /// Injected bug: a truncation keeps the log's key, so that the journal's older entries stay valid.
+    CutKeepsKey,
+    /// Injected bug: opening a log keeps its key, although a torn tail may be replaced.
+    OpenKeepsKey,
+    /// Injected bug: a truncation ends the log's key without flushing the segments that have entries.
+    EndKeyUnflushed,
+    /// Injected bug: a flush uses the journal although a segment was closed or the directory has changed.
+    JournalAfterRoll,
+    /// Injected bug: writes a checkpoint of entries that are durable only in the journal.
+    CheckpointUnflushed,
+    /// Injected bug: a later flush of a segment counts as successful after an earlier one has failed.
+    ForgetFailedSegment,
+    /// Injected bug: opens a log again without a replay, although the flush of a segment has failed.
+    ReopenWithoutReplay,
+    /// Injected bug: treats a failed write or flush of the journal as successful.
+    IgnoreFailedJournal,
+    /// Injected bug: a replay ends at the first damaged entry of a file.
+    StopReplayAtDamage,
+    /// Injected bug: uses a journal file before its name is durable.
+    JournalWithoutName,
+    /// Injected bug: closing the journal removes files whose entries are still needed.
+    RemoveNeededJournal,
+    /// Injected bug: creates journal files in a data directory that older releases would open.
+    JournalBeforeManifest,
 }
 
 impl Bug {
-    /// All bugs that can be injected.
+    /// The bugs that break a rule of the journal. Its model test must find them.
+    pub const OF_JOURNAL: [Self; 12] = [
+        Self::CutKeepsKey,
+        Self::OpenKeepsKey,
+        Self::EndKeyUnflushed,
+        Self::JournalAfterRoll,
+        Self::CheckpointUnflushed,
+        Self::ForgetFailedSegment,
+        Self::ReopenWithoutReplay,
+        Self::IgnoreFailedJournal,
+        Self::StopReplayAtDamage,
+        Self::JournalWithoutName,
+        Self::RemoveNeededJournal,
+        Self::JournalBeforeManifest,
+    ];
+
+    /// The bugs that the simulator must find.
     pub const ALL: [Self; 45] = [
         Self::AckBeforeFlush,
         Self::VoteBeforeFlush,

@@ -13,7 +13,7 @@ use flowstone_protocol::{
 };
 use flowstone_storage::checkpoint::EpochStart;
 use flowstone_storage::fuzz_targets::{
-    pull_range, read_checkpoint, read_hard_state, read_index, recover_log, resume_install,
+    pull_range, read_checkpoint, read_hard_state, read_index, read_journal, recover_log, resume_install,
 };
 use flowstone_storage::{Checkpoint, Disk, HardState, HardStateFile, SimDisk};
 use rand::rngs::StdRng;
@@ -152,4 +152,9 @@ fn arbitrary_range_is_refused_or_stored_unchanged() {
 fn arbitrary_install_files_create_no_replica() {
     check(resume_install, include_bytes!("../../../fuzz/corpus/resume_install/half_way"), 1_000);
     check(resume_install, include_bytes!("../../../fuzz/corpus/resume_install/whole"), 1_000);
+}
+
+#[test]
+fn arbitrary_journal_file_gives_only_whole_entries() {
+    check(read_journal, include_bytes!("../../../fuzz/corpus/read_journal/three_entries"), 2_000);
 }

@@ -17,6 +17,8 @@ mod fuzz_corpus;
 mod hard_state;
 // Installing a copy of a replica.
 mod install;
+// The journal that many logs share.
+mod journal;
 // The log, compared with a model.
 mod log_model;
 // What opening makes durable, and which batches fit into a segment.
@@ -32,6 +34,7 @@ mod retaining;
 // Finding and repairing damage.
 mod scrub;
 
-// These have no tests: the model of a log, and the logs that tests start from.
+// These have no tests: the models of logs, and the logs that tests start from.
+mod journal_model;
 mod model;
 mod source;

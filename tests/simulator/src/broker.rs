@@ -13,7 +13,9 @@ use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, Replica
 use flowstone_replication::{ShardsConfig, Start};
 use flowstone_storage::flush::Job;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
-use flowstone_storage::{CompactionConfig, DataDir, Disk, SimDisk, feature_level};
+use flowstone_storage::{
+    CompactionConfig, DataDir, Disk, HardStateFile, JournalConfig, OpenMode, SimDisk, feature_level,
+};
 
 use super::group_coordinators::Grouping;
 use super::groups::{Group, Kind, ReplicaLocation};
@@ -29,6 +31,7 @@ use super::workers::SimWorkers;
 
 /// Path of the data directory on the simulated disk.
 const DATA_DIR: &str = "/data";
+const JOURNAL_DIR: &str = "/data/journal";
 /// Free disk space below which a broker considers its disk full.
 pub(crate) const HEADROOM_BYTES: u64 = 32 << 10;
 
@@ -183,6 +186,10 @@ impl SimBroker {
     pub(crate) fn start(&mut self, plan: &Plan, metadata: &Group) -> Result<(), String> {
         let index = self.index;
         let disk: Arc<dyn Disk> = self.disk.shared();
+        assert!(
+            self.next_release >= feature_level::JOURNAL || !disk.exists(Path::new(JOURNAL_DIR)).unwrap_or(false),
+            "a broker of an older release is given a journal that it cannot read"
+        );
         let data_dir = DataDir::open_or_create(disk, Path::new(DATA_DIR), self.directory_id(), 1)
             .map_err(|error| error.to_string())?;
         let data_dir = Arc::new(data_dir);
@@ -199,6 +206,10 @@ impl SimBroker {
             compaction_memory_bytes: [1 << 10, 4 << 10, 1 << 20][plan.seed as usize % 3],
             created_together_min: [2, 16][index % 2],
             seed: mix(plan.seed ^ index as u64),
+            journal: JournalConfig {
+                bytes_max: plan.journal_bytes,
+                seed: mix(mix(plan.seed ^ index as u64) ^ self.life),
+            },
             feature_level: plan.feature_level,
             boot_id: format!("boot {}", self.boots),
             inline_flush_bytes_max: if self.random.one_in(4) { 256 << 10 } else { 0 },
@@ -246,6 +257,21 @@ impl SimBroker {
         let disk = self.disk.shared();
         // If the disk fails here, the files remain, and no data is lost.
         drop(disk.remove_dir_all(folder).and_then(|()| folder.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))));
+    }
+
+    /// Flushes the hard-state file, as the broker does within a second. Returns whether that has succeeded.
+    pub(crate) fn flush_hard_states(&self) -> bool {
+        // A planned failure would drop pages without the broker's knowledge.
+        self.disk.cancel_faults();
+        self.disk.cancel_crash();
+        let file = self.disk.open(&Path::new(DATA_DIR).join(HardStateFile::file_name(0)), OpenMode::ReadWrite);
+        file.and_then(|file| file.sync_data()).is_ok()
+    }
+
+    /// Returns the files of the journal.
+    pub(crate) fn journal_files(&self) -> Vec<PathBuf> {
+        let names = self.disk.read_dir(Path::new(JOURNAL_DIR)).unwrap_or_default();
+        names.iter().map(|name| Path::new(JOURNAL_DIR).join(name)).collect()
     }
 
     /// Returns the files in which the simulator may flip bits. Files that identify the data directory are excluded.

@@ -76,6 +76,18 @@ counts! {
     full_disks,
     /// Number of bits that were flipped on a disk.
     rot,
+    /// Number of log flushes that went through a journal.
+    journal_entries,
+    /// Number of small log flushes for which the journal had no room.
+    journal_refusals,
+    /// Number of failed writes and flushes of a journal.
+    journal_failures,
+    /// Number of times that a journal's file was used again.
+    journal_reuses,
+    /// Number of journal entries that were written into their segments again.
+    journal_replays,
+    /// Number of bits that were flipped in a journal after a power failure.
+    journal_rot,
     /// Number of client reads that hit corrupt data.
     rotten_reads,
     /// Number of disks that were replaced by empty ones.

@@ -1,5 +1,6 @@
 //! Causes faults in the simulated cluster, and ends them.
 
+use std::path::Path;
 use std::time::Duration;
 
 use flowstone_protocol::{Offset, ReplicaId, Term, TopicPartition};
@@ -188,6 +189,7 @@ impl World {
                 self.schedule(Duration::from_secs(8), Event::Undo(Undo::FastDisk { broker }));
             }
             Fault::Rot => self.rot(broker),
+            Fault::RotJournal if up => self.rot_journal(broker),
             Fault::Wipe => self.wipe(broker),
             Fault::Move => {
                 self.move_replica(movable);
@@ -359,11 +361,33 @@ impl World {
         }
         let Some(file) = self.random.pick(&files).cloned() else { return };
         let bytes = self.brokers[broker].disk.bytes(&file).map_or(0, |bytes| bytes.len() as u64);
-        if bytes == 0 {
+        if bytes > 0 {
+            self.flip_bit(broker, &file, bytes);
+        }
+    }
+
+    /// Cuts a broker's power and damages an entry of its journal, provided that the cluster can survive losing that
+    /// broker's data.
+    fn rot_journal(&mut self, broker: usize) {
+        let it = &self.brokers[broker];
+        // The flushed index must be durable, see `is_rot_hidden`.
+        if !self.may_damage(broker) || it.crashed || it.journal_files().is_empty() || !it.flush_hard_states() {
             return;
         }
+        let down = self.random.millis(20, 3_000);
+        self.kill(broker, Crash::Power, down);
+        let Some(file) = self.random.pick(&self.brokers[broker].journal_files()).cloned() else { return };
+        let bytes = self.brokers[broker].disk.bytes(&file).unwrap_or_default();
+        if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
+            self.counts.journal_rot += 1;
+            self.flip_bit(broker, &file, last as u64 + 1);
+        }
+    }
+
+    /// Flips one bit in the first `bytes` bytes of a file.
+    fn flip_bit(&mut self, broker: usize, file: &Path, bytes: u64) {
         let (position, bit) = (self.random.below(bytes), self.random.below(8) as u8);
-        self.brokers[broker].disk.flip_bit(&file, position, bit);
+        self.brokers[broker].disk.flip_bit(file, position, bit);
         self.brokers[broker].rots = true;
         self.brokers[broker].rotted_at = Some(self.now);
         self.counts.rot += 1;

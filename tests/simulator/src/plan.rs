@@ -66,11 +66,13 @@ pub enum Fault {
     MoveBehind,
     /// Destroys the data of a majority of the replicas of a partition.
     LoseMajority,
+    /// Cuts the power of a broker, and flips a bit in its journal.
+    RotJournal,
 }
 
 impl Fault {
     /// All kinds of faults.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::Kill,
         Self::PowerOff,
         Self::KillMany,
@@ -96,6 +98,7 @@ impl Fault {
         Self::CrashVoter,
         Self::MoveBehind,
         Self::LoseMajority,
+        Self::RotJournal,
     ];
 
     /// Returns the name by which this fault is selected on the simulator's command line.
@@ -140,6 +143,8 @@ pub struct Plan {
     pub checkpoint_entries: u64,
     /// Maximum size of a log segment in bytes.
     pub segment_bytes: u64,
+    /// Maximum size of each broker's journal; 0 for none.
+    pub journal_bytes: u64,
     /// Whether one non-transactional topic uses `flowstone.flush=relaxed`, which acknowledges records before flushing
     /// them.
     pub relaxed: bool,
@@ -152,7 +157,7 @@ pub struct Plan {
     pub clocks_ahead: bool,
     /// Feature level with which the cluster begins.
     pub feature_level: u32,
-    /// Whether all brokers begin with a release that supports only feature level 1, and are upgraded one after the
+    /// Whether all brokers begin with a release that supports only an older feature level, and are upgraded one after the
     /// other. Some topics are then created only after the upgrade.
     pub upgrades: bool,
     /// Number of transactional ids. Each id is used by two producers, which fence each other. If the number is 0, the
@@ -196,6 +201,7 @@ impl Plan {
             clock_drift: false,
             checkpoint_entries: 60,
             segment_bytes: 16 << 10,
+            journal_bytes: 64 << 10,
             relaxed: false,
             keeps_for: None,
             rests: false,
@@ -234,6 +240,7 @@ impl Plan {
             }
         }
         let upgrades = Random::new(seed, 6).one_in(2);
+        let older_level = 1 + Random::new(seed, 7).below(2) as u32;
         Self {
             seed,
             brokers,
@@ -250,11 +257,12 @@ impl Plan {
             clock_drift: random.one_in(3),
             checkpoint_entries: [10, 40, 150][random.index(3)],
             segment_bytes: [4 << 10, 16 << 10, 64 << 10][random.index(3)],
+            journal_bytes: [0, 16 << 10, 16 << 10, 64 << 10, 64 << 10, 256 << 10][Random::new(seed, 8).index(6)],
             relaxed: random.one_in(6),
             keeps_for: random.one_in(6).then_some(Duration::from_secs(4)),
             rests: random.one_in(2),
             clocks_ahead: random.one_in(2),
-            feature_level: if random.one_in(4) || upgrades { 1 } else { feature_level::NEWEST },
+            feature_level: if random.one_in(4) || upgrades { older_level } else { feature_level::NEWEST },
             upgrades,
             transactional_ids: 0,
             members: 0,

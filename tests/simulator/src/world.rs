@@ -588,6 +588,12 @@ impl World {
     /// process ends.
     pub(crate) fn count(&mut self, broker: usize) {
         let Some(running) = &self.brokers[broker].running else { return };
+        let journal = running.shards.shards().journal_metrics();
+        self.counts.journal_entries += journal.entries;
+        self.counts.journal_refusals += journal.refusals;
+        self.counts.journal_failures += journal.failures;
+        self.counts.journal_reuses += journal.reuses;
+        self.counts.journal_replays += journal.replayed;
         for shard in running.shards.shards().metrics() {
             self.counts.reopened += shard.replicas_ended;
             self.counts.scrubbed_bytes += shard.scrubbed_bytes;
@@ -658,7 +664,7 @@ impl World {
         let mut ends = Vec::new();
         for (kind, job) in running.workers.take() {
             let takes = match kind {
-                JobKind::Flush => match it.slow_flushes {
+                JobKind::Flush | JobKind::Journal => match it.slow_flushes {
                     Some(slow) => slow,
                     None if it.random.one_in(50) => it.random.millis(5, 60),
                     None => it.random.micros(100, 2_000),

@@ -71,6 +71,10 @@ impl Collector for BrokerCollector {
         self.encode_groups(&mut encoder)?;
         self.encode_cluster(&mut encoder)?;
         self.encode_disk(&mut encoder)?;
+        super::journal::encode(
+            &mut encoder,
+            &self.shards.upgrade().map(|it| it.journal_metrics()).unwrap_or_default(),
+        )?;
         self.encode_process(&mut encoder)?;
         let shards = ShardTotals::of(&self.shards.upgrade().map(|shards| shards.metrics()).unwrap_or_default());
         self.encode_peers(&mut encoder, &shards)?;

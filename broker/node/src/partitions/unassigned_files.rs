@@ -108,6 +108,7 @@ pub(super) fn set_aside(data_dir: &DataDir, tp: TopicPartition) -> std::io::Resu
         // There is only an unfinished copy. Other replicas have its content.
         return Ok(());
     }
+    data_dir.journal().settle(tp).map_err(std::io::Error::other)?;
     let aside = data_dir.path().join(SET_ASIDE_NAME);
     disk.create_dir_all(&aside)?;
     // The random suffix prevents a conflict with earlier replicas of the same partition that were set aside.

@@ -10,7 +10,7 @@ use crate::port::SlotKey;
 pub(crate) struct LogFlushes {
     /// Flushes that replicas requested in the current event-loop iteration.
     pub(crate) requested: Vec<(SlotKey, FlushOrder)>,
-    /// Number of flushes that run on the thread pool.
+    /// Number of flushes that run on the thread pool or wait for the journal.
     pub(crate) in_flight: usize,
     /// Moving average of the duration of flushes.
     pub(crate) average_time: Duration,

@@ -107,8 +107,8 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
     use flowstone_storage::injected_bugs::{Bug, inject};
 
     let mut missed = false;
-    let chosen = Bug::ALL.into_iter().filter(|bug| name == "all" || format!("{bug:?}").eq_ignore_ascii_case(name));
-    for bug in chosen {
+    let named = Bug::ALL.into_iter().chain(Bug::OF_JOURNAL).find(|bug| format!("{bug:?}").eq_ignore_ascii_case(name));
+    for bug in if name == "all" { Bug::ALL.to_vec() } else { Vec::from_iter(named) } {
         inject(Some(bug));
         let found = (arguments.first..arguments.first + arguments.seeds)
             .find_map(|seed| run_caught(arguments.plan(seed)).broken.map(|broken| (seed, broken)));

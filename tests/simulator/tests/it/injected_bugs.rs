@@ -9,7 +9,7 @@ use flowstone_checker::Kind;
 use flowstone_simulator::{Fault, Plan, World, take_panic};
 use flowstone_storage::injected_bugs::{Bug, inject};
 
-use crate::panics;
+use crate::{journal_model, panics};
 
 /// One row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum number of seeds
 /// to try. Each maximum is about ten times the number of seeds that it currently takes to find the bug. The margin is
@@ -115,6 +115,23 @@ fn every_injected_bug_is_found() {
     });
     let missed = missed.into_inner().unwrap();
     assert!(missed.is_empty(), "not found within so many seeds, or told as something else: {missed:#?}");
+}
+
+/// The journal's model test crashes far more often than a whole cluster does, so it finds these bugs sooner.
+#[test]
+fn every_broken_rule_of_the_journal_is_found() {
+    let _recording = panics::record();
+    let find = |bug: &Bug| {
+        inject(Some(*bug));
+        let found = (0..1_000).find(|&seed| catch_unwind(|| journal_model::run(seed)).is_err());
+        inject(None);
+        let what = take_panic().unwrap_or_default();
+        eprintln!("{bug:?}: {:?} seeds: {}", found.map(|seed| seed + 1), what.lines().last().unwrap_or_default());
+        // The seed must fail because of the bug.
+        found.inspect(|&seed| _ = journal_model::run(seed))
+    };
+    let missed: Vec<_> = Bug::OF_JOURNAL.into_iter().filter(|bug| find(bug).is_none()).collect();
+    assert!(missed.is_empty(), "not found: {missed:?}");
 }
 
 #[test]

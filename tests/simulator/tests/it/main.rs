@@ -7,6 +7,9 @@
 
 #[cfg(feature = "injected_bugs")]
 mod injected_bugs;
+#[cfg(feature = "injected_bugs")]
+#[path = "../../../../storage/tests/it/journal_model.rs"]
+mod journal_model;
 mod panics;
 mod scenarios;
 mod simulator;

@@ -1,0 +1,17 @@
+//! The paths in a data directory that its journal needs too.
+
+use std::path::{Path, PathBuf};
+
+use flowstone_protocol::TopicPartition;
+
+pub(crate) const MANIFEST_NAME: &str = "manifest";
+pub(crate) const TOPICS_NAME: &str = "topics";
+pub(crate) const JOURNAL_NAME: &str = "journal";
+
+/// Returns the directory of a partition's replica in the data directory `root`.
+pub(crate) fn replica_dir(root: &Path, tp: TopicPartition) -> PathBuf {
+    let mut dir = root.join(TOPICS_NAME).join(tp.topic.to_string()).join(tp.partition.to_string());
+    // Each open replica keeps this path.
+    dir.shrink_to_fit();
+    dir
+}

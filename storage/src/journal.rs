@@ -1,0 +1,288 @@
+//! [`Journal`]: makes small appends to many logs durable with one flush.
+//!
+//! An append always goes into its segment. The journal gets a copy, and is flushed in place of the segment:
+//!
+//! ```text
+//! segment of log A   | flushed ............ | a1 | a2 |
+//! segment of log B   | flushed .... | b1 |
+//! journal            ... | a1 | b1 | a2 |      <- one flush
+//! ```
+//!
+//! The segments are flushed later, and the journal's space is then used again. The journal is read only after a crash,
+//! or after the flush of a segment has failed. `docs/internals/journal.md` has the rules that keep this safe.
+//!
+//! | file | job |
+//! |---|---|
+//! | `admission.rs` | decides which flushes use the journal |
+//! | `entry.rs` | the bytes of an entry |
+//! | `key.rs` | ties entries to one state of a log |
+//! | `segment.rs` | a segment of which the journal has bytes |
+//! | `files.rs` | the journal's files, and which segments must be flushed before each is used again |
+//! | `upkeep.rs` | creates files and flushes segments, in the background |
+//! | `replay.rs` | writes entries into their segments again |
+
+mod admission;
+pub(crate) mod entry;
+mod files;
+pub(crate) mod key;
+mod replay;
+pub(crate) mod segment;
+mod upkeep;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use flowstone_protocol::TopicPartition;
+
+use self::admission::Admission;
+pub(crate) use self::admission::SmallFlush;
+use self::entry::{Entry, SegmentId};
+use self::files::{FILES_MAX, Files, Room};
+use self::key::{Key, Keys};
+use self::segment::JournaledSegment;
+use crate::disk::Disk;
+use crate::error::StorageError;
+use crate::testing::injected_bugs::{Bug, is_injected};
+
+/// Size of the largest flush that uses the journal. Larger ones gain little from sharing a flush, and would be written
+/// twice.
+pub const ENTRY_BYTES_MAX: u64 = 64 << 10;
+
+/// Settings of a journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JournalConfig {
+    /// Maximum size of all its files together. With 0, every log is flushed by itself.
+    pub bytes_max: u64,
+    /// Random number from which the keys of logs are derived. It must be secret, and new at each start.
+    pub seed: u64,
+}
+
+/// Metrics of a journal. The counters start at 0 when the data directory is opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JournalMetrics {
+    /// Number of flushes of the journal.
+    pub flushes: u64,
+    /// Number of log flushes that these flushes replaced.
+    pub entries: u64,
+    /// Number of small log flushes for which the journal had no room.
+    pub refusals: u64,
+    /// Number of failed writes and flushes of the journal.
+    pub failures: u64,
+    /// Number of times that a file was used again.
+    pub reuses: u64,
+    /// Number of entries that were written into their segments again.
+    pub replayed: u64,
+    /// Bytes of the entries that must still be kept.
+    pub used_bytes: u64,
+}
+
+/// The journal of a data directory: [`DataDir::journal`](crate::DataDir::journal).
+#[derive(Debug)]
+pub struct Journal {
+    disk: Arc<dyn Disk>,
+    /// Path of the data directory.
+    root: PathBuf,
+    /// Never locked while waiting for the disk.
+    state: Mutex<State>,
+    /// Buffer for the entries of one flush. Locked during that flush, so that there is one at a time.
+    writing: Mutex<Vec<u8>>,
+    /// Locked while files are created, replayed or removed. Taken before `state`.
+    upkeep: Mutex<()>,
+    /// Each segment that is held open for its flush has a clone.
+    open_segments: Arc<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    files: Files,
+    admission: Admission,
+    keys: Keys,
+    /// The data directory's manifest that keeps older releases out, until it is durable.
+    manifest_due: Option<Bytes>,
+    is_upkeep_running: bool,
+    metrics: JournalMetrics,
+}
+
+/// Bytes that were appended to a segment, and that are to become durable.
+#[derive(Debug)]
+pub(crate) struct Append {
+    pub(crate) segment: Arc<JournaledSegment>,
+    pub(crate) position: u64,
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl Append {
+    fn entry(&self) -> Entry<'_> {
+        Entry { segment: self.segment.id(), position: self.position, bytes: &self.bytes }
+    }
+}
+
+impl Journal {
+    /// Opens the journal of the data directory `root`, and writes the entries that a crash has left into their
+    /// segments. A replica for which that fails keeps its entries: see [`Self::settle`].
+    pub(crate) fn open(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, StorageError> {
+        let journal = Self {
+            disk,
+            root: root.to_owned(),
+            state: Mutex::default(),
+            writing: Mutex::default(),
+            upkeep: Mutex::default(),
+            open_segments: Arc::default(),
+        };
+        journal.replay_after_crash()?;
+        Ok(journal)
+    }
+
+    /// Lets logs use the journal. `manifest_due` replaces the data directory's manifest before the first file is made.
+    pub(crate) fn enable(&self, config: JournalConfig, manifest_due: Option<Bytes>) {
+        let mut state = self.state();
+        state.files.set_file_bytes(config.bytes_max / FILES_MAX as u64);
+        state.keys = Keys::new(config.seed);
+        state.manifest_due = manifest_due;
+    }
+
+    /// Returns the journal's metrics.
+    pub fn metrics(&self) -> JournalMetrics {
+        let state = self.state();
+        JournalMetrics { used_bytes: state.files.used_bytes(), reuses: state.files.reuses(), ..state.metrics }
+    }
+
+    /// Makes the segments of a replica durable, so that they no longer depend on the journal. This must have succeeded
+    /// before the replica's log is opened, or its folder is moved.
+    pub fn settle(&self, tp: TopicPartition) -> Result<(), StorageError> {
+        let segments = self.state().files.unflushed_segments_of(tp);
+        if segments.is_empty() {
+            return Ok(());
+        }
+        // A failure stays with its segment, where the replay finds it.
+        if segments.iter().filter(|it| it.flush().is_err()).count() > 0 && !is_injected(Bug::ReopenWithoutReplay) {
+            let _upkeep = lock(&self.upkeep);
+            // One replay serves all failed replicas. Otherwise each of their retries would repeat the work of all.
+            let take_failure = || segments.iter().filter_map(|segment| self.take_replay_failure(segment)).last();
+            take_failure().map_or(Ok(()), Err)?;
+            self.replay_failed()?;
+            take_failure().map_or(Ok(()), Err)?;
+        }
+        self.state().files.drop_flushed();
+        Ok(())
+    }
+
+    /// Gives up the entries of a replica whose removal is durable.
+    pub(crate) fn forget(&self, tp: TopicPartition) {
+        let segments = self.state().files.unflushed_segments_of(tp);
+        if !segments.is_empty() {
+            segments.iter().for_each(|segment| segment.give_up());
+            self.state().files.drop_flushed();
+        }
+    }
+
+    /// Stops using the journal, and removes the files that have no entries to keep. Close the logs first.
+    pub fn close(&self) {
+        let (_writing, _upkeep) = (lock(&self.writing), lock(&self.upkeep));
+        let unneeded = self.state().files.close();
+        unneeded.into_iter().for_each(|number| self.remove_file(number));
+    }
+
+    /// Returns whether a flush should use the journal.
+    pub(crate) fn admits(&self, flush: SmallFlush) -> bool {
+        let State { files, admission, metrics, .. } = &mut *self.state();
+        if flush.bytes > files.entry_bytes_max() || !admission.is_shared(flush) {
+            return false;
+        }
+        // An unflushed file that must be closed is flushed on the thread that needs its descriptor.
+        let is_crowded = !flush.is_held && Arc::strong_count(&self.open_segments) > self.disk.open_files_max() / 2;
+        if is_crowded {
+            admission.note_crowded();
+        }
+        let has_room = files.has_room() && !is_crowded;
+        metrics.refusals += u64::from(!has_room);
+        has_room
+    }
+
+    pub(crate) fn new_key(&self) -> Key {
+        self.state().keys.take()
+    }
+
+    pub(crate) fn new_segment(&self, id: SegmentId, flushed_to: u64) -> Arc<JournaledSegment> {
+        Arc::new(JournaledSegment::new(id, flushed_to, &self.open_segments))
+    }
+
+    /// Writes `appends` and flushes them. Returns how many of them are durable, counted from the first. The segments of
+    /// the others must be flushed themselves.
+    pub(crate) fn write(&self, appends: &[&Append]) -> usize {
+        let mut buffer = lock(&self.writing);
+        let mut durable = 0;
+        while let Some(first) = appends.get(durable) {
+            let Some(room) = self.state().files.room_for(first.entry().stored_bytes()) else { break };
+            buffer.clear();
+            let fits = |append: &&&Append| {
+                let fits = buffer.len() as u64 + append.entry().stored_bytes() <= room.bytes;
+                if fits {
+                    append.entry().encode(&mut buffer);
+                }
+                fits
+            };
+            let count = appends[durable..].iter().take_while(fits).count();
+            if !self.write_to(&room, &buffer, &appends[durable..durable + count]) {
+                break;
+            }
+            durable += count;
+        }
+        buffer.clear();
+        buffer.shrink_to(16 * ENTRY_BYTES_MAX as usize);
+        self.state().metrics.refusals += (appends.len() - durable) as u64;
+        durable
+    }
+
+    /// Writes and flushes `entries`, the encoded `appends`. Returns whether they are durable.
+    fn write_to(&self, room: &Room, entries: &[u8], appends: &[&Append]) -> bool {
+        let flushed = room.file.write_at(entries, room.position).and_then(|()| room.file.sync_data());
+        if let Err(error) = flushed
+            && !is_injected(Bug::IgnoreFailedJournal)
+        {
+            tracing::warn!(
+                path = %self.file_path(room.number).display(), %error,
+                "cannot write to the journal: the waiting logs are flushed one by one, and another file is used"
+            );
+            let mut state = self.state();
+            state.files.abandon_current();
+            state.metrics.failures += 1;
+            return false;
+        }
+        let mut state = self.state();
+        let ends = appends.iter().map(|append| (&append.segment, append.entry().end()));
+        state.files.written(entries.len() as u64, ends);
+        state.metrics.flushes += 1;
+        state.metrics.entries += appends.len() as u64;
+        true
+    }
+
+    fn remove_file(&self, number: u64) {
+        let path = self.file_path(number);
+        // A file that stays, or comes back after a power failure, has only entries that do no harm.
+        if let Err(error) = self.disk.remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot remove a journal file; the next start tries again");
+        }
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.root.join(crate::data_dir::layout::JOURNAL_NAME)
+    }
+
+    fn file_path(&self, number: u64) -> PathBuf {
+        self.dir().join(format!("{number:020}"))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+}
+
+/// Locks a mutex even if a thread panicked while it held the lock. Such a panic stops the process.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,231 @@
+//! Tests of the journal: what it saves, when logs go without it, and what it brings back.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_protocol::control::ControlFormat;
+use flowstone_protocol::{
+    Compression, ControlType, DirectoryId, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term, Timestamp,
+    TopicId, TopicPartition,
+};
+use flowstone_storage::sim_disk::Crash;
+use flowstone_storage::{
+    DataDir, Disk, EntryBody, FlushJob, JournalConfig, Log, LogConfig, LogEntry, OpenError, RealDisk, ReplicaIdentity,
+    SimDisk, feature_level,
+};
+
+use crate::journal_model;
+
+const NOW: Timestamp = Timestamp::new(0);
+const JOURNAL_BYTES: u64 = 4 << 20;
+const ROOT: &str = "/data";
+
+/// A data directory with open logs.
+struct Writers {
+    data: DataDir,
+    logs: Vec<Log>,
+}
+
+fn tp(number: usize) -> TopicPartition {
+    TopicPartition::new(TopicId::new(5), PartitionId::new(number as i32))
+}
+
+fn open_data(disk: Arc<dyn Disk>, root: &Path) -> DataDir {
+    let data = DataDir::open_or_create(disk, root, DirectoryId::new(1), 1).expect("a data directory");
+    data.enable_journal(JournalConfig { bytes_max: JOURNAL_BYTES, seed: 7 });
+    data
+}
+
+fn open_log(data: &DataDir, number: usize, flushed: RaftIndex) -> Result<Log, OpenError> {
+    data.journal().settle(tp(number)).expect("replayed");
+    let config = LogConfig { headroom_bytes: 1_000, ..LogConfig::default() };
+    Log::open(Arc::clone(data.disk()), &data.replica_dir(tp(number)), config, flushed, NOW)
+}
+
+impl Writers {
+    /// Creates logs, and writes to them until they use the journal, if they may.
+    fn new(disk: Arc<dyn Disk>, root: &Path, count: usize, feature_level: u32) -> Self {
+        let data = open_data(disk, root);
+        let create = |number| {
+            let (replica, control_format) = (ReplicaId::new(number as u64 + 1), ControlFormat::WithOffset);
+            let identity = ReplicaIdentity { replica, topic_partition: tp(number), feature_level, control_format };
+            Log::create(data.disk(), &data.replica_dir(tp(number)), identity, Bytes::new()).expect("created");
+            let mut log = open_log(&data, number, RaftIndex::new(1)).expect("opened");
+            log.set_journal(Arc::clone(data.journal()));
+            log.set_feature_level(feature_level);
+            append(&mut log, EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::new() });
+            log
+        };
+        let logs = (0..count).map(create).collect();
+        let mut writers = Self { data, logs };
+        for _ in 0..3 + 40 / count {
+            writers.round(100);
+        }
+        writers
+    }
+
+    fn simulated(disk: &SimDisk, count: usize) -> Self {
+        Self::new(disk.shared(), Path::new(ROOT), count, feature_level::JOURNAL)
+    }
+
+    /// Appends a record of `bytes` to each log and flushes all. Returns how many of the flushes used the journal.
+    fn round(&mut self, bytes: usize) -> usize {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.append(NOW, None, Some(&vec![7; bytes]), std::iter::empty()).expect("a record");
+        let batch = builder.build();
+        self.logs.iter_mut().for_each(|log| append(log, EntryBody::Batch(batch.clone())));
+        let jobs: Vec<_> = self.logs.iter_mut().map(|log| log.flush_job().expect("unflushed")).collect();
+        let small: Vec<_> = jobs.iter().filter(|job| job.is_for_journal()).collect();
+        let mut results = FlushJob::run_together(self.data.journal(), &small).into_iter();
+        let journaled = results.len();
+        for (log, job) in self.logs.iter_mut().zip(&jobs) {
+            let done = job.is_for_journal().then(|| results.next()).flatten().unwrap_or_else(|| job.run());
+            assert_eq!(log.flush_done(done).expect("flushed"), log.last_index());
+        }
+        if self.data.journal().begin_upkeep() {
+            self.data.journal().keep_up();
+        }
+        journaled
+    }
+
+    /// Ends the process, and takes from each segment what `rounds` more rounds have written. Returns the last index.
+    fn lose_rounds(mut self, rounds: usize) -> RaftIndex {
+        let durable: Vec<_> = self.logs.iter().map(|log| (segment(log), log.size_bytes())).collect();
+        for _ in 0..rounds {
+            assert_eq!(self.round(100), self.logs.len());
+        }
+        for (path, bytes) in durable {
+            let file = self.data.disk().open(&path, flowstone_storage::OpenMode::ReadWrite).expect("a segment");
+            file.set_len(bytes).and_then(|()| file.sync_data()).expect("cut");
+        }
+        self.logs[0].last_index()
+    }
+}
+
+fn append(log: &mut Log, body: EntryBody) {
+    log.append(&[LogEntry { index: log.last_index().next(), term: Term::new(2), body }], NOW).expect("appended");
+}
+
+fn segment(log: &Log) -> PathBuf {
+    log.dir().join("00000000000000000000-00000000000000000002.log")
+}
+
+fn journal_files(disk: &dyn Disk) -> Vec<PathBuf> {
+    let dir = Path::new(ROOT).join("journal");
+    disk.read_dir(&dir).unwrap_or_default().iter().map(|name| dir.join(name)).collect()
+}
+
+#[test]
+fn journaled_logs_match_their_model() {
+    let mut totals = BTreeMap::new();
+    let seeds = std::env::var("FLOWSTONE_JOURNAL_SEEDS").map_or(40, |seeds| seeds.parse().expect("a number"));
+    for seed in 0..seeds {
+        let counts = std::panic::catch_unwind(|| journal_model::run(seed)).unwrap_or_else(|_| panic!("seed {seed}"));
+        counts.into_iter().for_each(|(what, count)| *totals.entry(what).or_insert(0) += count);
+    }
+    eprintln!("{totals:?}");
+    assert!(totals.values().all(|count| *count > 0), "some events never happened: {totals:?}");
+}
+
+#[test]
+fn small_flushes_of_many_logs_cost_one_write_and_one_flush() {
+    let disk = SimDisk::new(1);
+    let mut writers = Writers::simulated(&disk, 50);
+    let before = disk.counts().operations;
+    assert_eq!(writers.round(100), 50);
+    assert_eq!(disk.counts().operations - before, 50 + 2, "one write for each log, and no flush of one");
+}
+
+#[test]
+fn large_flushes_a_single_log_and_older_clusters_go_without_the_journal() {
+    assert_eq!(Writers::simulated(&SimDisk::new(1), 5).round(70_000), 0);
+    for (logs, level) in [(1, feature_level::JOURNAL), (5, feature_level::JOURNAL - 1)] {
+        let disk = SimDisk::new(1);
+        let mut writers = Writers::new(disk.shared(), Path::new(ROOT), logs, level);
+        assert_eq!((0..100).map(|_| writers.round(100)).sum::<usize>(), 0);
+        assert_eq!(journal_files(&disk), Vec::<PathBuf>::new());
+        assert_eq!(disk.bytes(&Path::new(ROOT).join("manifest")).expect("there")[8], 1, "the format's version");
+    }
+}
+
+#[test]
+fn steady_writes_reuse_five_files_and_seldom_flush_a_segment() {
+    let disk = SimDisk::new(1);
+    let mut writers = Writers::simulated(&disk, 20);
+    let (before, rounds) = (disk.counts().operations, 500);
+    for _ in 0..rounds {
+        assert_eq!(writers.round(1_000), 20);
+    }
+    assert_eq!(journal_files(&disk).len(), 5);
+    assert!(writers.data.journal().metrics().reuses >= 15);
+    let others = disk.counts().operations - before - rounds * (20 + 2);
+    assert!(others < rounds, "{others} more operations");
+}
+
+#[test]
+fn journal_leaves_a_small_disk_to_the_logs() {
+    let disk = SimDisk::new(1);
+    disk.set_bytes_max(Some(JOURNAL_BYTES));
+    let mut writers = Writers::simulated(&disk, 5);
+    assert_eq!(writers.round(100), 0);
+    disk.set_bytes_max(None);
+    assert!((0..100).any(|_| writers.round(100) == 5), "it is used once there is space");
+}
+
+#[test]
+fn journal_holds_fewer_segments_open_than_the_disk_allows() {
+    let root = tempfile::tempdir().expect("a folder");
+    let mut writers = Writers::new(Arc::new(RealDisk::new(32)), root.path(), 24, feature_level::JOURNAL);
+    for _ in 0..10 {
+        assert!((1..=16).contains(&writers.round(100)));
+    }
+}
+
+#[test]
+fn real_segments_get_back_what_only_the_journal_had() {
+    let root = tempfile::tempdir().expect("a folder");
+    let last = Writers::new(Arc::new(RealDisk::default()), root.path(), 20, feature_level::JOURNAL).lose_rounds(30);
+    let data = open_data(Arc::new(RealDisk::default()), root.path());
+    for number in 0..20 {
+        assert_eq!(open_log(&data, number, last).expect("nothing is lost").last_index(), last);
+    }
+    assert_eq!(std::fs::read_dir(root.path().join("journal")).expect("the folder").count(), 0);
+}
+
+#[test]
+fn unreadable_sector_of_the_journal_costs_only_its_logs() {
+    let disk = SimDisk::new(1);
+    let writers = Writers::simulated(&disk, 20);
+    let position = writers.data.journal().metrics().used_bytes.next_multiple_of(512);
+    let last = writers.lose_rounds(3);
+    disk.restart(Crash::Power);
+    disk.set_unreadable(&journal_files(&disk)[0], position..position + 1);
+    let data = open_data(disk.shared(), Path::new(ROOT));
+    let is_lost = |&number: &usize| matches!(open_log(&data, number, last), Err(OpenError::Quarantine { .. }));
+    let lost = (0..20).filter(is_lost).count();
+    assert!((3..=4).contains(&lost), "{lost} logs are lost, and a sector touches three or four entries");
+}
+
+#[test]
+fn replay_on_a_full_disk_keeps_the_entries_until_there_is_space() {
+    let disk = SimDisk::new(1);
+    let last = Writers::simulated(&disk, 3).lose_rounds(10);
+    for _ in 0..2 {
+        disk.restart(Crash::Power);
+        disk.set_bytes_max(Some(disk.used_bytes()));
+        let data = open_data(disk.shared(), Path::new(ROOT));
+        assert!(data.journal().settle(tp(0)).expect_err("no space").is_disk_full());
+        data.journal().close();
+    }
+    disk.restart(Crash::Power);
+    let data = open_data(disk.shared(), Path::new(ROOT));
+    data.remove_replica(tp(2)).expect("a full disk allows deleting");
+    disk.set_bytes_max(None);
+    for number in 0..2 {
+        assert_eq!(open_log(&data, number, last).expect("nothing is lost").last_index(), last);
+    }
+    data.journal().close();
+    assert_eq!(journal_files(&disk), Vec::<PathBuf>::new());
+}
