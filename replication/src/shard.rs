@@ -48,7 +48,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-use flowstone_protocol::{BrokerId, Error, ErrorCode, Timestamp, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicPartition};
 use flowstone_storage::error::names_full_disk;
 use flowstone_storage::{DataDir, Disk};
 use tokio::sync::watch;
@@ -56,6 +56,7 @@ use tokio::sync::watch;
 use self::config::{Clock, ShardsConfig};
 use self::state::compaction::Compacting;
 use self::state::flushes::LogFlushes;
+use self::state::outbox::Outbox;
 use self::state::polling::{POLL_MAX, Polling};
 use self::state::quiescence::{HeartbeatSessions, QuiescedState};
 use self::state::repair::Repairs;
@@ -70,7 +71,7 @@ use crate::peer::PeerMessage;
 use crate::port::{Message, Port, SlotKey};
 use crate::replica::Replica;
 use crate::state_machine::Machine;
-use crate::transport::{GroupMessage, PeerTransport};
+use crate::transport::PeerTransport;
 use crate::workers::Workers;
 
 /// Lower bound on the number of entries that a replica applies between checkpoints, when the shard derives that number
@@ -123,8 +124,7 @@ pub(crate) struct Shard<M: Machine> {
     flushes: LogFlushes,
     polling: Polling,
     answers: Vec<Answer<M>>,
-    /// Messages to send to each broker at the end of the current event-loop iteration.
-    outgoing: BTreeMap<BrokerId, Vec<GroupMessage>>,
+    outbox: Outbox,
     /// Scratch buffer for Raft heartbeat messages, kept to avoid allocations. Empty when not in use.
     heartbeats: Vec<PeerMessage>,
     /// The shard's logical clock, in ticks. The replicas' timers (in the field `wakes`) are measured on this clock.
@@ -179,7 +179,7 @@ impl<M: Machine> Shard<M> {
             flushes: LogFlushes::default(),
             polling: Polling::default(),
             answers: Vec::new(),
-            outgoing: BTreeMap::new(),
+            outbox: Outbox::default(),
             heartbeats: Vec::new(),
             ticks: 0,
             wakes: Vec::new(),

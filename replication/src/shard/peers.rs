@@ -114,12 +114,18 @@ impl<M: Machine> Shard<M> {
     // ---- messages --------------------------------------------------------------------------------------------------
 
     /// Queues a message from the replica at `index` in the shard's replica table to another replica of its Raft group.
-    /// The shard sends the queued messages at the end of the current event-loop iteration.
+    /// The shard sends most messages at the end of the current event-loop iteration, see [`super::state::outbox`].
     pub(super) fn send(&mut self, index: u32, tp: TopicPartition, message: PeerMessage) {
-        match self.slots[index as usize].places.broker_of(message.to) {
+        let slot = &self.slots[index as usize];
+        match slot.places.broker_of(message.to) {
             Some(broker) => {
                 self.port.counters.messages_sent.fetch_add(1, Ordering::Relaxed);
-                self.outgoing.entry(broker).or_default().push(GroupMessage { tp, message });
+                // Every broker answers clients from its own copy of the metadata, so it must learn of a commit at once.
+                if slot.spec.internal {
+                    self.outbox.push(broker, GroupMessage { tp, message });
+                } else {
+                    self.outbox.push_or_delay(broker, GroupMessage { tp, message }, self.now);
+                }
             }
             // The replica's broker is not known yet. Raft repeats what matters.
             None => {
@@ -132,9 +138,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Sends the messages of the current event-loop iteration, with one call of the transport per broker.
+    /// Sends the messages that are due, with one call of the transport per broker.
     pub(super) fn send_messages(&mut self) {
-        while let Some((broker, messages)) = self.outgoing.pop_first() {
+        for (broker, messages) in self.outbox.take_due(self.now) {
             self.shared.transport.send(broker, messages);
         }
     }

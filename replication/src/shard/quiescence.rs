@@ -92,7 +92,7 @@ impl<M: Machine> Shard<M> {
                 let body = PeerBody::HeartbeatResponse { commit: quiet.rest.commit, lane: self.sessions.own };
                 let answer = PeerMessage { from: message.to, to: message.from, term: message.term, body };
                 self.port.counters.messages_sent.fetch_add(1, Ordering::Relaxed);
-                self.outgoing.entry(from).or_default().push(GroupMessage { tp, message: answer });
+                self.outbox.push(from, GroupMessage { tp, message: answer });
                 true
             }
             PeerBody::HeartbeatResponse { commit, lane } if quiet.rest.leads => {
@@ -312,7 +312,7 @@ impl<M: Machine> Shard<M> {
         let message =
             PeerMessage { from: leader, to: follower, term, body: PeerBody::GroupHeartbeat(Box::new(heartbeat)) };
         self.port.counters.messages_sent.fetch_add(1, Ordering::Relaxed);
-        self.outgoing.entry(lane.broker).or_default().push(GroupMessage { tp, message });
+        self.outbox.push(lane.broker, GroupMessage { tp, message });
         self.sessions.told.insert(lane, told);
     }
 
@@ -416,7 +416,7 @@ impl<M: Machine> Shard<M> {
         let body = PeerBody::GroupHeartbeatAnswer(Box::new(answer));
         let answer = PeerMessage { from: message.to, to: message.from, term: message.term, body };
         self.port.counters.messages_sent.fetch_add(1, Ordering::Relaxed);
-        self.outgoing.entry(from).or_default().push(GroupMessage { tp, message: answer });
+        self.outbox.push(from, GroupMessage { tp, message: answer });
     }
 
     /// Handles a combined heartbeat for many idle Raft groups from the remote shard `lane`. Returns whether both shards

@@ -3,6 +3,7 @@
 
 pub(crate) mod compaction;
 pub(crate) mod flushes;
+pub(crate) mod outbox;
 pub(crate) mod places;
 pub(crate) mod polling;
 pub(crate) mod quiescence;

@@ -41,6 +41,7 @@ impl<M: Machine> Shard<M> {
             .chain(marks)
             .chain(pulls)
             .chain(repairs)
+            .chain(self.outbox.due())
             .chain(self.scrubbing.due())
             .chain(self.compacting.due())
             .min()

@@ -25,6 +25,8 @@ use crate::manual::Jobs;
 const BROKERS: usize = 3;
 const GROUPS: usize = 12;
 const TICK: Duration = Duration::from_millis(100);
+/// Maximum time for which a leader keeps a new commit index from its followers.
+const COMMIT_DELAY: Duration = Duration::from_millis(5);
 /// Maximum number of ticks that a test waits.
 const PATIENCE: usize = 300;
 /// Upper bound on a failover, in ticks: the longest election timeout plus the election itself.
@@ -217,8 +219,12 @@ impl World {
     }
 
     fn tick(&mut self) {
-        self.now += TICK;
-        self.wall.fetch_add(TICK.as_millis() as i64, Ordering::Relaxed);
+        self.pass(TICK);
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.now += time;
+        self.wall.fetch_add(time.as_millis() as i64, Ordering::Relaxed);
         for running in self.brokers.iter().flatten() {
             running.jobs.set_now(self.now);
         }
@@ -335,11 +341,34 @@ fn group_stays_active_until_all_know_the_commit_index() {
         world.loses_news_of_commits = true;
         let produced = world.produce(0, leader);
         world.tick();
+        world.pass(COMMIT_DELAY);
         world.loses_news_of_commits = false;
         world.until_quiesced();
         let end = produced.blocking_recv().unwrap().unwrap().base_offset.next();
         assert_eq!(world.ends(0), [end; BROKERS], "written to after {quiet} quiet ticks");
     }
+}
+
+#[test]
+fn commit_index_reaches_followers_with_next_write_or_after_delay() {
+    let mut world = World::at_rest(1);
+    let leader = world.leader(0).unwrap();
+    let [first, second, ..] = world.groups_of(leader)[..] else { panic!("it leads only one group") };
+    let knowing = |world: &World, group| {
+        let ends = world.ends(group);
+        ends.iter().filter(|end| **end == ends[leader]).count()
+    };
+    for group in [first, second] {
+        let mut answer = world.produce(group, leader);
+        world.deliver();
+        answer.try_recv().expect("a write waits for no delayed message").unwrap();
+        assert_eq!(knowing(&world, group), 1);
+    }
+    assert_eq!(knowing(&world, first), BROKERS);
+    let deadline = world.brokers[leader].as_ref().unwrap().shards.next_deadline();
+    assert_eq!(deadline, Some(world.now + COMMIT_DELAY));
+    world.pass(COMMIT_DELAY);
+    assert_eq!(knowing(&world, second), BROKERS);
 }
 
 #[test]
