@@ -196,10 +196,15 @@ impl<M: Machine> Shard<M> {
     pub(crate) fn run(mut self) {
         loop {
             let deadline = self.next_deadline();
-            if self.shared.config.busy_poll && self.polling.is_due(self.flushes.in_flight > 0) {
-                self.polling.polled(self.port.inbox.poll(POLL_MAX));
-            }
+            let polls = self.shared.config.busy_poll && self.polling.is_due(self.flushes.in_flight > 0);
+            let is_in_time = polls && self.port.inbox.poll(POLL_MAX);
             self.port.inbox.take(&mut self.taken, deadline);
+            if polls {
+                // A consumer's read follows nearly every write, however slow the writer is. So it does not count.
+                let is_read =
+                    |message: &Message<M>| matches!(message, Message::Event { event: Event::Read { .. }, .. });
+                self.polling.polled(is_in_time && !self.taken.iter().all(is_read));
+            }
             if self.round(self.shared.workers.now()) {
                 return;
             }

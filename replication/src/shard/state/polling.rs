@@ -30,7 +30,7 @@ impl Polling {
         std::mem::take(&mut self.follows_small_write) && !awaits_flush && self.backoff.is_due()
     }
 
-    /// Notes whether a poll has found a message.
+    /// Notes whether a poll has found a message other than a read.
     pub(crate) fn polled(&mut self, has_found: bool) {
         self.backoff.polled(has_found);
     }
