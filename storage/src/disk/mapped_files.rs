@@ -105,13 +105,6 @@ mod tests {
     }
 
     #[test]
-    fn sending_will_not_update_the_access_time() {
-        let file = file_of(100);
-        map_file(&file, 100).expect("mapped");
-        assert!(rustix::fs::fcntl_getfl(&file).expect("open").contains(rustix::fs::OFlags::NOATIME));
-    }
-
-    #[test]
     fn map_leaves_the_list_with_its_last_slice() {
         let file = file_of(100);
         let slice = map_file(&file, 100).expect("mapped").slice(10..);

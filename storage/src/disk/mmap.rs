@@ -8,7 +8,6 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
 use crate::disk::mapped_files::ListedMap;
 
@@ -39,9 +38,6 @@ pub(crate) fn map_file(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
     // writes no byte below the high watermark twice. A sector that cannot be read raises SIGBUS. So the log passes on
     // only mapped bytes that this process wrote, and that [`is_in_memory`] has just found; it reads others with `pread`.
     let map = unsafe { memmap2::MmapOptions::new().len(len).map(&**file)? };
-    // Otherwise `sendfile` would update the access time, which can wait for the file system's journal. Only the file's
-    // owner may turn that off.
-    let _ = fcntl_getfl(file).and_then(|flags| fcntl_setfl(file, flags | OFlags::NOATIME));
     Ok(Bytes::from_owner(ListedMap::new(map, file)))
 }
 

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
 
 use super::large_flush::flush_pieces;
@@ -114,13 +115,17 @@ impl OpenFiles {
     /// again. Without this retry, a flush that needs a descriptor could fail and stop a replica.
     pub(super) fn open(&self, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
         self.close_files_at_limit();
-        match open() {
+        let file = match open() {
             Err(error) if is_out_of_descriptors(&error) => {
                 self.close_oldest(self.open_files_max.div_ceil(8));
                 open()
             }
             opened => opened,
-        }
+        }?;
+        // Otherwise reads and `sendfile` would update the access time, which can wait for the file system's journal.
+        // Only the file's owner may turn that off.
+        let _ = fcntl_getfl(&file).and_then(|flags| fcntl_setfl(&file, flags | OFlags::NOATIME));
+        Ok(file)
     }
 }
 
@@ -284,6 +289,13 @@ mod tests {
             assert_eq!(byte, [number]);
             file.sync_data().expect("flushed");
         }
+    }
+
+    #[test]
+    fn reading_will_not_update_the_access_time() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        let file = disk.open_files.open(|| File::create(dir.path().join("segment"))).expect("created");
+        assert!(fcntl_getfl(&file).expect("open").contains(OFlags::NOATIME));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! The active segment's index is in memory. Index blocks of sealed segments (4 KiB each) are read when needed, and the
 //! last few are kept. The newest two segments are accessed through memory maps, and older segments with read calls.
+//! Small reads of the active segment use read calls too.
 //!
 //! Reads for consumers never wait for the disk here: if anything they need is not cached, they return a ticket (a
 //! deferred read to run on a thread pool). Reads of entries for replication do wait for the disk.
@@ -26,6 +27,10 @@ use crate::segment::SegmentMap;
 use crate::segment::batch_index::Slot;
 use crate::segment::segment_name::SegmentName;
 use crate::segment::slots::{ActiveSlots, Extent, KeptSlots, NoSlot, Slots, View};
+
+/// Size up to which a read of the active segment is copied instead of mapped. The copy costs no more than checking
+/// the map's pages, and far less than mapping a file again that has grown.
+const COPY_BYTES_MAX: usize = 16 << 10;
 
 /// Identifies a segment of a log: either a position in the list of sealed segments, or the active segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +80,13 @@ impl Log {
     }
 
     fn give(&mut self, which: Which, extent: Extent) -> Read {
+        // A file system that cannot read without waiting still gets the map below.
+        if which == Which::Active
+            && extent.bytes <= COPY_BYTES_MAX
+            && let read @ Read::Bytes(_) = read_now(self.source_of(which), extent)
+        {
+            return read;
+        }
         // Use a map only for bytes that this process wrote and that are still in memory. A bad sector under a map ends
         // the process, while in a read it is an error and can be repaired.
         let own_from = match which {

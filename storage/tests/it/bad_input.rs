@@ -1213,6 +1213,21 @@ fn concurrent_creation_and_removal_of_partitions_succeeds() {
 }
 
 #[test]
+fn small_read_is_copied_from_active_segment_and_mapped_from_sealed_one() {
+    let mut log = filled(&SimDisk::new(7).shared(), 7);
+    // Loads the index of the sealed segment, so that no ticket is needed for that.
+    log.entry_meta(RaftIndex::new(3)).expect("indexed");
+    for (offset, is_mapped) in [(1, true), (7, false)] {
+        let [first, second] = [(); 2].map(|()| match log.read(Offset::new(offset), 1) {
+            Ok(Read::Bytes(mut bytes)) => bytes.chunks.remove(0),
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(first, second);
+        assert_eq!(first.as_ptr() == second.as_ptr(), is_mapped, "offset {offset}");
+    }
+}
+
+#[test]
 fn evicted_records_are_read_by_ticket_and_a_bad_sector_is_an_error() {
     // The newest sealed segment, and the active one.
     for from_end in [1, 0] {
