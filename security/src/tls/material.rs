@@ -17,9 +17,14 @@ use crate::pem;
 
 /// Returns the rustls `CryptoProvider`. It is always passed explicitly, because rustls panics if it has to pick a
 /// default in a program that links two providers.
+///
+/// A client offers AES-128 first, because AES-256 takes 14 rounds instead of 10. A server follows its client's order.
 pub(super) fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-        LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+        provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+        Arc::new(provider)
+    });
     PROVIDER.clone()
 }
 

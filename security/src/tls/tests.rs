@@ -104,6 +104,20 @@ fn handshakes_use_tls_1_3_and_alpn_and_are_not_resumed() {
 }
 
 #[test]
+fn client_gets_aes_128_unless_it_prefers_another_cipher() {
+    let ca = new_ca();
+    let server = server_config(&broker(&ca), ClientCertificates::Ignored, &[]);
+    let cipher = |client| handshake(&client, &server, "10.0.0.7").unwrap().negotiated_cipher_suite().unwrap().suite();
+    assert_eq!(cipher(client_config(&roots(&ca), None, &[])), rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let other = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots(&ca).store)
+        .with_no_client_auth();
+    assert_eq!(cipher(Arc::new(other)), rustls::CipherSuite::TLS13_AES_256_GCM_SHA384);
+}
+
+#[test]
 fn server_accepts_tls_1_2_without_alpn() {
     let ca = new_ca();
     let client = ClientConfig::builder_with_provider(material::provider())
