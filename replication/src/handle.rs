@@ -91,20 +91,20 @@ impl<M: Machine> ReplicaHandle<M> {
         }
     }
 
-    /// Waits until role, term, leader, health, high watermark or last stable offset differ from `seen`, and returns the
-    /// new status. Sends no message to the shard thread, so dropping the future needs no cleanup.
-    pub async fn progressed(&self, seen: &ReplicaStatus) -> ReplicaStatus {
-        loop {
-            // Registered before the check, as above.
-            let progressed = self.status.next_progress();
-            let status = self.status.read();
-            if has_changed(&status, seen)
-                || status.high_watermark != seen.high_watermark
-                || status.last_stable_offset != seen.last_stable_offset
-            {
-                return status;
+    /// Waits until role, term, leader, health, log start, last stable offset or high watermark differ from `seen`.
+    /// Sends no message to the shard thread, so dropping the future needs no cleanup. The future holds only the status,
+    /// and may outlive the replica.
+    pub fn progressed(&self, seen: ReplicaStatus) -> impl Future<Output = ()> + Send + use<M> {
+        let status = Arc::clone(&self.status);
+        async move {
+            loop {
+                // Registered before the check, as above.
+                let progressed = status.next_progress();
+                if has_progressed(&status.read(), &seen) {
+                    return;
+                }
+                progressed.await;
             }
-            progressed.await;
         }
     }
 
@@ -236,4 +236,10 @@ impl<M: Machine> ReplicaHandle<M> {
 /// Returns whether two statuses of a replica differ in role, term, leader or health.
 fn has_changed(now: &ReplicaStatus, seen: &ReplicaStatus) -> bool {
     now.role != seen.role || now.term != seen.term || now.leader != seen.leader || now.health != seen.health
+}
+
+/// Like [`has_changed`], but also compares the offsets that readers see.
+fn has_progressed(now: &ReplicaStatus, seen: &ReplicaStatus) -> bool {
+    let offsets = |status: &ReplicaStatus| (status.log_start, status.last_stable_offset, status.high_watermark);
+    has_changed(now, seen) || offsets(now) != offsets(seen)
 }

@@ -33,7 +33,7 @@ pub(crate) struct StatusCell {
     changed: Notify,
     // Number of such changes in all replicas of the broker.
     all: Arc<watch::Sender<u64>>,
-    // Notified together with `changed`, and when the high watermark or the last stable offset moves.
+    // Notified together with `changed`, and when the log start, the last stable offset or the high watermark moves.
     progressed: Notify,
 }
 
@@ -91,7 +91,8 @@ impl StatusCell {
         self.changed.notified()
     }
 
-    /// Like [`Self::next_change`], but also completes when the high watermark or the last stable offset moves.
+    /// Like [`Self::next_change`], but also completes when the log start, the last stable offset or the high watermark
+    /// moves.
     pub(crate) fn next_progress(&self) -> Notified<'_> {
         self.progressed.notified()
     }
@@ -118,7 +119,8 @@ impl StatusCell {
     /// Publishes the status. Called only by the shard thread.
     pub(crate) fn publish(&self, now: &ReplicaStatus) {
         let moved = self.high_watermark.load(Ordering::Relaxed) != now.high_watermark.get()
-            || self.last_stable_offset.load(Ordering::Relaxed) != now.last_stable_offset.get();
+            || self.last_stable_offset.load(Ordering::Relaxed) != now.last_stable_offset.get()
+            || self.log_start.load(Ordering::Relaxed) != now.log_start.get();
         self.size_bytes.store(now.size_bytes, Ordering::Relaxed);
         self.records.store(now.records, Ordering::Relaxed);
         self.end_offset.store(now.end_offset.get(), Ordering::Release);

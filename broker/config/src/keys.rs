@@ -59,6 +59,8 @@ pub const NEW_KEYS: &[&str] = &[
     "group.initial_delay",
     "limits.kafka_connections",
     "limits.kafka_connections_per_address",
+    "limits.kafka_fetch_sessions",
+    "limits.kafka_fetch_session_partitions",
     "listen.local",
     "storage.busy_poll",
     "tls.certificate",
@@ -373,6 +375,23 @@ pub const KEYS: &[Key] = &[
         positive,
         shown,
         "Connections of Kafka clients from one IP address. Each client has several."
+    ),
+    key!(
+        "limits.kafka_fetch_sessions",
+        "1000",
+        kafka.fetch_sessions,
+        parsed,
+        shown,
+        "Maximum number of fetch sessions of Kafka clients. Further clients name all their partitions in each \
+         request. 0 turns sessions off."
+    ),
+    key!(
+        "limits.kafka_fetch_session_partitions",
+        "200000",
+        kafka.fetch_session_partitions,
+        positive,
+        shown,
+        "Maximum number of partitions in all fetch sessions together. Each takes up to 1 KiB of memory."
     ),
     key!(
         "limits.streams_per_connection",

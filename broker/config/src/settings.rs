@@ -88,6 +88,10 @@ pub struct KafkaConfig {
     pub connections: usize,
     /// Maximum number of connections from one IP address.
     pub connections_per_address: usize,
+    /// Maximum number of fetch sessions; 0 turns them off.
+    pub fetch_sessions: usize,
+    /// Maximum number of partitions in all fetch sessions together.
+    pub fetch_session_partitions: usize,
 }
 
 /// Name and address of a listener for Kafka's protocol.

@@ -151,6 +151,8 @@ impl Config {
                 auto_create_topics: false,
                 connections: 0,
                 connections_per_address: 0,
+                fetch_sessions: 0,
+                fetch_session_partitions: 0,
             },
             cluster: ClusterConfig {
                 seeds: Vec::new(),

@@ -13,6 +13,7 @@ use flowstone_protocol::{Error, ErrorCode as Cause};
 use parking_lot::Mutex;
 
 use super::errors::code;
+use super::fetch_sessions::FetchSessions;
 use super::throttle::Throttle;
 
 /// The errors with which requests are refused at a limit. Their messages name the limit, and Kafka's codes do not.
@@ -45,6 +46,7 @@ pub(super) struct Call {
     /// Name of the listener through which the client connected. Responses to this client contain the broker addresses
     /// that are advertised for that listener name.
     pub(super) listener: Arc<str>,
+    pub(super) fetch_sessions: Arc<FetchSessions>,
     /// How long the client must be throttled because this request exceeded its quotas.
     pub(super) throttle: Throttle,
 }

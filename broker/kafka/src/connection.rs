@@ -301,6 +301,7 @@ impl Connection {
             version,
             client_id: self.client_id.clone(),
             listener: Arc::clone(&self.server.name),
+            fetch_sessions: Arc::clone(&self.server.fetch_sessions),
             throttle: self.throttle,
         };
         let handled = match (api, body) {

@@ -30,6 +30,7 @@ mod closed;
 mod cluster;
 pub mod connection;
 mod errors;
+pub mod fetch_sessions;
 mod frames;
 mod groups;
 pub mod listener;

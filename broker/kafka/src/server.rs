@@ -10,6 +10,7 @@ use flowstone_broker_node::node::Node;
 use parking_lot::Mutex;
 
 use super::closed::Closed;
+use super::fetch_sessions::FetchSessions;
 use super::frames::FrameError;
 use super::metrics::KafkaMetrics;
 
@@ -25,6 +26,7 @@ pub struct Server {
     pub name: Arc<str>,
     pub space: BufferSpace,
     pub metrics: Arc<KafkaMetrics>,
+    pub fetch_sessions: Arc<FetchSessions>,
     /// When the last warning about a closed connection was logged.
     pub warned: Mutex<Option<Instant>>,
 }

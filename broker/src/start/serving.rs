@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use flowstone_broker_kafka::fetch_sessions::FetchSessions;
 use flowstone_broker_kafka::metrics::KafkaMetrics;
 use flowstone_broker_kafka::server::Server;
 use flowstone_broker_net::peer::PeerNetwork;
@@ -62,10 +63,12 @@ impl Starting {
             return;
         }
         let metrics = Arc::new(KafkaMetrics::new(&node.metrics));
+        let fetch_sessions = Arc::new(FetchSessions::new(node));
         let connections = Connections::for_kafka(&node.config, &node.metrics.connections, &self.admission);
         for (name, listener) in listeners {
             let (node, space, metrics) = (Arc::clone(node), self.space.clone(), Arc::clone(&metrics));
-            let server = Arc::new(Server { node, name, space, metrics, warned: Default::default() });
+            let fetch_sessions = Arc::clone(&fetch_sessions);
+            let server = Arc::new(Server { node, name, space, metrics, fetch_sessions, warned: Default::default() });
             let (drains, cuts) = (self.life.drain.subscribe(), self.life.cut.subscribe());
             let serving =
                 flowstone_broker_kafka::listener::serve(server, listener, Arc::clone(&connections), drains, cuts);

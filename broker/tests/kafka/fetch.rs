@@ -1,5 +1,7 @@
 //! Tests of `Fetch`. All of them read the topic `orders`.
 
+mod sessions;
+
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -77,7 +79,7 @@ async fn every_version_reads_whole_batches_written_over_grpc() {
         world.produce(&topic, 0, batch(&values)).await.expect("stored");
     }
     let mut client = Client::of(&world).await;
-    let mut request = FetchRequest { session_epoch: 0, ..waiting([at(2, 0), at(9, 0), at(0, 3)]) };
+    let mut request = waiting([at(2, 0), at(9, 0), at(0, 3)]);
     request.topics[0].topic_id = topic_id(&topic);
     request.topics.push(FetchTopic { topic: "missing".into(), topic_id: Uuid::max(), partitions: vec![at(0, 0)] });
     for version in ApiKey::Fetch.versions() {
@@ -178,7 +180,7 @@ async fn byte_limits_are_shared_in_the_order_of_the_request() {
 }
 
 #[tokio::test]
-async fn broker_limits_bytes_and_partitions_and_knows_no_session() {
+async fn broker_limits_bytes_and_partitions() {
     let mut world = start(&[("limits.fetch_partitions", "100")]).await;
     let topic = world.create("orders", 1).await;
     world.produce(&topic, 0, batch(&[&"x".repeat(1_000_000)])).await.expect("stored");
@@ -187,8 +189,6 @@ async fn broker_limits_bytes_and_partitions_and_knows_no_session() {
     assert_eq!(counts(&answers).iter().sum::<usize>(), 16);
     let answers = fetch(&mut client, VERSION, &request(vec![at(0, 0); 101])).await;
     assert_eq!(answers[100].error_code, ErrorCode::INVALID_REQUEST);
-    let continued = FetchRequest { session_id: 5, session_epoch: 1, ..request([]) };
-    assert_eq!(client.call(VERSION, &continued).await.error_code, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
     assert!(fetch(&mut client, VERSION, &waiting([])).await.is_empty());
     world.stop().await;
 }

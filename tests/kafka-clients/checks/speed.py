@@ -12,7 +12,7 @@ SINGLE_RECORDS, SINGLE_RATE = 1500, 200
 
 @check("speed/many-partitions", default=False)
 def many_partitions(context):
-    """Without fetch sessions, each request of a consumer names all its partitions. Shows what that costs the broker."""
+    """Shows what a consumer's idle partitions cost the broker. Java's consumer uses a fetch session."""
     shell = tools.Tools(context)
     broker, lines = shell.cluster.broker(1), []
     for partitions in (8, 1000):

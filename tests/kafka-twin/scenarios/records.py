@@ -25,7 +25,6 @@ UNKNOWN_PRODUCER = Known("idle idempotent producers", CODE, kafka="NONE", flowst
 NEWER_EPOCH = Known(
     "a fetch after a newer leader epoch", "Fetch.*.error_code", "OFFSET_OUT_OF_RANGE", "UNKNOWN_LEADER_EPOCH"
 )
-NO_SESSION = Known("fetch sessions", "Fetch.session_id", flowstone=0)
 
 
 def produce(twin: Twin, topic: Topic, records: Any, version: Any = WITH_ZSTD, index: int = 0, **more: Any) -> Struct:
@@ -252,12 +251,3 @@ def limits_and_waiting(twin: Twin) -> None:
     finish = twin.connect().start("Fetch", topics=wanted, min_bytes=1, max_wait_ms=30_000)
     produce(twin, topic, Batch())
     finish()
-
-
-@scenario(known=[NO_SESSION])
-def sessions(twin: Twin) -> None:
-    topic = twin.topic()
-    produce(twin, topic, Batch())
-    for version in twin.versions("Fetch", 7):
-        for session_id, session_epoch in ((0, 0), (5, 1), (0, 1), (5, -1), (5, -2)):
-            fetch(twin, topic, version, session_id=session_id, session_epoch=session_epoch)

@@ -1,6 +1,9 @@
 //! `Fetch`: reads the batches of many partitions.
 //!
-//! The broker keeps no fetch sessions. It answers with session id 0, so clients name all partitions in every request.
+//! A *full* request names all of a client's partitions, and may open a fetch session (KIP-227). An *incremental*
+//! request continues a session.
+
+mod incremental;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,92 +14,125 @@ use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::records::leader_epoch::Refusal;
 use flowstone_broker_node::records::poll::{Content, PollFrom, PollSettings, Polled, poll};
 use flowstone_broker_node::records::preferred_replica::nearer_brokers;
+use flowstone_coordination::access::AccessRules;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{
-    DivergingEpoch, FetchRequest, FetchResponse, FetchablePartitionResponse, FetchableTopicResponse, LeaderIdAndEpoch,
-    NodeEndpoint,
+    DivergingEpoch, FetchPartition, FetchRequest, FetchResponse, FetchablePartitionResponse, FetchableTopicResponse,
+    LeaderIdAndEpoch, NodeEndpoint,
 };
-use flowstone_protocol::{Error, Offset, TopicPartition};
+use flowstone_protocol::{Error, Offset, TopicId, TopicPartition};
 
+use self::incremental::incremental;
 use super::aborted::listed;
 use super::batches::records;
 use super::reading::{READ_COMMITTED, code, exceeds, known_epoch, partition_of};
 use crate::call::Call;
 use crate::cluster::{Endpoint, endpoint};
+use crate::fetch_sessions::{Fetcher, partition_count};
 use crate::throttle::Throttle;
 use crate::topic_names::TopicName;
 
 /// First `Fetch` version whose clients can read from followers (KIP-392).
 const FOLLOWERS_SINCE: i16 = 11;
+/// First `Fetch` version that identifies topics by id (KIP-516).
+const TOPIC_IDS_SINCE: i16 = 13;
 /// First `Fetch` version whose clients switch to the new leader that an error response names (KIP-951).
 const HINTS_SINCE: i16 = 16;
+/// Session epoch of a full request that opens a session.
+const OPENING_EPOCH: i32 = 0;
+/// Session epoch of a full request that wants no session.
+const SESSIONLESS_EPOCH: i32 = -1;
 
 pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     call.node.metrics.received(Api::Fetch, 0);
-    // Epochs -1 and 0 mark a request with all partitions. Any other request continues a session.
-    if !matches!(request.session_epoch, -1 | 0) {
-        return FetchResponse { error_code: ErrorCode::FETCH_SESSION_ID_NOT_FOUND, ..FetchResponse::default() };
+    if matches!(request.session_epoch, OPENING_EPOCH | SESSIONLESS_EPOCH) {
+        call.fetch_sessions.close(fetcher(call), request.session_id);
+        return full(call, &request).await;
     }
-    let count = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-    if exceeds(call, count, call.node.config.limits.fetch_partitions, "limits.fetch_partitions") {
-        return response(&request, std::iter::repeat_with(|| refused(ErrorCode::INVALID_REQUEST)));
+    let answered = incremental(call, &request).await;
+    answered.unwrap_or_else(|error_code| FetchResponse { error_code, ..FetchResponse::default() })
+}
+
+/// Answers for all partitions that `request` names. Opens a session if the client asks for one.
+async fn full(call: &Call, request: &FetchRequest) -> FetchResponse {
+    let Call { node, caller, .. } = call;
+    if exceeds(call, partition_count(request), node.config.limits.fetch_partitions, "limits.fetch_partitions") {
+        return response(request, std::iter::repeat_with(|| refused(ErrorCode::INVALID_REQUEST)));
     }
-    // As in Kafka, a client that is over its quota gets no partitions at all. Otherwise it could get more records by
-    // opening a new connection in place of pausing.
-    let owed = Throttle::charge(&call.caller, Usage::BytesOut, 0);
-    if owed.is_set() {
-        return FetchResponse { throttle_time_ms: owed.ms().max(1), ..FetchResponse::default() };
+    if let Some(response) = throttled(call) {
+        return response;
     }
-    let (settings, positions) = (settings(call, &request), positions(call, &request));
+    let (settings, rules, positions) = (settings(call, request), node.access.rules(), positions(call, request));
     let partitions: Vec<_> = positions.iter().map(|from| from.as_ref().ok().map(|from| from.tp)).collect();
-    let results = poll_permitted(call, &settings, positions, &partitions).await;
-    let mut node_endpoints = Vec::new();
-    let answers = results.into_iter().zip(partitions).map(|(result, tp)| {
+    let results = call.unless_revoked(poll(node, caller, &settings, positions)).await;
+    let results = results.unwrap_or_else(|error| partitions.iter().map(|_| Err(error.clone().into())).collect());
+    let (answers, node_endpoints) = answers(call, request, &rules, results, &partitions);
+    let mut response = FetchResponse { node_endpoints, ..response(request, answers.into_iter()) };
+    if request.session_epoch == OPENING_EPOCH {
+        response.session_id = call.fetch_sessions.open(fetcher(call), request, &response);
+    }
+    charged(call, response)
+}
+
+fn fetcher(call: &Call) -> Fetcher<'_> {
+    Fetcher { principal: call.caller.principal(), uses_topic_ids: call.version >= TOPIC_IDS_SINCE }
+}
+
+/// Returns the response for a client that is over its quota. As in Kafka, it has no partitions at all. Otherwise the
+/// client could get more records by opening a new connection in place of pausing.
+fn throttled(call: &Call) -> Option<FetchResponse> {
+    let owed = Throttle::charge(&call.caller, Usage::BytesOut, 0);
+    owed.is_set().then(|| FetchResponse { throttle_time_ms: owed.ms().max(1), ..FetchResponse::default() })
+}
+
+/// Charges the records of `response` to the client's quota, and adds the resulting pause to the response.
+fn charged(call: &Call, response: FetchResponse) -> FetchResponse {
+    let answers = response.responses.iter().flat_map(|topic| &topic.partitions);
+    let bytes = answers.filter_map(|answer| answer.records.as_ref()).map(Bytes::len).sum();
+    FetchResponse { throttle_time_ms: Throttle::charge(&call.caller, Usage::BytesOut, bytes).ms(), ..response }
+}
+
+/// Converts the results of a poll to answers, and returns them with the addresses of the leaders that they name.
+/// `results[i]` belongs to `partitions[i]`.
+///
+/// `rules` are the access rules from before the poll. A client that has lost a permission since gets no records.
+fn answers(
+    call: &Call,
+    request: &FetchRequest,
+    rules: &Arc<AccessRules>,
+    results: Vec<Result<Polled, Refusal>>,
+    partitions: &[Option<TopicPartition>],
+) -> (Vec<FetchablePartitionResponse>, Vec<NodeEndpoint>) {
+    call.fetch_sessions.visited.inc_by(results.len() as u64);
+    let have_rules_changed = !Arc::ptr_eq(rules, &call.node.access.rules());
+    let mut endpoints = Vec::new();
+    let answers = results.into_iter().zip(partitions).map(|(mut result, tp)| {
+        if have_rules_changed
+            && result.is_ok()
+            && let Some(Err(error)) = tp.map(|tp| check_again(call, tp))
+        {
+            result = Err(error.into());
+        }
         if let Err(Refusal::Failed(error)) = &result {
             call.node.metrics.refused(Api::Fetch, error);
         }
         let error_code = match result {
-            Ok(polled) => return answered(call, polled, settings.committed),
+            Ok(polled) => return answered(call, polled, request.isolation_level == READ_COMMITTED),
             // No leader has sent this client here, so it takes the follower for the leader.
             Err(Refusal::FollowerBehind) if request.rack_id.is_empty() => ErrorCode::NOT_LEADER_OR_FOLLOWER,
             Err(refusal) => code(call, &refusal),
         };
-        let hint = tp.and_then(|tp| leader_hint(call, tp, error_code, &mut node_endpoints));
+        let hint = tp.and_then(|tp| leader_hint(call, tp, error_code, &mut endpoints));
         FetchablePartitionResponse { current_leader: hint.unwrap_or_default(), ..refused(error_code) }
     });
-    let response = response(&request, answers);
-    let answers = response.responses.iter().flat_map(|topic| &topic.partitions);
-    let bytes = answers.filter_map(|answer| answer.records.as_ref()).map(Bytes::len).sum();
-    let throttle_time_ms = Throttle::charge(&call.caller, Usage::BytesOut, bytes).ms();
-    FetchResponse { node_endpoints, throttle_time_ms, ..response }
+    (answers.collect(), endpoints)
 }
 
-/// Reads records for a `Fetch` request. `positions[i]` says where to start reading the partition `partitions[i]`.
-/// Returns no records to a client that has lost its login or its permission while it waited for records.
-async fn poll_permitted(
-    call: &Call,
-    settings: &PollSettings,
-    positions: Vec<Result<PollFrom, Error>>,
-    partitions: &[Option<TopicPartition>],
-) -> Vec<Result<Polled, Refusal>> {
-    let Call { node, caller, .. } = call;
-    let rules = node.access.rules();
-    let mut results = match call.unless_revoked(poll(node, caller, settings, positions)).await {
-        Ok(results) => results,
-        Err(error) => return partitions.iter().map(|_| Err(error.clone().into())).collect(),
-    };
-    if !Arc::ptr_eq(&rules, &node.access.rules()) {
-        for (result, tp) in results.iter_mut().zip(partitions) {
-            let topic = tp.and_then(|tp| node.table.with(|table| table.topic(tp.topic).cloned()));
-            let Some(topic) = topic.filter(|_| result.is_ok()) else { continue };
-            let checked =
-                caller.still_valid().and_then(|()| call.check_early(Operation::Read, Resource::Topic(&topic.name)));
-            if let Err(error) = checked {
-                *result = Err(error.into());
-            }
-        }
-    }
-    results
+/// Checks that the client still has its login, and the permission to read `tp`.
+fn check_again(call: &Call, tp: TopicPartition) -> Result<(), Error> {
+    let Some(topic) = call.node.table.with(|table| table.topic(tp.topic).cloned()) else { return Ok(()) };
+    call.caller.still_valid()?;
+    call.check_early(Operation::Read, Resource::Topic(&topic.name))
 }
 
 fn settings(call: &Call, request: &FetchRequest) -> PollSettings {
@@ -116,20 +152,22 @@ fn positions(call: &Call, request: &FetchRequest) -> Vec<Result<PollFrom, Error>
     let mut positions = Vec::new();
     for topic in &request.topics {
         let id = call.permitted_topic(Operation::Read, &TopicName { name: topic.topic.clone(), id: topic.topic_id });
-        positions.extend(topic.partitions.iter().map(|asked| {
-            Ok(PollFrom {
-                tp: partition_of(&id, asked.partition)?,
-                offset: Offset::new(asked.fetch_offset),
-                bytes_max: usize::try_from(asked.partition_max_bytes).unwrap_or_default(),
-                leader_epoch: known_epoch(asked.current_leader_epoch),
-                last_epoch: known_epoch(asked.last_fetched_epoch),
-            })
-        }));
+        positions.extend(topic.partitions.iter().map(|asked| position(&id, asked)));
     }
     positions
 }
 
-/// Builds the `Fetch` response from `answers`, which must have one entry per requested partition, in the request's
+fn position(topic: &Result<TopicId, Error>, asked: &FetchPartition) -> Result<PollFrom, Error> {
+    Ok(PollFrom {
+        tp: partition_of(topic, asked.partition)?,
+        offset: Offset::new(asked.fetch_offset),
+        bytes_max: usize::try_from(asked.partition_max_bytes).unwrap_or_default(),
+        leader_epoch: known_epoch(asked.current_leader_epoch),
+        last_epoch: known_epoch(asked.last_fetched_epoch),
+    })
+}
+
+/// Builds a full response from `answers`, which must have one entry per requested partition, in the request's
 /// order. No partition may be left out, because the Java consumer discards a response whose partitions differ from
 /// those it requested.
 fn response(request: &FetchRequest, mut answers: impl Iterator<Item = FetchablePartitionResponse>) -> FetchResponse {

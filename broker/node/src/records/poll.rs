@@ -1,16 +1,18 @@
 //! Long polls, as used by Kafka's `Fetch`: reads many partitions for one response, and waits a limited time for enough
 //! records.
 //!
-//! Every request names all of a client's partitions, and most of these partitions are idle. A poll therefore watches
-//! each replica's status, such as its high watermark. It sends a read to the replica's shard (thread) only if there are
-//! records. Idle partitions cost the shards nothing, and a cancelled poll needs no cleanup.
+//! Most of a client's partitions are idle. A poll therefore watches each replica's status, such as its high watermark.
+//! It sends a read to the replica's shard (thread) only if there are records. Idle partitions cost the shards nothing,
+//! and a cancelled poll needs no cleanup. A poll in a fetch session does not even visit them: see [`PartitionWatch`].
 //!
 //! A partition that grows during the wait is read again from the client's offset, so that its batches remain one slice
 //! of the log. Checksums are verified once, at the end.
 
 mod partition;
 mod two_threads;
+mod watch;
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +25,7 @@ use tokio::time::{Instant, sleep_until};
 use self::partition::PolledPartition;
 pub use self::partition::{Content, PollFrom, Polled};
 use self::two_threads::map_on_two_threads;
+pub use self::watch::{PartitionWatch, Turn};
 use super::leader_epoch::Refusal;
 use crate::access::Caller;
 use crate::node::Node;
@@ -69,25 +72,71 @@ pub async fn poll(
     settings: &PollSettings,
     positions: Vec<Result<PollFrom, Error>>,
 ) -> Vec<Result<Polled, Refusal>> {
-    let deadline = Instant::now() + settings.wait_max.min(WAIT_MAX);
-    let partitions = positions.into_iter().map(|from| PolledPartition::open(node, caller, settings, from?)).collect();
-    let mut poll = LongPoll { node, settings, partitions, bytes: 0, is_due: false };
-    poll.ask_leaders().await;
-    let is_drained = poll.gather(deadline).await;
-    let mut results = Vec::with_capacity(poll.partitions.len());
-    for partition in poll.verify_if_large().await {
-        results.push(match partition {
-            Ok(partition) if is_drained && partition.bytes() == 0 => Err(Error::shutting_down().into()),
-            Ok(partition) => partition.finish(node).await,
-            Err(refusal) => Err(refusal),
-        });
+    let mut poll = LongPoll::new(node, caller, settings);
+    poll.add(positions);
+    let is_drained = poll.gather(None).await;
+    poll.finish(is_drained).await
+}
+
+/// Polls like [`poll`], but visits only the partitions of `watch` that are due, or become due during the wait. Calls
+/// `position_of` once for each of them. Returns their turns and their results, both in the order of these calls.
+///
+/// If the future is dropped, `watch` has lost the visited partitions and must not be used again.
+pub async fn poll_session(
+    node: &Node,
+    caller: &Caller,
+    settings: &PollSettings,
+    watch: &mut PartitionWatch,
+    mut position_of: impl FnMut(Turn) -> Result<PollFrom, Error> + Send,
+) -> (Vec<Turn>, Vec<Result<Polled, Refusal>>) {
+    watch.set_conditions(&node.access.rules(), settings.committed, settings.any_replica);
+    let mut session = Session { watch, position_of: &mut position_of, visited: Vec::new() };
+    let mut poll = LongPoll::new(node, caller, settings);
+    let is_drained = poll.gather(Some(&mut session)).await;
+    if is_drained {
+        // The client has to look for the new leaders of the idle partitions, too.
+        session.watch.set_all_due();
+        poll.add(session.take_due());
     }
-    results
+    for (turn, partition) in session.visited.iter().zip(&poll.partitions) {
+        match partition {
+            Ok(partition) if !is_drained && partition.is_idle() => {
+                session.watch.set_idle(*turn, partition.progressed().boxed());
+            }
+            _ => session.watch.set_due(*turn),
+        }
+    }
+    (session.visited, poll.finish(is_drained).await)
+}
+
+/// The source of the partitions of a poll in a fetch session.
+struct Session<'a> {
+    watch: &'a mut PartitionWatch,
+    position_of: &'a mut (dyn FnMut(Turn) -> Result<PollFrom, Error> + Send),
+    /// Turn of each element of [`LongPoll::partitions`].
+    visited: Vec<Turn>,
+}
+
+impl Session<'_> {
+    fn take_due(&mut self) -> Vec<Result<PollFrom, Error>> {
+        let due = self.watch.take_due();
+        self.visited.extend(&due);
+        due.into_iter().map(&mut self.position_of).collect()
+    }
+}
+
+/// Waits until an idle partition of `session` may have become due. Never completes without a session.
+async fn woken(session: &mut Option<&mut Session<'_>>) {
+    match session {
+        Some(session) => session.watch.woken().await,
+        None => pending().await,
+    }
 }
 
 /// State of one fetch while it reads its partitions and waits for records in [`poll`].
 struct LongPoll<'a> {
     node: &'a Node,
+    caller: &'a Caller,
     settings: &'a PollSettings,
     partitions: Vec<Result<PolledPartition, Refusal>>,
     /// Total size in bytes of the batches that this fetch has read so far.
@@ -96,13 +145,23 @@ struct LongPoll<'a> {
     is_due: bool,
 }
 
-impl LongPoll<'_> {
+impl<'a> LongPoll<'a> {
+    fn new(node: &'a Node, caller: &'a Caller, settings: &'a PollSettings) -> Self {
+        Self { node, caller, settings, partitions: Vec::new(), bytes: 0, is_due: false }
+    }
+
+    fn add(&mut self, positions: Vec<Result<PollFrom, Error>>) {
+        let (node, caller, settings) = (self.node, self.caller, self.settings);
+        self.partitions.extend(positions.into_iter().map(|from| PolledPartition::open(node, caller, settings, from?)));
+    }
+
     /// Runs two checks for each partition that this broker leads: whether the client's position has diverged from the
     /// log, and whether a replica in the client's rack can serve the client instead. Most fetches need neither check.
-    async fn ask_leaders(&mut self) {
+    /// Skips the partitions before the index `first`.
+    async fn ask_leaders(&mut self, first: usize) {
         let (node, nearer) = (self.node, &self.settings.nearer);
         let mut checks = FuturesUnordered::new();
-        for slot in &mut self.partitions {
+        for slot in &mut self.partitions[first..] {
             if slot.as_ref().is_ok_and(|partition| partition.must_ask_leader(nearer)) {
                 checks.push(async move {
                     if let Ok(partition) = slot
@@ -117,17 +176,27 @@ impl LongPoll<'_> {
             }
         }
         checks.count().await;
-        self.is_due = self.partitions.iter().any(|slot| slot.as_ref().map_or(true, PolledPartition::is_redirected));
+        self.is_due |=
+            self.partitions[first..].iter().any(|slot| slot.as_ref().map_or(true, PolledPartition::is_redirected));
     }
 
-    /// Reads records as they arrive, until the response is ready or `deadline` passes. Returns `true` if a broker
-    /// shutdown cut the wait short.
-    async fn gather(&mut self, deadline: Instant) -> bool {
-        let mut changed: Vec<usize> = (0..self.partitions.len()).collect();
+    /// Reads records as they arrive, until the response is ready or the wait is over. Adds the partitions of `session`
+    /// as they become due. Returns `true` if a broker shutdown cut the wait short.
+    async fn gather(&mut self, mut session: Option<&mut Session<'_>>) -> bool {
+        let deadline = Instant::now() + self.settings.wait_max.min(WAIT_MAX);
+        let (mut changed, mut checked) = (Vec::new(), 0);
         let mut watched = FuturesUnordered::new();
         let mut expired = pin!(sleep_until(deadline));
         let mut drained = self.node.drained();
+        // A poll without partitions has nothing to wait for.
+        self.is_due = self.partitions.is_empty() && session.is_none();
         loop {
+            if let Some(session) = &mut session {
+                self.add(session.take_due());
+            }
+            self.ask_leaders(checked).await;
+            changed.extend(checked..self.partitions.len());
+            checked = self.partitions.len();
             self.read(&changed).await;
             if self.is_due || self.bytes >= self.settings.bytes_min || Instant::now() >= deadline {
                 return false;
@@ -139,12 +208,11 @@ impl LongPoll<'_> {
             }
             let _parked = self.node.metrics.read_parks();
             let mut next = tokio::select! {
-                next = watched.next() => next,
+                Some(at) = watched.next() => Some(at),
+                () = woken(&mut session) => None,
                 () = &mut expired => return false,
                 () = &mut drained => return true,
             };
-            // A poll without partitions has nothing to wait for.
-            self.is_due = next.is_none();
             while let Some(at) = next {
                 if let Ok(partition) = &mut self.partitions[at]
                     && let Err(refusal) = partition.refresh(self.settings.any_replica)
@@ -199,6 +267,19 @@ impl LongPoll<'_> {
             }
         }
         self.is_due |= is_full;
+    }
+
+    /// Returns the result of each partition. If `is_drained` is set, partitions without records are refused.
+    async fn finish(self, is_drained: bool) -> Vec<Result<Polled, Refusal>> {
+        let (node, mut results) = (self.node, Vec::with_capacity(self.partitions.len()));
+        for partition in self.verify_if_large().await {
+            results.push(match partition {
+                Ok(partition) if is_drained && partition.bytes() == 0 => Err(Error::shutting_down().into()),
+                Ok(partition) => partition.finish(node).await,
+                Err(refusal) => Err(refusal),
+            });
+        }
+        results
     }
 
     /// Returns the partitions. If the response is large, two threads verify their checksums first, because the client

@@ -67,6 +67,8 @@ pub(super) struct PolledPartition {
     committed: bool,
     /// The replica's status, such as its high watermark, as this fetch last saw it.
     status: ReplicaStatus,
+    /// Whether `status` is newer than the check of the client's position.
+    is_refreshed: bool,
     /// Batches that this fetch last read from the partition.
     answer: Option<Box<ReadAnswer>>,
     /// Whether `answer` has passed [`ReadBytes::verify`].
@@ -86,7 +88,17 @@ impl PolledPartition {
         let start =
             ReadFrom { offset: from.offset, last_epoch: None, any_replica, known_high_watermark: None, committed };
         let reader = PartitionReader::new(Arc::clone(&partition), start);
-        Ok(Self { partition, reader, from, committed, status, answer: None, is_verified: false, redirect: None })
+        Ok(Self {
+            partition,
+            reader,
+            from,
+            committed,
+            status,
+            is_refreshed: false,
+            answer: None,
+            is_verified: false,
+            redirect: None,
+        })
     }
 
     /// Returns whether this replica must check for a redirect before it serves the fetch. Only the leader checks, and
@@ -141,15 +153,12 @@ impl PolledPartition {
 
     /// Waits until the replica's status, such as its high watermark, differs from the status that this fetch last read.
     pub(super) fn progressed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (partition, seen) = (Arc::clone(&self.partition), self.status.clone());
-        async move {
-            partition.replica.progressed(&seen).await;
-        }
+        self.partition.replica.progressed(self.status.clone())
     }
 
     /// Reads the replica's status again, and checks that the replica may still serve this fetch.
     pub(super) fn refresh(&mut self, any_replica: bool) -> Result<(), Refusal> {
-        self.status = self.partition.replica.status();
+        (self.status, self.is_refreshed) = (self.partition.replica.status(), true);
         check(&self.status, self.from.leader_epoch, any_replica)
     }
 
@@ -159,6 +168,16 @@ impl PolledPartition {
         let readable = if self.committed { self.status.last_stable_offset } else { self.status.high_watermark };
         let next = self.answer.as_ref().map_or(self.from.offset, |answer| answer.bytes.next);
         !self.is_redirected() && (next < readable || self.is_beyond_end())
+    }
+
+    /// Returns whether a fetch from the same position finds nothing until [`Self::progressed`] completes.
+    pub(super) fn is_idle(&self) -> bool {
+        let has_result = self.answer.is_some() || self.is_redirected() || self.is_ahead_of_follower();
+        !(has_result || self.has_news() || self.is_refreshed)
+    }
+
+    fn is_ahead_of_follower(&self) -> bool {
+        !self.status.is_ready() && self.from.offset > self.status.high_watermark
     }
 
     /// Returns the size of the batches that were read.
@@ -194,7 +213,7 @@ impl PolledPartition {
     pub(super) async fn finish(mut self, node: &Node) -> Result<Polled, Refusal> {
         let Some(answer) = self.answer else {
             let ReplicaStatus { log_start, high_watermark, last_stable_offset, .. } = self.status;
-            if !self.status.is_ready() && self.from.offset > high_watermark {
+            if self.is_ahead_of_follower() {
                 return Err(Refusal::FollowerBehind);
             }
             let content = self.redirect.map_or(Content::Nothing, |content| *content);
