@@ -23,7 +23,7 @@ class Cores:
     """A context manager around the run of one client. All earlier child processes count as servers, idle ones too."""
 
     def __enter__(self):
-        self._servers, self._looks, self._ended = _children(), [], threading.Event()
+        self._servers, self._looks, self._ended = children(), [], threading.Event()
         self._thread = threading.Thread(target=self._watch)
         self._thread.start()
         return self
@@ -44,9 +44,9 @@ class Cores:
         spans = ([b - a for a, b in zip(first, last)] for first, last in zip(self._looks, self._looks[steps:]))
         busiest = max(spans, key=lambda span: span[4] + span[5])
         idle, stolen, user, kernel, servers_user, servers_kernel, written, busy_looks, elapsed = busiest
-        ticks = (idle, stolen, servers_user, servers_kernel, user - servers_user, kernel - servers_kernel)
+        parts = (idle, stolen, servers_user, servers_kernel, user - servers_user, kernel - servers_kernel)
         total = idle + stolen + user + kernel
-        shares = {prefix + name: 100 * max(part, 0) / total for name, part in zip(SHARES, ticks)}
+        shares = {prefix + name: 100 * max(part, 0) / total for name, part in zip(SHARES, parts)}
         disk = (written / 1e6 / elapsed, 100 * busy_looks / steps)
         return shares | {prefix + name: figure for name, figure in zip(DISK, disk)}
 
@@ -58,7 +58,7 @@ class Cores:
             with open("/proc/stat") as counters:
                 user, nice, system, idle, disk_wait, irq, soft_irq, stolen = map(int, counters.readline().split()[1:9])
             machine = (idle + disk_wait, stolen, user + nice, system + irq + soft_irq)
-            self._looks.append((*machine, *_ticks(self._servers), _written_bytes(), busy_looks, time.monotonic()))
+            self._looks.append((*machine, *ticks(self._servers), _written_bytes(), busy_looks, time.monotonic()))
 
 
 def _is_disk_busy():
@@ -79,16 +79,16 @@ def _stat(pid):
     return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
 
 
-def _children():
-    children = []
+def children():
+    found = []
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with contextlib.suppress(OSError):
             if int(_stat(pid)[1]) == os.getpid():
-                children.append(pid)
-    return children
+                found.append(pid)
+    return found
 
 
-def _ticks(pids):
+def ticks(pids):
     """Returns the time that these processes have spent in their own code, and in the kernel."""
     user = kernel = 0
     for pid in pids:

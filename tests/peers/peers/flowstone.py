@@ -111,6 +111,11 @@ def slow_disk(flush_ms):
     return _preloaded("slow_flush", f"-DFLUSH_MS={flush_ms}")
 
 
+def volume():
+    """Returns a context manager. Within it, each new process has the flushes of a cloud's basic volume."""
+    return _preloaded("volume")
+
+
 def broker_without_flushes(context):
     """Starts a cluster of one broker whose flushes do nothing, to show how much throughput flushing costs."""
     with _preloaded("no_flush"):

@@ -31,15 +31,15 @@ class Turns:
             shutil.rmtree(directory)
             os.sync()
 
-    def take(self, is_close_call=False, **measurements):
+    def take(self, is_close_call=False, has_warm_up=True, **measurements):
         """Runs all measurements once per turn, and returns their figures as `figures[name][key][turn]`.
 
         A measurement is a function from a `Context` to a dictionary of numbers. One that raises `Skipped` has no
-        figures. A first turn does not count: it meets code that a JVM has not compiled yet.
+        figures. With `has_warm_up`, a first turn does not count: it meets code that a JVM has not compiled yet.
         """
         figures = {name: collections.defaultdict(list) for name in measurements}
         order = collections.deque(measurements)
-        for turn in range(self.count * (CLOSE_CALL_FACTOR if is_close_call else 1) + 1):
+        for turn in range(0 if has_warm_up else 1, self.count * (CLOSE_CALL_FACTOR if is_close_call else 1) + 1):
             for name in list(order):
                 try:
                     with self.context() as context:

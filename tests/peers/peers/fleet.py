@@ -1,0 +1,130 @@
+"""Runs the program in `tests/peers/fleet` against brokers, and counts what they take of the cores and the disk."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from harness import Context, packages
+
+from .cores import ticks
+from .servers import Server
+from .turns import finish_writing
+
+Figures = dict[str, float]
+
+RECORD_BYTES = 1000
+# Seconds at the start of each turn that do not count: idle connections and replicas wake up.
+LEAD_IN_SECONDS = 1.5
+# A journal of the default size reuses its space once it is about half full, at 134 MB.
+WARM_UP_BYTES = 150_000_000
+# Larger records could bypass the journal.
+WARM_UP_RECORD_BYTES_MAX = 5000
+
+
+@dataclass(frozen=True)
+class Load:
+    """`rate` is in records per second, of all producers together."""
+
+    partitions: int
+    producers: int
+    rate: int
+
+    @staticmethod
+    def parse(text: str) -> Load:
+        if not (numbers := re.fullmatch(r"([1-9]\d*)x([1-9]\d*)@([1-9]\d*)", text)):
+            raise ValueError(text)
+        return Load(*map(int, numbers.groups()))
+
+    def __str__(self) -> str:
+        return f"{self.partitions}x{self.producers}@{self.rate}"
+
+
+def program() -> Path:
+    return packages.go_build(Path(__file__).resolve().parent.parent / "fleet", ".")
+
+
+class Fleet:
+    """The producers and the group of one load, on a new topic. They are idle between the calls."""
+
+    def __init__(self, context: Context, server: Server, load: Load, consumers: int = 2) -> None:
+        self._context, self._server, self._load = context, server, load
+        self._command = [program(), "-servers", server.bootstrap, "-partitions", load.partitions]
+        self._command += ["-topic", f"fleet-{load.partitions}-{load.rate}"]
+        options = ["-replicas", server.size, "-config", server.topic_setting]
+        options += ["-producers", load.producers, "-consumers", consumers]
+        self._process = context.start([*self._command, *options], name="fleet")
+        self._answers = 0
+        self._answer()
+
+    def warm_up(self, seconds: float) -> None:
+        """Runs the load, with larger records if it needs them to write `WARM_UP_BYTES`."""
+        if seconds:
+            size = min(max(RECORD_BYTES, int(WARM_UP_BYTES / self._load.rate / seconds)), WARM_UP_RECORD_BYTES_MAX)
+            self._order(Size=size, Seconds=seconds)
+            time.sleep(seconds)
+            self._answer()
+            finish_writing()
+
+    def measure(self, seconds: float) -> Figures:
+        """Runs the load. Latencies are in milliseconds."""
+        at_start = self._disk()
+        self._order(LeadIn=LEAD_IN_SECONDS, Seconds=seconds)
+        time.sleep(LEAD_IN_SECONDS)
+        before = self._counters()
+        time.sleep(seconds)
+        after = self._counters()
+        figures = self._answer()
+        elapsed = after["clock"] - before["clock"]
+        figures["us per record"] = 1e6 * (after["processor"] - before["processor"]) / elapsed / self._load.rate
+        if at_start:
+            figures["disk requests/s"] = (after["requests"] - before["requests"]) / elapsed
+            # What is still in the page cache would reach the disk later, so it counts.
+            finish_writing()
+            record_bytes = (LEAD_IN_SECONDS + seconds) * self._load.rate * RECORD_BYTES
+            figures["disk bytes per byte"] = (self._disk()["bytes"] - at_start["bytes"]) / record_bytes
+        return figures | {"journal MB": self._server.journal_bytes() / 1e6}
+
+    def transactions(self, seconds: float) -> Figures:
+        """Writes one record to every partition in each transaction. Latencies are in milliseconds."""
+        self._order(Transactions=True, LeadIn=LEAD_IN_SECONDS, Seconds=seconds)
+        time.sleep(LEAD_IN_SECONDS + seconds)
+        return self._answer()
+
+    def kill_and_start(self, seconds: float) -> Figures:
+        """Kills the broker after `seconds` of load, and times its start until each partition has stored a record."""
+        self._order(Seconds=seconds + 60)
+        time.sleep(seconds)
+        self._process.expect_running()
+        self._server.kill()
+        self._process.kill()
+        journal_bytes = self._server.journal_bytes()
+        probe = self._context.start([*self._command, "-create=false", "-producers", 0, "-consumers", 0], name="fleet")
+        began = time.time()
+        self._server.start_again()
+        return {"ms": 1000 * (json.loads(probe.finish())["ready"] - began), "journal MB": journal_bytes / 1e6}
+
+    def _order(self, **fields: float) -> None:
+        self._process.send(json.dumps({"Rate": self._load.rate, "Size": RECORD_BYTES} | fields) + "\n")
+
+    def _answer(self) -> Figures:
+        [line] = self._process.wait_until("its answer", lambda: self._process.lines()[self._answers :])
+        self._answers += 1
+        return json.loads(line)
+
+    def _counters(self) -> Figures:
+        processor = sum(ticks(self._server.pids)) / os.sysconf("SC_CLK_TCK")
+        return {"clock": time.monotonic(), "processor": processor} | self._disk()
+
+    def _disk(self) -> Figures:
+        """Returns the writes so far to the device that has the data. Some file systems, like overlays, name none."""
+        device = self._context.directory.stat().st_dev
+        counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+        if not counters.exists():
+            return {}
+        fields = counters.read_text().split()
+        return {"requests": int(fields[4]), "bytes": 512 * int(fields[6])}
