@@ -20,10 +20,10 @@ Figures = dict[str, float]
 RECORD_BYTES = 1000
 # Seconds at the start of each turn that do not count: idle connections and replicas wake up.
 LEAD_IN_SECONDS = 1.5
-# A journal of the default size reuses its space once it is about half full, at 134 MB.
-WARM_UP_BYTES = 150_000_000
+# A journal of the default size reuses its space once five of its files are full, at 168 MB.
+WARM_UP_BYTES = 170_000_000
 # Larger records could bypass the journal.
-WARM_UP_RECORD_BYTES_MAX = 5000
+WARM_UP_RECORD_BYTES_MAX = 6000
 
 
 @dataclass(frozen=True)
@@ -68,11 +68,11 @@ class Fleet:
             self._order(Size=size, Seconds=seconds)
             time.sleep(seconds)
             self._answer()
-            finish_writing()
 
     def measure(self, seconds: float) -> Figures:
         """Runs the load. Latencies are in milliseconds."""
-        at_start = self._disk()
+        finish_writing()
+        at_start, journal_at_start = self._disk(), self._server.journal_counters()
         self._order(LeadIn=LEAD_IN_SECONDS, Seconds=seconds)
         time.sleep(LEAD_IN_SECONDS)
         before = self._counters()
@@ -87,10 +87,13 @@ class Fleet:
             finish_writing()
             record_bytes = (LEAD_IN_SECONDS + seconds) * self._load.rate * RECORD_BYTES
             figures["disk bytes per byte"] = (self._disk()["bytes"] - at_start["bytes"]) / record_bytes
+        for name, count in self._server.journal_counters().items():
+            figures[f"journal {name}/s"] = (count - journal_at_start[name]) / (LEAD_IN_SECONDS + seconds)
         return figures | {"journal MB": self._server.journal_bytes() / 1e6}
 
     def transactions(self, seconds: float) -> Figures:
         """Writes one record to every partition in each transaction. Latencies are in milliseconds."""
+        finish_writing()
         self._order(Transactions=True, LeadIn=LEAD_IN_SECONDS, Seconds=seconds)
         time.sleep(LEAD_IN_SECONDS + seconds)
         return self._answer()

@@ -89,13 +89,13 @@ def with_broker_times(broker, measure):
 
     def mean_ms(histogram, labels=""):
         names = (f"flowstone_{histogram}_latency_seconds_{part}{labels}" for part in ("sum", "count"))
-        seconds, count = (_metric(after, name) - _metric(before, name) for name in names)
+        seconds, count = (metric(after, name) - metric(before, name) for name in names)
         return 1000 * seconds / count
 
     return measured | {"in broker": mean_ms("kafka_request", '{api="Produce"}'), "flush": mean_ms("flush")}
 
 
-def _metric(metrics, name):
+def metric(metrics, name):
     """Returns the value of a metric, or 0 if it is missing. One with labels appears only after its first use."""
     return sum(map(float, re.findall(rf"^{re.escape(name)} (\S+)", metrics, re.MULTILINE)))
 

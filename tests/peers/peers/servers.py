@@ -36,6 +36,12 @@ class Server:
         """Returns the size of the largest journal."""
         return max((_folder_bytes(broker.data / "journal") for broker in self.brokers), default=0)
 
+    def journal_counters(self) -> dict[str, float]:
+        """Returns the flushes, entries and refusals of all journals so far."""
+        metrics = "".join(broker.metrics() for broker in self.brokers)
+        names = ("flushes", "entries", "refusals")
+        return {name: flowstone.metric(metrics, f"flowstone_journal_{name}_total") for name in names}
+
     def kill(self) -> None:
         for broker in self.brokers:
             broker.kill()

@@ -237,6 +237,6 @@ _IN_ORDER = (
     Comparison(processor_time, warm_up=15, seconds=5, warm_ups=4, runs=4, besides=(12, 1)),
     Comparison(volume_three, warm_up=15, seconds=8, warm_ups=2, runs=2, besides=(20, 2)),
     Comparison(wide_commit, warm_up=8, seconds=3, warm_ups=2, runs=2, besides=(3, 1)),
-    Comparison(restart, warm_up=28, warm_ups_per_turn=2, besides=(0, 14)),
+    Comparison(restart, warm_up=30, warm_ups_per_turn=2, besides=(0, 14)),
 )
 ALL = {comparison.compare.__name__.replace("_", "-"): comparison for comparison in _IN_ORDER}
