@@ -95,7 +95,7 @@ def wide_commit(turns: Turns, plan: Plan) -> Iterator[Row]:
     yield Row("15", what, ours["p50"], "earlier", theirs["p50"], at_most(0.333))
 
 
-def tls(turns: Turns, _plan: Plan) -> Iterator[Row]:
+def tls(turns: Turns, plan: Plan) -> Iterator[Row]:
     """Reading over TLS beside plain, as the check `security/cost` measures it."""
     with turns.context() as context:
         bench = Bench(context)
