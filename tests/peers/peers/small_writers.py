@@ -25,7 +25,7 @@ LATENCIES = ("acknowledged p50", "acknowledged p99", "read p50", "read p99")
 # Two runs of one program differ by this share.
 NOISE = 0.1
 ROUND_TRIPS = 2000
-BATCHES_MEGABYTES = 500
+BATCHES_MEGABYTES = 400
 # Kafka's first warm-up is this many times as long as the others, because its JVM compiles.
 JVM_WARM_UP_FACTOR = 2
 
@@ -111,18 +111,24 @@ def tls(turns: Turns, plan: Plan) -> Iterator[Row]:
 def no_slower(turns: Turns, plan: Plan) -> Iterator[Row]:
     """Large batches and one by one with `flowstone bench`, beside the earlier program."""
 
-    def measure(name: str, context: Context) -> Figures:
+    def one_by_one(name: str, context: Context) -> Figures:
+        with plan.servers.running(name):
+            options = ["--size", 1000, "--records", ROUND_TRIPS, "--in-flight", 1]
+            return {"p50": 1000 * flowstone.bench(plan.servers.cluster(context, name, 1), "produce", *options)["p50"]}
+
+    def batches(name: str, context: Context) -> Figures:
         with plan.servers.running(name):
             cluster = plan.servers.cluster(context, name, 1)
-            single = flowstone.bench(cluster, "produce", "--size", 1000, "--records", ROUND_TRIPS, "--in-flight", 1)
             work = flowstone.load(min(turns.megabytes, BATCHES_MEGABYTES))
             written, read = (flowstone.bench(cluster, what, *work) for what in ("produce", "consume"))
-        return {"in": written["MB/s"], "out": read["MB/s"], "p50": 1000 * single["p50"]}
+        return {"in": written["MB/s"], "out": read["MB/s"]}
 
-    ours, theirs = turns.take(is_close_call=True, **_each(measure, "flowstone", "earlier")).values()
+    # First and in turns of its own, because flushes can be slow for a while after large files are removed.
+    ours, theirs = turns.take(is_close_call=True, **_each(one_by_one, "flowstone", "earlier")).values()
+    yield Row("17", "one by one, p50, us", ours["p50"], "earlier", theirs["p50"], at_most(1 + NOISE))
+    ours, theirs = turns.take(is_close_call=True, **_each(batches, "flowstone", "earlier")).values()
     for way in ("in", "out"):
         yield Row("17", f"large batches: {way}, MB/s", ours[way], "earlier", theirs[way], at_least(1 - NOISE))
-    yield Row("17", "one by one, p50, us", ours["p50"], "earlier", theirs["p50"], at_most(1 + NOISE))
 
 
 def restart(turns: Turns, plan: Plan) -> Iterator[Row]:
@@ -230,8 +236,8 @@ class Comparison:
 
 
 _IN_ORDER = (
-    Comparison(no_slower, besides=(8, 8 * CLOSE_CALL_FACTOR)),
-    Comparison(tls, besides=(8, 14)),
+    Comparison(no_slower, besides=(10, 10 * CLOSE_CALL_FACTOR)),
+    Comparison(tls, besides=(6, 13)),
     Comparison(volume, warm_up=30, seconds=15, warm_ups=3 + JVM_WARM_UP_FACTOR, runs=4, besides=(40, 4)),
     Comparison(volume_peak, warm_up=8, seconds=8, warm_ups=2, runs=2, besides=(15, 8)),
     Comparison(processor_time, warm_up=15, seconds=5, warm_ups=4, runs=4, besides=(12, 1)),
