@@ -89,13 +89,13 @@ def with_broker_times(broker, measure):
 
     def mean_ms(histogram, labels=""):
         names = (f"flowstone_{histogram}_latency_seconds_{part}{labels}" for part in ("sum", "count"))
-        seconds, count = (_metric(after, name) - _metric(before, name) for name in names)
+        seconds, count = (metric(after, name) - metric(before, name) for name in names)
         return 1000 * seconds / count
 
     return measured | {"in broker": mean_ms("kafka_request", '{api="Produce"}'), "flush": mean_ms("flush")}
 
 
-def _metric(metrics, name):
+def metric(metrics, name):
     """Returns the value of a metric, or 0 if it is missing. One with labels appears only after its first use."""
     return sum(map(float, re.findall(rf"^{re.escape(name)} (\S+)", metrics, re.MULTILINE)))
 
@@ -109,6 +109,11 @@ def _beside_flowstone(name):
 def slow_disk(flush_ms):
     """Returns a context manager. Within it, new processes wait this long at each flush."""
     return _preloaded("slow_flush", f"-DFLUSH_MS={flush_ms}")
+
+
+def volume():
+    """Returns a context manager. Within it, each new process has the flushes of a cloud's basic volume."""
+    return _preloaded("volume")
 
 
 def broker_without_flushes(context):
