@@ -8,9 +8,9 @@ use super::kafka_addresses::{listened, shown as shown_addresses, told};
 use super::settings::Config;
 use super::values::{
     address, addresses, advertised, assignor, broker_id, certificate_field, choice, decompressed_size, host_patterns,
-    local_socket, log_format, log_level, optional_path, parsed, path, positive, positive_duration, positive32, shown,
-    shown_choice, shown_duration, shown_format, shown_list, shown_path, shown_socket, shown_tls_mode, size, size_u32,
-    size_u64, size_usize, size32, size64, text, tls_mode, url_or_path, window,
+    journal_size, local_socket, log_format, log_level, optional_path, parsed, path, positive, positive_duration,
+    positive32, shown, shown_choice, shown_duration, shown_format, shown_list, shown_path, shown_socket,
+    shown_tls_mode, size, size_u32, size_u64, size_usize, size32, size64, text, tls_mode, url_or_path, window,
 };
 
 /// A configuration key of the broker, with its default and description. The reference in `docs/configuration.md` is
