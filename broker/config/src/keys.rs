@@ -327,7 +327,8 @@ pub const KEYS: &[Key] = &[
         journal_size,
         size_u64,
         "Maximum size of the journal, which lets small writes to many partitions share one flush. A larger one saves \
-         more flushes with thousands of busy partitions, and makes a start after a crash longer. 0: no journal."
+         more flushes with thousands of busy partitions, and makes a start after a crash longer. From 2 MiB to 4 GiB, \
+         taken in eighths when needed. 0: no journal."
     ),
     key!(
         "storage.flush_threads",

@@ -4,7 +4,9 @@
 //! `FLOWSTONE_KILLS` sets the number of kills (default 3). `tests/kill-nine` kills 20 times and prints measurements.
 
 use crate::daemon::{Daemon, Setup};
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 fn kills() -> usize {
@@ -127,4 +129,50 @@ fn killed_broker_restarts_soon() {
     // The limit is far above the usual time, because the machine may be busy. `tests/kill-nine` measures the time.
     assert!(broker.ready_after < Duration::from_secs(30));
     assert_eq!(broker.run(&["consume", "lines", "-e"]).text().lines().count(), 200_000);
+}
+
+/// Returns the files of all replicas whose names end with `suffix`.
+fn replica_files(data: &Path, suffix: &str) -> Vec<PathBuf> {
+    let inside = |dir: PathBuf| std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("a name").path());
+    let files = inside(data.join("topics")).flat_map(inside).flat_map(inside);
+    files.filter(|path| path.to_string_lossy().ends_with(suffix)).collect()
+}
+
+#[test]
+fn records_that_only_the_journal_had_survive_a_crash() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let data = folder.path().join("data");
+    let broker = Daemon::start(&data);
+    broker.run(&["topic", "create", "wide", "-p", "20"]).ok();
+    let keyed: String = (0..400).map(|key| format!("{{\"key\": \"{key}\", \"value\": \"small\"}}\n")).collect();
+    let mut rounds = 0;
+    let mut write = || {
+        broker.feed(&["produce", "wide", "--input", "json"], keyed.as_bytes()).ok();
+        rounds += 1;
+        assert!(rounds < 200, "the partitions do not use the journal");
+    };
+    let keys_of_topic = || {
+        let mut topics = BTreeMap::<PathBuf, Vec<PathBuf>>::new();
+        for key in replica_files(&data, ".key") {
+            topics.entry(key.ancestors().nth(2).expect("a topic").to_owned()).or_default().push(key);
+        }
+        topics.into_iter().find(|(_, keys)| keys.len() == 20).map(|(topic, _)| topic)
+    };
+    let topic = loop {
+        write();
+        if let Some(topic) = keys_of_topic() {
+            break topic;
+        }
+    };
+    let segments = replica_files(&data, ".log").into_iter().filter(|path| path.starts_with(&topic));
+    let flushed: Vec<_> = segments.map(|path| (std::fs::read(&path).expect("a segment"), path)).collect();
+    write();
+    broker.kill();
+    // A power failure may take from the segments all that was written since.
+    for (bytes, path) in flushed {
+        assert!(std::fs::read(&path).expect("a segment") != bytes, "{} has no new record", path.display());
+        std::fs::write(path, bytes).expect("written");
+    }
+    let broker = Daemon::start(&data);
+    assert_eq!(broker.run(&["consume", "wide", "-e"]).text().lines().count(), 400 * rounds);
 }
