@@ -225,6 +225,9 @@ pub struct Effects<M: Machine> {
     pub offered: Option<SnapshotRequest>,
     /// Whether this replica is giving up leadership because a flush on the local disk takes too long.
     pub is_disk_slow: bool,
+    /// Whether a change of the group's members was applied. The other replicas must learn of its commit at once: if
+    /// the leader fails before, they may wait for its vote.
+    pub has_new_members: bool,
     /// Error that stopped the replica; `None` while it is running. A stopped replica must not be used again. `answers`
     /// then holds an error response for every request that was still waiting.
     pub ended: Option<Ended>,
@@ -246,6 +249,7 @@ impl<M: Machine> Default for Effects<M> {
             count: None,
             offered: None,
             is_disk_slow: false,
+            has_new_members: false,
             ended: None,
         }
     }

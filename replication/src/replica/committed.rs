@@ -86,6 +86,7 @@ impl<M: Machine> Replica<M> {
                             let in_raft = self.raft.change_membership(change)?;
                             debug_assert_eq!(&in_raft, self.members.current(), "{change:?}");
                         }
+                        fx.has_new_members = true;
                         // The commit index is lost at every opening, but the members must not be. So they are stored in
                         // a checkpoint.
                         if !is_injected(Bug::ForgetMembers) {

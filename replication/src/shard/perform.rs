@@ -36,6 +36,7 @@ impl<M: Machine> Shard<M> {
             count,
             offered,
             is_disk_slow,
+            has_new_members,
             ended,
         } = fx;
         if is_disk_slow {
@@ -44,6 +45,9 @@ impl<M: Machine> Shard<M> {
         let (tp, replica) = (slot.spec.tp, slot.spec.replica);
         for message in send_now.into_iter().chain(send_flushed) {
             self.send(index, tp, message);
+        }
+        if has_new_members {
+            self.outbox.end_delays();
         }
         for answer in &mut answers {
             if let Answer::Group { result: Ok(group), .. } = answer {

@@ -239,6 +239,7 @@ impl<M: Machine> Shell<M> {
             count,
             offered,
             is_disk_slow: _,
+            has_new_members: _,
             ended,
         } = effects;
         self.sent.extend(send_now);

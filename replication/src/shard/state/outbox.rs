@@ -47,6 +47,11 @@ impl Outbox {
         queue.messages.push(message);
     }
 
+    /// Makes all queued messages due at the end of the current event-loop iteration.
+    pub(crate) fn end_delays(&mut self) {
+        self.queues.values_mut().for_each(|queue| queue.due = None);
+    }
+
     /// Removes and returns the messages that must be sent now.
     pub(crate) fn take_due(&mut self, now: Instant) -> impl Iterator<Item = (BrokerId, Vec<GroupMessage>)> {
         let due = self.queues.extract_if(.., move |_, queue| queue.due.is_none_or(|due| due <= now));
@@ -137,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn delay_ends_with_first_message_or_full_queue() {
+    fn delay_ends_with_first_message_full_queue_or_request() {
         let (mut outbox, now) = (Outbox::default(), Instant::now());
         outbox.push_or_delay(TO, message(0, append(0)), now);
         outbox.push_or_delay(TO, message(1, append(0)), now + DELAY_MAX / 2);
@@ -148,5 +153,8 @@ mod tests {
             outbox.push_or_delay(TO, message(0, append(0)), now);
         }
         assert_eq!(sent(&mut outbox, now).len(), WAITING_MAX);
+        outbox.push_or_delay(TO, message(7, append(0)), now);
+        outbox.end_delays();
+        assert_eq!(sent(&mut outbox, now), [7]);
     }
 }
