@@ -38,6 +38,14 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of partition reads that one fetch runs at the same time. Each read may exceed its byte limit by one
 /// batch.
 const READS_AT_ONCE: usize = 32;
+/// The same, if partitions have so few new records that they are probably small. Each wave of reads waits for the busy
+/// shards, so a reader of many partitions falls behind if it needs many waves.
+const SMALL_READS_AT_ONCE: usize = 128;
+/// Size up to which the new records of a partition count as small. They take only that much of the response's space
+/// while they are read.
+const SMALL_BYTES: usize = 64 << 10;
+/// Limit of a read that is expected to be small. If there is more, the client gets it with its next fetch.
+const SMALL_READ_BYTES_MAX: usize = 1 << 20;
 /// A second thread helps to verify a response that has at least this many bytes outside its largest partition. One
 /// partition is never split between threads.
 const SHARED_BYTES_MIN: usize = 2 << 20;
@@ -239,11 +247,15 @@ impl<'a> LongPoll<'a> {
                 if let Ok(partition) = &self.partitions[*at]
                     && partition.has_news()
                 {
-                    let share = partition.bytes_wanted();
-                    if reads.len() >= READS_AT_ONCE || (share > free && !reads.is_empty()) {
+                    let wanted = partition.bytes_wanted();
+                    let (share, limit, reads_max) = match partition.bytes_expected() <= SMALL_BYTES as u64 {
+                        true => (wanted.min(SMALL_BYTES), wanted.min(SMALL_READ_BYTES_MAX), SMALL_READS_AT_ONCE),
+                        false => (wanted, wanted, READS_AT_ONCE),
+                    };
+                    if reads.len() >= reads_max || (share > free && !reads.is_empty()) {
                         break;
                     }
-                    reads.push((*at, partition.read(share.min(free))));
+                    reads.push((*at, partition.read(limit.min(free))));
                     free = free.saturating_sub(share);
                 }
                 changed = rest;

@@ -190,6 +190,13 @@ impl PolledPartition {
         self.from.bytes_max.saturating_sub(self.bytes())
     }
 
+    /// Estimates the size of all records after the client's offset, from the average size of the log's records.
+    pub(super) fn bytes_expected(&self) -> u64 {
+        let ReplicaStatus { high_watermark, size_bytes, records, .. } = self.status;
+        let offsets = u64::try_from(high_watermark.get().saturating_sub(self.from.offset.get())).unwrap_or_default();
+        size_bytes.div_ceil(records.max(1)).saturating_mul(offsets)
+    }
+
     /// Starts a new read of the partition, from the offset that the client requested. The size limit of the new read is
     /// the size of the previous read's result plus `more` bytes.
     pub(super) fn read(&self, more: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
