@@ -193,7 +193,7 @@ mod tests {
             ("handle", size_of::<Replica>(), 64),
             ("open partition", size_of::<OpenPartition>(), 240),
             ("slot", size_of::<LocalReplica>(), 16),
-            ("log", size_of::<flowstone_storage::Log>(), 880),
+            ("log", size_of::<flowstone_storage::Log>(), 1_008),
             ("spec", size_of::<flowstone_replication::ReplicaSpec>(), 256),
             ("status", size_of::<flowstone_replication::ReplicaStatus>(), 160),
         ];

@@ -143,6 +143,7 @@ fn of_partitions(mut segments: Vec<PathBuf>) -> Vec<PathBuf> {
 #[test]
 fn flipped_byte_in_committed_tail_is_copied_again() {
     killed_and_damaged(|data_dir| {
+        lose_journal(data_dir);
         for segment in of_partitions(active_segments(data_dir).expect("a folder")) {
             flip_byte(&segment).expect("content");
         }
@@ -152,10 +153,18 @@ fn flipped_byte_in_committed_tail_is_copied_again() {
 #[test]
 fn missing_flushed_tail_is_detected() {
     killed_and_damaged(|data_dir| {
+        lose_journal(data_dir);
         for segment in of_partitions(active_segments(data_dir).expect("a folder")) {
             forget_tail(&segment).expect("content");
         }
     });
+}
+
+/// Removes the journal's files. The next start would otherwise mend the newest bytes of the segments from them.
+fn lose_journal(data_dir: &Path) {
+    for file in std::fs::read_dir(data_dir.join("journal")).into_iter().flatten() {
+        std::fs::remove_file(file.expect("a name").path()).expect("removed");
+    }
 }
 
 /// Recursively lists the files under `folder` whose names satisfy `fits`.
