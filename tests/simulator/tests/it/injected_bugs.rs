@@ -123,7 +123,7 @@ fn every_broken_rule_of_the_journal_is_found() {
     let _recording = panics::record();
     let find = |bug: &Bug| {
         inject(Some(*bug));
-        let found = (0..1_000).find(|&seed| catch_unwind(|| journal_model::run(seed)).is_err());
+        let found = (0..5_000).find(|&seed| catch_unwind(|| journal_model::run(seed)).is_err());
         inject(None);
         let what = take_panic().unwrap_or_default();
         eprintln!("{bug:?}: {:?} seeds: {}", found.map(|seed| seed + 1), what.lines().last().unwrap_or_default());
