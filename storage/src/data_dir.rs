@@ -123,8 +123,8 @@ impl Manifest {
 
 impl DataDir {
     /// Opens a data directory, or creates it if it does not exist. A new directory gets the random id `new_id`.
-    /// `hard_state_files` sets its number of files for Raft hard state; this number never changes. After a crash, the journal is
-    /// replayed.
+    /// `hard_state_files` sets its number of files for Raft hard state; this number never changes. After a crash, the
+    /// journal is replayed.
     ///
     /// Fails if another process uses the directory, if the directory cannot be written, or if a newer release created
     /// it.
@@ -220,8 +220,8 @@ impl DataDir {
         &self.journal
     }
 
-    /// Lets logs use the journal. Call it once, and only after [`Self::set_cluster`]: the journal writes the manifest
-    /// anew before it creates its first file, so that older releases refuse the directory.
+    /// Lets logs use the journal. Before its first file, the journal replaces the manifest with one that older releases
+    /// refuse. That manifest is encoded now, so call this once, and only after [`Self::set_cluster`].
     pub fn enable_journal(&self, config: JournalConfig) {
         let newest = Manifest { version: DATA_DIR_FORMAT_VERSION, ..self.manifest };
         self.journal.enable(config, (newest != self.manifest).then(|| newest.encode()));

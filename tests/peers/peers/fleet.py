@@ -20,7 +20,7 @@ Figures = dict[str, float]
 RECORD_BYTES = 1000
 # Seconds at the start of each turn that do not count: idle connections and replicas wake up.
 LEAD_IN_SECONDS = 1.5
-# A journal of the default size reuses its space once five of its files are full, at 168 MB.
+# A journal of the default size reuses its space once five of its files are full, at 84 MB. This is twice that.
 WARM_UP_BYTES = 170_000_000
 # Larger records could bypass the journal.
 WARM_UP_RECORD_BYTES_MAX = 6000
