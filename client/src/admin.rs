@@ -648,7 +648,7 @@ fn has_config(topic: &TopicDescription, wanted: &pb::ConfigEntry) -> bool {
     known.is_some_and(|config| config.source == ConfigSource::Topic && config.value == wanted.value)
 }
 
-fn uuid(bytes: &[u8]) -> String {
+pub(crate) fn uuid(bytes: &[u8]) -> String {
     flowstone_protocol::TopicId::from_slice(bytes).map(|id| id.to_string()).unwrap_or_default()
 }
 

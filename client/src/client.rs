@@ -120,6 +120,19 @@ impl Client {
     pub async fn partition_count(&self, topic: &str) -> Result<i32> {
         Ok(self.cluster.topic(topic).await?.partition_count())
     }
+
+    /// Returns the id of a topic. A topic that is deleted and created again gets another id.
+    ///
+    /// # Errors
+    /// As [`partition_count`](Self::partition_count).
+    pub async fn topic_id(&self, topic: &str) -> Result<String> {
+        Ok(crate::admin::uuid(&self.cluster.topic(topic).await?.id))
+    }
+
+    /// Returns for how long, in total, quotas have paused the producers of this client.
+    pub fn writes_throttled(&self) -> Duration {
+        self.cluster.waits().writes_throttled()
+    }
 }
 
 impl ClientBuilder {

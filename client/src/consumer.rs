@@ -8,6 +8,7 @@ mod content;
 mod fetcher;
 mod obstacles;
 mod partition;
+mod reader;
 mod settings;
 mod vanished;
 
@@ -34,6 +35,7 @@ use crate::waiting::Waiting;
 
 pub use crate::offsets::Position;
 pub use batch::{ConsumerRecord, RecordBatch, RecordRef, Records};
+pub use reader::{Cursor, Fetched, Reader};
 pub use settings::{ConsumerBuilder, Isolation, OnOutOfRange, StartAt, StopAt};
 
 use batch::{Aborted, WantedOffsets};
@@ -71,6 +73,8 @@ pub struct Consumer {
     by_name: HashMap<(Arc<str>, i32), usize>,
     /// Whether this consumer belongs to a consumer group. If so, it waits instead of ending when it has no partitions.
     of_group: bool,
+    /// Whether this consumer belongs to a [`Reader`]. If so, it also returns answers without records, and never ends.
+    of_reader: bool,
     /// Slots in `partitions` that were vacated by unassigned partitions and can be reused.
     free: Vec<usize>,
     /// Indexes of the partitions whose position advanced without yielding a record, for example past control or aborted
@@ -230,6 +234,7 @@ impl Consumer {
             partitions: Vec::new(),
             by_name: HashMap::new(),
             of_group: false,
+            of_reader: false,
             free: Vec::new(),
             passed_over: Vec::new(),
             streams: Vec::new(),
@@ -448,7 +453,8 @@ impl Consumer {
                 if self.dirty {
                     continue;
                 }
-                let ended = !self.of_group && self.vanished.is_empty() && self.partitions.iter().all(ended);
+                let can_end = !self.of_group && !self.of_reader;
+                let ended = can_end && self.vanished.is_empty() && self.partitions.iter().all(ended);
                 return if ended { Poll::Ready(None) } else { Poll::Pending };
             };
             match event {
@@ -631,6 +637,8 @@ impl Consumer {
         partition.failures = 0;
         partition.trouble = None;
         partition.high_watermark = partition.high_watermark.max(Some(response.high_watermark));
+        partition.last_stable_offset = response.last_stable_offset;
+        partition.tombstones_removed_to = response.tombstones_removed_to;
         let wanted = WantedOffsets {
             from: partition.fetch_position,
             until: partition.until,
@@ -664,7 +672,7 @@ impl Consumer {
         if let Some(error) = decoded.failure {
             self.stop(index, error);
         }
-        (!decoded.batch.is_empty()).then_some((index, decoded.batch))
+        (self.of_reader || !decoded.batch.is_empty()).then_some((index, decoded.batch))
     }
 
     /// Handles a fetch error for the partition at `index`: retries after a backoff, resets an out-of-range position, or

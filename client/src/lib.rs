@@ -54,8 +54,9 @@
 //!
 //! # Limits
 //! The client does not depend on how a broker stores records. It does not assign partitions to group members: the
-//! broker does. It keeps no state after the process ends: positions of a group are stored in the cluster. It is not a
-//! framework for stream processing: use [`transaction`] and a loop over batches.
+//! broker does. It keeps no state after the process ends: positions of a group are stored in the cluster. For state,
+//! windows and joins there is the crate `flowstone-streams`, which is built on [`Lease`], [`Reader`] and
+//! [`transaction`].
 //!
 //! # Internals
 //! Decisions are separate from I/O. The batches of a partition are a state machine that takes the time as an argument
@@ -121,11 +122,13 @@ pub use client::{Client, ClientBuilder};
 pub use code::UnknownErrorCode;
 pub use compression::{Compression, UnknownCompression};
 pub use consumer::{
-    Consumer, ConsumerBuilder, ConsumerRecord, Isolation, OnOutOfRange, Position, RecordBatch, RecordRef, Records,
-    StartAt, StopAt,
+    Consumer, ConsumerBuilder, ConsumerRecord, Cursor, Fetched, Isolation, OnOutOfRange, Position, Reader, RecordBatch,
+    RecordRef, Records, StartAt, StopAt,
 };
 pub use error::{Error, ErrorCode, ErrorKind, Result};
-pub use group::{Assignor, GroupBuilder, GroupConsumer, GroupEvent, GroupEvents, Revocation};
+pub use group::{
+    Assignor, GroupBuilder, GroupConsumer, GroupEvent, GroupEvents, Lease, LeaseHolder, LeaseState, Revocation,
+};
 pub use login::Login;
 pub use producer::{Ack, Acks, Partitioner, Producer, ProducerBuilder, ProducerStats};
 pub use record::{Payload, Record, RecordMetadata};

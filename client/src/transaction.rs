@@ -10,10 +10,10 @@ use flowstone_protocol::pb::CoordinatorKind;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::consumer::RecordBatch;
+use crate::consumer::{Cursor, RecordBatch};
 use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
-use crate::group::{Member, Part};
+use crate::group::{Lease, Member, Part};
 use crate::locked;
 use crate::producer::{Ack, Identity, Producer, ProducerBuilder};
 use crate::record::Record;
@@ -406,7 +406,7 @@ pub struct Transaction<'a> {
 /// Offsets that a transaction will commit, by consumed partition. Each offset comes with a serial number that
 /// identifies one assignment of the partition to the group member. The number shows whether the member has lost the
 /// partition since it read the records.
-type Offsets = BTreeMap<Part, (i64, u64)>;
+type Offsets = BTreeMap<Part, (Cursor, u64)>;
 
 /// Consumer offsets to commit with a transaction, keyed by group name and member id.
 #[derive(Debug, Default)]
@@ -467,6 +467,15 @@ impl<'a> Transaction<'a> {
         self.producer.producer.send(record).await
     }
 
+    /// Adds a record to its batch without waiting, as [`Producer::try_send`] does.
+    ///
+    /// # Errors
+    /// As [`send`](Self::send).
+    pub fn try_send(&self, record: &Record<'_>) -> Result<Option<Ack>> {
+        self.producer.begun.store(true, Ordering::SeqCst);
+        self.producer.producer.try_send(record)
+    }
+
     /// Waits until every record sent so far is acknowledged or has failed, as [`Producer::flush`] does.
     ///
     /// # Errors
@@ -482,12 +491,25 @@ impl<'a> Transaction<'a> {
     pub fn consumed(&self, batch: &RecordBatch) {
         let Some(member) = batch.member() else { return };
         let part = (batch.topic_id().clone(), batch.partition());
+        self.advance(member, part, Cursor { offset: batch.next_offset(), leader_epoch: -1 });
+    }
+
+    /// Makes the group's position in a leased partition part of the transaction. The transaction commits only if the
+    /// lease is not lost, even if the position is the same as before.
+    pub fn consumed_to(&self, lease: &Lease, at: Cursor) {
+        let (member, part) = lease.owner();
+        self.advance(member, part.clone(), at);
+    }
+
+    fn advance(&self, member: &Member, part: Part, to: Cursor) {
         member.in_transactions(&part);
         let mut consumed = locked(&self.consumed);
         let (_, offsets) = consumed.members.entry(member.name()).or_insert_with(|| (member.clone(), BTreeMap::new()));
         // If the member owned the partition in two periods, keep the earlier period, which fails the transaction.
-        let (offset, serial) = offsets.entry(part).or_insert((0, member.serial()));
-        *offset = batch.next_offset().max(*offset);
+        let (at, serial) = offsets.entry(part).or_insert((to, member.serial()));
+        if to.offset > at.offset {
+            *at = to;
+        }
         *serial = member.serial().min(*serial);
     }
 
@@ -636,11 +658,11 @@ impl<'a> Transaction<'a> {
             let message = "the consumed partitions belong to another member now, which reads their records again; continue with the next batch";
             return Err(Error::new(ErrorCode::NotAssigned, message));
         };
-        let offset = |((topic_id, partition), (offset, _)): (&Part, &(i64, u64))| pb::CommitOffset {
+        let offset = |((topic_id, partition), (at, _)): (&Part, &(Cursor, u64))| pb::CommitOffset {
             topic_id: topic_id.clone(),
             partition: *partition,
-            offset: *offset,
-            leader_epoch: -1,
+            offset: at.offset,
+            leader_epoch: at.leader_epoch,
             metadata: String::new(),
         };
         let request = pb::CommitOffsetsRequest {

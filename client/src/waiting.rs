@@ -197,6 +197,8 @@ struct Noted {
     /// Pauses that brokers imposed to throttle this client, by broker and kind of quota. Each value holds the total
     /// duration of the pauses, and the time at which the broker last reported a pause.
     pauses: HashMap<WaitFor, (Duration, Instant)>,
+    /// Sum of all pauses that brokers have imposed on this client's producers.
+    writes_throttled: Duration,
     next_id: u64,
     /// Whether the background task that reports long waits to the application is running.
     is_watched: bool,
@@ -242,10 +244,17 @@ impl Waits {
     /// reported when they add up to a second.
     pub(crate) fn throttled(self: &Arc<Self>, address: &impl fmt::Display, kind: QuotaKind, throttled_ms: u32) {
         let (mut noted, now) = (locked(&self.noted), Instant::now());
+        if kind == QuotaKind::BytesIn {
+            noted.writes_throttled += Duration::from_millis(throttled_ms.into());
+        }
         let what = WaitFor::Quota { address: address.to_string(), kind };
         let (sum, last) = noted.pauses.entry(what).or_insert((Duration::ZERO, now));
         (*sum, *last) = (*sum + Duration::from_millis(throttled_ms.into()), now);
         self.start_watching(&mut noted);
+    }
+
+    pub(crate) fn writes_throttled(&self) -> Duration {
+        locked(&self.noted).writes_throttled
     }
 
     fn start_watching(self: &Arc<Self>, noted: &mut Noted) {

@@ -92,6 +92,9 @@ pub struct GroupMember {
     pub owned: Vec<MemberPartition>,
     /// Partitions that the member should read once the group has rebalanced.
     pub target: Vec<MemberPartition>,
+    /// Tasks of other members whose state this member copies; only with the assignor `tasks`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub standby_tasks: Vec<i32>,
 }
 
 /// A partition that is assigned to a group member or written in a transaction.
@@ -375,6 +378,7 @@ fn member(member: pb::GroupMember) -> GroupMember {
         topic_pattern: subscription.topic_pattern,
         owned: partitions(member.owned),
         target: partitions(member.target),
+        standby_tasks: member.standby_tasks,
     }
 }
 

@@ -100,7 +100,7 @@ impl RecordBatch {
         self.places.len()
     }
 
-    /// Returns whether the batch has no records. Batches returned by a consumer always have records.
+    /// Returns whether the batch has no records. Only a [`Reader`](crate::Reader) returns such batches.
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
     }

@@ -30,6 +30,10 @@ pub(super) struct Partition {
     pub(super) trouble: Option<Error>,
     /// Largest high watermark reported by any broker, so that switching to a lagging replica does not lower it.
     pub(super) high_watermark: Option<i64>,
+    /// Last stable offset in the newest fetch response.
+    pub(super) last_stable_offset: i64,
+    /// Offset below which the replica of the newest fetch response may have removed tombstones.
+    pub(super) tombstones_removed_to: i64,
     /// Whether an open transaction blocks this `read_committed` consumer. If so, the fetch position has reached the
     /// last stable offset but is still below the high watermark.
     pub(super) is_held_up: bool,
@@ -80,6 +84,8 @@ impl Partition {
             failures: 0,
             trouble: None,
             high_watermark: None,
+            last_stable_offset: 0,
+            tombstones_removed_to: 0,
             is_held_up: false,
             avoided: None,
             state: Fetching::Unset,

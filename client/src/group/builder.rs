@@ -8,6 +8,7 @@ use flowstone_protocol::pb::CoordinatorKind;
 use futures::future::BoxFuture;
 
 use super::consumer::GroupConsumer;
+use super::leases::{self, LeaseHolder};
 use super::leaving;
 use super::membership::Membership;
 use super::session::Session;
@@ -32,6 +33,9 @@ pub enum Assignor {
     Range,
     /// Assigns partitions one by one, to each member in turn.
     RoundRobin,
+    /// Gives the partitions of one number, of all topics, to one member: they are a *task*. A task moves only to a
+    /// member that has its state. For [`GroupBuilder::join_for_leases`]; needs feature level 3.
+    Tasks,
 }
 
 impl Assignor {
@@ -42,6 +46,7 @@ impl Assignor {
             Self::Sticky => "sticky",
             Self::Range => "range",
             Self::RoundRobin => "roundrobin",
+            Self::Tasks => "tasks",
         }
     }
 }
@@ -62,6 +67,8 @@ pub struct GroupBuilder {
     rebalance_timeout: Option<Duration>,
     commit_every: Option<Duration>,
     rack: String,
+    standbys: u16,
+    readiness: Option<pb::Readiness>,
     consumer: ConsumerBuilder,
 }
 
@@ -84,6 +91,8 @@ impl GroupBuilder {
             rebalance_timeout: None,
             commit_every: Some(COMMIT_EVERY),
             rack: String::new(),
+            standbys: 0,
+            readiness: None,
             consumer,
         }
     }
@@ -181,6 +190,27 @@ impl GroupBuilder {
         self
     }
 
+    /// Sets how many members besides its owner keep a copy of each task's state; none by default. Only for
+    /// [`Assignor::Tasks`].
+    pub fn standbys(mut self, count: u16) -> Self {
+        self.standbys = count;
+        self
+    }
+
+    /// Sets the state that this member has when it joins: see [`LeaseHolder::report`].
+    pub fn readiness(mut self, tasks: impl IntoIterator<Item = (i32, u64)>) -> Self {
+        self.readiness = Some(leases::readiness(tasks));
+        self
+    }
+
+    /// Joins the group as a member that gets partitions, but reads none by itself and commits nothing by itself.
+    ///
+    /// # Errors
+    /// As [`join`](Self::join).
+    pub async fn join_for_leases(self) -> Result<LeaseHolder> {
+        self.commit_manually().join_boxed().await.map(LeaseHolder::new)
+    }
+
     /// Joins the group. Returns once the coordinator has accepted this member; partitions are assigned later.
     ///
     /// # Errors
@@ -223,6 +253,8 @@ impl GroupBuilder {
                 session_timeout_ms: millis(self.session_timeout)?,
                 rebalance_timeout_ms: millis(self.rebalance_timeout)?,
                 owned: Vec::new(),
+                standbys: self.standbys.into(),
+                readiness: self.readiness,
             };
             let isolation = self.consumer.isolation;
             let consumer = Consumer::of_group(self.consumer)?;
@@ -234,7 +266,6 @@ impl GroupBuilder {
                 start_at: self.start_at,
                 isolation,
                 commit_every: self.commit_every,
-                keep_place: !self.instance_id.is_empty(),
             };
             tokio::spawn(leaving::run(session));
             let mut joined = GroupConsumer::new(shared, coordinator, consumer);

@@ -43,8 +43,8 @@ use crate::offsets::{LogPosition, Position, check_range};
 /// Dropping the consumer leaves the group, even when the program exits. Use [`close`](Self::close) to commit the
 /// offsets of all returned records before leaving.
 pub struct GroupConsumer {
-    shared: Arc<SharedMember>,
-    coordinator: Arc<Coordinator>,
+    pub(super) shared: Arc<SharedMember>,
+    pub(super) coordinator: Arc<Coordinator>,
     consumer: Consumer,
     /// The batch that is being returned to the application record by record.
     current: Option<Current>,

@@ -75,8 +75,14 @@ pub(crate) struct Membership {
     epoch_before: i32,
     /// Partitions that the coordinator assigned to the member.
     assigned: BTreeSet<Part>,
+    /// Tasks whose state the coordinator wants this member to copy.
+    standby_tasks: Vec<i32>,
+    /// Whether the member's partitions stay reserved for it after it leaves. At first true for static members.
+    pub(crate) keeps_place: bool,
     /// Whether the member's current subscription has been sent to the coordinator.
     is_subscribed: bool,
+    /// Whether the member's current readiness has been sent to the coordinator.
+    is_readiness_sent: bool,
     /// Partitions that the member owns, including those that it is releasing.
     owned: BTreeSet<Part>,
     /// Revoked partitions that the member has not released yet; a subset of `owned`. Their records are no longer
@@ -100,12 +106,15 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(9);
 impl Membership {
     pub(crate) fn new(join: pb::JoinGroup, now: Instant) -> Self {
         Self {
+            keeps_place: !join.instance_id.is_empty(),
             join,
             phase: Phase::Away,
             epoch: 0,
             epoch_before: 0,
             assigned: BTreeSet::new(),
+            standby_tasks: Vec::new(),
             is_subscribed: true,
+            is_readiness_sent: true,
             owned: BTreeSet::new(),
             revoking: BTreeSet::new(),
             session_timeout: FIRST_SESSION_TIMEOUT,
@@ -160,7 +169,7 @@ impl Membership {
     pub(crate) fn connected(&mut self, now: Instant) -> Step {
         self.phase = Phase::Joining;
         self.said = now;
-        self.is_subscribed = true;
+        (self.is_subscribed, self.is_readiness_sent) = (true, true);
         let member_epoch = self.epoch.max(self.epoch_before);
         let join = pb::JoinGroup { member_epoch, owned: by_topic(&self.owned), ..self.join.clone() };
         send(Say::Join(join))
@@ -186,7 +195,8 @@ impl Membership {
                 self.session_timeout = span(joined.session_timeout_ms, 10);
                 self.heartbeat_interval = span(joined.heartbeat_interval_ms, 1).min(self.session_timeout / 2);
                 let behind = !std::mem::replace(&mut self.is_subscribed, true);
-                (if behind { vec![self.tell_subscription(now)] } else { Vec::new() }, SessionStatus::Up)
+                let subscription = behind.then(|| self.tell_subscription(now));
+                (subscription.into_iter().chain(self.tell_readiness(now)).collect(), SessionStatus::Up)
             }
             Some(Heard::Assignment(assignment)) => (self.assigned(assignment, now), SessionStatus::Up),
             Some(Heard::Heartbeat(_) | Heard::Committed(_)) | None => (Vec::new(), SessionStatus::Up),
@@ -196,6 +206,7 @@ impl Membership {
 
     fn assigned(&mut self, assignment: pb::Assignment, now: Instant) -> Vec<Step> {
         self.epoch = assignment.member_epoch;
+        self.standby_tasks = assignment.standby_tasks;
         let mut steps = Vec::new();
         let mut assigned = BTreeSet::new();
         for topic in assignment.partitions {
@@ -240,8 +251,29 @@ impl Membership {
             owned: by_topic(&self.owned),
             owned_set: true,
             member_epoch: self.epoch,
-            subscription: None,
+            ..Default::default()
         }))
+    }
+
+    /// Returns the tasks whose state the coordinator wants this member to copy.
+    pub(crate) fn standby_tasks(&self) -> &[i32] {
+        &self.standby_tasks
+    }
+
+    /// Changes the member's readiness. Returns the heartbeat that reports it, if it differs and the member has joined.
+    pub(crate) fn report(&mut self, readiness: pb::Readiness, now: Instant) -> Option<Step> {
+        self.is_readiness_sent &= self.join.readiness.as_ref() == Some(&readiness);
+        self.join.readiness = Some(readiness);
+        self.tell_readiness(now)
+    }
+
+    fn tell_readiness(&mut self, now: Instant) -> Option<Step> {
+        if self.is_readiness_sent || !self.is_member() {
+            return None;
+        }
+        (self.is_readiness_sent, self.said) = (true, now);
+        let (member_epoch, readiness) = (self.epoch, self.join.readiness.clone());
+        Some(send(Say::Heartbeat(pb::MemberHeartbeat { member_epoch, readiness, ..Default::default() })))
     }
 
     /// Changes the member's subscription. Returns the heartbeat that reports the change to the coordinator. Returns

@@ -35,8 +35,6 @@ pub(crate) struct Session {
     pub(crate) isolation: Isolation,
     /// Time between two automatic commits; `None` if automatic commits are off.
     pub(crate) commit_every: Option<Duration>,
-    /// Whether the member's partitions stay reserved for it after it leaves. True for static members.
-    pub(crate) keep_place: bool,
 }
 
 /// Timeout for the coordinator to confirm that a member has left. A dropped consumer uses the same timeout for its
@@ -341,7 +339,8 @@ impl Session {
         mut stream: tonic::Streaming<pb::SessionResponse>,
     ) -> Left {
         let until = tokio::time::Instant::now() + LEAVE_MAX;
-        let leave = pb::session_request::Request::Leave(pb::LeaveGroup { keep_place: self.keep_place });
+        let keep_place = self.shared.state().membership.keeps_place;
+        let leave = pb::session_request::Request::Leave(pb::LeaveGroup { keep_place });
         let _ = outbound.send(pb::SessionRequest { request: Some(leave) });
         drop(outbound);
         // The coordinator ends the stream after it has recorded that the member left.

@@ -107,6 +107,11 @@ impl OwnedPartition {
         }
     }
 
+    /// Returns whether the coordinator has confirmed an offset for this partition.
+    pub(crate) fn has_commit(&self) -> bool {
+        self.acknowledged >= 0
+    }
+
     fn is_unseen(&self, place: LogPosition) -> bool {
         self.unseen == Some(place.offset)
     }
@@ -141,6 +146,16 @@ pub(crate) struct Guard {
     /// Revoked partitions that the member keeps while this guard exists, each with the serial number of its assignment.
     /// A partition gets a new serial number each time it is assigned to the member.
     parts: Vec<(Part, u64)>,
+}
+
+impl Guard {
+    /// Returns a guard that keeps an owned partition. `state` is the locked state of `shared`, and must be unlocked
+    /// before the guard is dropped.
+    pub(crate) fn of(shared: &Arc<SharedMember>, state: &mut MemberState, part: &Part) -> Option<Self> {
+        let held = state.held.get_mut(part)?;
+        held.guards += 1;
+        Some(Self { shared: Arc::clone(shared), parts: vec![(part.clone(), held.serial)] })
+    }
 }
 
 impl Drop for Guard {

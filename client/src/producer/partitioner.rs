@@ -51,6 +51,15 @@ impl Partitioner {
         Self(Choice::Custom(Arc::new(choose)))
     }
 
+    /// Returns the partition to which [`murmur2`](Self::murmur2) sends a key.
+    ///
+    /// # Panics
+    /// If `partitions` is not positive.
+    #[inline]
+    pub fn partition_for_key(key: &[u8], partitions: i32) -> i32 {
+        partition_for_key(key, partitions).get()
+    }
+
     /// Returns the partition for a record. `partitions` is the topic's number of partitions, at least 1.
     #[inline]
     pub(crate) fn choose(&self, record: &Record<'_>, partitions: i32, sticky: &StickyPartition) -> i32 {
