@@ -16,6 +16,5 @@ pub use builder::{Assignor, GroupBuilder};
 pub use consumer::{GroupConsumer, GroupRecords};
 pub use events::{GroupEvent, GroupEvents, Revocation};
 pub use leases::{Lease, LeaseHolder, LeaseState};
-pub use leases::{Lease, LeaseHolder, LeaseState};
 pub(crate) use member::Member;
 pub(crate) use membership::Part;
