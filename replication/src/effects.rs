@@ -419,17 +419,20 @@ pub struct ReadOrder {
     pub last_stable_offset: Offset,
     /// Producer id and first offset of each aborted transaction that may have batches in the result of the read.
     pub aborted: Vec<(ProducerId, Offset)>,
+    /// Offset below which the segments of `ticket` may lack tombstones.
+    pub tombstones_removed_to: Offset,
 }
 
 impl ReadOrder {
     /// Reads the batches, blocking on the disk. Returns the response and the channel to send it on.
     pub fn run(self) -> (Reply<Result<ReadAnswer, Error>>, Result<ReadAnswer, ReadError>) {
-        let Self { ticket, reply, log_start, high_watermark, last_stable_offset, mut aborted } = self;
+        let Self { ticket, reply, log_start, high_watermark, last_stable_offset, mut aborted, tombstones_removed_to } =
+            self;
         let answer = ticket.run().map(|bytes| {
             aborted.retain(|(_, first)| *first < bytes.next);
             // The answer may be kept for a while until its reader takes it.
             aborted.shrink_to_fit();
-            ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted }
+            ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted, tombstones_removed_to }
         });
         (reply, answer)
     }

@@ -164,6 +164,8 @@ pub struct ReadAnswer {
     /// Producer id and first offset of each aborted transaction that has batches in `bytes`. Empty unless
     /// [`ReadRequest::committed`] was set.
     pub aborted: Vec<(ProducerId, Offset)>,
+    /// Offset below which the segments that were read may lack tombstones; 0 if compaction has removed none.
+    pub tombstones_removed_to: Offset,
 }
 
 /// Which offset to look up in a partition.

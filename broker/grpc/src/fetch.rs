@@ -123,6 +123,7 @@ pub(crate) struct Fetched {
     pub(crate) aborted: Vec<pb::AbortedTransaction>,
     pub(crate) error: Option<pb::ErrorDetail>,
     pub(crate) throttled_ms: u32,
+    pub(crate) tombstones_removed_to: i64,
 }
 
 /// A fetch response that is queued for sending to the client.
@@ -365,6 +366,7 @@ impl FetchSession {
             aborted: Vec::new(),
             error: Some(error.to_detail()),
             throttled_ms: 0,
+            tombstones_removed_to: 0,
         };
         let error = Ready { generation, fetched };
         if in_line > 0 {
@@ -427,6 +429,7 @@ impl FetchSession {
                         .collect(),
                     error: None,
                     throttled_ms: 0,
+                    tombstones_removed_to: answer.tombstones_removed_to.get(),
                 };
                 self.ready.push_back(Ready { generation, fetched });
             }

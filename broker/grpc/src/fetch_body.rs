@@ -110,6 +110,7 @@ fn encode(fetched: Fetched, frames: &mut VecDeque<Bytes>) -> Bytes {
         aborted,
         error,
         throttled_ms,
+        tombstones_removed_to,
     } = fetched;
     let fields = pb::FetchResponse {
         fetch_id,
@@ -121,6 +122,7 @@ fn encode(fetched: Fetched, frames: &mut VecDeque<Bytes>) -> Bytes {
         last_stable_offset,
         aborted,
         throttled_ms,
+        tombstones_removed_to,
     };
     let mut key = BytesMut::with_capacity(16);
     if bytes > 0 {
@@ -165,6 +167,7 @@ mod tests {
             aborted: vec![pb::AbortedTransaction { producer_id: 7, first_offset: 3 }; 2],
             error: error.clone(),
             throttled_ms: 9,
+            tombstones_removed_to: 4,
         };
         let mut frames = VecDeque::new();
         let mut wire = encode(fetched, &mut frames).to_vec();
@@ -180,6 +183,7 @@ mod tests {
             log_start: i64::MAX,
             error,
             throttled_ms: 9,
+            tombstones_removed_to: 4,
             last_stable_offset: 5,
             aborted: vec![pb::AbortedTransaction { producer_id: 7, first_offset: 3 }; 2],
         };

@@ -152,6 +152,8 @@ impl<M: Machine> Replica<M> {
         let log_start = log.log_start();
         let below = if request.committed { last_stable_offset } else { log.high_watermark() };
         let read = log.read_below(from, request.max_bytes, below);
+        // The log replaces its segments and this offset together, so the offset fits the segments of this read.
+        let tombstones_removed_to = log.cleanness().dropped_to;
         // A state from an older checkpoint may remember a transaction whose abort marker compaction has removed. Without
         // the marker, a client would take the producer's later transactions for aborted, too.
         let dirty_from = from.max(log.clean_to());
@@ -162,14 +164,23 @@ impl<M: Machine> Replica<M> {
         match read {
             Ok(Read::Bytes(bytes)) => {
                 let aborted = aborted(bytes.next);
-                let answer = ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted };
+                let answer =
+                    ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted, tombstones_removed_to };
                 fx.answers.push(Answer::Read { reply, result: Ok(answer) });
             }
             Ok(Read::Ticket(ticket)) => {
                 // The exact end is known only after the read. Up to the end of the log there may be a million aborted
                 // transactions.
                 let aborted = aborted(ticket.end_offset_max());
-                fx.tickets.push(ReadOrder { ticket, reply, log_start, high_watermark, last_stable_offset, aborted });
+                fx.tickets.push(ReadOrder {
+                    ticket,
+                    reply,
+                    log_start,
+                    high_watermark,
+                    last_stable_offset,
+                    aborted,
+                    tombstones_removed_to,
+                });
             }
             Err(error) => {
                 let result = Err(read_error(&error).with_partition(self.config.tp.partition));

@@ -39,7 +39,7 @@ pub struct Polled {
 
 impl Polled {
     fn new(from: Offset, answer: ReadAnswer) -> Self {
-        let ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted } = answer;
+        let ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted, .. } = answer;
         Self { log_start, high_watermark, last_stable_offset, content: Content::Batches { from, bytes, aborted } }
     }
 }
