@@ -53,5 +53,9 @@ pub const SETTINGS_AS_GIVEN: u32 = 3;
 /// coordinators cannot read them.
 pub const KAFKA_GROUP_VALUES: u32 = 3;
 
+/// Minimum feature level at which members of a group may request the assignor `tasks`. An older coordinator would use
+/// another assignor, and separate the partitions of a task.
+pub const TASKS_ASSIGNOR: u32 = 3;
+
 /// Minimum feature level at which logs use the [journal](crate::journal). An older release would not replay it.
 pub const JOURNAL: u32 = 3;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::groups::calls;
-use flowstone_broker_node::groups::calls::describe::{GroupActivity, describe, list};
+use flowstone_broker_node::groups::calls::describe::{GroupActivity, describe, list, standby_tasks};
 use flowstone_broker_node::groups::calls::earliest::positions;
 use flowstone_broker_node::groups::calls::offsets::{
     self, Fetched, IfPending, OffsetCommit, OffsetFetch, OffsetReset, Refused,
@@ -234,6 +234,7 @@ async fn describe_group(
         subscription: Some(pb::Subscription { topics: member.topics.clone(), topic_pattern: member.pattern.clone() }),
         owned: to_partitions(by_topic(node, member.owned.iter().chain(&member.revoking).copied())),
         target: to_partitions(by_topic(node, member.target.iter().copied())),
+        standby_tasks: standby_tasks(node, &request.group, &group, id),
     });
     Ok(pb::DescribeGroupResponse {
         state: to_state(activity).into(),

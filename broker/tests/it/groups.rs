@@ -129,7 +129,7 @@ impl Member {
             owned: shown(&self.owned),
             owned_set: true,
             member_epoch: self.epoch,
-            subscription: None,
+            ..Default::default()
         };
         self.send(Ask::Heartbeat(heartbeat)).await;
     }
@@ -498,7 +498,7 @@ async fn member_that_keeps_revoked_partitions_is_removed() {
                 owned: shown(&slow.owned),
                 owned_set: true,
                 member_epoch: slow.epoch,
-                subscription: None,
+                ..Default::default()
             };
             // Fails once the session has ended. The next response has the reason.
             drop(slow.requests.send(ask(Ask::Heartbeat(lives))).await);

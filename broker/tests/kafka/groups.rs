@@ -388,6 +388,28 @@ async fn grpc_and_metrics_show_a_classic_group() {
 }
 
 #[tokio::test]
+async fn kafka_clients_and_assignor_tasks_exclude_each_other() {
+    let (world, _topic, mut client) = started(&[]).await;
+    let mut groups = GroupsClient::new(channel(&world.broker).await);
+    let mut join_for_tasks = async || {
+        let (group, member_id, assignor) = (GROUP.into(), "stateful".into(), "tasks".into());
+        let join = pb::JoinGroup { group, member_id, assignor, session_timeout_ms: 120_000, ..Default::default() };
+        let join = pb::SessionRequest { request: Some(pb::session_request::Request::Join(join)) };
+        let mut session = groups.session(tokio_stream::once(join)).await.expect("a stream").into_inner();
+        session.message().await.map_err(|status| error_of(&status))
+    };
+    let choosing = ConsumerGroupHeartbeatRequest { server_assignor: Some("tasks".into()), ..subscribing("a") };
+    assert_eq!(client.call(1, &choosing).await.error_code, Code::UNSUPPORTED_ASSIGNOR);
+    assert_eq!(client.call(1, &subscribing("a")).await.error_code, Code::NONE);
+    let refused = join_for_tasks().await.expect_err("a Kafka client is a member");
+    assert_eq!(refused.code, flowstone_protocol::ErrorCode::InvalidGroup);
+
+    assert_eq!(client.call(1, &polling("a", -1)).await.error_code, Code::NONE);
+    join_for_tasks().await.expect("joined");
+    assert_eq!(client.call(1, &subscribing("a")).await.error_code, Code::INCONSISTENT_GROUP_PROTOCOL);
+}
+
+#[tokio::test]
 async fn next_coordinator_keeps_members_generation_and_offsets() {
     let mut world = prepare_cluster(3).await;
     (1..=3).for_each(|id| world.set(id, "group.initial_delay", "0"));

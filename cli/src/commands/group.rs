@@ -284,11 +284,30 @@ impl Shown for Described {
             pairs.push(("epoch", self.group_epoch.to_string()));
             pairs.push(("coordinator", format!("broker {}", self.coordinator)));
         }
-        output::pairs_and_tables(pairs, (&self.members, &self.offsets), wide)
+        let text = output::pairs_and_tables(pairs, (&self.members, &self.offsets), wide);
+        let standbys: Vec<_> = self.members.iter().filter(|it| !it.standby_tasks.is_empty()).map(Standby).collect();
+        if standbys.is_empty() { text } else { format!("{text}\n{}", output::table_of(&standbys, wide)) }
     }
 
     fn name(&self) -> String {
         self.group.clone()
+    }
+}
+
+/// A member that copies the state of other members' tasks.
+#[derive(Serialize)]
+struct Standby<'a>(&'a GroupMember);
+
+impl Row for Standby<'_> {
+    const HEADINGS: &'static [&'static str] = &["MEMBER", "STANDBY-TASKS"];
+    const NARROW: usize = 2;
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.name(), output::numbers(&self.0.standby_tasks)]
+    }
+
+    fn name(&self) -> String {
+        self.0.name()
     }
 }
 

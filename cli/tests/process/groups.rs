@@ -3,6 +3,7 @@
 use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::until;
 use crate::running::Running;
+use flowstone_client::{Assignor, Client};
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Write};
@@ -368,4 +369,25 @@ fn member_paused_beyond_session_reverts_no_commit() {
     assert!(["", "2\n"].contains(&late.as_str()), "{late}");
     assert_eq!(rest_of(second), "", "nothing twice");
     assert_eq!(broker.run(&["consume", "t", "-g", "g", "-e"]).text(), "", "all is committed");
+}
+
+#[test]
+fn describe_shows_standby_tasks_only_if_there_are_any() {
+    let (_folder, broker) = start("2");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let client = runtime.block_on(Client::connect(&broker.server)).expect("connected");
+    let join = || {
+        let builder = client.group("g").topic("t").assignor(Assignor::Tasks).standbys(1);
+        runtime.block_on(builder.join_for_leases()).expect("joined")
+    };
+    let _owner = join();
+    let alone = wait_for(&broker, &["group", "describe", "g"], |group| group["state"] == "stable");
+    assert!(alone["members"][0].get("standby_tasks").is_none(), "{alone}");
+    assert!(!broker.run(&["group", "describe", "g"]).text().contains("STANDBY"));
+    let _standby = join();
+    wait_for(&broker, &["group", "describe", "g"], |group| {
+        (0..2).any(|member| group["members"][member]["standby_tasks"] == json!([0, 1]))
+    });
+    let ended = broker.run(&["group", "describe", "g"]);
+    assert!(ended.text().contains("STANDBY-TASKS\n") && ended.text().ends_with("  0,1\n"), "{}", ended.text());
 }

@@ -7,6 +7,8 @@
 //! - The results of `range` and `roundrobin` depend only on names, so users can predict them.
 //! - `sticky` and `cooperative` behave identically in Flowstone. They move as few partitions as possible to balance the
 //!   group. To break ties, they prefer a member in the same rack as a replica of the partition.
+//!
+//! The assignor [`tasks`](super::tasks) needs more input than these, and has its own module.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -34,6 +34,7 @@ use super::assignment::Assignor;
 use super::identity::Identity;
 use super::records::GroupLogRecord;
 use super::state::{Generation, Group, GroupTable, Member, TransactionEnd};
+use super::tasks;
 use super::unread::ExpiredTopics;
 use crate::transactions::state::Owner;
 
@@ -301,11 +302,29 @@ pub fn is_classic(group: &str) -> Error {
     Error::new(ErrorCode::InvalidGroup, what)
 }
 
+/// Keeps the assignor `tasks` and polling members out of one group, because such members report no readiness.
+fn check_tasks(group: &Group, wanted: &Join, polls: bool) -> Result<(), Error> {
+    let (name, mut members) = (&wanted.group, group.members.values());
+    if polls && members.any(|member| member.assignor == tasks::NAME) {
+        let what = format!("group `{name}` uses the assignor `tasks`, which Kafka clients cannot; join another group");
+        return Err(Error::new(ErrorCode::Unsupported, what));
+    }
+    if wanted.assignor == tasks::NAME && members.any(|member| member.polls()) {
+        let what = format!(
+            "group `{name}` has Kafka clients as members, which cannot use the assignor `tasks`; stop them first, or \
+             join another group"
+        );
+        return Err(Error::new(ErrorCode::InvalidGroup, what));
+    }
+    Ok(())
+}
+
 fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result<Decided, Error> {
     let base = table.group(&wanted.group);
     if base.is_some_and(Group::has_classic_members) {
         return Err(is_classic(&wanted.group));
     }
+    base.map_or(Ok(()), |group| check_tasks(group, &wanted, polls))?;
     let known = base.and_then(|group| group.members.get(&wanted.member));
     if let Some(known) = known {
         return go_on(table, &wanted, known, polls, now);
@@ -317,7 +336,7 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
     }
     let Some(group) = base else {
         check_group_limit(table)?;
-        return begin(Draft::new(&wanted.group, None, &table.rules().assignor, now), wanted, polls);
+        return begin(Draft::of(table, &wanted.group, now), wanted, polls);
     };
     if let Some(place) = place {
         // A replaced polling member would join again by itself, so the two would replace each other without end.
@@ -325,7 +344,7 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
             let what = "another member has this instance id; stop it, or wait until its session has expired";
             return Err(Error::new(ErrorCode::FencedInstance, what));
         }
-        return take_over(Draft::of(&wanted.group, group, now), &Arc::clone(place), wanted, polls);
+        return take_over(Draft::of(table, &wanted.group, now), &Arc::clone(place), wanted, polls);
     }
     let members_max = table.rules().members_max;
     if group.members.len() >= members_max {
@@ -335,7 +354,7 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
         );
         return Err(Error::new(ErrorCode::GroupFull, what));
     }
-    begin(Draft::of(&wanted.group, group, now), wanted, polls)
+    begin(Draft::of(table, &wanted.group, now), wanted, polls)
 }
 
 /// Adds the member that sent the join request `wanted` to a consumer group, and bumps the group epoch. The member
@@ -428,7 +447,7 @@ fn go_on(table: &GroupTable, wanted: &Join, known: &Member, polls: bool, now: Ti
                     member epoch 0";
         return Err(Error::new(ErrorCode::StaleMemberEpoch, what));
     }
-    let mut draft = Draft::of(&wanted.group, group, now);
+    let mut draft = Draft::of(table, &wanted.group, now);
     let mut member = Member {
         client_id: wanted.client_id.clone(),
         host: wanted.host.clone(),
@@ -480,7 +499,7 @@ fn find<'a>(table: &'a GroupTable, group: &str, member: &str) -> Result<(&'a Gro
 }
 
 fn report(table: &GroupTable, report: Report, now: Timestamp) -> Result<Decided, Error> {
-    let (group, known) = find(table, &report.group, &report.member)?;
+    let (_, known) = find(table, &report.group, &report.member)?;
     if report.epoch > known.epoch {
         return Err(stale(report.epoch, known.epoch));
     }
@@ -490,7 +509,7 @@ fn report(table: &GroupTable, report: Report, now: Timestamp) -> Result<Decided,
     {
         member.revoking = both(&known.revoking, owned);
     }
-    let mut draft = Draft::of(&report.group, group, now);
+    let mut draft = Draft::of(table, &report.group, now);
     if let Some(subscription) = report.subscription {
         let Subscription { topics, pattern } = subscription;
         if topics != known.topics || pattern != known.pattern {
@@ -513,8 +532,8 @@ fn leave(
     keep_place: bool,
     now: Timestamp,
 ) -> Result<Decided, Error> {
-    let (known_group, known) = find(table, group, member)?;
-    let mut draft = Draft::of(group, known_group, now);
+    let (_, known) = find(table, group, member)?;
+    let mut draft = Draft::of(table, group, now);
     if keep_place && !known.instance.is_empty() {
         // The member has stopped, so it no longer processes the partitions that it had to give up.
         draft.put(member, Some(Member { away: true, revoking: Vec::new(), ..known.clone() }));
@@ -553,9 +572,9 @@ fn install(table: &GroupTable, install: Install, now: Timestamp) -> Decided {
             Some((id, member))
         })
         .collect();
-    let mut draft = Draft::of(&install.group, group, now);
+    let mut draft = Draft::of(table, &install.group, now);
     if !changed.is_empty() && group.assigned_epoch == group.epoch {
-        // The group epoch had its targets already, so these differ because topics have changed.
+        // The group epoch had its targets already, so these differ because topics or readiness have changed.
         draft.grow();
     }
     draft.assigned();
@@ -567,17 +586,17 @@ fn install(table: &GroupTable, install: Install, now: Timestamp) -> Decided {
 }
 
 /// Returns the assignor that most members request. In a tie, the group's current assignor wins, then the first by name.
-fn elected<'a>(members: impl Iterator<Item = &'a Member>, current: &str) -> String {
-    let mut votes = [0usize; Assignor::ALL.len()];
+/// Returns `None` if no member requests one.
+fn elected<'a>(members: impl Iterator<Item = &'a Member>, current: &str) -> Option<&'static str> {
+    let names = Assignor::ALL.map(Assignor::name).into_iter().chain([tasks::NAME]);
+    let mut votes: Vec<(&str, usize)> = names.map(|name| (name, 0)).collect();
     for member in members {
-        if let Some(at) = Assignor::ALL.iter().position(|assignor| assignor.name() == member.assignor) {
-            votes[at] += 1;
+        if let Some((_, count)) = votes.iter_mut().find(|(name, _)| *name == member.assignor) {
+            *count += 1;
         }
     }
-    let best = Assignor::ALL.iter().zip(votes).filter(|(_, votes)| *votes > 0);
-    let best =
-        best.max_by_key(|(assignor, votes)| (*votes, assignor.name() == current, std::cmp::Reverse(assignor.name())));
-    best.map_or_else(|| current.to_owned(), |(assignor, _)| assignor.name().to_owned())
+    let best = votes.into_iter().filter(|(_, count)| *count > 0);
+    best.max_by_key(|(name, count)| (*count, *name == current, std::cmp::Reverse(*name))).map(|(name, _)| name)
 }
 
 /// Returns the partitions that are in both lists. `a` must be sorted.

@@ -11,14 +11,14 @@
 //! background task of the broker. It removes members that time out, computes target assignments (the partitions that
 //! each member should own) when members or topics change, and notifies the sessions of changes.
 //!
-//! [`state`] holds the groups, and [`commands`] decides how they change. [`assignment`] and [`plan`] compute the target
-//! assignments. These modules are pure.
+//! [`state`] holds the groups, and [`commands`] decides how they change. [`assignment`], [`tasks`] and [`plan`] compute
+//! the target assignments. These modules are pure.
 //!
 //! Members of [`classic`] groups assign the partitions themselves. The state machine only stores the result.
 //!
-//! The broker that leads a partition of `__consumer_offsets` also keeps two things in memory: which members are alive
-//! ([`liveness`]), and for how long no member of a group has read a topic ([`unread`]). Both are lost when its
-//! leadership ends.
+//! The broker that leads a partition of `__consumer_offsets` also keeps three things in memory: which members are
+//! alive ([`liveness`]), which state they have ([`tasks`]), and for how long no member of a group has read a topic
+//! ([`unread`]). These are lost when its leadership ends.
 
 pub mod assignment;
 pub mod classic;
@@ -31,4 +31,5 @@ pub mod records;
 pub mod state;
 #[cfg(test)]
 mod table_tests;
+pub mod tasks;
 pub mod unread;

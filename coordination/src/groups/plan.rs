@@ -12,6 +12,7 @@ use super::commands::Install;
 use super::identity::Identity;
 use super::pattern::Patterns;
 use super::state::{Group, Member};
+use super::tasks::{self, Copies, TaskState};
 use crate::access::AccessRules;
 use crate::metadata::table::{MetadataTable, Topic};
 
@@ -21,19 +22,33 @@ pub struct AssignmentInput {
     pub name: Arc<str>,
     epoch: i32,
     assigned_epoch: i32,
-    assignor: Assignor,
+    /// `None` stands for the assignor [`tasks`].
+    assignor: Option<Assignor>,
     members: Vec<(Arc<str>, Arc<Member>)>,
+    /// State of each member in the coordinator's memory, in the order of `members`.
+    states: Vec<TaskState>,
+}
+
+/// Result of a computation of a group's target assignment.
+#[derive(Debug)]
+pub struct Plan {
+    /// The command that stores the assignment; `None` if the stored one is up to date.
+    pub install: Option<Install>,
+    /// For each member that has reported, the tasks whose state it should copy. They apply once `install` is stored.
+    pub copies: Vec<(Arc<str>, Copies)>,
 }
 
 impl AssignmentInput {
-    pub fn of(name: &Arc<str>, group: &Group) -> Self {
+    /// Copies a group. `state_of` returns what the coordinator has in memory about the member with the given id.
+    pub fn of(name: &Arc<str>, group: &Group, state_of: impl Fn(&Arc<str>) -> TaskState) -> Self {
         Self {
             name: Arc::clone(name),
             epoch: group.epoch,
             assigned_epoch: group.assigned_epoch,
             // An unknown assignor comes from a newer release.
-            assignor: Assignor::named(&group.assignor).unwrap_or(Assignor::Cooperative),
+            assignor: (!group.has_tasks()).then(|| Assignor::named(&group.assignor).unwrap_or(Assignor::Cooperative)),
             members: group.members.iter().map(|(id, member)| (Arc::clone(id), Arc::clone(member))).collect(),
+            states: group.members.iter().map(|(id, it)| TaskState { is_away: it.away, ..state_of(id) }).collect(),
         }
     }
 
@@ -62,12 +77,11 @@ impl AssignmentInput {
         topics.into_values().cloned().collect()
     }
 
-    /// Computes a consumer group's target assignment: the partitions that each member should own. Returns `None` if the
-    /// group's stored target assignment is up to date.
+    /// Computes a consumer group's target assignment: the partitions that each member should own.
     ///
     /// A member that subscribes by regular expression gets only the matching topics that the access `rules` let it
     /// read.
-    pub fn plan(&self, topics: &[WantedTopic], patterns: &mut Patterns, rules: &AccessRules) -> Option<Install> {
+    pub fn plan(&self, topics: &[WantedTopic], patterns: &mut Patterns, rules: &AccessRules) -> Plan {
         let anonymous = Identity::anonymous();
         let candidates: Vec<Candidate> = self
             .members
@@ -89,7 +103,17 @@ impl AssignmentInput {
                 }
             })
             .collect();
-        let targets = assign(self.assignor, topics, &candidates);
+        let (targets, copies) = match self.assignor {
+            Some(assignor) => (assign(assignor, topics, &candidates), vec![Copies::default(); candidates.len()]),
+            None => tasks::assign(topics, &candidates, &self.states).into_iter().unzip(),
+        };
+        let copies = self.members.iter().zip(copies).zip(&self.states).filter(|(_, state)| state.report.is_some());
+        let copies = copies.map(|(((id, _), copies), _)| (Arc::clone(id), copies)).collect();
+        Plan { install: self.install(targets), copies }
+    }
+
+    /// Returns the command that stores `targets`, or `None` if they are stored already.
+    fn install(&self, targets: Vec<Vec<TopicPartition>>) -> Option<Install> {
         let is_so = self.members.iter().zip(&targets).all(|((_, member), target)| member.target == *target);
         let is_late = is_injected(Bug::AssignOnce) && self.assigned_epoch > 0;
         if (is_so && self.epoch == self.assigned_epoch) || is_late {

@@ -12,6 +12,7 @@ use flowstone_protocol::{
 };
 
 use super::identity::Identity;
+use super::tasks;
 
 /// Placeholder for the log offset of something that has not been written yet. Smaller than the offset of any record.
 const NEVER: Offset = Offset::new(i64::MIN);
@@ -310,6 +311,11 @@ impl Group {
     /// partitions themselves.
     pub fn has_classic_members(&self) -> bool {
         self.classic.is_some() && !self.members.is_empty()
+    }
+
+    /// Returns whether the group uses the assignor [`tasks`].
+    pub fn has_tasks(&self) -> bool {
+        self.classic.is_none() && self.assignor == tasks::NAME
     }
 
     /// Returns whether the coordinator assigns the partitions of the group's members, or did so for its last ones.

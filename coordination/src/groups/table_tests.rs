@@ -17,6 +17,7 @@ use super::pattern::Patterns;
 use super::plan::AssignmentInput;
 use super::records::GroupLogRecord;
 use super::state::{Group, GroupRules, GroupTable, Member, TransactionEnd};
+use super::tasks::TaskState;
 use super::unread::UnreadTopics;
 use crate::access::testing::{Cluster, allow};
 use crate::access::{AccessRules, Authority};
@@ -127,7 +128,8 @@ impl World {
     fn plan(&mut self) -> Option<Install> {
         let name: Arc<str> = GROUP.into();
         let group = self.table.group(GROUP)?;
-        AssignmentInput::of(&name, group).plan(&self.topics, &mut Patterns::default(), &self.rules)
+        let input = AssignmentInput::of(&name, group, |_| TaskState::default());
+        input.plan(&self.topics, &mut Patterns::default(), &self.rules).install
     }
 
     fn assign(&mut self) {

@@ -25,6 +25,7 @@ use flowstone_broker_node::groups::calls::members::{Joined, Membership, join};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::groups::commands::{Join, Subscription};
+use flowstone_coordination::groups::tasks::{Readiness, TaskReport};
 use flowstone_protocol::pb::session_request::Request as Asked;
 use flowstone_protocol::pb::session_response::Response as Told;
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
@@ -113,11 +114,12 @@ async fn run(
     let first =
         first.map_err(|status| broken(node, &status).unwrap_or_else(|| Error::new(ErrorCode::TimedOut, "gone")))?;
     held.release();
-    let Some(pb::SessionRequest { request: Some(Asked::Join(asked)) }) = first else {
+    let Some(pb::SessionRequest { request: Some(Asked::Join(mut asked)) }) = first else {
         return Err(Error::new(ErrorCode::InvalidRequest, "a session begins with `join`"));
     };
+    let report = TaskReport::new(asked.standbys, parse_readiness(asked.readiness.take().unwrap_or_default())?)?;
     let Joined { member, epoch, session_timeout_ms, heartbeat_interval } =
-        join(node, caller, parse_join(asked)?).await?;
+        join(node, caller, parse_join(asked)?, report).await?;
     let joined = pb::Joined {
         member_id: member.id.to_string(),
         member_epoch: epoch,
@@ -224,11 +226,13 @@ impl Session<'_> {
             group_epoch: found.group_epoch,
             partitions: to_partitions(found.partitions),
             pending: to_partitions(found.pending),
+            standby_tasks: found.standby_tasks,
         };
         let is_news = self.told.as_ref().is_none_or(|told| {
             told.member_epoch != assignment.member_epoch
                 || told.partitions != assignment.partitions
                 || told.pending != assignment.pending
+                || told.standby_tasks != assignment.standby_tasks
         });
         if is_news {
             self.tell(Told::Assignment(assignment.clone())).await?;
@@ -275,6 +279,9 @@ impl Session<'_> {
 
     async fn take_heartbeat(&mut self, heartbeat: pb::MemberHeartbeat) -> Result<(), End> {
         let owned = heartbeat.owned_set.then(|| parse_partitions(&heartbeat.owned)).transpose().map_err(End::Over)?;
+        if let Some(readiness) = heartbeat.readiness {
+            self.member.set_readiness(parse_readiness(readiness).map_err(End::Over)?);
+        }
         let subscription = heartbeat.subscription.map(parse_subscription);
         let taken = self.member.heartbeat(self.node, self.caller, heartbeat.member_epoch, owned, subscription).await;
         let member_epoch = taken.map_err(End::Over)?;
@@ -334,6 +341,10 @@ fn parse_join(asked: pb::JoinGroup) -> Result<Join, Error> {
         rebalance_timeout_ms: asked.rebalance_timeout_ms,
         owned: parse_partitions(&asked.owned)?,
     })
+}
+
+fn parse_readiness(readiness: pb::Readiness) -> Result<Readiness, Error> {
+    Readiness::new(readiness.tasks.into_iter().map(|lag| (lag.task, lag.records)))
 }
 
 fn parse_subscription(asked: pb::Subscription) -> Subscription {

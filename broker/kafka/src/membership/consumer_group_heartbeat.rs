@@ -52,6 +52,8 @@ async fn handled(
         let code = match error.code {
             // The members of the group assign the partitions themselves.
             ErrorCode::InvalidGroup if is_well_named => Code::GROUP_ID_NOT_FOUND,
+            // The group uses the assignor `tasks`.
+            ErrorCode::Unsupported if joins => Code::INCONSISTENT_GROUP_PROTOCOL,
             ErrorCode::FencedInstance if joins => Code::UNRELEASED_INSTANCE_ID,
             _ => call.code(&error),
         };

@@ -2,9 +2,9 @@
 //! when members or topics change, notifies members' sessions of changes, and removes expired offsets.
 //!
 //! One task runs for each partition of `__consumer_offsets` that this broker leads. Some of the task's state exists
-//! only in memory: member liveness, open streams, and how long each topic has had no reader in a group. This state is
-//! lost when the leadership ends. The next coordinator therefore restarts its timers: every member gets a whole session
-//! timeout, and the offsets of every unread topic are kept for the whole retention time.
+//! only in memory: member liveness and readiness, open streams, and how long each topic has had no reader in a group.
+//! This state is lost when the leadership ends. The next coordinator therefore restarts its timers: every member gets a
+//! whole session timeout, and the offsets of every unread topic are kept for the whole retention time.
 
 mod expiry;
 mod targets;
@@ -206,6 +206,7 @@ impl Driver {
                     self.topics_changed().await;
                 }
                 () = self.led.classic.has_groups.notified() => {}
+                () = self.led.members.has_reports.notified() => {}
                 () = tokio::time::sleep_until(until.into()) => {}
             }
             let now = Instant::now();
@@ -252,11 +253,15 @@ impl Driver {
     }
 
     /// Handles changes of groups since the last call: notifies members' sessions, and schedules a new target assignment
-    /// for changed groups.
+    /// for changed groups and for those with new reports.
     fn look(&mut self) {
         let now = Instant::now();
         let mut members = self.led.members.lock();
         let (dirty, paused, unread) = (&mut self.dirty, &self.paused, &mut self.unread);
+        for name in self.led.members.reported.lock().drain() {
+            let due = paused.get(&name).copied().unwrap_or(now);
+            dirty.entry(name).or_insert(due);
+        }
         let mut classic = HashSet::new();
         self.seen = self.led.view.with(|table| {
             for (name, member) in table.changed_since(self.seen) {

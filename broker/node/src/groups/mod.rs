@@ -25,3 +25,4 @@ pub mod led;
 mod polled;
 pub(crate) mod sessions;
 pub(crate) mod shown_lag;
+mod tasks;

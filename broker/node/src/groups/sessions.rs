@@ -1,11 +1,12 @@
 //! Liveness and open sessions of the group members that this broker coordinates.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use flowstone_coordination::groups::liveness::MemberLiveness;
+use flowstone_coordination::groups::tasks::{Copies, TaskReport};
 use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -21,6 +22,8 @@ pub(super) type MemberKey = (Arc<str>, Arc<str>);
 pub struct MemberSession {
     /// Notified when the member's state may have changed, or when the session has ended.
     pub wake: Notify,
+    /// Whether the tasks that the member should copy have changed since the session last read its assignment.
+    pub(super) has_new_copies: AtomicBool,
     ended: OnceLock<Error>,
     /// Reason for which the member is being removed from the group. Locked only briefly; never held across an `await`.
     pub(super) removed_for: Mutex<Option<Error>>,
@@ -53,11 +56,16 @@ pub(super) struct LiveMember {
     /// Partitions that the coordinator has sent to the member as its assignment, and those that the member has reported
     /// as owned. Used only for members that send `ConsumerGroupHeartbeat`.
     pub(super) polled: Polled,
+    /// The member's input for the assignor `tasks`; `None` until it has opened a stream to this coordinator.
+    pub(super) report: Option<TaskReport>,
+    /// Tasks whose state the member should copy; `None` until an assignment was computed with its report.
+    pub(super) copies: Option<Copies>,
 }
 
 impl LiveMember {
     pub(super) fn new(now: Instant) -> Self {
-        Self { liveness: MemberLiveness::new(now), session: None, polled: Polled::default() }
+        let liveness = MemberLiveness::new(now);
+        Self { liveness, session: None, polled: Polled::default(), report: None, copies: None }
     }
 }
 
@@ -70,6 +78,11 @@ pub(super) struct LiveMembers {
     /// Whether this broker has stopped coordinating these group members. If so, no new session may start. Accessed only
     /// while `members` is locked.
     is_over: AtomicBool,
+    /// Groups with the assignor `tasks` in which a member has reported since the driver last emptied this set. It has at
+    /// most one entry per group. Never locked across an `await`.
+    pub(super) reported: Mutex<HashSet<Arc<str>>>,
+    /// Wakes the driver after an insertion into `reported`.
+    pub(super) has_reports: Notify,
 }
 
 impl LiveMembers {

@@ -12,7 +12,7 @@ use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicPartition};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::super::records::{GroupLogRecord, show_group, show_member};
-use super::super::state::{Group, Member};
+use super::super::state::{Group, GroupTable, Member};
 use super::elected;
 
 /// Maximum total size of the metadata of a group's members, mainly topic names, in bytes. The limit exists because one
@@ -21,6 +21,8 @@ const WORD_BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct Draft<'a> {
     name: Arc<str>,
+    /// Assignor of groups whose members request none.
+    default_assignor: &'a str,
     /// The group before the command; `None` if the group is new.
     base: Option<&'a Group>,
     /// The consumer group's state with the edits of this draft applied. Edits to members are in the field `members`.
@@ -42,18 +44,17 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    pub(super) fn of(name: &Arc<str>, base: &'a Group, now: Timestamp) -> Self {
-        Self::new(name, Some(base), &base.assignor, now)
-    }
-
-    pub(super) fn new(name: &Arc<str>, base: Option<&'a Group>, assignor: &str, now: Timestamp) -> Self {
-        let mut group = Group::new(assignor, now);
+    /// Starts a draft of the group `name`, which may be new.
+    pub(super) fn of(table: &'a GroupTable, name: &Arc<str>, now: Timestamp) -> Self {
+        let (base, default_assignor) = (table.group(name), table.rules().assignor.as_str());
+        let mut group = Group::new(base.map_or(default_assignor, |base| &base.assignor), now);
         if let Some(base) = base {
             (group.epoch, group.assigned_epoch) = (base.epoch, base.assigned_epoch);
             (group.empty_since, group.changed_at) = (base.empty_since, base.changed_at);
         }
         Self {
             name: Arc::clone(name),
+            default_assignor,
             base,
             group,
             members: BTreeMap::new(),
@@ -203,7 +204,12 @@ impl<'a> Draft<'a> {
         let unchanged = self.base.into_iter().flat_map(|base| &base.members);
         let unchanged = unchanged.filter(|(id, _)| !self.members.contains_key(*id)).map(|(_, member)| &**member);
         let changed = self.members.values().flatten();
-        self.group.assignor = elected(unchanged.chain(changed), &self.group.assignor);
+        match elected(unchanged.chain(changed), &self.group.assignor) {
+            Some(assignor) => self.group.assignor = assignor.to_owned(),
+            // Members that do not request `tasks` report no readiness, so no task would ever move.
+            None if self.group.has_tasks() && self.count > 0 => self.group.assignor = self.default_assignor.to_owned(),
+            None => {}
+        }
     }
 
     /// Returns the log records that store the pending changes to the consumer group. The record for the group comes

@@ -443,13 +443,13 @@ impl GroupUpkeep {
             let mut groups: Vec<_> = table.groups().filter(|(_, group)| !group.members.is_empty()).collect();
             groups.sort_unstable_by_key(|(name, _)| Arc::clone(name));
             for (name, group) in groups {
-                let wanting = AssignmentInput::of(name, group);
+                let wanting = AssignmentInput::of(name, group, |_| Default::default());
                 let topics = metadata.0.with(|known| {
                     let topics = wanting.topics(known, &mut self.patterns);
                     topics.iter().map(|topic| wanted_topic(topic, false, known)).collect::<Vec<_>>()
                 });
                 let rules = metadata.0.with(|known| Arc::clone(known.access()));
-                due.extend(wanting.plan(&topics, &mut self.patterns, &rules).map(GroupCommand::Install));
+                due.extend(wanting.plan(&topics, &mut self.patterns, &rules).install.map(GroupCommand::Install));
             }
             due.into_iter().map(Command::groups).collect()
         })

@@ -13,7 +13,7 @@ use flowstone_protocol::{Error, Timestamp};
 use super::offsets::may_describe;
 use super::{caught_up, coordinated_or_unnamed, led_groups, read};
 use crate::access::{Caller, Operation, Resource};
-use crate::coordinator_routing::elected_here;
+use crate::coordinator_routing::{coordinator, elected_here};
 use crate::groups::classic::Machine;
 use crate::names::repeated;
 use crate::node::Node;
@@ -130,6 +130,14 @@ pub fn list(node: &Node, caller: &Caller) -> BTreeMap<Arc<str>, ListedGroup> {
     }
     groups.retain(|name, _| caller.may(Operation::Describe, Resource::Group(name)));
     groups
+}
+
+/// Returns the tasks of other members whose state the member `id` of the group `name` should copy.
+pub fn standby_tasks(node: &Node, name: &str, group: &Group, id: &Arc<str>) -> Vec<i32> {
+    let Some(member) = group.members.get(id).filter(|_| group.has_tasks()) else { return Vec::new() };
+    let led = coordinator(node, InternalTopic::Groups, name).ok().and_then(|partition| node.groups.get(partition.tp));
+    let copies = led.and_then(|led| led.copies(&name.into(), id));
+    copies.map(|copies| copies.standby_tasks(member)).unwrap_or_default()
 }
 
 /// Returns a consumer group with its members and committed offsets, and the group's state, such as `Stable`.

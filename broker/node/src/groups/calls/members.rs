@@ -4,6 +4,7 @@
 //! assignments and records why the session ended.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flowstone_coordination::access;
@@ -14,10 +15,13 @@ use flowstone_coordination::groups::commands::{
 };
 use flowstone_coordination::groups::identity::Identity;
 use flowstone_coordination::groups::pattern::{Alphabet, compile, compile_re2};
+use flowstone_coordination::groups::tasks::{self, Readiness, TaskReport};
 use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
 use flowstone_protocol::peer::ForwardedClient;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicName, TopicPartition};
+use flowstone_storage::feature_level;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -66,6 +70,8 @@ pub struct Assignment {
     pub partitions: Vec<NamedPartitions>,
     /// Partitions that will be assigned to this member once their current owners have released them.
     pub pending: Vec<NamedPartitions>,
+    /// With the assignor `tasks`: tasks of other members, whose state this member should copy.
+    pub standby_tasks: Vec<i32>,
     /// Offset in `__consumer_offsets` of the latest change to this member.
     pub changed_at: Offset,
     /// Whether the assignment lists all of the member's partitions. Clients need topic names, so partitions are omitted
@@ -78,8 +84,10 @@ pub struct Assignment {
 ///
 /// # Errors
 /// The reason why the request is invalid or was refused; `NOT_COORDINATOR` if another broker coordinates the group.
-pub async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Result<Joined, Error> {
-    join_with(node, caller, join, false).await
+pub async fn join(node: &Arc<Node>, caller: &Caller, join: Join, report: TaskReport) -> Result<Joined, Error> {
+    let joined = join_with(node, caller, join, false).await?;
+    joined.member.report(|known| *known = report);
+    Ok(joined)
 }
 
 /// Adds a member to its group and starts its session. `polls` is true if the member uses Kafka's
@@ -132,6 +140,15 @@ impl Membership {
         self.led.end_stream(&self.group, &self.id, &self.session);
     }
 
+    /// Replaces the member's readiness: the state that it has of each task.
+    pub fn set_readiness(&self, readiness: Readiness) {
+        self.report(|known| known.readiness = readiness);
+    }
+
+    fn report(&self, change: impl FnOnce(&mut TaskReport)) {
+        self.led.report((Arc::clone(&self.group), Arc::clone(&self.id)), &self.session, change);
+    }
+
     /// Handles a member's heartbeat, which may report the partitions that the member owns and a changed subscription.
     /// `epoch` is the last member epoch that the member has applied. Returns the current member epoch.
     ///
@@ -171,24 +188,37 @@ impl Membership {
     /// Returns the group member's current assignment, or `None` if it has not changed since the log offset `seen`. The
     /// caller takes `seen` from the field `changed_at` of the assignment that it already has.
     ///
+    /// With the assignor `tasks`, also returns `None` until the member's first report is evaluated. Otherwise a new
+    /// coordinator would tell every member to stop copying.
+    ///
     /// # Errors
     /// Fails if the member is no longer in the group. The error says why.
     pub fn assignment(&self, node: &Node, seen: Option<Offset>) -> Result<Option<Assignment>, Error> {
         if let Some(why) = self.session.ended() {
             return Err(why.clone());
         }
+        let has_new_copies = self.session.has_new_copies.swap(false, Ordering::Acquire);
+        // Read before the group: copies are set after their assignment is stored, and must not meet an older one.
+        let copies = self.led.copies(&self.group, &self.id);
         let looked = self.led.view.with(|table| {
             let group = table.group(&self.group)?;
             let member = group.members.get(&self.id)?;
-            if Some(member.changed_at) == seen {
+            if Some(member.changed_at) == seen && !has_new_copies {
                 return Some(None);
             }
+            let standby_tasks = match &copies {
+                _ if !group.has_tasks() => Vec::new(),
+                Some(copies) => copies.standby_tasks(member),
+                None => return Some(None),
+            };
             let pending: Vec<TopicPartition> =
                 member.target.iter().filter(|tp| member.owned.binary_search(tp).is_err()).copied().collect();
-            Some(Some((member.changed_at, member.epoch, group.epoch, member.owned.clone(), pending)))
+            Some(Some((member.changed_at, member.epoch, group.epoch, member.owned.clone(), pending, standby_tasks)))
         });
         let looked = looked.ok_or_else(|| self.no_member())?;
-        let Some((changed_at, member_epoch, group_epoch, owned, pending)) = looked else { return Ok(None) };
+        let Some((changed_at, member_epoch, group_epoch, owned, pending, standby_tasks)) = looked else {
+            return Ok(None);
+        };
         let mut is_whole = true;
         let mut known = |partitions: Vec<TopicPartition>| {
             let mut topics = by_topic(node, partitions);
@@ -198,7 +228,7 @@ impl Membership {
             topics
         };
         let (partitions, pending) = (known(owned), known(pending));
-        Ok(Some(Assignment { member_epoch, group_epoch, partitions, pending, changed_at, is_whole }))
+        Ok(Some(Assignment { member_epoch, group_epoch, partitions, pending, standby_tasks, changed_at, is_whole }))
     }
 
     /// Submits an offset commit for this member, whose member epoch is `epoch`. Commits take effect in the order in
@@ -324,9 +354,16 @@ fn checked_join(node: &Node, caller: &Caller, join: Join, polls: bool) -> Result
             ));
         }
     }
-    if !join.assignor.is_empty() && Assignor::named(&join.assignor).is_none() {
+    if join.assignor == tasks::NAME {
+        if node.table.with(MetadataTable::feature_level).unsigned_abs() < feature_level::TASKS_ASSIGNOR {
+            return invalid(format!(
+                "the assignor `tasks` needs feature level {}; finish the upgrade of the cluster, or choose another one",
+                feature_level::TASKS_ASSIGNOR
+            ));
+        }
+    } else if !join.assignor.is_empty() && Assignor::named(&join.assignor).is_none() {
         return invalid(format!(
-            "there is no assignor `{}`; choose range, roundrobin, sticky or cooperative",
+            "there is no assignor `{}`; choose range, roundrobin, sticky, cooperative or tasks",
             repeated(&join.assignor).escape_debug()
         ));
     }

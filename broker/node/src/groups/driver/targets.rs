@@ -3,14 +3,19 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_coordination::groups::commands::{GroupCommand, Install};
-use flowstone_coordination::groups::plan::{AssignmentInput, wanted_topic};
+use flowstone_coordination::groups::commands::GroupCommand;
+use flowstone_coordination::groups::plan::{Plan, wanted_topic};
 
 use super::{AGAIN, Driver};
 
 /// Determines the pause between two computations of a group's assignment: the pause is this value times the number of
 /// members. Members that join during the pause share one rebalance.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(200);
+/// After a computation that moved no partition, the pause is this many times as long as the computation. So members
+/// that report their readiness all the time do not keep a core busy.
+const PAUSE_PER_COMPUTATION: u32 = 10;
+/// Longest pause after a computation that moved no partition.
+const IDLE_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl Driver {
     /// Computes and submits a new target partition assignment for each consumer group whose scheduled rebalance time
@@ -22,11 +27,18 @@ impl Driver {
             self.dirty.iter().filter(|(_, due)| **due <= now).map(|(name, _)| Arc::clone(name)).collect();
         for name in due {
             self.dirty.remove(&name);
-            let Some((install, members)) = self.plan(&name).await else { continue };
-            let Some(install) = install else { continue };
+            let started = Instant::now();
+            let Some((Plan { install, copies }, members)) = self.plan(&name).await else { continue };
+            let Some(install) = install else {
+                self.led.set_copies(&name, copies);
+                let pause = (started.elapsed() * PAUSE_PER_COMPUTATION).min(IDLE_PAUSE_MAX);
+                self.paused.insert(name, Instant::now() + pause);
+                continue;
+            };
             let command = GroupCommand::Install(install);
             match self.submit(command).await {
                 Ok(_) => {
+                    self.led.set_copies(&name, copies);
                     self.node.metrics.group_rebalances.inc();
                     self.paused.insert(name, Instant::now() + PAUSE_PER_MEMBER * members as u32);
                 }
@@ -38,12 +50,10 @@ impl Driver {
         }
     }
 
-    /// Computes which partitions each member of a consumer group should own. Returns the command that stores this
-    /// assignment, and the number of members. The command is `None` if the assignment is unchanged.
-    ///
-    /// The whole result is `None` if the group is empty or the computation failed.
-    async fn plan(&mut self, name: &Arc<str>) -> Option<(Option<Install>, usize)> {
-        let wanting = self.led.view.with(|table| table.group(name).map(|group| AssignmentInput::of(name, group)))?;
+    /// Computes which partitions each member of a consumer group should own. Returns the plan and the number of
+    /// members, or `None` if the group is empty or the computation failed.
+    async fn plan(&mut self, name: &Arc<str>) -> Option<(Plan, usize)> {
+        let wanting = self.led.assignment_input(name)?;
         let members = wanting.member_count();
         if members == 0 {
             return None;
@@ -58,13 +68,13 @@ impl Driver {
         // On a blocking thread, because the computation takes long for very many partitions.
         let mut patterns = std::mem::take(&mut self.patterns);
         let planned = tokio::task::spawn_blocking(move || {
-            let install = wanting.plan(&topics, &mut patterns, &rules);
-            (install, patterns)
+            let plan = wanting.plan(&topics, &mut patterns, &rules);
+            (plan, patterns)
         });
         match planned.await {
-            Ok((install, patterns)) => {
+            Ok((plan, patterns)) => {
                 self.patterns = patterns;
-                Some((install, members))
+                Some((plan, members))
             }
             Err(error) => {
                 tracing::error!(%error, group = &**name, "cannot compute a group's target assignment; retrying");
