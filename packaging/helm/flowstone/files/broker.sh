@@ -1,0 +1,32 @@
+#!/bin/sh
+# Starts a broker. Broker 0 also creates the users of the chart's Secrets, through its local socket.
+set -eu
+
+# Creates the user of the Secret in the folder $1 with the role $2. An existing user is left alone.
+create_user() {
+    [ -d "$1" ] || return 0
+    name=$(cat "$1/username") && users=$(flowstone user list -o name) || return 1
+    echo "$users" | grep -qxF -e "$name" && return 0
+    flowstone user create "$name" --role "$2" --new-password-file "$1/password"
+}
+
+create_users() {
+    until flowstone user list >/dev/null 2>&1; do sleep 1; done
+    until create_user /etc/flowstone/admin admin; do sleep 5; done
+    # The listeners enforce permissions anyway. Without this setting, commands would warn that the cluster is open.
+    until flowstone cluster config set security.access=enforce >/dev/null; do sleep 5; done
+    until create_user /etc/flowstone/prometheus viewer; do sleep 5; done
+}
+
+if [ "$FLOWSTONE_NODE__ID" = 0 ] && [ -d /etc/flowstone/admin ]; then
+    create_users &
+fi
+if [ -d /run/rack ]; then
+    FLOWSTONE_NODE__RACK=$(cat /run/rack/name)
+    export FLOWSTONE_NODE__RACK
+fi
+# Each broker has a node port of its own, which replaces the port of the last Kafka listener.
+if [ -n "${OUTSIDE_NODE_PORT:-}" ]; then
+    FLOWSTONE_ADVERTISE__KAFKA=${FLOWSTONE_ADVERTISE__KAFKA%:*}:$((OUTSIDE_NODE_PORT + 1 + FLOWSTONE_NODE__ID))
+fi
+exec flowstone broker --config /etc/flowstone/broker.toml

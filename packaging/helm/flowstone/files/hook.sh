@@ -1,0 +1,51 @@
+#!/bin/sh
+# Runs one step around an installation, upgrade or rollback: `check`, `drain` or `decommission`.
+#
+# The brokers that leave are those with an id of REPLICAS or more. The cluster is asked for them, because a rollback
+# and `helm template` do not know its present size.
+set -eu
+
+resolves() {
+    getent hosts "$1" >/dev/null
+}
+
+refuse() {
+    echo "$1" >&2
+    exit 1
+}
+
+# Sets `leaving`. If the cluster does not answer, the step ends: an upgrade may be needed to repair it.
+find_leaving() {
+    if ! resolves "$BROKERS_DOMAIN" || ! brokers=$(flowstone broker-admin list -o name --timeout 30s); then
+        if [ "$1" = drain ] && resolves "$RELEASE-$REPLICAS.$BROKERS_DOMAIN"; then
+            refuse "cannot drain broker $REPLICAS, because the cluster does not answer; repair it before you shrink it"
+        fi
+        echo "the cluster does not answer, so the step $1 is left to the next upgrade"
+        exit 0
+    fi
+    leaving=
+    for id in $brokers; do
+        [ "$id" -lt "$REPLICAS" ] || leaving="$leaving $id"
+    done
+}
+
+case $1 in
+check)
+    flowstone config check /etc/flowstone/broker.toml
+    if [ "$REQUIRE_HEALTHY" = true ] && resolves "$BROKERS_DOMAIN"; then
+        flowstone cluster health --wait 30s ||
+            refuse "the cluster is not healthy; repair it, or set requireHealthy=false if this upgrade is the repair"
+    fi
+    ;;
+drain)
+    find_leaving drain
+    # All drains begin before the first is awaited, so that few replicas move to a broker that leaves too.
+    for id in $leaving; do flowstone broker-admin drain "$id" --dry-run >/dev/null; done
+    for id in $leaving; do flowstone broker-admin drain "$id" --yes --no-wait >/dev/null; done
+    for id in $leaving; do flowstone broker-admin drain "$id" --yes; done
+    ;;
+decommission)
+    find_leaving decommission
+    for id in $leaving; do flowstone broker-admin decommission "$id" --yes; done
+    ;;
+esac

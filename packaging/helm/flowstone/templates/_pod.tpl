@@ -1,0 +1,134 @@
+{{/* The parts of a pod that the brokers and the hooks share. */}}
+
+{{- define "flowstone.pod" -}}
+automountServiceAccountToken: false
+{{- /* Otherwise a Service named flowstone would set variables that begin with FLOWSTONE_. */}}
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $key }}
+{{ toYaml (dict $key .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* A container that runs the file `script` of the chart. Kubernetes would replace $$ and $(VARIABLE) in it. */}}
+{{- define "flowstone.container" -}}
+image: {{ .root.Values.image | quote }}
+imagePullPolicy: {{ .root.Values.imagePullPolicy }}
+command:
+  - sh
+  - -c
+  - |
+    {{- .root.Files.Get (print "files/" .script) | trim | nindent 4 }}
+  - {{ .script }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{/* Resources of a container that runs a few commands. */}}
+{{- define "flowstone.smallResources" -}}
+requests: {cpu: 50m, memory: 64Mi}
+limits: {memory: 512Mi}
+{{- end }}
+
+{{/* A broker's configuration, as variables. POD_NAME must be defined before them. */}}
+{{- define "flowstone.configuration" -}}
+{{- $outside := .Values.outside }}
+{{- $host := printf "$(POD_NAME).%s" (include "flowstone.brokersDomain" .) }}
+{{- $outsideHost := printf "$(POD_NAME).%s" $outside.domain }}
+{{- /* The data is in a folder of the volume, because the broker cannot make the volume's root private. */}}
+{{- $keys := dict
+  "node.data_dir" "/var/lib/flowstone/data"
+  "listen.client" "0.0.0.0:7070"
+  "listen.peer" "0.0.0.0:7071"
+  "listen.admin" "0.0.0.0:7072"
+  "listen.kafka" "inside=0.0.0.0:9092"
+  "advertise.client" (printf "%s:7070" (ternary $outsideHost $host $outside.grpc))
+  "advertise.peer" (printf "%s:7071" $host)
+  "advertise.admin" (printf "%s:7072" $host)
+  "advertise.kafka" (printf "inside=%s:9092" $host)
+  "cluster.seeds" (include "flowstone.seeds" (dict "root" . "port" 7071))
+}}
+{{- if $outside.type }}
+  {{- $_ := set $keys "listen.kafka" "inside=0.0.0.0:9092,outside=0.0.0.0:9094" }}
+  {{- /* With node ports, broker.sh replaces the last port. */}}
+  {{- $_ := set $keys "advertise.kafka" (printf "inside=%s:9092,outside=%s:9094" $host $outsideHost) }}
+{{- end }}
+{{- if .Values.insecure }}
+  {{- $_ := set $keys "security.insecure" "true" }}
+{{- else }}
+  {{- $_ := set $keys "tls.certificate" "/etc/flowstone/tls/tls.crt" }}
+  {{- $_ := set $keys "tls.key" "/etc/flowstone/tls/tls.key" }}
+  {{- $_ := set $keys "tls.ca" "/etc/flowstone/tls/ca.crt" }}
+  {{- $_ := set $keys "tls.peer_names" (printf "*.%s" (include "flowstone.brokersDomain" .)) }}
+{{- end }}
+{{- if .Values.clientCaSecret }}
+  {{- $_ := set $keys "tls.client_ca" "/etc/flowstone/client-ca/ca.crt" }}
+{{- end }}
+{{- range $key, $value := .Values.config }}
+  {{- /* Without toJson, 1000000 would become 1e+06. */}}
+  {{- $_ := set $keys $key (ternary $value (toJson $value) (kindIs "string" $value) | replace "$" "$$") }}
+{{- end }}
+{{- range $key, $value := $keys }}
+{{- $parts := splitn "." 2 $key }}
+- name: {{ printf "FLOWSTONE_%s__%s" $parts._0 $parts._1 | replace "." "_" | upper }}
+  value: {{ quote $value }}
+{{- end }}
+{{- with .Values.extraEnv }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The Secrets that are set, as JSON: the name of each under its folder in /etc/flowstone. */}}
+{{- define "flowstone.secrets" -}}
+{{- $all := dict
+  "tls" .Values.tlsSecret
+  "client-ca" .Values.clientCaSecret
+  "admin" .Values.adminSecret
+  "prometheus" .Values.prometheus.loginSecret
+}}
+{{- range $folder, $name := $all }}
+  {{- if not $name }}{{ $_ := unset $all $folder }}{{ end }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}
+
+{{- define "flowstone.volumes" -}}
+{{- $login := list "username" "password" }}
+{{- $keys := dict "tls" (list "tls.crt" "tls.key" "ca.crt") "client-ca" (list "ca.crt") "admin" $login "prometheus" $login }}
+{{- range $folder, $name := include "flowstone.secrets" . | fromJson }}
+- name: {{ $folder }}
+  secret:
+    secretName: {{ quote $name }}
+    defaultMode: 288 # 0440
+    {{- /* A missing key is reported by name, and other keys, such as that of a CA, stay out of the pod. */}}
+    items:
+      {{- range get $keys $folder }}
+      - {key: {{ . }}, path: {{ . }}}
+      {{- end }}
+{{- end }}
+{{- with .Values.extraVolumes }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{- define "flowstone.volumeMounts" -}}
+{{- range $folder, $_ := include "flowstone.secrets" . | fromJson }}
+- {name: {{ $folder }}, mountPath: /etc/flowstone/{{ $folder }}, readOnly: true}
+{{- end }}
+{{- with .Values.extraVolumeMounts }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}

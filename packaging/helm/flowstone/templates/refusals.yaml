@@ -1,0 +1,92 @@
+{{- /* Refuses values that are unsafe or contradict each other. Renders nothing. */}}
+{{- $name := .Release.Name }}
+{{- $replicas := int .Values.replicas }}
+{{- $outside := .Values.outside }}
+{{- $prometheus := .Values.prometheus }}
+
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
+  {{- fail "the release's name is part of host names: begin it with a letter, and use at most 40 letters, digits and dashes" }}
+{{- end }}
+{{- if not .Values.image }}
+  {{- fail "`image` is not set, and no image is published: build the Dockerfile, push the image to your registry, and name it" }}
+{{- end }}
+{{- if eq $replicas 2 }}
+  {{- fail "`replicas` is 2, but a majority of two is both, so every restart would stop the cluster: use 3 or more" }}
+{{- end }}
+
+{{- if .Values.insecure }}
+  {{- if include "flowstone.secrets" . | fromJson }}
+    {{- fail "`insecure` turns TLS and logins off, so the Secrets that you name would protect nothing: remove them, or `insecure`" }}
+  {{- end }}
+  {{- if $outside.type }}
+    {{- fail "`insecure` with `outside.type` would let anybody outside read and delete everything: use `tlsSecret` and `adminSecret`" }}
+  {{- end }}
+{{- else }}
+  {{- if not (and .Values.tlsSecret .Values.adminSecret) }}
+    {{- fail "`tlsSecret` and `adminSecret` are required: docs/kubernetes.md creates both. For a trial without TLS and logins, set `insecure=true`" }}
+  {{- end }}
+  {{- if and $prometheus.enabled (not $prometheus.loginSecret) }}
+    {{- fail "metrics need a login: set `prometheus.loginSecret` to a Secret with a username and a password" }}
+  {{- end }}
+  {{- if eq $prometheus.loginSecret .Values.adminSecret }}
+    {{- fail "`prometheus.loginSecret` is the administrator's Secret: give Prometheus a user of its own" }}
+  {{- end }}
+{{- end }}
+{{- if not .Values.podSecurityContext.runAsNonRoot }}
+  {{- fail "`podSecurityContext.runAsNonRoot` must stay true: a broker needs no root, and `fsGroup` lets it write to its volume" }}
+{{- end }}
+
+{{- if and $outside.type (not $outside.domain) }}
+  {{- fail "`outside.domain` is not set: brokers must advertise names that clients outside can resolve" }}
+{{- end }}
+{{- if and $outside.domain (not $outside.type) }}
+  {{- fail "`outside.domain` has no effect without `outside.type`: set it to LoadBalancer or NodePort" }}
+{{- end }}
+{{- if eq $outside.type "LoadBalancer" }}
+  {{- if not $outside.sourceRanges }}
+    {{- fail "`outside.sourceRanges` is empty: name the networks that may connect, or 0.0.0.0/0 for all" }}
+  {{- end }}
+{{- else if or $outside.sourceRanges $outside.grpc }}
+  {{- fail "`outside.sourceRanges` and `outside.grpc` need `outside.type=LoadBalancer`" }}
+{{- end }}
+{{- if ne (eq $outside.type "NodePort") (not (empty $outside.nodePort)) }}
+  {{- fail "`outside.type=NodePort` and `outside.nodePort` need each other: set both, or neither" }}
+{{- end }}
+
+{{- range $key, $value := .Values.config }}
+  {{- if or (not (contains "." $key)) (kindIs "map" $value) (kindIs "slice" $value) (kindIs "invalid" $value) }}
+    {{- fail (printf "`config` has `%s`, which is not a whole key with one value: write keys as in `limits.partitions: 50000`" $key) }}
+  {{- end }}
+  {{- if and (regexMatch "^(node|listen|advertise|security|tls)\\.|^cluster\\.seeds$" $key) (ne $key "tls.principal") }}
+    {{- fail (printf "`config` has `%s`, but the chart sets identities, addresses and security itself: use its values" $key) }}
+  {{- end }}
+{{- end }}
+{{- range .Values.extraEnv }}
+  {{- if hasPrefix "FLOWSTONE_" .name }}
+    {{- fail (printf "`extraEnv` has %s: set a broker's keys in `config`" .name) }}
+  {{- end }}
+{{- end }}
+{{- range $key, $_ := include "flowstone.brokerLabels" . | fromYaml }}
+  {{- if hasKey $.Values.podLabels $key }}
+    {{- fail (printf "`podLabels` has %s, by which the chart finds its pods: remove it" $key) }}
+  {{- end }}
+{{- end }}
+
+{{- /* Changes that a running cluster cannot follow. `helm template` sees no cluster, and skips these. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $before := dig "metadata" "annotations" dict $running }}
+{{- if hasKey $before "flowstone/replicas" }}
+  {{- $replicasBefore := int (get $before "flowstone/replicas") }}
+  {{- if ne (get $before "flowstone/insecure") (toString .Values.insecure) }}
+    {{- fail "`insecure` cannot change, because brokers with and without TLS do not reach each other: install a new release" }}
+  {{- end }}
+  {{- if ne (eq $replicasBefore 1) (eq $replicas 1) }}
+    {{- fail "`replicas` cannot change from or to 1, because the metadata would keep its number of replicas: install a new release" }}
+  {{- end }}
+  {{- range $id := untilStep (int (max $replicasBefore $running.spec.replicas)) $replicas 1 }}
+    {{- $claim := printf "data-%s-%d" $name $id }}
+    {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+      {{- fail (printf "the volume of an earlier broker %d is left, and a decommissioned one is never accepted again: if `flowstone broker-admin list` lacks that broker, run `kubectl -n %s delete pvc %s`" $id $.Release.Namespace $claim) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
