@@ -1,0 +1,76 @@
+"""Level `rendering`: Helm accepts good values, and refuses bad ones with their reason."""
+
+from .workspace import CHART, Json, Workspace, expect, expect_in
+
+SECURE: Json = {"image": "flowstone", "tlsSecret": "tls", "adminSecret": "admin"}
+NO_SECRETS: Json = {"tlsSecret": "", "adminSecret": ""}
+BALANCER: Json = {"type": "LoadBalancer", "domain": "example.com", "sourceRanges": ["192.0.2.0/24"]}
+NODE_PORT: Json = {"type": "NodePort", "domain": "example.com", "nodePort": 30090}
+
+GOOD: dict[str, Json] = {
+    "default": SECURE,
+    "trial": {"image": "flowstone", "insecure": True, "replicas": 1, "prometheus": {"enabled": True}},
+    "node-ports": SECURE | {"outside": NODE_PORT, "networkPolicy": {"enabled": False}, "oneBrokerPerNode": False},
+    "everything": SECURE
+    | {
+        "replicas": 5,
+        "imagePullSecrets": ["registry"],
+        "clientCaSecret": "clients",
+        "storageClass": "fast",
+        "rackLabel": "topology.kubernetes.io/zone",
+        "config": {"limits.partitions": 1000000, "storage.busy_poll": False, "tls.principal": "dns"},
+        "outside": BALANCER | {"grpc": True, "annotations": {"example.com/internal": "true"}},
+        "prometheus": {"enabled": True, "loginSecret": "prometheus", "labels": {"release": "prometheus"}},
+        "networkPolicy": {"clients": [{"namespaceSelector": {"matchLabels": {"team": "billing"}}}]},
+        "podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None},
+        "nodeSelector": {"pool": "logs"},
+        "tolerations": [{"key": "logs", "operator": "Exists"}],
+        "priorityClassName": "high",
+        "podLabels": {"team": "platform"},
+        "podAnnotations": {"example.com/owner": "platform"},
+        "extraEnv": [{"name": "NO_PROXY", "value": "example.com"}],
+        "extraVolumes": [{"name": "oidc", "configMap": {"name": "oidc"}}],
+        "extraVolumeMounts": [{"name": "oidc", "mountPath": "/etc/oidc"}],
+    },
+}
+
+# Changes to SECURE, each with a part of its refusal.
+BAD: list[tuple[Json, str]] = [
+    ({"image": ""}, "no image is published"),
+    ({"replicaCount": 5}, "replicaCount"),
+    ({"replicas": 0}, "replicas"),
+    ({"replicas": 2}, "a majority of two"),
+    ({"volumeSize": "100"}, "volumeSize"),
+    ({"tlsSecret": ""}, "are required"),
+    ({"adminSecret": ""}, "are required"),
+    ({"insecure": "false"}, "insecure"),
+    ({"insecure": True}, "would protect nothing"),
+    (NO_SECRETS | {"insecure": True, "outside": BALANCER}, "anybody outside"),
+    ({"prometheus": {"enabled": True}}, "metrics need a login"),
+    ({"prometheus": {"enabled": True, "loginSecret": "admin"}}, "a user of its own"),
+    ({"podSecurityContext": {"runAsNonRoot": False}}, "needs no root"),
+    ({"outside": BALANCER | {"domain": ""}}, "`outside.domain` is not set"),
+    ({"outside": {"domain": "example.com"}}, "no effect without"),
+    ({"outside": BALANCER | {"sourceRanges": []}}, "name the networks"),
+    ({"outside": NODE_PORT | {"grpc": True}}, "need `outside.type=LoadBalancer`"),
+    ({"outside": NODE_PORT | {"nodePort": None}}, "need each other"),
+    ({"outside": BALANCER | {"nodePort": 30090}}, "need each other"),
+    ({"config": {"limits": {"partitions": 5}}}, "not a whole key"),
+    ({"config": {"security.insecure": True}}, "the chart sets"),
+    ({"config": {"cluster.seeds": "other:7071"}}, "the chart sets"),
+    ({"extraEnv": [{"name": "FLOWSTONE_TLS__PEERS", "value": "optional"}]}, "in `config`"),
+    ({"podLabels": {"app.kubernetes.io/component": "log"}}, "finds its pods"),
+]
+
+
+def check(workspace: Workspace) -> None:
+    def template(values: Json, release: str = "flowstone") -> list[str]:
+        return ["helm", "template", release, CHART, *workspace.values(values)]
+
+    for name, values in GOOD.items():
+        workspace.run(["helm", "lint", "--strict", CHART, *workspace.values(values)])
+        # Random or time-dependent output would restart the brokers at each upgrade.
+        expect(workspace.run(template(values)) == workspace.run(template(values)), f"`{name}` renders in two ways")
+    for change, reason in BAD:
+        expect_in(reason, workspace.refusal(template(SECURE | change)))
+    expect_in("part of host names", workspace.refusal(template(SECURE, "a.b")))
