@@ -1,0 +1,227 @@
+//! An app: its settings, its sources and sinks, and its start.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use flowstone_client::Client;
+
+use super::lineage::Lineage;
+use super::{Everywhere, Sink, Stream, Table};
+use crate::error::Result;
+use crate::key::{self, Key};
+use crate::locked;
+use crate::operators::table::Values;
+use crate::plan::{Delivery, Plan, Settings, WholeCopy};
+use crate::runtime::{self, Running, SinkRunner};
+use crate::testing::Test;
+use crate::topic::{Topic, Value};
+
+/// A stream processing program. Processes that run an app of the same name share its work.
+///
+/// The app's consumer group has its name. Its internal topics and transactional ids begin with the name and a dot.
+#[must_use = "an app does nothing until `run` or `start` is called"]
+pub struct App {
+    plan: Arc<Mutex<Plan>>,
+    sinks: Mutex<Vec<SinkRunner>>,
+}
+
+impl App {
+    /// Creates an app without steps. The name may have letters, digits, `-` and `_`.
+    pub fn new(name: &str) -> Self {
+        Self { plan: Arc::new(Mutex::new(Plan { name: name.to_owned(), ..Plan::default() })), sinks: Mutex::default() }
+    }
+
+    fn set(self, change: impl FnOnce(&mut Settings)) -> Self {
+        change(&mut locked(&self.plan).settings);
+        self
+    }
+
+    /// Sets how many other processes keep a current copy of each task's state, so that they can take over at once; none
+    /// by default.
+    pub fn standbys(self, count: u16) -> Self {
+        self.set(|settings| settings.standbys = count)
+    }
+
+    /// Sets the time between two commits; 100 ms by default. A worker that has read everything waits a tenth of it.
+    ///
+    /// Each partition that a commit writes gets a marker. With hundreds of them, set a second.
+    pub fn commit_every(self, time: Duration) -> Self {
+        self.set(|settings| settings.commit_every = time.min(Duration::from_secs(3600)))
+    }
+
+    /// Leaves transactions out, and commits positions after the results. What a fault interrupts is done again, so state
+    /// may count it twice.
+    pub fn at_least_once(self) -> Self {
+        self.set(|settings| settings.delivery = Delivery::AtLeastOnce)
+    }
+
+    /// Leaves transactions out, and commits positions before the work. What a fault interrupts is never done.
+    pub fn at_most_once(self) -> Self {
+        self.set(|settings| settings.delivery = Delivery::AtMostOnce)
+    }
+
+    /// Sets after which silence a partition counts as quiet; 10 s by default. The time of a quiet partition follows the
+    /// clock, by this much behind, so that windows close. `None` is for loads of old records, which would then be late.
+    pub fn quiet_after(self, time: Option<Duration>) -> Self {
+        self.set(|settings| settings.quiet_after = time)
+    }
+
+    /// Sets the folder for this process's copy of the state. By default it is the first of `flowstone-state/APP/1`,
+    /// `flowstone-state/APP/2` and so on, in the working directory, that no other process uses.
+    pub fn state_dir(self, path: impl AsRef<Path>) -> Self {
+        self.set(|settings| settings.state_dir = Some(path.as_ref().to_owned()))
+    }
+
+    /// Sets the memory for state, changes and buffers, in bytes; 256 MiB by default, and at least 16 MiB.
+    pub fn memory(self, bytes: usize) -> Self {
+        self.set(|settings| settings.memory_bytes = bytes)
+    }
+
+    /// Sets the number of threads that run tasks. By default it is that of the cores, and at most that of the partitions.
+    pub fn workers(self, count: usize) -> Self {
+        self.set(|settings| settings.workers = Some(count))
+    }
+
+    /// Sets after which silence a process counts as dead, and its tasks move; 10 s by default. It is also the timeout of
+    /// the transactions.
+    pub fn session_timeout(self, time: Duration) -> Self {
+        self.set(|settings| settings.session_timeout = time)
+    }
+
+    /// Sets how long a call of [`map_async`](Stream::map_async) may take before the app stops; 30 s by default.
+    pub fn call_timeout(self, time: Duration) -> Self {
+        self.set(|settings| settings.call_timeout = time)
+    }
+
+    /// Sends a record that cannot be decoded, or that a step refuses, to this topic as it was. Its headers get the reason.
+    /// Without this, the app stops and names the record.
+    pub fn dead_letters(self, topic: &str) -> Self {
+        self.set(|settings| settings.dead_letters = Some(topic.to_owned()))
+    }
+
+    /// Reads the committed records of a topic, from its start. A record without a value is a bad record.
+    #[track_caller]
+    pub fn stream<K: Key, V: Value>(&self, topic: Topic<K, V>) -> Stream<K, V> {
+        let mut plan = locked(&self.plan);
+        let step = plan.step("stream");
+        let input = plan.source(topic.name(), step);
+        let mut stream = Stream::new(Lineage::of(self.plan.clone(), topic.name(), input));
+        (stream.lineage.source, stream.lineage.is_moved) = (Some(input), key::is_absent::<K>());
+        let (out, codec) = (stream.outlet.clone(), topic.codec);
+        plan.inputs[input].decoders.push(Box::new(move |scope, raw| {
+            scope.step = step;
+            let no_value = || "it has no value; read a topic with tombstones as a table".to_owned();
+            let value = raw.value.ok_or_else(no_value).and_then(|bytes| codec.of_record(bytes));
+            match key::of_record(raw.key).and_then(|key| Ok((key, value?))) {
+                Ok((key, value)) => out.push(scope, key, value),
+                Err(reason) => scope.reject(reason),
+            }
+        }));
+        stream
+    }
+
+    /// Reads a topic as a table: a record replaces its key's value, and a tombstone deletes it. The store has the topic's
+    /// name.
+    #[track_caller]
+    pub fn table<K: Key, V: Value>(&self, topic: Topic<K, V>) -> Table<K, V> {
+        let step = locked(&self.plan).step("table");
+        let input = locked(&self.plan).source(topic.name(), step);
+        let (lineage, codec) = (Lineage::of(self.plan.clone(), topic.name(), input), topic.codec);
+        let (table, id) = Table::stored(&lineage, "table", step, codec);
+        let (mut plan, touched) = (locked(&self.plan), table.touched.clone());
+        if key::is_absent::<K>() {
+            plan.mistakes.push(format!("the table `{}` needs a key other than `()`", topic.name()));
+        }
+        plan.inputs[input].is_table = true;
+        plan.inputs[input].decoders.push(Box::new(move |scope, raw| {
+            scope.step = step;
+            let value = raw.value.map(|bytes| codec.of_record(bytes)).transpose();
+            let (key, value) = match key::of_record::<K>(raw.key).and_then(|key| Ok((key, value?))) {
+                Ok(decoded) => decoded,
+                Err(reason) => return scope.reject(reason),
+            };
+            let changed = touched.is_used().then(|| key.clone());
+            scope.with(id, |values: &mut Values<K, V>, _| values.set(key, value));
+            changed.map_or(Ok(()), |key| touched.push(scope, key, ()))
+        }));
+        table
+    }
+
+    /// Reads a topic into a table that each process has whole, for [`lookup_by`](Stream::lookup_by). It is read to its end
+    /// before the first task starts. Such tables together may take a quarter of the app's [memory](Self::memory).
+    pub fn everywhere<K: Key, V: Value + Sync>(&self, topic: Topic<K, V>) -> Everywhere<K, V> {
+        let (table, apply) = Everywhere::new(topic.codec);
+        locked(&self.plan).copies.push(WholeCopy { topic: topic.name().to_owned(), apply: Box::new(apply) });
+        table
+    }
+
+    /// Passes the committed records of a topic to a sink. The sink has a consumer group of its own, `APP.NAME`, so a slow
+    /// one holds up nothing else.
+    pub fn sink<K: Key, V: Value + Sync, S: Sink<K, V>>(&self, name: &str, topic: Topic<K, V>, sink: S) {
+        locked(&self.plan).sinks.push((name.to_owned(), topic.name().to_owned()));
+        locked(&self.sinks).push(runtime::sink_runner(name, topic, sink));
+    }
+
+    fn finish(self) -> Result<(Plan, Vec<SinkRunner>)> {
+        let plan = std::mem::take(&mut *locked(&self.plan));
+        Ok((plan.finish()?, std::mem::take(&mut locked(&self.sinks))))
+    }
+
+    /// Runs the app until it fails. To end it on a signal, use [`run_until`](Self::run_until).
+    ///
+    /// # Errors
+    /// The first error that the app cannot pass over. Brokers that are away for a while are none.
+    pub async fn run(self, client: &Client) -> Result<()> {
+        self.run_until(client, std::future::pending()).await
+    }
+
+    /// Runs the app until `stop` is ready, then ends it as [`Running::stop`] does.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    pub async fn run_until(self, client: &Client, stop: impl Future<Output = ()>) -> Result<()> {
+        let mut stop = std::pin::pin!(stop);
+        let running = tokio::select! {
+            started = self.start(client) => started?,
+            () = &mut stop => return Ok(()),
+        };
+        tokio::select! {
+            error = running.failed() => Err(error),
+            () = stop => running.stop().await,
+        }
+    }
+
+    /// Checks the app, creates its internal topics and joins its group. The app then runs in the background.
+    ///
+    /// # Errors
+    /// The program is wrong, does not fit the cluster, or lacks a permission; the state folder cannot be used; the cluster
+    /// does not answer.
+    pub async fn start(self, client: &Client) -> Result<Running> {
+        let (plan, sinks) = self.finish()?;
+        runtime::start(client.clone(), plan, sinks).await
+    }
+
+    /// Returns the same app without a broker, with one partition in each topic.
+    ///
+    /// # Panics
+    /// If the program is wrong.
+    #[track_caller]
+    pub fn test(self) -> Test {
+        self.test_with(1)
+    }
+
+    /// Returns the same app without a broker, with this many partitions in each topic.
+    ///
+    /// # Panics
+    /// If the program is wrong.
+    #[track_caller]
+    pub fn test_with(self, partitions: i32) -> Test {
+        Test::new(self.into_plan().unwrap_or_else(|error| panic!("{error}")), partitions)
+    }
+
+    /// Returns the checked plan, without its sinks.
+    pub(crate) fn into_plan(self) -> Result<Plan> {
+        Ok(self.finish()?.0)
+    }
+}

@@ -1,0 +1,92 @@
+//! Joins of two streams.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Stream;
+use super::lineage::NewStore;
+use crate::key::Key;
+use crate::operators::join::{Join, Joiner, Span};
+use crate::timestamp::millis;
+use crate::topic::{Data, Value};
+
+/// How far apart two records of a join may be. Both ends are included.
+#[derive(Clone, Copy, Debug)]
+pub struct Within(Span);
+
+impl Within {
+    const GRACE: i64 = 60_000;
+
+    /// The other stream's record comes at the same time, or later by at most `time`. One window is kept.
+    pub fn after(time: Duration) -> Self {
+        Self(Span { before: 0, after: millis(time), grace: Self::GRACE })
+    }
+
+    /// Either record may come first, by at most `time`. Two windows are kept.
+    pub fn around(time: Duration) -> Self {
+        Self(Span { before: millis(time), after: millis(time), grace: Self::GRACE })
+    }
+
+    /// Sets how far a record may lie behind the newest one of its partition; a minute by default. A record that is
+    /// further behind is late: it is counted and dropped.
+    #[must_use]
+    pub fn grace(self, time: Duration) -> Self {
+        Self(Span { grace: millis(time), ..self.0 })
+    }
+}
+
+impl<K: Key, V: Data> Stream<K, V> {
+    /// Gives a result for each pair of records that have the same key and are close in time. The result has the later
+    /// time. `name` is the name of the store.
+    #[track_caller]
+    pub fn join<W: Data, U: Value>(
+        &self,
+        name: &str,
+        other: &Stream<K, W>,
+        within: Within,
+        f: impl Fn(&V, &W) -> U + Send + Sync + 'static,
+    ) -> Stream<K, U> {
+        self.joined(name, other, within, false, Arc::new(move |left, right| right.map(|right| f(left, right))))
+    }
+
+    /// As [`join`](Self::join). Besides, a record of this stream that has found no partner gives a result with `None`,
+    /// once its window and the grace have passed.
+    #[track_caller]
+    pub fn left_join<W: Data, U: Value>(
+        &self,
+        name: &str,
+        other: &Stream<K, W>,
+        within: Within,
+        f: impl Fn(&V, Option<&W>) -> U + Send + Sync + 'static,
+    ) -> Stream<K, U> {
+        self.joined(name, other, within, true, Arc::new(move |left, right| Some(f(left, right))))
+    }
+
+    #[track_caller]
+    fn joined<W: Data, U: Value>(
+        &self,
+        name: &str,
+        other: &Stream<K, W>,
+        Within(span): Within,
+        is_left: bool,
+        joiner: Joiner<V, W, U>,
+    ) -> Stream<K, U> {
+        let step = self.step(name);
+        let (left, right) =
+            (self.in_place(&format!("{name}.left"), step), other.in_place(&format!("{name}.right"), step));
+        let lineage = left.lineage.with(&right.lineage);
+        let results = Stream::new(lineage.after(name, if is_left { span.keeps_left() } else { span.grace }));
+        let (what, out) = (if is_left { "left join" } else { "join" }, results.outlet.clone());
+        let kind = format!("{what} from {} ms before to {} ms after", span.before, span.after);
+        let store = NewStore { name, kind, step, is_timed: true, query: None };
+        let id =
+            lineage.store::<K, _>(store, move |state| Ok(Join::new(state, span, is_left, joiner.clone(), out.clone())));
+        left.outlet.add(move |scope, key, value| {
+            scope.with(id, |join: &mut Join<K, V, W, U>, scope| join.add_left(scope, key, value))
+        });
+        right.outlet.add(move |scope, key, value| {
+            scope.with(id, |join: &mut Join<K, V, W, U>, scope| join.add_right(scope, key, value))
+        });
+        results
+    }
+}

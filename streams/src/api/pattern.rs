@@ -1,0 +1,111 @@
+//! Patterns: sequences of events of one key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Stream;
+use super::lineage::NewStore;
+use crate::key::Key;
+use crate::operators::pattern::Detector;
+use crate::timestamp::millis;
+use crate::topic::{Data, Value};
+
+/// Most events of a pattern. A key keeps up to half the square of that.
+const STEPS_MAX: usize = 64;
+
+pub(crate) struct Step<V> {
+    pub(crate) accepts: Arc<dyn Fn(&V) -> bool + Send + Sync>,
+    /// Whether no other event of the key may come between the step before and this one.
+    pub(crate) is_adjacent: bool,
+}
+
+/// A sequence of up to 64 events of one key, in the order of their times.
+///
+/// ```
+/// # use flowstone_streams::Pattern;
+/// # use std::time::Duration;
+/// // Three small payments, then a large one, within ten minutes.
+/// let probing = Pattern::first(|cents: &u64| *cents < 200)
+///     .times(3)
+///     .then(|cents| *cents > 50_000)
+///     .within(Duration::from_secs(600));
+/// ```
+#[must_use = "a pattern does nothing until it is passed to `detect`"]
+pub struct Pattern<V> {
+    pub(crate) steps: Vec<Step<V>>,
+    pub(crate) within: i64,
+    pub(crate) grace: i64,
+}
+
+impl<V> Pattern<V> {
+    /// Begins a pattern with an event for which `accepts` is true.
+    pub fn first(accepts: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
+        Self { steps: Vec::new(), within: millis(Duration::MAX), grace: 1000 }.then(accepts)
+    }
+
+    /// Makes the last step occur `count` times in all. After [`next`](Self::next), its events follow each other directly.
+    pub fn times(mut self, count: usize) -> Self {
+        if let Some(Step { accepts, is_adjacent }) = self.steps.pop() {
+            self.steps.extend((0..count.min(STEPS_MAX + 1)).map(|_| Step { accepts: accepts.clone(), is_adjacent }));
+        }
+        self
+    }
+
+    /// Adds a step. Other events may come before it.
+    pub fn then(mut self, accepts: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
+        self.steps.push(Step { accepts: Arc::new(accepts), is_adjacent: false });
+        self
+    }
+
+    /// Adds a step that must be the key's very next event.
+    pub fn next(mut self, accepts: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
+        self.steps.push(Step { accepts: Arc::new(accepts), is_adjacent: true });
+        self
+    }
+
+    /// Sets the longest time from the first event to the last. Without it, a partial match is kept for ever.
+    pub fn within(self, time: Duration) -> Self {
+        Self { within: millis(time), ..self }
+    }
+
+    /// Sets how far an event may lie behind the newest one of its partition; a second by default. An event that is further
+    /// behind is late: it is counted and dropped. A match is found this much later.
+    pub fn grace(self, time: Duration) -> Self {
+        Self { grace: millis(time), ..self }
+    }
+}
+
+impl<K: Key, V: Data> Stream<K, V> {
+    /// Gives a result whenever the events of a key match a pattern. `f` gets the events of the match that began last. The
+    /// key then starts afresh, so matches do not overlap. `name` is the name of the store.
+    ///
+    /// Events are matched in the order of their times. So a result comes when every partition has passed its last event.
+    #[track_caller]
+    pub fn detect<U: Value>(
+        &self,
+        name: &str,
+        pattern: Pattern<V>,
+        f: impl Fn(Vec<V>) -> U + Send + Sync + 'static,
+    ) -> Stream<K, U> {
+        let (step, pattern) = (self.step(name), Arc::new(pattern));
+        if !(1..=STEPS_MAX).contains(&pattern.steps.len()) {
+            self.lineage.plan().mistakes.push(format!("the pattern of `{name}` must have 1 to {STEPS_MAX} events"));
+        }
+        // An event that no step accepts matters only by coming between two others.
+        let (steps, wants_all) = (pattern.clone(), pattern.steps.iter().any(|step| step.is_adjacent));
+        let events = self.then(step, move |scope, key, event, out| {
+            let matters = wants_all || steps.steps.iter().any(|step| (step.accepts)(&event));
+            if matters { out.push(scope, key, event) } else { Ok(()) }
+        });
+        let events = events.in_place(name, step);
+        let matches: Stream<K, Vec<V>> = Stream::new(events.lineage.after(name, pattern.grace));
+        let (kind, out) = (format!("pattern of {} events", pattern.steps.len()), matches.outlet.clone());
+        let store = NewStore { name, kind, step, is_timed: true, query: None };
+        let id =
+            events.lineage.store::<K, _>(store, move |state| Ok(Detector::new(state, pattern.clone(), out.clone())));
+        events.outlet.add(move |scope, key, event| {
+            scope.with(id, |detector: &mut Detector<K, V>, scope| detector.add(scope, &key, &event))
+        });
+        matches.then(step, move |scope, key, events, out| out.push(scope, key, f(events)))
+    }
+}

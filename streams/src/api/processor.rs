@@ -1,0 +1,99 @@
+//! Steps that a program writes itself, with state and timers for each key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Stream;
+use super::lineage::NewStore;
+use crate::engine::{Keyed, Timer, keyed_query};
+use crate::error::BoxError;
+use crate::key::Key;
+use crate::operators::processor::Processing;
+use crate::timestamp::{Timestamp, millis};
+use crate::topic::{Data, Value};
+
+/// A step with one state and two timers for each key; see [`Stream::process`].
+///
+/// An error stops the app. With [dead letters](crate::App::dead_letters) the record goes there instead, and what the call
+/// has changed or emitted is dropped.
+pub trait Processor: Send + Sync + 'static {
+    /// The key of the records.
+    type Key: Key;
+    /// The values that the processor gets.
+    type In;
+    /// The values that it emits.
+    type Out: Value;
+    /// What it keeps for a key.
+    type State: Data;
+
+    /// Handles a record. Records come in the order of their arrival, and none is late.
+    ///
+    /// # Errors
+    /// Any reason to refuse the record.
+    fn record(&self, at: &mut Context<'_, Self>, value: Self::In) -> Result<(), BoxError>;
+
+    /// Handles a timer of the key. It does nothing by default.
+    ///
+    /// # Errors
+    /// Any reason to stop.
+    fn timer(&self, _at: &mut Context<'_, Self>) -> Result<(), BoxError> {
+        Ok(())
+    }
+}
+
+/// One key's place in a [`Processor`].
+pub struct Context<'a, P: Processor + ?Sized> {
+    /// The key of the record or the timer.
+    pub key: &'a P::Key,
+    /// The time of the record, or the time for which the timer was set.
+    pub time: Timestamp,
+    /// The key's state. `None` takes no space.
+    pub state: &'a mut Option<P::State>,
+    pub(crate) out: Vec<P::Out>,
+    /// By [`Timer`].
+    pub(crate) due: [Option<i64>; 2],
+    pub(crate) now: i64,
+    pub(crate) earliest_wake: i64,
+}
+
+impl<P: Processor + ?Sized> Context<'_, P> {
+    /// Passes a value on, with this key and time.
+    pub fn emit(&mut self, value: P::Out) {
+        self.out.push(value);
+    }
+
+    /// Calls [`Processor::timer`] once the records' time has reached `time`. A key has one such timer, which this replaces.
+    pub fn wake_at(&mut self, time: Timestamp) {
+        self.due[Timer::Event as usize] = Some(time.0.min(i64::MAX / 2).max(self.earliest_wake));
+    }
+
+    /// Calls [`Processor::timer`] after this time by the worker's clock, which a replay does not repeat. A key has one
+    /// such timer, which this replaces.
+    pub fn wake_after(&mut self, time: Duration) {
+        self.due[Timer::Clock as usize] = Some(self.now + millis(time).max(1));
+    }
+
+    /// Cancels both timers of the key.
+    pub fn sleep(&mut self) {
+        self.due = [None; 2];
+    }
+}
+
+impl<K: Key, V: Data> Stream<K, V> {
+    /// Passes each record to a processor, and returns what that emits. `name` is the name of the store.
+    #[track_caller]
+    pub fn process<P: Processor<Key = K, In = V>>(&self, name: &str, processor: P) -> Stream<K, P::Out> {
+        let (step, processor) = (self.step(name), Arc::new(processor));
+        let placed = self.in_place(name, step);
+        let results = Stream::new(placed.lineage.after(name, 0));
+        let (query, out) = (Some(keyed_query::<P::State>()), results.outlet.clone());
+        let store = NewStore { name, kind: "processor".to_owned(), step, is_timed: true, query };
+        let id = placed.lineage.store::<K, _>(store, move |state| {
+            Ok(Processing { processor: processor.clone(), keyed: Keyed::new(state), out: out.clone() })
+        });
+        placed.outlet.add(move |scope, key, value| {
+            scope.with(id, |processing: &mut Processing<P>, scope| processing.record(scope, &key, value))
+        });
+        results
+    }
+}

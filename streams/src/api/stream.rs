@@ -1,0 +1,233 @@
+//! A stream of records, and the steps that keep no state.
+
+use std::sync::Arc;
+
+use futures::{FutureExt, TryFutureExt};
+
+use super::Writer;
+use super::lineage::Lineage;
+use crate::engine::{Outlet, Scope, shuffle};
+use crate::error::{BoxError, Result};
+use crate::key::Key;
+use crate::operators::calls::{Call, Calls};
+use crate::plan::{StepId, TimeSource};
+use crate::timestamp::Timestamp;
+use crate::topic::{Data, Topic, Value};
+
+/// Records with keys `K` and values `V`. Several steps may follow one stream; each gets every record.
+///
+/// Steps are `Fn`, not `FnMut`: what they remembered would survive an aborted transaction. State lives in stores.
+#[must_use = "a stream does nothing until it reaches `to` or a step with state"]
+pub struct Stream<K, V> {
+    pub(super) lineage: Lineage,
+    pub(super) outlet: Arc<Outlet<K, V>>,
+}
+
+impl<K, V> Clone for Stream<K, V> {
+    fn clone(&self) -> Self {
+        Self { lineage: self.lineage.clone(), outlet: self.outlet.clone() }
+    }
+}
+
+impl<K: Key, V: Value> Stream<K, V> {
+    pub(super) fn new(lineage: Lineage) -> Self {
+        Self { lineage, outlet: Outlet::new() }
+    }
+
+    #[track_caller]
+    pub(super) fn step(&self, what: &str) -> StepId {
+        self.lineage.plan().step(what)
+    }
+
+    /// Adds a step that gets each record, and the outlet of the returned stream.
+    pub(super) fn then<L: Key, U: Value>(
+        &self,
+        step: StepId,
+        work: impl Fn(&mut Scope, K, V, &Outlet<L, U>) -> Result<()> + Send + Sync + 'static,
+    ) -> Stream<L, U> {
+        let next = Stream::new(self.lineage.clone());
+        let out = next.outlet.clone();
+        self.outlet.add(move |scope, key, value| {
+            scope.step = step;
+            work(scope, key, value, &out)
+        });
+        next
+    }
+
+    /// Takes each record's time from its value, instead of its timestamp. A time before 1970, or more than a day ahead
+    /// of the clock, makes a bad record.
+    ///
+    /// A source has one time, so this comes before the stream branches, merges or reaches a step with state.
+    #[track_caller]
+    pub fn event_time(&self, time: impl Fn(&V) -> Timestamp + Send + Sync + 'static) -> Self {
+        self.timed("event_time", TimeSource::Event, move |_, value| time(value).0)
+    }
+
+    /// Gives each record the time of the worker's clock. A replay then gives other windows. It has the same place in a
+    /// program as [`event_time`](Self::event_time).
+    #[track_caller]
+    pub fn processing_time(&self) -> Self {
+        let source = self.lineage.source.unwrap_or_default();
+        self.timed("processing_time", TimeSource::Processing, move |scope, _| scope.now.max(scope.times[source]))
+    }
+
+    #[track_caller]
+    fn timed(&self, what: &str, kind: TimeSource, time: impl Fn(&Scope, &V) -> i64 + Send + Sync + 'static) -> Self {
+        let step = self.step(what);
+        let mut plan = self.lineage.plan();
+        let Some(source) =
+            self.lineage.source.filter(|source| plan.inputs[*source].time == TimeSource::RecordTimestamp)
+        else {
+            let step = &plan.steps[step];
+            let mistake =
+                format!("{step} must be called once for a source, before any merge, shuffle or step with state");
+            plan.mistakes.push(mistake);
+            return self.clone();
+        };
+        plan.inputs[source].time = kind;
+        drop(plan);
+        let mut next = self.then(step, move |scope, key, value, out| {
+            scope.stamped(source, time(scope, &value), |scope| out.push(scope, key, value))
+        });
+        next.lineage.clocks.iter_mut().for_each(|clock| clock.is_assigned = true);
+        next
+    }
+
+    /// Replaces each value.
+    #[track_caller]
+    pub fn map<U: Value>(&self, f: impl Fn(V) -> U + Send + Sync + 'static) -> Stream<K, U> {
+        self.then(self.step("map"), move |scope, key, value, out| out.push(scope, key, f(value)))
+    }
+
+    /// Replaces each value. An error stops the app, or sends the record to the [dead letters](crate::App::dead_letters).
+    #[track_caller]
+    pub fn try_map<U: Value, E: Into<BoxError>>(
+        &self,
+        f: impl Fn(V) -> Result<U, E> + Send + Sync + 'static,
+    ) -> Stream<K, U> {
+        self.then(self.step("try_map"), move |scope, key, value, out| match f(value) {
+            Ok(value) => out.push(scope, key, value),
+            Err(error) => scope.reject(error.into()),
+        })
+    }
+
+    /// Replaces each value by the result of an async call, as [`try_map`](Self::try_map) does.
+    ///
+    /// A task has at most `limit` calls under way, and reads no further while it has. Results keep the order of the
+    /// records. A commit waits for all calls, up to the [call timeout](crate::App::call_timeout). After a fault, a call may
+    /// happen again.
+    #[track_caller]
+    pub fn map_async<U: Value, E: Into<BoxError> + 'static, F: Future<Output = Result<U, E>> + Send + 'static>(
+        &self,
+        limit: usize,
+        f: impl Fn(V) -> F + Send + Sync + 'static,
+    ) -> Stream<K, U> {
+        let (step, next) = (self.step("map_async"), Stream::new(self.lineage.clone()));
+        self.lineage.plan().has_calls = true;
+        if limit == 0 {
+            self.lineage.plan().mistakes.push("the limit of `map_async` must be at least 1".to_owned());
+        }
+        let call: Call<V, U> = Arc::new(move |value| f(value).map_err(Into::into).boxed());
+        let out = next.outlet.clone();
+        let id = self.lineage.operator(step, move || Calls::new(call.clone(), limit, out.clone()));
+        self.outlet.add(move |scope, key, value| {
+            scope.with(id, |calls: &mut Calls<K, V, U>, scope| calls.add(scope, key, value));
+            Ok(())
+        });
+        next
+    }
+
+    /// Keeps the records for which `keep` is true.
+    #[track_caller]
+    pub fn filter(&self, keep: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
+        let step = self.step("filter");
+        self.then(step, move |scope, key, value, out| if keep(&value) { out.push(scope, key, value) } else { Ok(()) })
+    }
+
+    /// Replaces each value by any number of values, with the same key and time.
+    #[track_caller]
+    pub fn flat_map<I: IntoIterator<Item: Value>>(
+        &self,
+        f: impl Fn(V) -> I + Send + Sync + 'static,
+    ) -> Stream<K, I::Item> {
+        let step = self.step("flat_map");
+        self.then(step, move |scope, key: K, value, out| {
+            for item in f(value) {
+                out.push(scope, key.clone(), item)?;
+                scope.step = step;
+            }
+            Ok(())
+        })
+    }
+
+    /// Puts each record's key before its value.
+    #[track_caller]
+    pub fn with_key(&self) -> Stream<K, (K, V)> {
+        self.then(self.step("with_key"), |scope, key: K, value, out| out.push(scope, key.clone(), (key, value)))
+    }
+
+    /// Gives each record a new key. If a step with state follows, the records go through a shuffle before it.
+    #[track_caller]
+    pub fn key_by<L: Key>(&self, key: impl Fn(&V) -> L + Send + Sync + 'static) -> Stream<L, V> {
+        let mut next = self.then(self.step("key_by"), move |scope, _, value, out| out.push(scope, key(&value), value));
+        next.lineage.is_moved = true;
+        next
+    }
+
+    /// Returns the records of both streams.
+    #[track_caller]
+    pub fn merge(&self, other: &Self) -> Self {
+        let next = Self::new(self.lineage.with(&other.lineage));
+        for stream in [self, other] {
+            let out = next.outlet.clone();
+            stream.outlet.add(move |scope, key, value| out.push(scope, key, value));
+        }
+        next
+    }
+
+    /// Names the stream. A shuffle for [`shuffle`](Self::shuffle) or [`lookup`](Self::lookup) has the name of its stream,
+    /// which is otherwise that of the source, or of the last step with state.
+    pub fn named(&self, name: &str) -> Self {
+        let mut named = self.clone();
+        name.clone_into(&mut named.lineage.name);
+        named
+    }
+
+    /// Writes each record to a topic, with its time as the timestamp. The key chooses the partition.
+    #[track_caller]
+    pub fn to(&self, topic: Topic<K, V>) {
+        let writer = Writer::new(&mut self.lineage.plan(), &topic);
+        self.outlet.add(move |scope, key, value| writer.write(scope, &key, Some(&value)));
+    }
+}
+
+impl<K: Key, V: Data> Stream<K, V> {
+    /// Sends the records through an internal topic, although their keys stay. Use it for a topic that its producers have
+    /// partitioned in another way, that has another number of partitions than the topic it is joined with, or that may grow.
+    #[track_caller]
+    pub fn shuffle(&self) -> Self {
+        self.shuffled(&self.lineage.name, self.step("shuffle"))
+    }
+
+    /// Returns the records in the partitions of their keys, through a shuffle with this name if they are not there.
+    pub(super) fn in_place(&self, name: &str, step: StepId) -> Self {
+        if self.lineage.is_moved { self.shuffled(name, step) } else { self.clone() }
+    }
+
+    pub(super) fn shuffled(&self, name: &str, step: StepId) -> Self {
+        let mut plan = self.lineage.plan();
+        let topic = format!("{}.{name}.shuffle", plan.name);
+        let input = plan.input(topic, step, TimeSource::Writers(self.lineage.clocks.clone()));
+        let next = Self::new(self.lineage.behind(input));
+        let out = next.outlet.clone();
+        plan.inputs[input].decoders.push(Box::new(move |scope, raw| match shuffle::read(raw) {
+            Ok((key, value, moment)) => scope.at(moment, |scope| out.push(scope, key, value)),
+            Err(reason) => scope.reject(reason),
+        }));
+        self.outlet.add(move |scope, key, value| {
+            scope.step = step;
+            shuffle::write(scope, input, &key, &value)
+        });
+        next
+    }
+}

@@ -1,0 +1,41 @@
+//! Encodes results for an output topic.
+
+use crate::engine::{Destination, Scope};
+use crate::error::Result;
+use crate::key::{self, Key};
+use crate::plan::{OutputId, Plan, StepId};
+use crate::topic::{Codec, Topic};
+
+/// How far a result's timestamp may be ahead of the clock, in milliseconds. Brokers refuse what is far ahead, and the
+/// early result of a long window would be.
+const AHEAD_MAX: i64 = 60_000;
+
+pub(crate) struct Writer<V> {
+    topic: OutputId,
+    codec: Codec<V>,
+    pub(super) step: StepId,
+}
+
+impl<V> Writer<V> {
+    #[track_caller]
+    pub(super) fn new<K: Key>(plan: &mut Plan, topic: &Topic<K, V>) -> Self {
+        Self { topic: plan.output(topic.name()), codec: topic.codec, step: plan.step("to") }
+    }
+
+    /// Adds a record with the current time to the transaction. Without a value, it is a tombstone.
+    pub(crate) fn write<K: Key>(&self, scope: &mut Scope, key: &K, value: Option<&V>) -> Result<()> {
+        scope.step = self.step;
+        scope.buffer.clear();
+        key.encode(&mut scope.buffer);
+        let key_bytes = scope.buffer.len();
+        if let Some(Err(error)) = value.map(|value| (self.codec.encode)(value, &mut scope.buffer)) {
+            return scope.reject(format_args!("its result cannot be encoded: {error}"));
+        }
+        let time = Some(scope.moment.time).filter(|time| (0..=scope.now + AHEAD_MAX).contains(time));
+        let to =
+            Destination::Output { topic: self.topic, has_key: !key::is_absent::<K>(), time: time.unwrap_or(scope.now) };
+        let (key, encoded) = scope.buffer.split_at(key_bytes);
+        scope.outbox.push(to, key, value.map(|_| encoded));
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! Records as a task gets them: bytes from a broker, or from a test.
+
+use std::rc::Rc;
+
+use flowstone_client::{Cursor, Fetched, RecordBatch, RecordRef};
+
+/// A record that is not decoded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Raw<'a> {
+    pub(crate) offset: i64,
+    pub(crate) timestamp: i64,
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) value: Option<&'a [u8]>,
+}
+
+pub(crate) type Header = (Vec<u8>, Option<Vec<u8>>);
+
+/// A record that owns its bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OwnedRecord {
+    pub(crate) offset: i64,
+    pub(crate) timestamp: i64,
+    pub(crate) key: Option<Vec<u8>>,
+    pub(crate) value: Option<Vec<u8>>,
+    pub(crate) headers: Vec<Header>,
+}
+
+pub(crate) trait Records {
+    fn count(&self) -> usize;
+
+    fn raw(&self, index: usize) -> Option<Raw<'_>>;
+
+    fn owned(&self, index: usize) -> Option<OwnedRecord>;
+}
+
+/// Committed records of one partition, in order. There may be none: markers and aborted records only move `next`.
+#[derive(Clone)]
+pub(crate) struct Fetch {
+    pub(crate) records: Rc<dyn Records>,
+    pub(crate) next: Cursor,
+    /// Offset up to which the partition can be read now.
+    pub(crate) stable_end: i64,
+    /// Offset below which the partition may have lost tombstones.
+    pub(crate) tombstones_removed_to: i64,
+}
+
+impl Fetch {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Raw<'_>> {
+        (0..).map_while(|index| self.records.raw(index))
+    }
+}
+
+impl From<Fetched> for Fetch {
+    fn from(fetched: Fetched) -> Self {
+        let Fetched { batch, next, last_stable_offset, tombstones_removed_to, .. } = fetched;
+        Self { records: Rc::new(batch), next, stable_end: last_stable_offset, tombstones_removed_to }
+    }
+}
+
+impl<'a> From<RecordRef<'a>> for Raw<'a> {
+    #[inline]
+    fn from(record: RecordRef<'a>) -> Self {
+        let (key, value) = (record.key_bytes(), record.value_bytes());
+        Self { offset: record.offset(), timestamp: record.timestamp(), key, value }
+    }
+}
+
+impl From<RecordRef<'_>> for OwnedRecord {
+    fn from(record: RecordRef<'_>) -> Self {
+        Self {
+            offset: record.offset(),
+            timestamp: record.timestamp(),
+            key: record.key_bytes().map(<[u8]>::to_vec),
+            value: record.value_bytes().map(<[u8]>::to_vec),
+            headers: record.headers().map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec))).collect(),
+        }
+    }
+}
+
+impl OwnedRecord {
+    pub(crate) fn raw(&self) -> Raw<'_> {
+        Raw { offset: self.offset, timestamp: self.timestamp, key: self.key.as_deref(), value: self.value.as_deref() }
+    }
+
+    /// Adds the headers of a dead letter. `from` is the record's topic and partition, if there was a record.
+    pub(crate) fn into_dead_letter(mut self, from: Option<(&str, i32)>, step: &str, reason: &str) -> Self {
+        const REASON_BYTES_MAX: usize = 1000;
+        let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
+        let mut headers = vec![("flowstone.error", reason.to_owned()), ("flowstone.step", step.to_owned())];
+        if let Some((topic, partition)) = from {
+            headers.push(("flowstone.topic", topic.to_owned()));
+            headers.push(("flowstone.partition", partition.to_string()));
+            headers.push(("flowstone.offset", self.offset.to_string()));
+            headers.push(("flowstone.timestamp", self.timestamp.to_string()));
+        }
+        self.headers.extend(headers.into_iter().map(|(key, value)| (key.into(), Some(value.into_bytes()))));
+        self
+    }
+}
+
+impl Records for RecordBatch {
+    fn count(&self) -> usize {
+        self.len()
+    }
+
+    fn raw(&self, index: usize) -> Option<Raw<'_>> {
+        self.get(index).map(Raw::from)
+    }
+
+    fn owned(&self, index: usize) -> Option<OwnedRecord> {
+        self.get(index).map(OwnedRecord::from)
+    }
+}
+
+impl Records for Vec<OwnedRecord> {
+    fn count(&self) -> usize {
+        self.len()
+    }
+
+    fn raw(&self, index: usize) -> Option<Raw<'_>> {
+        self.get(index).map(OwnedRecord::raw)
+    }
+
+    fn owned(&self, index: usize) -> Option<OwnedRecord> {
+        self.get(index).cloned()
+    }
+}

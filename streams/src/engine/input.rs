@@ -1,0 +1,189 @@
+//! One partition that a task reads: its queue, its position, and the time of a shuffle's writers.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use flowstone_client::Cursor;
+
+use super::injected_bugs::{Bug, is_injected};
+use super::shuffle::Mark;
+use super::{Extent, Fetch, HashMap, InputRecord, Raw};
+use crate::key;
+use crate::layout::Layout;
+use crate::plan::{InputId, TimeSource};
+use crate::timestamp::NO_TIME;
+
+/// Memory that a fetched record takes besides its key and value.
+const RECORD_BYTES: usize = 64;
+
+pub(crate) struct Input {
+    pub(super) id: InputId,
+    /// Fetches with records, each with its size.
+    queue: VecDeque<(Fetch, usize)>,
+    /// Index of the next record in the first fetch.
+    pub(super) next: usize,
+    queued_bytes: usize,
+    /// Where fetching continues.
+    fetched: Cursor,
+    /// Position after the last fetch that was processed whole.
+    finished: Cursor,
+    pub(super) committed: Cursor,
+    /// Offset up to which the partition is known to be readable.
+    stable_end: i64,
+    /// Time of the clock at which the last record arrived.
+    pub(super) active_at: i64,
+    pub(super) writers: Writers,
+    pub(super) keys: KeySample,
+}
+
+impl Input {
+    pub(super) fn new(id: InputId, position: Cursor, extent: Extent, writers: Writers, now: i64) -> Self {
+        Self {
+            id,
+            queue: VecDeque::new(),
+            next: 0,
+            queued_bytes: 0,
+            fetched: position,
+            finished: position,
+            committed: position,
+            stable_end: extent.stable_end,
+            active_at: now,
+            writers,
+            keys: KeySample::default(),
+        }
+    }
+
+    pub(super) fn push(&mut self, fetch: Fetch, now: i64) {
+        self.fetched = fetch.next;
+        self.know_end(fetch.stable_end);
+        if fetch.records.count() > 0 {
+            let bytes = fetch.iter().map(|raw| size(raw) + RECORD_BYTES).sum();
+            (self.queued_bytes, self.active_at) = (self.queued_bytes + bytes, now);
+            self.queue.push_back((fetch, bytes));
+        } else if let Some((last, _)) = self.queue.back_mut() {
+            last.next = fetch.next;
+        } else {
+            self.finished = fetch.next;
+        }
+    }
+
+    pub(super) fn know_end(&mut self, stable_end: i64) {
+        self.stable_end = self.stable_end.max(stable_end);
+    }
+
+    pub(super) fn front(&self) -> Option<&Fetch> {
+        self.queue.front().map(|(fetch, _)| fetch)
+    }
+
+    /// Returns the next record.
+    pub(super) fn head(&self) -> Option<Raw<'_>> {
+        self.front()?.records.raw(self.next)
+    }
+
+    /// Moves past the records before index `next` of the first fetch.
+    pub(super) fn advance_to(&mut self, next: usize) {
+        self.next = next;
+        if let Some((fetch, bytes)) = self.queue.pop_front_if(|(fetch, _)| next >= fetch.records.count()) {
+            (self.finished, self.next) = (fetch.next, 0);
+            self.queued_bytes -= bytes;
+        }
+    }
+
+    /// Returns the position after the records that were processed.
+    pub(crate) fn position(&self) -> Cursor {
+        match self.head().filter(|_| self.next > 0) {
+            Some(head) => Cursor { offset: head.offset, leader_epoch: -1 },
+            None => self.finished,
+        }
+    }
+
+    /// Returns the position of the last commit.
+    pub(crate) fn committed(&self) -> Cursor {
+        self.committed
+    }
+
+    /// Returns whether the queue is empty although the broker has more.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.queue.is_empty() && self.fetched.offset < self.stable_end
+    }
+
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
+    /// Returns how many offsets are readable, but not processed.
+    pub(crate) fn lag(&self) -> u64 {
+        u64::try_from(self.stable_end - self.position().offset).unwrap_or(0)
+    }
+}
+
+pub(super) fn size(raw: Raw<'_>) -> usize {
+    raw.key.map_or(0, <[u8]>::len) + raw.value.map_or(0, <[u8]>::len)
+}
+
+/// The time of each partition of each input that writes to a shuffle. It is empty for a source.
+#[derive(Default)]
+pub(super) struct Writers(pub(super) BTreeMap<String, Vec<i64>>);
+
+impl Writers {
+    pub(super) fn new(layout: &Layout, input: InputId, record: Option<&InputRecord>) -> Self {
+        let input = &layout.plan.inputs[input];
+        let (TimeSource::Writers(clocks), true) = (&input.time, input.is_timed) else { return Self::default() };
+        let times = clocks.iter().map(|clock| {
+            let topic = &layout.plan.inputs[clock.input].topic;
+            let mut times = record.and_then(|record| record.writers.get(topic)).cloned().unwrap_or_default();
+            times.resize(layout.partitions[clock.input] as usize, NO_TIME);
+            (topic.clone(), times)
+        });
+        Self(times.collect())
+    }
+
+    /// Takes a writer's time, and returns the earliest of all.
+    pub(super) fn take(&mut self, mark: &Mark) -> i64 {
+        if let Some(times) = self.0.get_mut(&mark.input) {
+            // The source has grown, and the writer has noticed it first.
+            times.resize(times.len().max(mark.partitions), NO_TIME);
+            times[mark.partition] = times[mark.partition].max(mark.time);
+        }
+        let ignored = usize::from(is_injected(Bug::TimeIgnoresPartition));
+        self.0.values().flatten().copied().skip(ignored).min().unwrap_or(NO_TIME)
+    }
+}
+
+/// Finds a key that has much of a partition's records, from a sample.
+#[derive(Default)]
+pub(super) struct KeySample {
+    skipped: u32,
+    sampled: u32,
+    counts: HashMap<Vec<u8>, u32>,
+    /// The result of the last full sample: the key, and its share in percent.
+    pub(super) hot: Option<(String, u8)>,
+}
+
+impl KeySample {
+    /// A prime, so that keys which take turns are all seen.
+    const EVERY: u32 = 31;
+    const SIZE: u32 = 100;
+    const HOT_PERCENT: u32 = 30;
+    const KEY_BYTES_MAX: usize = 256;
+
+    #[inline]
+    pub(super) fn see(&mut self, key: Option<&[u8]>) {
+        self.skipped += 1;
+        if self.skipped >= Self::EVERY
+            && let Some(key) = key
+        {
+            self.sample(key);
+        }
+        self.skipped %= Self::EVERY;
+    }
+
+    fn sample(&mut self, key: &[u8]) {
+        *self.counts.entry(key[..key.len().min(Self::KEY_BYTES_MAX)].to_vec()).or_default() += 1;
+        self.sampled = (self.sampled + 1) % Self::SIZE;
+        if self.sampled == 0 {
+            let top = self.counts.drain().map(|(key, count)| (count * 100 / Self::SIZE, key)).max();
+            let top = top.filter(|(percent, _)| *percent >= Self::HOT_PERCENT);
+            self.hot = top.map(|(percent, key)| (key::shown(&key), percent as u8));
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Runs the tasks of an app. It knows neither sockets nor clocks: records and time are arguments, and what is to be
+//! written is returned. Worker threads, the test driver and the simulator all run this code.
+//!
+//! A task lives like this:
+//!
+//! ```text
+//!   Changelog::follow ──► Task::start ──► feed, run ──► poll_seal ─────► (the transaction) ──► Task::committed
+//!          ▲                                  ▲                                  │                    │
+//!          │                                  └──────────────────────────────────┼────────────────────┘
+//!          └───────────────────── Task::into_changelogs ◄──── failed or unknown ─┘
+//! ```
+
+mod cache;
+mod changelog;
+mod fetch;
+pub(crate) mod injected_bugs;
+mod input;
+mod keyed;
+mod ledger;
+mod operator;
+mod outlet;
+mod scope;
+pub(crate) mod shuffle;
+mod start;
+mod state;
+mod task;
+
+pub(crate) use cache::{Cache, CacheBudget, value_key};
+pub(crate) use changelog::{Changelog, Followed};
+pub(crate) use fetch::{Fetch, OwnedRecord, Raw};
+pub(crate) use keyed::{Entry, Keyed, Timer, query as keyed_query};
+pub(crate) use ledger::{InputRecord, Ledger, StoreRecord};
+pub(crate) use operator::{Operator, Tick};
+pub(crate) use outlet::Outlet;
+pub(crate) use scope::{Destination, Moment, Origin, Scope};
+pub(crate) use start::{Extent, GroupPosition, InputStart, Start, out_of_range};
+pub(crate) use state::{State, tag};
+pub(crate) use task::{Commit, Task, Urgency};
+
+/// The simulator must repeat a run from its seed, so its maps have a fixed order.
+#[cfg(test)]
+pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;
+#[cfg(not(test))]
+pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+
+/// Most bytes of key and value in a record of an internal topic.
+pub(crate) const RECORD_BYTES_MAX: usize = 1_000_000;

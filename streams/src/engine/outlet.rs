@@ -1,0 +1,51 @@
+//! The connection from one step to the steps that follow it.
+
+use std::sync::{Arc, Mutex, OnceLock};
+
+use super::Scope;
+use crate::error::Result;
+use crate::locked;
+
+type Step<K, V> = Box<dyn Fn(&mut Scope, K, V) -> Result<()> + Send + Sync>;
+
+/// The steps that get a step's results. They remember nothing, so all tasks share them.
+pub(crate) struct Outlet<K, V> {
+    added: Mutex<Vec<Step<K, V>>>,
+    /// What `added` held at the first record. It is read without a lock.
+    steps: OnceLock<Vec<Step<K, V>>>,
+}
+
+impl<K: Clone, V: Clone> Outlet<K, V> {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self { added: Mutex::default(), steps: OnceLock::new() })
+    }
+
+    pub(crate) fn add(&self, step: impl Fn(&mut Scope, K, V) -> Result<()> + Send + Sync + 'static) {
+        locked(&self.added).push(Box::new(step));
+    }
+
+    #[inline]
+    fn steps(&self) -> &[Step<K, V>] {
+        self.steps.get_or_init(|| std::mem::take(&mut locked(&self.added)))
+    }
+
+    /// Returns whether any step follows.
+    #[inline]
+    pub(crate) fn is_used(&self) -> bool {
+        !self.steps().is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn push(&self, scope: &mut Scope, key: K, value: V) -> Result<()> {
+        let Some((last, others)) = self.steps().split_last() else { return Ok(()) };
+        for step in others {
+            step(scope, key.clone(), value.clone())?;
+        }
+        last(scope, key, value)
+    }
+
+    /// Passes on a result of an operator that holds records back. Such a result is never late.
+    pub(crate) fn push_at(&self, scope: &mut Scope, time: i64, key: K, value: V) -> Result<()> {
+        scope.at(super::Moment { time, seen: time }, |scope| self.push(scope, key, value))
+    }
+}

@@ -1,0 +1,208 @@
+//! An operator's bytes: what its local store has committed, below the changes of the open transaction.
+
+use std::collections::{BTreeMap, btree_map};
+use std::fmt::Display;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::{CacheBudget, RECORD_BYTES_MAX};
+use crate::error::{Error, ErrorKind, Result};
+use crate::key;
+use crate::store::{Entries, KEY_BYTES_MAX, Pair, Store};
+use crate::topic::Codec;
+
+/// The first byte of a key in a store and its changelog.
+pub(crate) mod tag {
+    /// The only entry with this tag counts the commits that have changed the store.
+    pub(crate) const COMMITS: u8 = 0;
+    /// The value of a record's key.
+    pub(crate) const VALUE: u8 = 1;
+    /// Keys by the event time at which they are due.
+    pub(crate) const EVENT_TIMER: u8 = 2;
+    /// Keys by the time of the clock at which they are due.
+    pub(crate) const CLOCK_TIMER: u8 = 3;
+    /// Slices of windows, pages of joins, events that wait for a pattern.
+    pub(crate) const OWN: u8 = 4;
+    /// How far windows have been closed.
+    pub(crate) const PROGRESS: u8 = 5;
+    /// The position in the changelog. It is only in the local store.
+    pub(crate) const POSITION: u8 = 255;
+}
+
+/// Memory that a pending entry takes besides its key and value.
+const PENDING_BYTES: usize = 112;
+
+struct Pending {
+    value: Option<Vec<u8>>,
+    /// Whether the local store may have the key. If not, removing it needs no tombstone.
+    may_be_stored: bool,
+}
+
+pub(crate) struct State {
+    name: String,
+    local: Arc<dyn Store>,
+    pub(super) budget: Arc<CacheBudget>,
+    pending: BTreeMap<Vec<u8>, Pending>,
+    pending_bytes: usize,
+    /// Changes that are never read back before the commit, because a typed cache has them.
+    sealed: Entries,
+    commits: u64,
+    last_serial: u32,
+}
+
+/// Returns how many commits have changed a store.
+pub(super) fn commits(local: &dyn Store) -> Result<u64> {
+    Ok(local.get(&[tag::COMMITS])?.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes))
+}
+
+impl State {
+    pub(super) fn open(name: &str, local: Arc<dyn Store>, budget: Arc<CacheBudget>) -> Result<Self> {
+        let (name, commits) = (name.to_owned(), commits(&*local)?);
+        let (pending, sealed) = Default::default();
+        Ok(Self { name, local, budget, pending, pending_bytes: 0, sealed, commits, last_serial: 0 })
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        match self.pending.get(key) {
+            Some(pending) => Ok(pending.value.clone()),
+            None => self.local.get(key),
+        }
+    }
+
+    /// Sets a key. `is_new` promises that [`get`](Self::get) would not find it.
+    pub(crate) fn put(&mut self, key: Vec<u8>, value: Vec<u8>, is_new: bool) {
+        self.pending_bytes += key.len() + value.len() + PENDING_BYTES;
+        self.pending.entry(key).or_insert(Pending { value: None, may_be_stored: !is_new }).value = Some(value);
+    }
+
+    pub(crate) fn remove(&mut self, key: Vec<u8>) {
+        self.pending_bytes += key.len() + PENDING_BYTES;
+        match self.pending.entry(key) {
+            btree_map::Entry::Occupied(pending) if !pending.get().may_be_stored => drop(pending.remove()),
+            entry => entry.or_insert(Pending { value: None, may_be_stored: true }).value = None,
+        }
+    }
+
+    /// Returns the first `limit` entries from `from` up to `to`, which is left out.
+    pub(crate) fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>> {
+        let mut found = Vec::new();
+        if from >= to {
+            return Ok(found);
+        }
+        let mut pending = self.pending.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to))).peekable();
+        let live = |(key, pending): (&Vec<u8>, &Pending)| pending.value.clone().map(|value| (key.clone(), value));
+        self.local.scan(from, to, &mut |key, value| {
+            let mut is_replaced = false;
+            while found.len() < limit
+                && let Some(next) = pending.next_if(|(changed, _)| changed.as_slice() <= key)
+            {
+                is_replaced = next.0 == key;
+                found.extend(live(next));
+            }
+            if !is_replaced && found.len() < limit {
+                found.push((key.to_vec(), value.to_vec()));
+            }
+            found.len() < limit
+        })?;
+        let missing = limit - found.len();
+        found.extend(pending.filter_map(live).take(missing));
+        Ok(found)
+    }
+
+    /// Removes and returns the first `limit` entries of a queue that are before `later`. The queue has no entry before
+    /// `floor`, which is moved up, so that no scan passes the same tombstones twice. It ends before `end`.
+    pub(crate) fn take_first(
+        &mut self,
+        floor: &mut Vec<u8>,
+        later: &[u8],
+        end: Vec<u8>,
+        limit: usize,
+    ) -> Result<Vec<Pair>> {
+        let first = self.scan(floor, later, limit)?;
+        *floor = match first.get(limit - 1) {
+            Some((last, _)) => last.clone(),
+            None => self.scan(later, &end, 1)?.pop().map_or(end, |(next, _)| next),
+        };
+        first.iter().for_each(|(key, _)| self.remove(key.clone()));
+        Ok(first)
+    }
+
+    /// Returns bytes that no other call returns for this store. Later ones sort after earlier ones.
+    pub(crate) fn next_id(&mut self) -> [u8; 12] {
+        self.last_serial += 1;
+        let mut id = [0; 12];
+        id[..8].copy_from_slice(&self.commits.to_be_bytes());
+        id[8..].copy_from_slice(&self.last_serial.to_be_bytes());
+        id
+    }
+
+    /// Refuses a record's key that is too long for a store.
+    #[inline]
+    pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
+        match key.len() {
+            ..=KEY_BYTES_MAX => Ok(()),
+            bytes => Err(self.error(key, format_args!("the key has {bytes} bytes, and {KEY_BYTES_MAX} is the limit"))),
+        }
+    }
+
+    /// Appends a value's bytes to `into`. `key` is the record's key, for errors.
+    pub(crate) fn encode<V>(&self, codec: Codec<V>, key: &[u8], value: &V, into: &mut Vec<u8>) -> Result<()> {
+        let before = into.len();
+        (codec.encode)(value, into).map_err(|error| self.error(key, format_args!("cannot encode it: {error}")))?;
+        match key.len() + into.len() - before {
+            ..=RECORD_BYTES_MAX => Ok(()),
+            bytes => Err(self.error(
+                key,
+                format_args!(
+                    "it has {bytes} bytes, and {RECORD_BYTES_MAX} is the limit; keep less for one key, or spread it over \
+                     several"
+                ),
+            )),
+        }
+    }
+
+    /// Decodes a stored value. `key` is the record's key, for errors.
+    pub(crate) fn decode<V>(&self, codec: Codec<V>, key: &[u8], bytes: &[u8]) -> Result<V> {
+        (codec.decode)(bytes).map_err(|error| self.undecodable(key, error))
+    }
+
+    pub(crate) fn undecodable(&self, key: &[u8], error: impl Display) -> Error {
+        let remedy = "if its type has changed, give new fields `#[serde(default)]`, or give the step a new name";
+        self.error(key, format_args!("cannot decode it: {error}; {remedy}"))
+    }
+
+    #[cold]
+    fn error(&self, key: &[u8], what: impl Display) -> Error {
+        Error::new(ErrorKind::Step, format!("the state of key {} in store `{}`: {what}", key::shown(key), self.name))
+    }
+
+    /// Adds a change for a key that [`put`](Self::put) and [`remove`](Self::remove) never get.
+    pub(super) fn put_sealed(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.sealed.push(key, value);
+    }
+
+    pub(crate) fn changed_bytes(&self) -> usize {
+        self.pending_bytes
+    }
+
+    /// Takes the changes of the open transaction, with the number of their commit. Returns `None` if there are none.
+    /// The state must not be read until they are in the local store.
+    pub(super) fn take_changes(&mut self) -> Option<(u64, Entries)> {
+        // Without a transaction, a crash can cut the changes off anywhere. In this order, no value refers to an entry
+        // that is missing.
+        let (pending, mut changes) = (std::mem::take(&mut self.pending), std::mem::take(&mut self.sealed));
+        if !pending.is_empty() {
+            let values = std::mem::take(&mut changes);
+            let entries = || pending.iter().map(|(key, pending)| (&key[..], pending.value.as_deref()));
+            let (added, removed) = (entries().filter(|(_, it)| it.is_some()), entries().filter(|(_, it)| it.is_none()));
+            added.chain(values.iter()).chain(removed).for_each(|(key, value)| changes.push(key, value));
+        }
+        self.pending_bytes = 0;
+        if changes.is_empty() {
+            return None;
+        }
+        (self.commits, self.last_serial) = (self.commits + 1, 0);
+        changes.push(&[tag::COMMITS], Some(&self.commits.to_be_bytes()));
+        Some((self.commits, changes))
+    }
+}

@@ -1,0 +1,438 @@
+//! A task that runs: it takes records and time, and returns what a transaction has to write.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use flowstone_client::{Cursor, Partitioner};
+
+use super::injected_bugs::{Bug, is_injected};
+use super::input::{self, Input, Writers};
+use super::scope::{Origin, Outbox};
+use super::shuffle::{self, Mark};
+use super::{
+    CacheBudget, Changelog, Destination, Extent, Fetch, InputRecord, Moment, Raw, Scope, Start, State, StoreRecord,
+    Tick, start,
+};
+use crate::error::{Error, ErrorKind, Result, panic_message};
+use crate::key;
+use crate::layout::{Layout, TaskId};
+use crate::plan::{self, Clock, InputId, OperatorId, TimeSource};
+use crate::store::{Entries, Pair};
+use crate::timestamp::{NO_TIME, millis};
+
+/// Most records of one [`Task::run`], so that the other tasks and the commit get their turn.
+const RUN_RECORDS_MAX: usize = 4096;
+/// Most pieces of due work in one [`Task::run`].
+const RUN_PIECES_MAX: usize = 8;
+/// Records after which the size of the changes is looked at again.
+const LOOK_EVERY: usize = 64;
+/// Time between two marks in a shuffle, in milliseconds. A mark goes to every partition.
+const MARK_EVERY: i64 = 1000;
+
+/// What one task adds to a transaction.
+pub(crate) struct Commit {
+    pub(crate) outbox: Outbox,
+    /// For each of [`Task::changelogs`]; it may be empty.
+    pub(crate) changes: Vec<Entries>,
+    /// For the task's partition of `APP.tasks`.
+    pub(crate) ledger: Vec<Pair>,
+    /// For each of [`Task::inputs`]. They belong into the transaction even if they have not moved, because the group
+    /// refuses them from a member that has lost the task. Nothing else stops such a member from writing state.
+    pub(crate) positions: Vec<Cursor>,
+}
+
+/// How soon a task should commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Urgency {
+    Nothing,
+    /// Only positions have moved, past markers.
+    Sometime,
+    Soon,
+}
+
+/// A shuffle that needs the time of one of the task's inputs.
+struct Marked {
+    shuffle: InputId,
+    /// The input, with its longest delay on the way to the shuffle.
+    clock: Clock,
+    sent: i64,
+}
+
+/// After an error, a task can only be dropped or turned into its changelogs.
+pub(crate) struct Task {
+    id: TaskId,
+    scope: Scope,
+    inputs: Vec<Input>,
+    changelogs: Vec<Changelog>,
+    /// Whether equal keys of several inputs must meet here.
+    is_meeting: bool,
+    marked: Vec<Marked>,
+    marked_at: i64,
+    /// Whether a step has run since the last commit.
+    has_changes: bool,
+    /// Size of the records since the last commit. It stands for what they have added to typed values.
+    taken_bytes: usize,
+    late: u64,
+}
+
+impl Task {
+    /// Starts a task whose changelogs have been read to their ends.
+    pub(crate) fn start(
+        layout: &Arc<Layout>,
+        id: TaskId,
+        mut changelogs: Vec<Changelog>,
+        start: &Start,
+        budget: &Arc<CacheBudget>,
+        now: i64,
+    ) -> Result<Self> {
+        let (plan, stage) = (&layout.plan, &layout.stages[id.stage]);
+        let mut scope = Scope::new(layout.clone(), id.number, now);
+        let (mut inputs, mut late) = (Vec::new(), 0);
+        for (&input, facts) in stage.inputs.iter().zip(&start.inputs) {
+            let record = start.ledger.inputs.get(&plan.inputs[input].topic);
+            let position = start::position(layout, (input, id.number), *facts, record)?;
+            scope.times[input] = record.map_or(NO_TIME, |record| record.time);
+            late += record.map_or(0, |record| record.late);
+            inputs.push(Input::new(input, position, facts.extent, Writers::new(layout, input, record), now));
+        }
+        for &operator in &stage.operators {
+            let changelog = changelogs.iter_mut().find(|changelog| changelog.operator == operator);
+            let state = plan.operators[operator].store.as_ref().zip(changelog).map(|(store, changelog)| {
+                changelog.flush()?;
+                start::check_store(plan, changelog, &store.name, &start.ledger)?;
+                State::open(&store.name, changelog.local().clone(), budget.clone())
+            });
+            scope.operators[operator] = Some((plan.operators[operator].open)(state.transpose()?)?);
+        }
+        let (is_meeting, marked) = (stage.inputs.len() > 1, marked(layout, &stage.inputs));
+        let (marked_at, has_changes, taken_bytes) = (now - MARK_EVERY, false, 0);
+        Ok(Self { id, scope, inputs, changelogs, is_meeting, marked, marked_at, has_changes, taken_bytes, late })
+    }
+
+    /// Drops all that is not committed.
+    pub(crate) fn into_changelogs(self) -> Vec<Changelog> {
+        self.changelogs
+    }
+
+    pub(crate) fn changelogs(&self) -> &[Changelog] {
+        &self.changelogs
+    }
+
+    /// Returns the inputs, in the order of their stage. Reading begins at their positions.
+    pub(crate) fn inputs(&self) -> &[Input] {
+        &self.inputs
+    }
+
+    /// Returns the earliest time of the inputs on which a step depends.
+    pub(crate) fn time(&self) -> Option<i64> {
+        let timed = self.inputs.iter().filter(|input| self.scope.layout.plan.inputs[input.id].is_timed);
+        timed.map(|input| self.scope.times[input.id]).min().filter(|time| *time > NO_TIME)
+    }
+
+    /// Returns how many records have come too late, up to the last commit.
+    pub(crate) fn late(&self) -> u64 {
+        self.late
+    }
+
+    /// Queues the next records of the input with this index.
+    pub(crate) fn feed(&mut self, index: usize, fetch: Fetch, now: i64) {
+        self.inputs[index].push(fetch, now);
+    }
+
+    /// Takes the extent that an input's leader has reported for a question from `asked_at`.
+    ///
+    /// The time of a quiet partition follows the clock. Silence alone is no proof of that: the broker may be away.
+    pub(crate) fn know_extent(&mut self, index: usize, extent: Extent, asked_at: i64) {
+        let (input, plan) = (&mut self.inputs[index], &self.scope.layout.plan);
+        input.know_end(extent.stable_end);
+        if let Some(quiet_since) = plan.settings.quiet_after.map(|time| asked_at - millis(time))
+            && input.active_at <= quiet_since
+            && input.position().offset >= extent.end
+            && self.scope.calls.values == 0
+            && !plan.inputs[input.id].is_shuffle()
+        {
+            self.scope.times[input.id] = self.scope.times[input.id].max(quiet_since);
+        }
+    }
+
+    /// Does a bounded piece of work, and returns whether there was any. It does none once the changes have `bytes_max`.
+    /// `context` is woken when an async call finishes.
+    pub(crate) fn run(&mut self, now: i64, bytes_max: usize, context: &mut Context<'_>) -> Result<bool> {
+        self.guarded(now, |task| {
+            let calls = task.scope.calls.values;
+            task.poll_calls(context)?;
+            let mut has_worked = task.scope.calls.values < calls;
+            has_worked |= task.take_records(bytes_max)? > 0;
+            has_worked |= task.tick(bytes_max)? > 0;
+            Ok(has_worked)
+        })
+    }
+
+    /// Runs steps, and turns a panic into an error.
+    fn guarded<T>(&mut self, now: i64, work: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        self.scope.now = self.scope.now.max(now);
+        catch_unwind(AssertUnwindSafe(|| work(self))).unwrap_or_else(|panic| {
+            let (step, place) = (&self.scope.layout.plan.steps[self.scope.step], self.scope.place());
+            Err(Error::new(ErrorKind::Step, format!("{step} panicked on {place}: {}", panic_message(&*panic))))
+        })
+    }
+
+    fn operators(&self) -> Vec<OperatorId> {
+        self.scope.layout.stages[self.id.stage].operators.clone()
+    }
+
+    fn poll_calls(&mut self, context: &mut Context<'_>) -> Result<()> {
+        if self.scope.calls.values > 0 {
+            for id in self.operators() {
+                self.scope.with_any(id, |operator, scope| operator.poll_calls(scope, context))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the index of the input whose record is oldest, and the time up to which it stays so. Returns `None` if
+    /// there is no record, or if the broker has one that may be older.
+    fn oldest_input(&self) -> Option<(usize, (i64, usize))> {
+        if self.inputs.iter().any(Input::is_awaited) {
+            return None;
+        }
+        let plan = &self.scope.layout.plan;
+        let (mut first, mut second) = (None, (i64::MAX, usize::MAX));
+        for (index, input) in self.inputs.iter().enumerate() {
+            let Some(head) = input.head().map(|raw| (time_of(&plan.inputs[input.id], raw), index)) else { continue };
+            second = second.min(first.map_or(second, |first| head.max(first)));
+            first = Some(first.map_or(head, |first| head.min(first)));
+        }
+        first.map(|(_, index)| (index, second))
+    }
+
+    /// Passes queued records to their steps, and returns how many.
+    fn take_records(&mut self, bytes_max: usize) -> Result<usize> {
+        let (layout, mut taken) = (self.scope.layout.clone(), 0);
+        while taken < RUN_RECORDS_MAX
+            && self.scope.calls.full_steps == 0
+            && self.changed_bytes() < bytes_max
+            && let Some((index, until)) = self.oldest_input()
+            && let Some(records) = self.inputs[index].front().map(|fetch| fetch.records.clone())
+        {
+            let (id, first) = (self.inputs[index].id, self.inputs[index].next);
+            let input = &layout.plan.inputs[id];
+            self.scope.origin = Some(Origin { input: id, records: records.clone(), index: first });
+            let mut next = first;
+            while next < first + LOOK_EVERY
+                && self.scope.calls.full_steps == 0
+                && let Some(raw) = records.raw(next).filter(|raw| (time_of(input, *raw), index) <= until)
+            {
+                if let Some(origin) = &mut self.scope.origin {
+                    origin.index = next;
+                }
+                self.take_record(index, input, raw)?;
+                next += 1;
+            }
+            self.inputs[index].advance_to(next);
+            taken += next - first;
+        }
+        self.scope.origin = None;
+        Ok(taken)
+    }
+
+    #[inline]
+    fn take_record(&mut self, index: usize, plan: &plan::Input, raw: Raw<'_>) -> Result<()> {
+        let (input, scope) = (&mut self.inputs[index], &mut self.scope);
+        if plan.is_shuffle()
+            && let Some(mark) = Mark::decode(raw)
+        {
+            scope.times[input.id] = scope.times[input.id].max(input.writers.take(&mark));
+            return Ok(());
+        }
+        (self.has_changes, self.taken_bytes) = (true, self.taken_bytes + input::size(raw));
+        if !self.changelogs.is_empty() {
+            input.keys.see(raw.key);
+        }
+        scope.step = plan.step;
+        if self.is_meeting && !plan.is_shuffle() {
+            let wanted =
+                raw.key.map(|key| (key, Partitioner::partition_for_key(key, scope.layout.partitions[input.id])));
+            if let Some((key, wanted)) = wanted.filter(|(_, wanted)| *wanted != scope.number) {
+                return scope.reject(format_args!(
+                    "its key {} belongs into partition {wanted}, where its partners are; its producer does not partition \
+                     by murmur2, so read this topic through `.shuffle()`",
+                    key::shown(key)
+                ));
+            }
+        }
+        let decode = |scope: &mut Scope| plan.decoders.iter().try_for_each(|decoder| decoder(scope, raw));
+        if plan.time == TimeSource::RecordTimestamp && plan.is_timed {
+            return scope.stamped(input.id, raw.timestamp, decode);
+        }
+        let time = raw.timestamp.clamp(NO_TIME, i64::MAX / 2);
+        scope.moment = Moment { time, seen: time };
+        decode(scope)
+    }
+
+    /// Gives the operators their time, and returns how many pieces of work they did.
+    fn tick(&mut self, bytes_max: usize) -> Result<usize> {
+        let mut pieces = 0;
+        while pieces < RUN_PIECES_MAX
+            && self.changed_bytes() < bytes_max
+            && let Some((id, tick)) = self.first_due()
+        {
+            let written = self.changed_bytes();
+            self.scope.with_any(id, |operator, scope| operator.tick(scope, tick))?;
+            self.has_changes |= self.changed_bytes() != written || self.scope.calls.values > 0;
+            pieces += 1;
+        }
+        Ok(pieces)
+    }
+
+    /// Returns the first operator that has work. None has while async calls hold values that may be older than its time.
+    fn first_due(&mut self) -> Option<(OperatorId, Tick)> {
+        if self.scope.calls.values > 0 {
+            return None;
+        }
+        let (layout, scope) = (self.scope.layout.clone(), &mut self.scope);
+        for input in self.inputs.iter().filter(|input| layout.plan.inputs[input.id].time == TimeSource::Processing) {
+            scope.times[input.id] = scope.times[input.id].max(scope.now);
+        }
+        layout.stages[self.id.stage].operators.iter().find_map(|&id| {
+            let time = layout.plan.operators[id].clocks.iter().map(|clock| scope.time_of(*clock)).min()?;
+            let tick = Tick { time, now: scope.now };
+            scope.operators[id].as_mut()?.is_due(tick).then_some((id, tick))
+        })
+    }
+
+    /// Returns about how much memory waits for the commit.
+    pub(crate) fn changed_bytes(&self) -> usize {
+        let operators = self.scope.operators.iter().flatten().map(|operator| operator.changed_bytes());
+        operators.sum::<usize>() + self.scope.outbox.bytes() + self.taken_bytes
+    }
+
+    pub(crate) fn urgency(&self, now: i64) -> Urgency {
+        if self.has_changes || now >= self.marked_at + MARK_EVERY && self.has_new_time() {
+            Urgency::Soon
+        } else if self.inputs.iter().any(|input| input.position().offset != input.committed.offset) {
+            Urgency::Sometime
+        } else {
+            Urgency::Nothing
+        }
+    }
+
+    /// Returns whether a shuffle has not been told the task's time.
+    pub(crate) fn has_new_time(&self) -> bool {
+        self.marked.iter().any(|marked| self.scope.time_of(marked.clock) > marked.sent)
+    }
+
+    /// Makes the next commit send the task's time, however recent the last one was.
+    pub(crate) fn hurry_time(&mut self) {
+        self.marked_at = i64::MIN / 2;
+    }
+
+    /// Waits for the async calls, and returns what the transaction has to write. The task must get no other call until
+    /// [`committed`](Self::committed).
+    pub(crate) fn poll_seal(&mut self, now: i64, context: &mut Context<'_>) -> Poll<Result<Commit>> {
+        let sealed = self.guarded(now, |task| {
+            task.poll_calls(context)?;
+            for id in task.operators() {
+                if task.scope.calls.values > 0 {
+                    return Ok(None);
+                }
+                task.scope.with_any(id, |operator, scope| operator.before_commit(scope))?;
+                task.poll_calls(context)?;
+            }
+            if task.scope.calls.values > 0 {
+                return Ok(None);
+            }
+            task.mark();
+            task.seal().map(Some)
+        });
+        sealed.transpose().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Sends the task's time into the shuffles, unless an operator still has results for an earlier time.
+    fn mark(&mut self) {
+        if self.scope.now < self.marked_at + MARK_EVERY || self.first_due().is_some() {
+            return;
+        }
+        let (layout, scope) = (self.scope.layout.clone(), &mut self.scope);
+        for marked in &mut self.marked {
+            let (input, time) = (marked.clock.input, scope.time_of(marked.clock));
+            if time > marked.sent {
+                let (partition, partitions) = (self.id.number as usize, layout.partitions[input] as usize);
+                let mark =
+                    Mark { input: layout.plan.inputs[input].topic.clone(), partition, partitions, time }.encode();
+                for partition in 0..layout.partitions[marked.shuffle] {
+                    scope.outbox.push(Destination::Shuffle { topic: marked.shuffle, partition }, &[], Some(&mark));
+                }
+                (marked.sent, self.marked_at) = (time, scope.now);
+            }
+        }
+    }
+
+    fn seal(&mut self) -> Result<Commit> {
+        let layout = self.scope.layout.clone();
+        let (mut changes, mut ledger) = (Vec::new(), Vec::new());
+        for changelog in &self.changelogs {
+            let sealed = self.scope.with_any(changelog.operator, |operator, _| {
+                operator.seal().map(|state| state.and_then(State::take_changes))
+            })?;
+            let (commits, entries) = sealed.unwrap_or_default();
+            if let Some(store) = layout.plan.operators[changelog.operator].store.as_ref().filter(|_| commits > 0) {
+                ledger.push(StoreRecord { commits: Some(commits) }.encode(&store.name));
+            }
+            if is_injected(Bug::StateBeforeCommit) {
+                changelog.local().write(&entries)?;
+            }
+            changes.push(entries);
+        }
+        self.late += std::mem::take(&mut self.scope.late);
+        for (index, input) in self.inputs.iter().enumerate() {
+            let (topic, Cursor { offset, leader_epoch }) = (&layout.plan.inputs[input.id].topic, input.position());
+            let record = InputRecord {
+                topic_id: layout.topic_id(topic).to_owned(),
+                offset,
+                leader_epoch,
+                time: self.scope.times[input.id],
+                writers: input.writers.0.clone(),
+                late: if index == 0 { self.late } else { 0 },
+                hot_key: input.keys.hot.clone(),
+            };
+            ledger.push(record.encode(topic));
+        }
+        let positions = self.inputs.iter().map(Input::position).collect();
+        Ok(Commit { outbox: std::mem::take(&mut self.scope.outbox), changes, ledger, positions })
+    }
+
+    /// Stores the changes of a committed transaction. `last_offsets` has the offset of the last record that went into
+    /// each changelog, if there was one and it is known.
+    pub(crate) fn committed(&mut self, commit: Commit, last_offsets: &[Option<i64>]) -> Result<()> {
+        drop(commit.outbox);
+        for ((changelog, changes), last) in self.changelogs.iter_mut().zip(commit.changes).zip(last_offsets) {
+            if !changes.is_empty() {
+                changelog.committed(changes, *last)?;
+            }
+        }
+        self.inputs.iter_mut().zip(commit.positions).for_each(|(input, position)| input.committed = position);
+        (self.has_changes, self.taken_bytes) = (false, 0);
+        Ok(())
+    }
+}
+
+/// Returns the time by which a record takes its turn.
+#[inline]
+fn time_of(input: &plan::Input, raw: Raw<'_>) -> i64 {
+    if input.is_shuffle() { shuffle::time(raw) } else { raw.timestamp }
+}
+
+/// Returns the shuffles that need the time of one of `inputs`.
+fn marked(layout: &Layout, inputs: &[InputId]) -> Vec<Marked> {
+    let mut marked = Vec::new();
+    for (shuffle, plan) in layout.plan.inputs.iter().enumerate().filter(|(_, input)| input.is_timed) {
+        let TimeSource::Writers(clocks) = &plan.time else { continue };
+        for &input in inputs {
+            let slowest = clocks.iter().filter(|clock| clock.input == input).max_by_key(|clock| clock.delay);
+            marked.extend(slowest.map(|&clock| Marked { shuffle, clock, sent: NO_TIME }));
+        }
+    }
+    marked
+}

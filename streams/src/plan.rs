@@ -1,0 +1,290 @@
+//! What an app does, with the types of its records erased: the topics that it reads and writes, and its operators.
+
+use std::any::{Any, TypeId};
+use std::collections::BTreeSet;
+use std::panic::Location;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::engine::{Operator, Raw, Scope, State};
+use crate::error::{BoxError, Error, ErrorKind, Result};
+
+/// Index in [`Plan::inputs`].
+pub(crate) type InputId = usize;
+/// Index in [`Plan::operators`]. An operator's id is above those of all operators before it in the flow of records.
+pub(crate) type OperatorId = usize;
+/// Index in [`Plan::outputs`].
+pub(crate) type OutputId = usize;
+/// Index in [`Plan::steps`].
+pub(crate) type StepId = usize;
+
+const TOPIC_NAME_MAX: usize = 249;
+const MEMORY_MIN: usize = 16 << 20;
+
+#[derive(Default)]
+pub(crate) struct Plan {
+    pub(crate) name: String,
+    pub(crate) settings: Settings,
+    pub(crate) inputs: Vec<Input>,
+    pub(crate) operators: Vec<OperatorPlan>,
+    /// Topics that `to` writes.
+    pub(crate) outputs: Vec<String>,
+    /// Names of the steps, for errors.
+    pub(crate) steps: Vec<String>,
+    /// Sets of inputs whose equal keys must meet in one task.
+    pub(crate) meetings: Vec<Vec<InputId>>,
+    pub(crate) copies: Vec<WholeCopy>,
+    /// Name and topic of each sink.
+    pub(crate) sinks: Vec<(String, String)>,
+    /// Whether a step makes async calls.
+    pub(crate) has_calls: bool,
+    /// What is wrong with the program. It is reported at the start, so that no step has to return an error.
+    pub(crate) mistakes: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    ExactlyOnce,
+    AtLeastOnce,
+    AtMostOnce,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) delivery: Delivery,
+    pub(crate) commit_every: Duration,
+    pub(crate) quiet_after: Option<Duration>,
+    pub(crate) session_timeout: Duration,
+    pub(crate) call_timeout: Duration,
+    pub(crate) standbys: u16,
+    pub(crate) workers: Option<usize>,
+    pub(crate) memory_bytes: usize,
+    pub(crate) state_dir: Option<PathBuf>,
+    pub(crate) dead_letters: Option<String>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            delivery: Delivery::ExactlyOnce,
+            commit_every: Duration::from_millis(100),
+            quiet_after: Some(Duration::from_secs(10)),
+            session_timeout: Duration::from_secs(10),
+            call_timeout: Duration::from_secs(30),
+            standbys: 0,
+            workers: None,
+            memory_bytes: 256 << 20,
+            state_dir: None,
+            dead_letters: None,
+        }
+    }
+}
+
+/// Decodes a record, and passes it to the first steps.
+pub(crate) type Decoder = Box<dyn Fn(&mut Scope, Raw<'_>) -> Result<()> + Send + Sync>;
+
+/// A topic that tasks read: a source or a shuffle.
+pub(crate) struct Input {
+    pub(crate) topic: String,
+    /// The step that decodes its records.
+    pub(crate) step: StepId,
+    pub(crate) decoders: Vec<Decoder>,
+    pub(crate) time: TimeSource,
+    /// Whether a step depends on this input's time.
+    pub(crate) is_timed: bool,
+    pub(crate) is_table: bool,
+}
+
+/// Where the time of an input comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TimeSource {
+    RecordTimestamp,
+    /// A step `event_time` sets it.
+    Event,
+    /// The worker's clock.
+    Processing,
+    /// The input is a shuffle. Its time is the earliest that its writers have sent.
+    Writers(Vec<Clock>),
+}
+
+/// The time of an input, as a later step sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Clock {
+    pub(crate) input: InputId,
+    /// How far the results of the steps in between can lie behind the input's time, in milliseconds.
+    pub(crate) delay: i64,
+    /// Whether the records have passed `event_time` or `processing_time`.
+    pub(crate) is_assigned: bool,
+}
+
+/// Creates an operator for one task. It gets a [`State`] if its plan has a store.
+pub(crate) type Opener = Box<dyn Fn(Option<State>) -> Result<Box<dyn Operator>> + Send + Sync>;
+
+/// A step that remembers something. Each task that reads one of its `feeds` has an instance of it.
+pub(crate) struct OperatorPlan {
+    pub(crate) step: StepId,
+    pub(crate) feeds: Vec<InputId>,
+    /// Empty if the operator does not depend on time.
+    pub(crate) clocks: Vec<Clock>,
+    pub(crate) store: Option<StorePlan>,
+    pub(crate) open: Opener,
+}
+
+/// Decodes a key's stored value for a query.
+pub(crate) type Query = Box<dyn Fn(&[u8]) -> Result<Option<Box<dyn Any>>, BoxError> + Send + Sync>;
+
+pub(crate) struct StorePlan {
+    pub(crate) name: String,
+    /// What the store holds, with all settings that give its entries their meaning.
+    pub(crate) kind: String,
+    pub(crate) key_name: String,
+    pub(crate) key_type: TypeId,
+    pub(crate) query: Option<Query>,
+}
+
+/// Applies a record to a copy, and returns by how many bytes the copy has grown. The error says why it is refused.
+pub(crate) type Applier = Box<dyn Fn(Raw<'_>) -> Result<isize, String> + Send + Sync>;
+
+/// A table that each process has whole.
+pub(crate) struct WholeCopy {
+    pub(crate) topic: String,
+    pub(crate) apply: Applier,
+}
+
+impl Input {
+    pub(crate) fn is_shuffle(&self) -> bool {
+        matches!(self.time, TimeSource::Writers(_))
+    }
+}
+
+impl Plan {
+    /// Adds a step that is named by its place in the caller's program.
+    #[track_caller]
+    pub(crate) fn step(&mut self, what: &str) -> StepId {
+        let at = Location::caller();
+        self.steps.push(format!("`{what}` at {}:{}", at.file(), at.line()));
+        self.steps.len() - 1
+    }
+
+    /// Returns the input for a topic of the user. Several steps may read one topic.
+    pub(crate) fn source(&mut self, topic: &str, step: StepId) -> InputId {
+        let known = self.inputs.iter().position(|input| input.topic == topic);
+        known.unwrap_or_else(|| self.input(topic.to_owned(), step, TimeSource::RecordTimestamp))
+    }
+
+    pub(crate) fn input(&mut self, topic: String, step: StepId, time: TimeSource) -> InputId {
+        self.inputs.push(Input { topic, step, decoders: Vec::new(), time, is_timed: false, is_table: false });
+        self.inputs.len() - 1
+    }
+
+    pub(crate) fn output(&mut self, topic: &str) -> OutputId {
+        self.outputs.iter().position(|known| known == topic).unwrap_or_else(|| {
+            self.outputs.push(topic.to_owned());
+            self.outputs.len() - 1
+        })
+    }
+
+    pub(crate) fn stores(&self) -> impl Iterator<Item = (OperatorId, &StorePlan)> {
+        self.operators.iter().enumerate().filter_map(|(id, operator)| Some((id, operator.store.as_ref()?)))
+    }
+
+    /// Returns the topics of the user that the app reads.
+    pub(crate) fn topics_read(&self) -> impl Iterator<Item = &str> {
+        let sources = self.inputs.iter().filter(|input| !input.is_shuffle()).map(|input| &*input.topic);
+        let others = self.copies.iter().map(|copy| &*copy.topic).chain(self.sinks.iter().map(|(_, topic)| &**topic));
+        sources.chain(others).collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// Returns the topics of the user that the app writes.
+    pub(crate) fn topics_written(&self) -> impl Iterator<Item = &str> {
+        self.outputs.iter().chain(&self.settings.dead_letters).map(String::as_str)
+    }
+
+    pub(crate) fn changelog_topic(&self, store: &StorePlan) -> String {
+        format!("{}.{}.changelog", self.name, store.name)
+    }
+
+    /// Finds the inputs whose time matters, and checks the program.
+    pub(crate) fn finish(mut self) -> Result<Self> {
+        let mut clocks: Vec<Clock> = self.operators.iter().flat_map(|operator| operator.clocks.clone()).collect();
+        while let Some(clock) = clocks.pop() {
+            let input = &mut self.inputs[clock.input];
+            let was_timed = std::mem::replace(&mut input.is_timed, true);
+            match &input.time {
+                TimeSource::Writers(writers) if !was_timed => clocks.extend(writers),
+                TimeSource::Event | TimeSource::Processing if !clock.is_assigned => self.mistakes.push(format!(
+                    "one branch of `{}` sets its time, and another uses its records' timestamps; a source has one \
+                     time, so call `event_time` or `processing_time` before it branches",
+                    input.topic
+                )),
+                _ => {}
+            }
+        }
+        self.check_names();
+        self.check_settings();
+        match self.mistakes.first() {
+            Some(mistake) => Err(Error::new(ErrorKind::Definition, format!("app `{}`: {mistake}", self.name))),
+            None => Ok(self),
+        }
+    }
+
+    fn check_names(&mut self) {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+        let mut mistakes = Vec::new();
+        if self.name.is_empty() || !self.name.chars().all(is_plain) || self.name.starts_with("__") {
+            let rule =
+                "its name may have only letters, digits, `-` and `_`, because its topics begin with it and a dot";
+            mistakes.push(rule.to_owned());
+        }
+        let stores = self.stores().map(|(_, store)| ("steps", &store.name, self.changelog_topic(store)));
+        let sinks = self.sinks.iter().map(|(name, _)| ("sinks", name, sink_group(&self.name, name)));
+        let shuffles = self.inputs.iter().filter(|input| input.is_shuffle());
+        let shuffles = shuffles.map(|input| ("shuffles", &input.topic, input.topic.clone()));
+        let mut seen = BTreeSet::new();
+        for (what, name, whole) in stores.chain(sinks).chain(shuffles) {
+            if name.is_empty() || whole.len() > TOPIC_NAME_MAX || !name.chars().all(|c| is_plain(c) || c == '.') {
+                mistakes.push(format!(
+                    "`{name}` cannot be a part of a topic's name: use letters, digits, `.`, `-` and `_`, and at most \
+                     {TOPIC_NAME_MAX} with the app's name"
+                ));
+            } else if !seen.insert(whole) {
+                let hint = if what == "shuffles" { "call `named` before one of them" } else { "rename one" };
+                mistakes.push(format!("two {what} are named `{name}`; {hint}"));
+            }
+        }
+        if self.inputs.is_empty() && self.sinks.is_empty() {
+            mistakes.push("it reads no topic; call `stream`, `table` or `sink`".to_owned());
+        }
+        self.mistakes.extend(mistakes);
+    }
+
+    fn check_settings(&mut self) {
+        let Settings { commit_every, workers, memory_bytes, dead_letters, .. } = &self.settings;
+        let is_read = |topic: &String| self.topics_read().any(|read| read == topic);
+        let rules = [
+            (commit_every.is_zero(), "`commit_every` must be longer than zero"),
+            (workers.is_some_and(|workers| !(1..=1024).contains(&workers)), "`workers` must be 1 to 1024"),
+            (*memory_bytes < MEMORY_MIN, "`memory` must be at least 16 MiB; it is given in bytes"),
+            (
+                dead_letters.as_ref().is_some_and(is_read),
+                "it reads its own dead letters, which would go round for ever",
+            ),
+        ];
+        self.mistakes.extend(rules.into_iter().filter(|(is_broken, _)| *is_broken).map(|(_, rule)| rule.to_owned()));
+    }
+}
+
+/// Returns the topic with the positions and times of an app's tasks.
+pub(crate) fn tasks_topic(app: &str) -> String {
+    format!("{app}.tasks")
+}
+
+/// Returns the topic with an app's description.
+pub(crate) fn manifest_topic(app: &str) -> String {
+    format!("{app}.manifest")
+}
+
+/// Returns the consumer group of a sink.
+pub(crate) fn sink_group(app: &str, sink: &str) -> String {
+    format!("{app}.{sink}")
+}

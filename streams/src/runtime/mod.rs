@@ -1,0 +1,27 @@
+//! Runs an app against a cluster.
+//!
+//! - The `supervisor` is a task of Tokio. It holds the membership of the group, and tells each worker which tasks to run
+//!   and which to follow.
+//! - A `worker` is a thread with one reader and one producer. It runs its tasks, and commits them together.
+//! - Each `sink`, and the `copies` of whole tables, are tasks of Tokio that need no worker.
+
+mod board;
+mod commit;
+mod copies;
+mod denial;
+pub(crate) mod lookups;
+mod orders;
+mod prepare;
+mod running;
+mod session;
+mod shares;
+mod sink;
+mod slot;
+mod supervisor;
+mod worker;
+
+pub use board::{TaskState, TaskStatus};
+pub use running::{Found, Running};
+pub(crate) use running::{find_store, stored_value};
+pub(crate) use sink::{SinkRunner, sink_runner};
+pub(crate) use supervisor::start;

@@ -1,0 +1,122 @@
+//! Makes a cluster ready for an app: checks its topics and its manifest, and creates its internal topics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_client::{AlterTopic, Client, ErrorCode, NewTopic, Record};
+
+use super::lookups::newest_records;
+use crate::engine::OwnedRecord;
+use crate::error::{Error, ErrorKind, Result};
+use crate::layout::{Existing, Layout, Purpose};
+use crate::manifest::Manifest;
+use crate::plan::{Plan, manifest_topic};
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns `None` if there is no such topic.
+pub(super) async fn existing(client: &Client, topic: &str) -> Result<Option<Existing>> {
+    let found =
+        async { Ok(Existing { id: client.topic_id(topic).await?, partitions: client.partition_count(topic).await? }) };
+    match found.await {
+        Err::<_, flowstone_client::Error>(error) if error.is_not_found() => Ok(None),
+        found => Ok(Some(found?)),
+    }
+}
+
+pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
+    let mut topics = sources(client, plan).await?;
+    let internal = Layout::new(plan.clone(), topics.clone(), 0)?.internal_topics();
+    for (topic, ..) in &internal {
+        topics.extend(existing(client, topic).await?.map(|found| (topic.clone(), found)));
+    }
+    let layout = Layout::new(plan.clone(), topics.clone(), 0)?;
+    // The manifest names a topic before that exists, so that a reset finds them all.
+    let generation = update_manifest(client, &layout).await?;
+    let wanted = layout.internal_topics();
+    let made = wanted.iter().map(|(topic, purpose, partitions)| ensure(client, topic, *purpose, *partitions));
+    let made = futures::future::try_join_all(made).await?;
+    topics.extend(wanted.into_iter().map(|(topic, ..)| topic).zip(made));
+    Ok(Arc::new(Layout::new(plan.clone(), topics, generation)?))
+}
+
+/// Checks that all topics of the user exist, and returns those that tasks read.
+async fn sources(client: &Client, plan: &Plan) -> Result<BTreeMap<String, Existing>> {
+    let (mut sources, mut missing) = (BTreeMap::new(), Vec::new());
+    for topic in plan.topics_read().chain(plan.topics_written()).collect::<BTreeSet<_>>() {
+        match existing(client, topic).await? {
+            Some(found) if plan.inputs.iter().any(|input| input.topic == topic) => {
+                sources.insert(topic.to_owned(), found);
+            }
+            Some(_) => {}
+            None => missing.push(topic),
+        }
+    }
+    if missing.is_empty() {
+        return Ok(sources);
+    }
+    let commands: String =
+        missing.iter().map(|topic| format!("\n  flowstone topic create {}", quoted(topic))).collect();
+    let message = format!("app `{}` needs topics that do not exist. Create them:{commands}", plan.name);
+    Err(Error::new(ErrorKind::Setup, message))
+}
+
+/// Returns a word as a shell needs it.
+pub(super) fn quoted(word: &str) -> String {
+    match !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+/// Compares the app with its manifest, and adds what is new. Returns the generation.
+async fn update_manifest(client: &Client, layout: &Layout) -> Result<u64> {
+    let topic = manifest_topic(&layout.plan.name);
+    ensure(client, &topic, Purpose::Tasks, 1).await?;
+    let stored = Manifest::of(newest_records(client, &topic, 0).await?.iter().map(OwnedRecord::raw))?;
+    let records = stored.with(layout)?.records_since(&stored);
+    if !records.is_empty() {
+        let producer = client.producer().build().await?;
+        for (key, value) in records {
+            producer.send(Record::to(&topic).partition(0).key(key).value(value)).await?;
+        }
+        producer.close(WRITE_TIMEOUT).await?;
+    }
+    Ok(stored.generation)
+}
+
+/// Creates an internal topic if it is missing. Another process may do the same at this moment.
+async fn ensure(client: &Client, topic: &str, purpose: Purpose, partitions: i32) -> Result<Existing> {
+    let changed = match existing(client, topic).await? {
+        None => client.admin().create_topic(new_topic(topic, purpose).partitions(partitions)).await.map(drop),
+        Some(found) if found.partitions < partitions && purpose == Purpose::Tasks => {
+            client.admin().alter_topic(AlterTopic::new(topic).partitions(partitions)).await.map(drop)
+        }
+        Some(found) => return Ok(found),
+    };
+    match changed {
+        Err(error) if matches!(error.code(), ErrorCode::TopicAlreadyExists | ErrorCode::InvalidPartitions) => {
+            existing(client, topic).await?.ok_or_else(|| error.into())
+        }
+        Err(error) => Err(error.into()),
+        Ok(()) => Ok(Existing { id: client.topic_id(topic).await?, partitions }),
+    }
+}
+
+/// Sets what correctness needs, whatever the cluster's defaults are.
+fn new_topic(name: &str, purpose: Purpose) -> NewTopic {
+    // Only closed segments are compacted or trimmed. A task reads its partition of `APP.tasks` whole at each start.
+    let (policy, segment_bytes) = match purpose {
+        Purpose::Shuffle => ("delete", 64 << 20),
+        Purpose::Changelog => ("compact", 64 << 20),
+        Purpose::Tasks => ("compact", 1 << 20),
+    };
+    NewTopic::new(name)
+        .config("cleanup.policy", policy)
+        .config("segment.bytes", segment_bytes.to_string())
+        .config("flowstone.flush", "quorum")
+        .config("retention.ms", "-1")
+        .config("retention.bytes", "-1")
+        .config("max.message.bytes", "1048588")
+}

@@ -1,0 +1,197 @@
+//! Feeds a [`Sink`] from its topic, as a member of the sink's own consumer group.
+
+use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_client::{Client, GroupConsumer, Position, Producer, RecordBatch, RecordRef};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+
+use super::commit::dead_letter;
+use crate::api::{Row, Sink};
+use crate::engine::OwnedRecord;
+use crate::error::{BoxError, Error, ErrorKind, Result, panic_message};
+use crate::key::{self, Key};
+use crate::plan::{Plan, sink_group};
+use crate::timestamp::Timestamp;
+use crate::topic::{Topic, Value};
+
+const ROWS_MAX: usize = 1000;
+const PREFETCH_BYTES: usize = 1 << 20;
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs a sink until the receiver has `true`.
+pub(crate) type SinkRunner =
+    Box<dyn FnOnce(Client, Arc<Plan>, watch::Receiver<bool>) -> BoxFuture<'static, Result<()>> + Send>;
+
+pub(crate) fn sink_runner<K: Key, V: Value + Sync, S: Sink<K, V>>(
+    name: &str,
+    topic: Topic<K, V>,
+    sink: S,
+) -> SinkRunner {
+    let name = name.to_owned();
+    Box::new(move |client, plan, stop| {
+        let (placed, retry_after) = (BTreeSet::new(), RETRY_FIRST);
+        let feeder = Feeder { client, plan, name: name.clone(), topic, sink, placed, retry_after, letters: None };
+        Box::pin(AssertUnwindSafe(feeder.run(stop)).catch_unwind().map(move |ended| {
+            ended.unwrap_or_else(|panic| {
+                Err(Error::new(ErrorKind::Step, format!("sink `{name}` panicked: {}", panic_message(&*panic))))
+            })
+        }))
+    })
+}
+
+struct Feeder<K, V, S> {
+    client: Client,
+    plan: Arc<Plan>,
+    name: String,
+    topic: Topic<K, V>,
+    sink: S,
+    /// Partitions in which the consumer is where the sink wants it.
+    placed: BTreeSet<i32>,
+    retry_after: Duration,
+    letters: Option<Producer>,
+}
+
+impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
+    async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<()> {
+        let joining = self.client.group(sink_group(&self.plan.name, &self.name)).topic(self.topic.name());
+        let joining = joining.session_timeout(self.plan.settings.session_timeout).prefetch_bytes(PREFETCH_BYTES);
+        let mut group = loop {
+            let joined = tokio::select! {
+                joined = joining.clone().commit_manually().join() => joined,
+                _ = stop.wait_for(|stop| *stop) => return Ok(()),
+            };
+            match joined {
+                Err(error) if error.is_retriable() => tokio::time::sleep(RETRY_FIRST).await,
+                joined => break joined?,
+            }
+        };
+        let fed = tokio::select! {
+            fed = self.feed(&mut group) => fed,
+            _ = stop.wait_for(|stop| *stop) => Ok(()),
+        };
+        if let Err(error) = group.close(LEAVE_TIMEOUT).await {
+            tracing::debug!(%error, "a sink has not left its group");
+        }
+        fed
+    }
+
+    /// After a failure the rows are fetched again, not kept: their partition may belong to another member by then.
+    async fn feed(&mut self, group: &mut GroupConsumer) -> Result<()> {
+        let mut events = group.events();
+        loop {
+            // Dropping an event lets revoked partitions go.
+            while let Some(Some(_)) = events.next().now_or_never() {
+                self.placed.clear();
+            }
+            if let Err(error) = self.place(group).await {
+                self.wait_after(error).await;
+                continue;
+            }
+            let batch = tokio::select! {
+                Some(_) = events.next() => {
+                    self.placed.clear();
+                    continue;
+                }
+                batch = group.next_batch() => batch,
+            };
+            let Some(batch) = batch.transpose()? else { return Ok(()) };
+            let (topic, partition) = (batch.topic(), batch.partition());
+            let next =
+                if self.placed.contains(&partition) { self.deliver(&batch).await? } else { batch.start_offset() };
+            if next > batch.start_offset() {
+                // If this fails, the partition has another owner, who writes the rows again.
+                let _ = group.commit_positions(&[Position::new(topic, partition, next)]).await;
+            }
+            if next < batch.next_offset() {
+                self.placed.remove(&partition);
+                let _ = group.seek(topic, partition, next);
+            }
+        }
+    }
+
+    /// Moves the consumer to the positions that the sink keeps itself.
+    async fn place(&mut self, group: &mut GroupConsumer) -> Result<(), BoxError> {
+        for (topic, partition) in group.assignment() {
+            if !self.placed.contains(&partition) {
+                if let Some(offset) = self.sink.position(partition).await? {
+                    group.seek(&topic, partition, offset)?;
+                }
+                self.placed.insert(partition);
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_after(&mut self, error: BoxError) {
+        let causes: String =
+            std::iter::successors(error.source(), |cause| cause.source()).map(|it| format!(": {it}")).collect();
+        tracing::warn!("sink `{}` has failed, and tries again in {:?}: {error}{causes}", self.name, self.retry_after);
+        tokio::time::sleep(self.retry_after).await;
+        self.retry_after = (self.retry_after * 2).min(RETRY_MAX);
+    }
+
+    /// Passes a batch to the sink, up to its first failure. Returns the offset of the first record that is left.
+    async fn deliver(&mut self, batch: &RecordBatch) -> Result<i64> {
+        let mut records = batch.iter().peekable();
+        while let Some(first) = records.peek().copied() {
+            let (mut values, mut tombstones, mut bad) = (Vec::new(), Vec::new(), None);
+            while bad.is_none()
+                && values.len() + tombstones.len() < ROWS_MAX
+                && let Some(record) = records.next_if(|it| it.value_bytes().is_some() == first.value_bytes().is_some())
+            {
+                let decoded = match record.value_bytes() {
+                    Some(bytes) => {
+                        self.topic.codec.of_record(bytes).and_then(|it| row(record, it)).map(|it| values.push(it))
+                    }
+                    None => row(record, ()).map(|row| tombstones.push(row)),
+                };
+                bad = decoded.err().map(|reason| (record, reason));
+            }
+            let written = match (values.is_empty(), tombstones.is_empty()) {
+                (false, _) => self.sink.write(&values).await,
+                (_, false) => self.sink.delete(&tombstones).await,
+                _ => Ok(()),
+            };
+            if let Err(error) = written {
+                self.wait_after(error).await;
+                return Ok(first.offset());
+            }
+            self.retry_after = RETRY_FIRST;
+            if let Some((record, reason)) = bad {
+                self.reject(record, &reason).await?;
+            }
+        }
+        Ok(batch.next_offset())
+    }
+
+    async fn reject(&mut self, record: RecordRef<'_>, reason: &str) -> Result<()> {
+        let (step, topic, partition) = (format!("sink `{}`", self.name), record.topic(), record.partition());
+        let Some(dead_letters) = &self.plan.settings.dead_letters else {
+            let message = format!(
+                "{step} cannot take the record at offset {} of partition {partition} of topic `{topic}`: {reason}. Mend the \
+                 program, or set such records aside with `dead_letters`",
+                record.offset()
+            );
+            return Err(Error::new(ErrorKind::BadRecord, message));
+        };
+        let producer = match &self.letters {
+            Some(producer) => producer,
+            None => self.letters.insert(self.client.producer().build().await?),
+        };
+        let letter = OwnedRecord::from(record).into_dead_letter(Some((topic, partition)), &step, reason);
+        producer.send(dead_letter(dead_letters, &letter)).await?.await?;
+        Ok(())
+    }
+}
+
+fn row<K: Key, V>(record: RecordRef<'_>, value: V) -> Result<Row<K, V>, String> {
+    let (time, partition, offset) = (Timestamp(record.timestamp()), record.partition(), record.offset());
+    Ok(Row { key: key::of_record(record.key_bytes())?, value, time, partition, offset })
+}

@@ -1,0 +1,119 @@
+//! Decides when a worker commits, and commits all its tasks in one transaction.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::time::Instant;
+
+use super::{Answer, LOOK_EVERY, Worker};
+use crate::engine::{Commit, Task, Urgency};
+use crate::error::Result;
+use crate::layout::TaskId;
+use crate::plan::Delivery;
+use crate::runtime::commit::{Part, commit_position};
+use crate::runtime::slot::Slot;
+use crate::timestamp::Timestamp;
+
+/// Time after which positions are committed that have only moved past markers.
+const SOMETIME: Duration = Duration::from_secs(1);
+/// Time between two deletions of the records that a shuffle's reader has committed.
+const TRIM_EVERY: Duration = Duration::from_secs(10);
+
+impl Worker {
+    /// Returns when the next commit is due; `None` if there is nothing to commit.
+    pub(super) fn commit_at(&self) -> Option<Instant> {
+        let (now, every) = (Timestamp::now().0, self.layout.plan.settings.commit_every);
+        let tasks = || self.slots.values().filter_map(Slot::task);
+        let wait = match tasks().map(|task| task.urgency(now)).max()? {
+            Urgency::Nothing => return None,
+            Urgency::Sometime => every.max(SOMETIME),
+            Urgency::Soon if tasks().map(Task::changed_bytes).sum::<usize>() >= self.equipment.shares.changes => {
+                Duration::ZERO
+            }
+            Urgency::Soon if tasks().flat_map(Task::inputs).all(|input| input.lag() == 0) => every / 10,
+            Urgency::Soon => every,
+        };
+        Some(self.committed_at + wait)
+    }
+
+    /// Commits the tasks that have anything to commit. If that fails, they start again from what the cluster holds.
+    pub(super) async fn commit(&mut self) -> Result<()> {
+        let (now, mut sealed) = (Timestamp::now().0, Vec::new());
+        let ids: Vec<TaskId> = self.slots.values().filter(|slot| slot.task().is_some()).map(|slot| slot.id).collect();
+        for id in ids {
+            if self.slots[&id].claims.is_lost() {
+                // Its positions would fail the transaction of all.
+                self.restart(id).await?;
+            } else if let Some(running) = self.slots.get_mut(&id).and_then(Slot::running)
+                && running.task.urgency(now) != Urgency::Nothing
+            {
+                sealed.push((id, seal(&mut running.task).await?));
+            }
+        }
+        let parts = sealed.iter().filter_map(|(id, commit)| {
+            let slot = self.slots.get(id)?;
+            Some(Part { number: id.number, task: slot.task()?, claims: &slot.claims, commit })
+        });
+        let parts: Vec<_> = parts.collect();
+        let written = if parts.is_empty() { None } else { self.committer.commit(&self.layout.plan, &parts).await? };
+        for (index, (id, commit)) in sealed.into_iter().enumerate() {
+            match written.as_ref().zip(self.slots.get_mut(&id).and_then(Slot::running)) {
+                Some((last_offsets, running)) => running.task.committed(commit, &last_offsets[index])?,
+                None => self.restart(id).await?,
+            }
+        }
+        self.committed_at = Instant::now();
+        Ok(())
+    }
+
+    /// Drops what a task has not committed, and restores it.
+    pub(super) async fn restart(&mut self, id: TaskId) -> Result<()> {
+        let Some(slot) = self.remove(id) else { return Ok(()) };
+        self.follow(id, slot.claims.clone(), slot.into_changelogs()).await
+    }
+
+    /// At most once, the group's positions are ahead of the work. Moves them back for tasks that end in order.
+    pub(super) async fn give_back_unprocessed(&self, is_over: &dyn Fn(&Slot) -> bool) {
+        if self.layout.plan.settings.delivery != Delivery::AtMostOnce {
+            return;
+        }
+        for slot in self.slots.values().filter(|slot| is_over(slot)) {
+            for (claim, input) in slot.claims.0.iter().zip(slot.task().map(Task::inputs).unwrap_or_default()) {
+                if let Err(error) = commit_position(claim, input.position()).await {
+                    tracing::warn!("records that were fetched but not processed are skipped: {error}");
+                }
+            }
+        }
+    }
+
+    /// Deletes the records of shuffles that are committed, now and then.
+    pub(super) fn trim_shuffles(&mut self) {
+        if self.trimmed_at.elapsed() < TRIM_EVERY {
+            return;
+        }
+        self.trimmed_at = Instant::now();
+        for slot in self.slots.values_mut() {
+            let id = slot.id;
+            let Some(running) = slot.running() else { continue };
+            let plans = self.layout.stages[id.stage].inputs.iter().map(|input| &self.layout.plan.inputs[*input]);
+            for ((plan, input), trimmed) in plans.zip(running.task.inputs()).zip(&mut running.trimmed) {
+                let offset = input.committed().offset;
+                if plan.is_shuffle() && std::mem::replace(trimmed, offset) < offset {
+                    let (admin, topic) = (self.equipment.client.admin(), plan.topic.clone());
+                    let trim = async move { admin.trim(&topic, id.number, offset).await.map(drop).map_err(Into::into) };
+                    self.calls.push(trim.map(Answer::Trimmed).boxed_local());
+                }
+            }
+        }
+    }
+}
+
+/// Waits for a task's async calls, and returns its commit. The task checks their timeout whenever it is polled.
+async fn seal(task: &mut Task) -> Result<Commit> {
+    loop {
+        let sealing = std::future::poll_fn(|context| task.poll_seal(Timestamp::now().0, context));
+        if let Ok(sealed) = tokio::time::timeout(LOOK_EVERY, sealing).await {
+            return sealed;
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Local stores: sorted bytes, which are a copy of a changelog's partition.
+
+mod disk;
+mod entries;
+mod folder;
+mod memory;
+
+use std::sync::Arc;
+
+use crate::error::Result;
+
+pub(crate) use disk::DiskStores;
+pub(crate) use entries::Entries;
+pub(crate) use folder::Folder;
+pub(crate) use memory::MemoryStores;
+
+/// Longest key of a store, in bytes. It leaves space for what an operator puts before it.
+pub(crate) const KEY_BYTES_MAX: usize = 60_000;
+
+/// A key with its value.
+pub(crate) type Pair = (Vec<u8>, Vec<u8>);
+
+/// One local store. All its errors have the kind `LocalState`.
+///
+/// A crash may undo the newest writes, but never a part of one.
+pub(crate) trait Store: Send + Sync {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
+
+    /// Calls `visit` with the entries from `from` up to `to`, which is left out, in order, until it returns false.
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<()>;
+
+    /// Writes entries with different keys, all or none.
+    fn write(&self, entries: &Entries) -> Result<()>;
+
+    /// Writes many sorted entries, as [`write`](Self::write) does. Only for a store that `write` has never changed.
+    fn load(&self, entries: &Entries) -> Result<()> {
+        self.write(entries)
+    }
+
+    /// Returns about how much space the store takes.
+    fn bytes(&self) -> u64;
+}
+
+/// The local stores of a process, by name.
+pub(crate) trait Stores: Send + Sync {
+    /// Opens a store. It is empty if it did not exist.
+    fn open(&self, name: &str) -> Result<Arc<dyn Store>>;
+
+    fn remove(&self, name: &str) -> Result<()>;
+
+    fn names(&self) -> Vec<String>;
+}
+
+/// Returns the name of the local copy of a changelog's partition.
+pub(crate) fn store_name(changelog: &str, partition: i32) -> String {
+    format!("{changelog}-{partition}")
+}

@@ -1,0 +1,92 @@
+//! Apps in this process, against real brokers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flowstone_client::Record;
+use flowstone_streams::{App, Found, TaskState, Topic, Window, Windowed, json, text};
+use flowstone_test_support::until;
+
+use crate::support::{self, Brokers};
+
+const LINES: Topic<(), String> = Topic::new("lines", text());
+const COUNTS: Topic<String, u64> = Topic::new("counts", json());
+
+fn word_count(brokers: &Brokers, folder: &str) -> App {
+    let app = App::new("words").state_dir(brokers.path(folder));
+    let words = app.stream(LINES).flat_map(|line| line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    words.key_by(Clone::clone).count("counts").to(COUNTS);
+    app
+}
+
+async fn expect_counts(brokers: &Brokers, wanted: &[(&str, u64)]) {
+    let wanted: BTreeMap<_, _> = wanted.iter().map(|(word, count)| (word.to_string(), count.to_string())).collect();
+    until("the counts", async || {
+        let records = brokers.records("counts").await;
+        let counts = records.iter().map(|it| (support::text(it.key_bytes()), support::text(it.value_bytes())));
+        counts.collect::<BTreeMap<_, _>>() == wanted
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn counts_go_on_after_restart_and_on_another_machine() {
+    let brokers = Brokers::with(&[("lines", 3), ("counts", 2)]).await;
+    for (round, folder) in (1..).zip(["first", "first", "second"]) {
+        brokers.send([Record::to("lines").value("a b a"), Record::to("lines").partition(2).value("c")]).await;
+        let app = word_count(&brokers, folder).session_timeout(Duration::from_secs(3));
+        let running = app.start(&brokers.client).await.unwrap();
+        expect_counts(&brokers, &[("a", 2 * round), ("b", round), ("c", round)]).await;
+        until("the query", async || {
+            running.get::<_, u64>("counts", &"a".to_owned()).await.unwrap() == Found::Here(Some(2 * round))
+        })
+        .await;
+        running.stop().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_process_takes_half_of_the_tasks_and_follows_the_rest() {
+    let brokers = Brokers::with(&[("lines", 4), ("counts", 1)]).await;
+    let start = async |name: &str| {
+        let client =
+            flowstone_client::Client::builder(brokers.cluster.servers()).client_id(name).connect().await.unwrap();
+        word_count(&brokers, name).standbys(1).start(&client).await.unwrap()
+    };
+    let first = start("first").await;
+    brokers.send([Record::to("lines").value("a b")]).await;
+    expect_counts(&brokers, &[("a", 1), ("b", 1)]).await;
+    let second = start("second").await;
+    for running in [&first, &second] {
+        until("two tasks of each stage, and two standbys", async || {
+            let count = |state| running.status().iter().filter(|task| task.state == state).count();
+            (count(TaskState::Running), count(TaskState::Standby)) == (4, 2)
+        })
+        .await;
+    }
+    let key = "a".to_owned();
+    let answers = [first.get::<_, u64>("counts", &key).await.unwrap(), second.get("counts", &key).await.unwrap()];
+    let (here, elsewhere) = (Found::Here(Some(1)), |name: &str| Found::Elsewhere(name.to_owned()));
+    assert!(answers == [here.clone(), elsewhere("first")] || answers == [elsewhere("second"), here], "{answers:?}");
+    first.stop().await.unwrap();
+    brokers.send([Record::to("lines").value("a b")]).await;
+    expect_counts(&brokers, &[("a", 2), ("b", 2)]).await;
+    second.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn window_behind_shuffle_closes_when_partitions_are_quiet() {
+    const WINDOWS: Topic<String, Windowed<u64>> = Topic::new("windows", json());
+    let brokers = Brokers::with(&[("lines", 3), ("windows", 1)]).await;
+    brokers.send([1000, 1500].map(|time| Record::to("lines").partition(1).value("a").timestamp_millis(time))).await;
+    let app = App::new("windows").state_dir(brokers.path("state")).quiet_after(Some(Duration::from_secs(1)));
+    app.stream(LINES)
+        .key_by(Clone::clone)
+        .window(Window::tumbling(Duration::from_secs(1)))
+        .count("seconds")
+        .to(WINDOWS);
+    let running = app.start(&brokers.client).await.unwrap();
+    let result = until("the window", async || brokers.records("windows").await.pop()).await;
+    assert_eq!(support::text(result.value_bytes()), r#"{"start":1000,"end":2000,"value":2,"is_final":true}"#);
+    running.stop().await.unwrap();
+}

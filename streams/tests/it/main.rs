@@ -1,0 +1,4 @@
+//! Tests of `flowstone-streams`. Those of the steps need no broker; the others run against real `flowstone` processes.
+
+mod cluster;
+mod support;
