@@ -388,6 +388,6 @@ fn describe_shows_standby_tasks_only_if_there_are_any() {
     wait_for(&broker, &["group", "describe", "g"], |group| {
         (0..2).any(|member| group["members"][member]["standby_tasks"] == json!([0, 1]))
     });
-    let ended = broker.run(&["group", "describe", "g"]);
-    assert!(ended.text().contains("STANDBY-TASKS\n") && ended.text().ends_with("  0,1\n"), "{}", ended.text());
+    let text = broker.run(&["group", "describe", "g"]).text();
+    assert!(text.contains("STANDBY-TASKS\n") && text.ends_with("  0,1\n"), "{text}");
 }
