@@ -14,6 +14,8 @@ mod waiting;
 // Mostly against a real broker in the same process.
 mod counting;
 mod groups;
+mod leases;
+mod reader;
 mod real_broker;
 mod security;
 mod transactions;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use flowstone_client::security::{AccessTest, Acl, Operation, PrincipalChange, QuotaKind, Resource};
 use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
-    Admin, AlterClusterConfig, AlterTopic, Client, Consumer, GroupConsumer, NewTopic, OffsetSpec, Position, Producer,
-    Record, Result, Secret, Security, StartAt, TransactionalProducer,
+    Admin, AlterClusterConfig, AlterTopic, Client, Consumer, Cursor, GroupConsumer, NewTopic, OffsetSpec, Position,
+    Producer, Record, Result, Secret, Security, StartAt, TransactionalProducer,
 };
 
 const SOON: Duration = Duration::from_secs(1);
@@ -22,6 +22,7 @@ fn client(servers: String) {
     spawnable(async move {
         let client = Client::connect(&servers).await?;
         client.partition_count("t").await?;
+        client.topic_id("t").await?;
         client.producer().build().await?;
         client.group("g").topic("t").join().await?;
         client.consumer().topic("t").build().await?;
@@ -72,6 +73,19 @@ fn group(mut group: GroupConsumer) {
             group.not_reached(&[Position::new("t", 0, 1)]).await?;
         }
         group.close(SOON).await
+    });
+}
+
+#[expect(dead_code, reason = "compiled, never run")]
+fn leases(client: Client, at: Cursor) {
+    spawnable(async move {
+        let mut holder = client.group("g").topic("t").join_for_leases().await?;
+        let mut reader = client.consumer().reader()?;
+        for lease in holder.changed().await? {
+            reader.add(lease.topic(), lease.partition(), at).await?;
+            lease.commit(reader.next().await?.next).await?;
+        }
+        holder.leave(SOON).await
     });
 }
 
