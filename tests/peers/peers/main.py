@@ -12,7 +12,7 @@ from pathlib import Path
 from harness import Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import comparisons, small_writers, table
+from . import comparisons, small_writers, streams, table
 from .fleet import Load
 from .memory import ready_memory
 from .servers import NAMES, Servers
@@ -24,16 +24,20 @@ COPIES_MAX = 3
 SPARE_MEGABYTES = 1600
 # The name that stands for all comparisons of `small_writers`.
 SMALL_WRITERS = "small-writers"
+# As the first argument, it selects the table of `streams`, which has options of its own.
+STREAMS = "streams"
 # Counted seconds of `--load`.
 ONE_LOAD_SECONDS = 4
 
 
 def main():
-    options = _options()
-    selected = _select(options)
     # Exiting leaves the open contexts, which end their processes and remove their files.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _frame: sys.exit(128 + number))
+    if sys.argv[1:2] == [STREAMS]:
+        return streams.main(sys.argv[2:])
+    options = _options()
+    selected = _select(options)
     rows, status = [], 0
     memory = ready_memory((0 if options.load else COPIES_MAX * options.megabytes) + SPARE_MEGABYTES)
     with memory, tempfile.TemporaryDirectory(prefix="peers-", dir=options.dir.absolute()) as directory:
@@ -118,6 +122,7 @@ def _parser():
         description="Measures Flowstone beside Iggy, NATS JetStream and Kafka, and prints a Markdown table.\n"
         "docs/performance.md explains it, and docs/testing.md the comparisons with small writers.",
         epilog=f"comparisons:\n{usual}\n\nonly if named; `{SMALL_WRITERS}` names them all:\n{small}\n\n"
+        f"`run {STREAMS}` measures stream processing beside Kafka Streams; see `run {STREAMS} --help`.\n\n"
         "$FLOWSTONE is the program (default: target/dist/flowstone).\n"
         "$IGGY is the directory of iggy-server and iggy-bench (default: $PATH).",
         formatter_class=argparse.RawDescriptionHelpFormatter,

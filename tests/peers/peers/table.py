@@ -78,8 +78,17 @@ def render(rows):
     tables = []
     for kind in (Row, CoresRow):
         if lines := [str(row) for row in rows if isinstance(row, kind)]:
-            tables.append("\n".join([_line(kind.COLUMNS), "|---" * len(kind.COLUMNS) + "|", *lines]))
+            tables.append(_table(kind.COLUMNS, lines))
     return "\n\n".join(tables)
+
+
+def markdown(columns, rows):
+    """Returns a table. Each row is a list of cells."""
+    return _table(columns, map(_line, rows))
+
+
+def _table(columns, lines):
+    return "\n".join([_line(columns), "|---" * len(columns) + "|", *lines])
 
 
 def _line(cells):
