@@ -259,11 +259,12 @@ impl Plan {
     }
 
     fn check_settings(&mut self) {
-        let Settings { commit_every, workers, memory_bytes, dead_letters, .. } = &self.settings;
+        let Settings { commit_every, workers, memory_bytes, dead_letters, standbys, .. } = &self.settings;
         let is_read = |topic: &String| self.topics_read().any(|read| read == topic);
         let rules = [
             (commit_every.is_zero(), "`commit_every` must be longer than zero"),
             (workers.is_some_and(|workers| !(1..=1024).contains(&workers)), "`workers` must be 1 to 1024"),
+            (*standbys > 16, "`standbys` must be at most 16"),
             (*memory_bytes < MEMORY_MIN, "`memory` must be at least 16 MiB; it is given in bytes"),
             (
                 dead_letters.as_ref().is_some_and(is_read),

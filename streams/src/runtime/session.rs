@@ -183,20 +183,27 @@ impl Session {
         tokio::task::spawn_blocking(move || stores.remove(&name)).await.unwrap_or(Ok(()))
     }
 
-    /// Returns for each number of which this process has state how many records that lacks. A copy that is not followed
-    /// lacks just too many. The figures are rounded, so that they seldom change.
+    /// Returns for each number of which this process has state how many records that lacks. The figures are rounded, so
+    /// that they seldom change. Exactly [`READY_BELOW`] tells the coordinator of a copy whose lag is not known.
     fn readiness(&self) -> Vec<(i32, u64)> {
         let (layout, posts) = (&self.board.layout, locked(&self.board.posts));
-        let lag = |id: TaskId| match posts.get(&id).map(|post| &post.status) {
-            _ if layout.stores(id.stage).next().is_none() => Some(0),
-            Some(status) if status.state == TaskState::Running => Some(0),
-            Some(status) => status.lag.or(Some(READY_BELOW).filter(|_| status.state_bytes > 0)),
-            None => self.store_names(id).all(|name| self.unused.contains_key(&name)).then_some(READY_BELOW),
-        };
         let of_number = |number| {
-            let stages = layout.stages.iter().enumerate().filter(|(_, stage)| number < stage.partitions);
-            let lag: u64 = stages.map(|(stage, _)| lag(TaskId { stage, number })).sum::<Option<u64>>()?;
-            Some((number, if lag < READY_BELOW { 0 } else { (lag / READY_BELOW).next_power_of_two() * READY_BELOW }))
+            let tasks = layout.stages.iter().enumerate().filter(|(_, stage)| number < stage.partitions);
+            let tasks = tasks.map(|(stage, _)| TaskId { stage, number });
+            let tasks: Vec<TaskId> = tasks.filter(|id| layout.stores(id.stage).next().is_some()).collect();
+            let lag = |id: &TaskId| {
+                let status = &posts.get(id)?.status;
+                if status.state == TaskState::Running { Some(0) } else { status.lag }
+            };
+            let has_copy = |id: &TaskId| match posts.get(id) {
+                Some(post) => post.status.state_bytes > 0,
+                None => self.store_names(*id).any(|name| self.unused.contains_key(&name)),
+            };
+            match tasks.iter().map(lag).sum::<Option<u64>>() {
+                Some(..READY_BELOW) => Some((number, 0)),
+                Some(lag) => Some((number, lag.next_power_of_two())),
+                None => tasks.iter().any(has_copy).then_some((number, READY_BELOW)),
+            }
         };
         (0..layout.numbers()).filter_map(of_number).collect()
     }
@@ -248,10 +255,7 @@ async fn join(client: &Client, layout: &Layout, instance: &str, readiness: Vec<(
     let member = member.session_timeout(plan.settings.session_timeout);
     let with_tasks = member.clone().assignor(Assignor::Tasks).standbys(plan.settings.standbys).readiness(readiness);
     match with_tasks.join_for_leases().await {
-        Err(error)
-            if matches!(error.code(), ErrorCode::InvalidRequest | ErrorCode::Unsupported)
-                && error.message().contains("tasks") =>
-        {
+        Err(error) if error.code() == ErrorCode::InvalidRequest && error.message().contains("`tasks`") => {
             tracing::warn!(
                 "app `{}` has no standbys, and its tasks pause when they move, until all brokers are upgraded and the app \
                  is restarted: {error}",
