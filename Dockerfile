@@ -10,6 +10,7 @@ WORKDIR /src
 COPY . .
 RUN cargo build --profile dist --locked
 
+# The Helm chart's scripts need sh, coreutils, grep, sed, getent and openssl of this image.
 FROM debian:trixie-slim
 # The system's CAs verify the identity provider in `oidc.jwks`, and brokers for `flowstone --tls`.
 RUN apt-get update \

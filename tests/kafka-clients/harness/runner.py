@@ -27,7 +27,7 @@ def main():
     parser.add_argument("names", nargs="*", metavar="NAME", help="a check such as kcat/codecs, or one part: kcat")
     parser.add_argument("--list", action="store_true", help="print the names of all checks")
     parser.add_argument("--exact", action="store_true", help="each NAME is the whole name of a check")
-    parser.add_argument("--install", action="store_true", help="only install the clients and Kafka's tools")
+    parser.add_argument("--install", action="store_true", help="only install the clients and `tools`, or those named")
     parser.add_argument("--jobs", type=int, default=4, help="checks that run at the same time (default: 4)")
     parser.add_argument("--keep", action="store_true", help="also keep the logs and data of checks that pass")
     options = parser.parse_args()
@@ -40,7 +40,7 @@ def main():
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupt)
     if options.install:
-        return _install()
+        return _install(options.names)
 
     def is_named(check, names):
         return check.name in names if options.exact else any(map(check.matches, names))
@@ -62,10 +62,12 @@ def main():
     return 1 if results["FAILED"] else 0
 
 
-def _install():
+def _install(names):
     """Fills the cache. A failure is only printed: on a busy machine it can be a timeout, and the checks try again."""
     process.keep_session()
     for name, install in [*((client.name, client.install) for client in CLIENTS), ("tools", tools.scripts)]:
+        if names and name not in names:
+            continue
         began = time.monotonic()
         try:
             install()
