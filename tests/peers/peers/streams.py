@@ -72,8 +72,9 @@ The clock runs from the first processed record to the marker that commits the la
 before `App::start`, and in Kafka Streams only when the first store begins to restore. Each result is compared with a
 plain computation. Memory is the peak resident size of the worker's process.
 
-A side is stopped at --limit, and the table says so. Its rate is then that of the input that its results account for.
-Its state is smaller than at the end, which favours it. But words that wait in the shuffle do not count.
+Kafka Streams is stopped at --limit, and flowstone-streams at {sides.FLOWSTONE_LIMIT_FACTOR} times that.
+The table then says so, and the rate is that of the input that the results account for. The state is smaller than at
+the end, which favours that side. But words that wait in the shuffle do not count.
 `restore` and `bound` have no results before their end: they fail after {sides.WHOLE_LIMIT_FACTOR} times the limit."""
 
 
@@ -172,7 +173,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--sides", type=lambda names: names.split(","), default=list(SIDES), metavar="A,B", help="(default: all)")
     add("--turns", type=int, default=1, help="measurements of each side in each row (default: 1)")
     add("--scale", type=float, default=1, help="factor for the size of each input (default: 1)")
-    add("--limit", type=float, default=60, metavar="SECONDS", help="when a side is stopped (default: 60)")
+    add("--limit", type=float, default=45, metavar="SECONDS", help="when Kafka Streams is stopped (default: 45)")
     add("--warm-up", type=float, default=15, metavar="SECONDS", help="longest warm-up of the JVM (default: 15)")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for Kafka Streams")
     add(

@@ -25,6 +25,8 @@ MEMORY_MIB = 64
 # The results of these workloads come only at the end, so a part of them says nothing. They get more time instead.
 WHOLE_ONLY = ("restore-fill", "restore", "large-state", "small-state")
 WHOLE_LIMIT_FACTOR = 4
+# `flowstone-streams` gets more time, so that it is measured with the whole state.
+FLOWSTONE_LIMIT_FACTOR = 2
 # The input of the JVM's warm-up, as a share of the measured input.
 WARM_UP_SCALE = 0.2
 
@@ -56,7 +58,7 @@ class Plan:
 def flowstone(plan: Plan, workload: str, context: Context) -> Figures:
     """Measures `flowstone-streams` on Flowstone."""
     cluster = context.cluster(1)
-    app = _App(context, cluster.bootstrap, "timed", plan.scale)
+    app, limit = _App(context, cluster.bootstrap, "timed", plan.scale), FLOWSTONE_LIMIT_FACTOR * plan.limit
 
     def start() -> Process:
         options = ["--server", cluster.servers, "--app", app.name, "--state-dir", context.path("state")]
@@ -70,12 +72,12 @@ def flowstone(plan: Plan, workload: str, context: Context) -> Figures:
     if workload == "restore":
         app.load("restore-fill")
         filler = start()
-        app.measure("restore-fill", filler, plan.limit)
+        app.measure("restore-fill", filler, limit)
         filler.finish()
         # Otherwise the next worker would wait for this one's session to end.
         wait_for("an empty group", lambda: not cluster.json("group", "describe", app.name)["members"])
     app.load(workload)
-    return app.measure(workload, start(), plan.limit)
+    return app.measure(workload, start(), limit)
 
 
 def java_on_kafka(plan: Plan, workload: str, context: Context) -> Figures:
@@ -121,7 +123,7 @@ class _App:
         self._context, self.name = context, name
         # A full hour, so that the segments of Kafka Streams' window stores have the same bounds in each run.
         origin = (int(time.time()) // 3600 - 2) * 3_600_000
-        self._command = [packages.go_build(SOURCES, "."), "-servers", bootstrap, "-app", name, "-scale", scale]
+        self._command = [packages.go_build(SOURCES, "."), "-server", bootstrap, "-app", name, "-scale", scale]
         self._command += ["-partitions", PARTITIONS, "-origin", origin]
 
     def load(self, workload: str) -> None:

@@ -9,14 +9,13 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 var (
-	servers    = flag.String("servers", "", "bootstrap servers, separated by commas")
+	server     = flag.String("server", "", "address of the only broker")
 	app        = flag.String("app", "", "name of the application; its topics are APP-in, APP-other and APP-out")
 	partitions = flag.Int("partitions", 4, "partitions of each topic")
 	scale      = flag.Float64("scale", 1, "factor for the size of the input")
@@ -42,7 +41,7 @@ func topic(suffix string) string {
 }
 
 func connect(options ...kgo.Opt) *kgo.Client {
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(*servers, ",")...))...)
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(*server))...)
 	check(err)
 	return client
 }

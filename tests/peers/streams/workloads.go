@@ -145,7 +145,12 @@ func sliding() workload {
 func join() workload {
 	const millis = 50 * 60_000
 	payments := scaled(5_000_000)
-	order := func(number int) []byte { return fmt.Appendf(nil, "%016x%016x", random(number), random(-number)) }
+	order := func(number int) []byte {
+		var raw [16]byte
+		binary.BigEndian.PutUint64(raw[:], random(number))
+		binary.BigEndian.PutUint64(raw[8:], random(-number))
+		return hex.AppendEncode(make([]byte, 0, 32), raw[:])
+	}
 	paid := func(payment int) int { return int(random(payment) % uint64(2*payment+2)) }
 	joined, missing := make([]bool, payments), payments
 	return workload{
