@@ -200,17 +200,21 @@ impl BrokerLogin {
         address: ServerAddress,
         channel: Channel,
     ) -> Result<HeaderValue> {
-        let turn = self.turn.clone().lock_owned().await;
-        if let Some(token) = self.token() {
-            return Ok(token);
-        }
-        if let Some(refusal) = self.refusal(&password, REFUSAL_KEPT) {
-            return Err(refusal);
-        }
         // The login has its own task. A login that takes longer than one attempt of a call then serves the next
-        // attempt.
+        // attempt. The task also waits for its turn: a caller that is not polled would keep all others from theirs.
+        let (mut wanted, _caller) = tokio::sync::oneshot::channel::<()>();
         let login = tokio::spawn(async move {
-            let _turn = turn;
+            let _turn = tokio::select! {
+                biased;
+                turn = self.turn.clone().lock_owned() => turn,
+                () = wanted.closed() => return Err(Error::closed("call")),
+            };
+            if let Some(token) = self.token() {
+                return Ok(token);
+            }
+            if let Some(refusal) = self.refusal(&password, REFUSAL_KEPT) {
+                return Err(refusal);
+            }
             let late =
                 || Error::unreachable(format!("the broker at {address} did not finish the login in {LOGIN_MAX:?}"));
             let attempt = |password| tokio::time::timeout(LOGIN_MAX, user.log_in(password, &address, channel.clone()));

@@ -44,6 +44,8 @@ pub(crate) struct Layout {
     pub(crate) partitions: Vec<i32>,
     /// The sources, and the internal topics that exist.
     pub(crate) topics: BTreeMap<String, Existing>,
+    /// The most bytes of key, value and headers that a written topic takes, by its name, as far as that is known.
+    pub(crate) record_bytes_max: BTreeMap<String, usize>,
     /// Local state of another generation is thrown away.
     pub(crate) generation: u64,
 }
@@ -51,7 +53,14 @@ pub(crate) struct Layout {
 impl Layout {
     /// Chooses the partition counts. `topics` must have all sources.
     pub(crate) fn new(plan: Arc<Plan>, topics: BTreeMap<String, Existing>, generation: u64) -> Result<Self> {
-        let mut layout = Self { partitions: vec![0; plan.inputs.len()], plan, stages: Vec::new(), topics, generation };
+        let mut layout = Self {
+            partitions: vec![0; plan.inputs.len()],
+            plan,
+            stages: Vec::new(),
+            record_bytes_max: BTreeMap::new(),
+            topics,
+            generation,
+        };
         for inputs in stages(&layout.plan) {
             let is_fed = |id: &OperatorId| layout.plan.operators[*id].feeds.iter().any(|feed| inputs.contains(feed));
             let operators = (0..layout.plan.operators.len()).filter(is_fed).collect();
@@ -130,6 +139,14 @@ impl Layout {
     /// Returns a task's name for people, such as `orders+payments/3`.
     pub(crate) fn task_name(&self, task: TaskId) -> String {
         format!("{}/{}", self.input_topics(task.stage).collect::<Vec<_>>().join("+"), task.number)
+    }
+
+    /// Returns the limit of a written topic, if a record of this size is above it.
+    #[inline]
+    pub(crate) fn limit_below(&self, topic: &str, bytes: usize) -> Option<usize> {
+        // No topic has a lower limit in practice, and this spares the lookup.
+        const SMALL: usize = 512;
+        if bytes <= SMALL { None } else { self.record_bytes_max.get(topic).copied().filter(|limit| *limit < bytes) }
     }
 
     pub(crate) fn topic_id(&self, topic: &str) -> &str {

@@ -173,22 +173,22 @@ impl App {
     /// # Errors
     /// The first error that the app cannot pass over. Brokers that are away for a while are none.
     pub async fn run(self, client: &Client) -> Result<()> {
-        self.run_until(client, std::future::pending()).await
+        self.run_until(client, std::future::pending::<()>()).await
     }
 
     /// Runs the app until `stop` is ready, then ends it as [`Running::stop`] does.
     ///
     /// # Errors
     /// As [`run`](Self::run).
-    pub async fn run_until(self, client: &Client, stop: impl Future<Output = ()>) -> Result<()> {
+    pub async fn run_until(self, client: &Client, stop: impl Future) -> Result<()> {
         let mut stop = std::pin::pin!(stop);
         let running = tokio::select! {
             started = self.start(client) => started?,
-            () = &mut stop => return Ok(()),
+            _ = &mut stop => return Ok(()),
         };
         tokio::select! {
             error = running.failed() => Err(error),
-            () = stop => running.stop().await,
+            _ = stop => running.stop().await,
         }
     }
 

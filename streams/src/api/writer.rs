@@ -31,6 +31,11 @@ impl<V> Writer<V> {
         if let Some(Err(error)) = value.map(|value| (self.codec.encode)(value, &mut scope.buffer)) {
             return scope.reject(format_args!("its result cannot be encoded: {error}"));
         }
+        let (topic, bytes) = (&scope.layout.plan.outputs[self.topic], scope.buffer.len());
+        if let Some(limit) = scope.layout.limit_below(topic, bytes) {
+            return scope
+                .reject(format!("its result has {bytes} bytes, and `max.message.bytes` of `{topic}` allows {limit}"));
+        }
         let time = Some(scope.moment.time).filter(|time| (0..=scope.now + AHEAD_MAX).contains(time));
         let to =
             Destination::Output { topic: self.topic, has_key: !key::is_absent::<K>(), time: time.unwrap_or(scope.now) };

@@ -31,6 +31,11 @@ pub(crate) trait Records {
     fn raw(&self, index: usize) -> Option<Raw<'_>>;
 
     fn owned(&self, index: usize) -> Option<OwnedRecord>;
+
+    /// Returns the size of all headers.
+    fn header_bytes(&self) -> usize {
+        0
+    }
 }
 
 /// Committed records of one partition, in order. There may be none: markers and aborted records only move `next`.
@@ -96,6 +101,20 @@ impl OwnedRecord {
         self.headers.extend(headers.into_iter().map(|(key, value)| (key.into(), Some(value.into_bytes()))));
         self
     }
+
+    /// Cuts the value of a dead letter, if `limit_below` returns a limit for its size. A header says so.
+    pub(crate) fn fitted(mut self, limit_below: impl FnOnce(usize) -> Option<usize>) -> Self {
+        const HEADER_BYTES: usize = 10;
+        const NOTE_BYTES: usize = 64;
+        let length = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+        let headers: usize = self.headers.iter().map(|(key, value)| HEADER_BYTES + key.len() + length(value)).sum();
+        let others = length(&self.key) + headers;
+        if let Some((limit, value)) = limit_below(others + length(&self.value)).zip(self.value.as_mut()) {
+            self.headers.push(("flowstone.cut-from".into(), Some(value.len().to_string().into())));
+            value.truncate(limit.saturating_sub(others + NOTE_BYTES));
+        }
+        self
+    }
 }
 
 impl Records for RecordBatch {
@@ -109,6 +128,11 @@ impl Records for RecordBatch {
 
     fn owned(&self, index: usize) -> Option<OwnedRecord> {
         self.get(index).map(OwnedRecord::from)
+    }
+
+    fn header_bytes(&self) -> usize {
+        let headers = self.iter().flat_map(|record| record.headers());
+        headers.map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len)).sum()
     }
 }
 

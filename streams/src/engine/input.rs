@@ -56,7 +56,7 @@ impl Input {
         self.fetched = fetch.next;
         self.know_end(fetch.stable_end);
         if fetch.records.count() > 0 {
-            let bytes = fetch.iter().map(|raw| size(raw) + RECORD_BYTES).sum();
+            let bytes = fetch.iter().map(|raw| size(raw) + RECORD_BYTES).sum::<usize>() + fetch.records.header_bytes();
             (self.queued_bytes, self.active_at) = (self.queued_bytes + bytes, now);
             self.queue.push_back((fetch, bytes));
         } else if let Some((last, _)) = self.queue.back_mut() {

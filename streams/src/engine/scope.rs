@@ -182,19 +182,20 @@ impl Scope {
     #[cold]
     pub(crate) fn reject(&mut self, reason: impl Display) -> Result<()> {
         let plan = &self.layout.plan;
-        if plan.settings.dead_letters.is_none() {
+        let Some(topic) = &plan.settings.dead_letters else {
             let message = format!(
                 "{} cannot take {}: {reason}. Mend the program, or set such records aside with `dead_letters`",
                 plan.steps[self.step],
                 self.place()
             );
             return Err(Error::new(ErrorKind::BadRecord, message));
-        }
+        };
         let from = self.origin.as_ref().map(|origin| (plan.inputs[origin.input].topic.as_str(), self.number));
         let record = self.origin.as_ref().and_then(|origin| origin.records.owned(origin.index)).unwrap_or_default();
         let place = self.origin.as_ref().map(|origin| (origin.input, record.offset));
         if place.is_none() || std::mem::replace(&mut self.last_rejected, place) != place {
-            self.outbox.dead_letters.push(record.into_dead_letter(from, &plan.steps[self.step], &reason.to_string()));
+            let letter = record.into_dead_letter(from, &plan.steps[self.step], &reason.to_string());
+            self.outbox.dead_letters.push(letter.fitted(|bytes| self.layout.limit_below(topic, bytes)));
         }
         Ok(())
     }

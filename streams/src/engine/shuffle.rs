@@ -11,6 +11,7 @@ use super::{Destination, Moment, RECORD_BYTES_MAX, Raw, Scope};
 use crate::error::{BoxError, Result};
 use crate::key::{self, Key};
 use crate::plan::InputId;
+use crate::store::KEY_BYTES_MAX;
 use crate::topic::{Data, short_name};
 
 const VALUE: u8 = 0;
@@ -47,6 +48,9 @@ pub(crate) fn write<K: Key, V: Data>(scope: &mut Scope, topic: InputId, key: &K,
     buffer.clear();
     key.encode(buffer);
     let key_bytes = buffer.len();
+    if key_bytes > KEY_BYTES_MAX {
+        return scope.reject(long_key(key_bytes));
+    }
     buffer.push(VALUE);
     buffer.extend_from_slice(&time.to_be_bytes());
     if let Err(error) = rmp_serde::encode::write_named(buffer, &(seen - time, value)) {
@@ -61,6 +65,11 @@ pub(crate) fn write<K: Key, V: Data>(scope: &mut Scope, topic: InputId, key: &K,
     let partition = Partitioner::partition_for_key(key, scope.layout.partitions[topic]);
     scope.outbox.push(Destination::Shuffle { topic, partition }, key, Some(value));
     Ok(())
+}
+
+/// Returns the reason to refuse a key that no store would take.
+pub(super) fn long_key(bytes: usize) -> String {
+    format!("its key has {bytes} bytes, and {KEY_BYTES_MAX} is the limit")
 }
 
 /// Decodes what [`write`] has written. The error is a whole reason to refuse the record.

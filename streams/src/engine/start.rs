@@ -78,7 +78,8 @@ pub(super) fn position(
         }
         Some(record) => Cursor { offset: record.offset, leader_epoch: record.leader_epoch },
     };
-    if cursor.offset < extent.start || cursor.offset > extent.end {
+    // A position before the start is left to the broker, which knows whether any record was there.
+    if cursor.offset > extent.end {
         return Err(out_of_range(&layout.plan, (topic, number), cursor.offset, extent));
     }
     Ok(cursor)

@@ -12,13 +12,13 @@ use super::scope::{Origin, Outbox};
 use super::shuffle::{self, Mark};
 use super::{
     CacheBudget, Changelog, Destination, Extent, Fetch, InputRecord, Moment, Raw, Scope, Start, State, StoreRecord,
-    Tick, start,
+    Tick, limit, start,
 };
 use crate::error::{Error, ErrorKind, Result, panic_message};
 use crate::key;
 use crate::layout::{Layout, TaskId};
 use crate::plan::{self, Clock, InputId, OperatorId, TimeSource};
-use crate::store::{Entries, Pair};
+use crate::store::{Entries, KEY_BYTES_MAX, Pair};
 use crate::timestamp::{NO_TIME, millis};
 
 /// Most records of one [`Task::run`], so that the other tasks and the commit get their turn.
@@ -26,7 +26,7 @@ const RUN_RECORDS_MAX: usize = 4096;
 /// Most pieces of due work in one [`Task::run`].
 const RUN_PIECES_MAX: usize = 8;
 /// Records after which the size of the changes is looked at again.
-const LOOK_EVERY: usize = 64;
+const LOOK_EVERY: usize = limit(64, 3);
 /// Time between two marks in a shuffle, in milliseconds. A mark goes to every partition.
 const MARK_EVERY: i64 = 1000;
 
@@ -69,6 +69,10 @@ pub(crate) struct Task {
     is_meeting: bool,
     marked: Vec<Marked>,
     marked_at: i64,
+    /// The inputs' times when no operator had work left, by [`InputId`]. All results up to them have been passed on.
+    settled: Vec<i64>,
+    /// Whether an operator has work left. Records wait for that, or a backlog would keep time from ever settling.
+    is_behind: bool,
     /// Whether a step has run since the last commit.
     has_changes: bool,
     /// Size of the records since the last commit. It stands for what they have added to typed values.
@@ -106,8 +110,22 @@ impl Task {
             scope.operators[operator] = Some((plan.operators[operator].open)(state.transpose()?)?);
         }
         let (is_meeting, marked) = (stage.inputs.len() > 1, marked(layout, &stage.inputs));
+        let settled = vec![NO_TIME; plan.inputs.len()];
         let (marked_at, has_changes, taken_bytes) = (now - MARK_EVERY, false, 0);
-        Ok(Self { id, scope, inputs, changelogs, is_meeting, marked, marked_at, has_changes, taken_bytes, late })
+        Ok(Self {
+            id,
+            scope,
+            inputs,
+            changelogs,
+            is_meeting,
+            marked,
+            marked_at,
+            settled,
+            is_behind: false,
+            has_changes,
+            taken_bytes,
+            late,
+        })
     }
 
     /// Drops all that is not committed.
@@ -163,8 +181,11 @@ impl Task {
             let calls = task.scope.calls.values;
             task.poll_calls(context)?;
             let mut has_worked = task.scope.calls.values < calls;
-            has_worked |= task.take_records(bytes_max)? > 0;
             has_worked |= task.tick(bytes_max)? > 0;
+            if !task.is_behind && task.take_records(bytes_max)? > 0 {
+                has_worked = true;
+                task.tick(bytes_max)?;
+            }
             Ok(has_worked)
         })
     }
@@ -247,10 +268,13 @@ impl Task {
             return Ok(());
         }
         (self.has_changes, self.taken_bytes) = (true, self.taken_bytes + input::size(raw));
+        scope.step = plan.step;
         if !self.changelogs.is_empty() {
             input.keys.see(raw.key);
+            if let Some(key) = raw.key.filter(|key| key.len() > KEY_BYTES_MAX) {
+                return scope.reject(shuffle::long_key(key.len()));
+            }
         }
-        scope.step = plan.step;
         if self.is_meeting && !plan.is_shuffle() {
             let wanted =
                 raw.key.map(|key| (key, Partitioner::partition_for_key(key, scope.layout.partitions[input.id])));
@@ -274,9 +298,9 @@ impl Task {
     /// Gives the operators their time, and returns how many pieces of work they did.
     fn tick(&mut self, bytes_max: usize) -> Result<usize> {
         let mut pieces = 0;
-        while pieces < RUN_PIECES_MAX
+        while let Some((id, tick)) = self.first_due()
+            && pieces < RUN_PIECES_MAX
             && self.changed_bytes() < bytes_max
-            && let Some((id, tick)) = self.first_due()
         {
             let written = self.changed_bytes();
             self.scope.with_any(id, |operator, scope| operator.tick(scope, tick))?;
@@ -286,7 +310,7 @@ impl Task {
         Ok(pieces)
     }
 
-    /// Returns the first operator that has work. None has while async calls hold values that may be older than its time.
+    /// Returns the first operator that has work, and notes the time if none has. None has while async calls hold values that may be older than its time.
     fn first_due(&mut self) -> Option<(OperatorId, Tick)> {
         if self.scope.calls.values > 0 {
             return None;
@@ -295,11 +319,16 @@ impl Task {
         for input in self.inputs.iter().filter(|input| layout.plan.inputs[input.id].time == TimeSource::Processing) {
             scope.times[input.id] = scope.times[input.id].max(scope.now);
         }
-        layout.stages[self.id.stage].operators.iter().find_map(|&id| {
+        let due = layout.stages[self.id.stage].operators.iter().find_map(|&id| {
             let time = layout.plan.operators[id].clocks.iter().map(|clock| scope.time_of(*clock)).min()?;
             let tick = Tick { time, now: scope.now };
             scope.operators[id].as_mut()?.is_due(tick).then_some((id, tick))
-        })
+        });
+        self.is_behind = due.is_some();
+        if !self.is_behind {
+            self.settled.copy_from_slice(&scope.times);
+        }
+        due
     }
 
     /// Returns about how much memory waits for the commit.
@@ -320,7 +349,7 @@ impl Task {
 
     /// Returns whether a shuffle has not been told the task's time.
     pub(crate) fn has_new_time(&self) -> bool {
-        self.marked.iter().any(|marked| self.scope.time_of(marked.clock) > marked.sent)
+        self.marked.iter().any(|marked| self.settled[marked.clock.input] - marked.clock.delay > marked.sent)
     }
 
     /// Makes the next commit send the task's time, however recent the last one was.
@@ -349,14 +378,14 @@ impl Task {
         sealed.transpose().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Sends the task's time into the shuffles, unless an operator still has results for an earlier time.
+    /// Sends the task's settled time into the shuffles.
     fn mark(&mut self) {
-        if self.scope.now < self.marked_at + MARK_EVERY || self.first_due().is_some() {
+        if self.scope.now < self.marked_at + MARK_EVERY {
             return;
         }
         let (layout, scope) = (self.scope.layout.clone(), &mut self.scope);
         for marked in &mut self.marked {
-            let (input, time) = (marked.clock.input, scope.time_of(marked.clock));
+            let (input, time) = (marked.clock.input, self.settled[marked.clock.input] - marked.clock.delay);
             if time > marked.sent {
                 let (partition, partitions) = (self.id.number as usize, layout.partitions[input] as usize);
                 let mark =

@@ -136,7 +136,8 @@ async fn in_transaction(producer: &mut TransactionalProducer, plan: &Plan, parts
     let transaction = producer.begin().await?;
     let sender = Sender::Transaction(&transaction);
     sender.results(plan, parts).await?;
-    let acks = sender.state(plan, parts).await?;
+    let acks = sender.state(parts).await?;
+    sender.ledger(plan, parts).await?;
     for part in parts {
         for (claim, position) in part.claims.0.iter().zip(&part.commit.positions) {
             locked(&claim.position).is_current = false;
@@ -147,13 +148,15 @@ async fn in_transaction(producer: &mut TransactionalProducer, plan: &Plan, parts
     last_offsets(acks).await
 }
 
-/// Without a transaction, the order makes sure that nothing is lost: results, then state, then positions.
+/// Without a transaction, the order makes sure that nothing is lost: results, state, time, positions.
 async fn one_by_one(producer: &Producer, plan: &Plan, parts: &[Part<'_>]) -> Sent<LastOffsets> {
     let sender = Sender::Plain(producer);
     let sent = sender.results(plan, parts).await;
     producer.flush().await.and(sent)?;
-    let acks = sender.state(plan, parts).await;
+    let acks = sender.state(parts).await;
     let acks = producer.flush().await.and(acks)?;
+    let sent = sender.ledger(plan, parts).await;
+    producer.flush().await.and(sent)?;
     if plan.settings.delivery == Delivery::AtLeastOnce {
         let positions = parts.iter().flat_map(|part| part.claims.0.iter().zip(&part.commit.positions));
         futures::future::try_join_all(positions.map(|(claim, position)| commit_position(claim, *position))).await?;
@@ -226,9 +229,9 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends the records for changelogs and `APP.tasks`. Returns the last acknowledgement of each changelog.
-    async fn state(self, plan: &Plan, parts: &[Part<'_>]) -> Sent<Vec<Vec<Option<Ack>>>> {
-        let (tasks, now, mut acks) = (tasks_topic(&plan.name), crate::Timestamp::now().0, Vec::new());
+    /// Sends the records for the changelogs. Returns the last acknowledgement of each.
+    async fn state(self, parts: &[Part<'_>]) -> Sent<Vec<Vec<Option<Ack>>>> {
+        let (now, mut acks) = (crate::Timestamp::now().0, Vec::new());
         for Part { number, task, commit, .. } in parts {
             let mut of_part = Vec::new();
             for (changelog, changes) in task.changelogs().iter().zip(&commit.changes) {
@@ -239,11 +242,19 @@ impl Sender<'_> {
                 }
                 of_part.push(last);
             }
-            for (key, value) in &commit.ledger {
-                self.send(Record::to(&tasks).partition(*number).key(key).value(value)).await?;
-            }
             acks.push(of_part);
         }
         Ok(acks)
+    }
+
+    /// Sends the records for `APP.tasks`.
+    async fn ledger(self, plan: &Plan, parts: &[Part<'_>]) -> Sent<()> {
+        let topic = tasks_topic(&plan.name);
+        for Part { number, commit, .. } in parts {
+            for (key, value) in &commit.ledger {
+                self.send(Record::to(&topic).partition(*number).key(key).value(value)).await?;
+            }
+        }
+        Ok(())
     }
 }

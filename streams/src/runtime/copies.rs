@@ -1,12 +1,13 @@
 //! Keeps the tables that each process has whole current.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, Ordering};
 
 use flowstone_client::{Client, Consumer, OnOutOfRange, StartAt, StopAt};
 use tokio::task::JoinSet;
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result, panic_message};
 use crate::plan::Plan;
 
 const PREFETCH_BYTES: usize = 1 << 20;
@@ -35,7 +36,11 @@ async fn read(consumer: &mut Consumer, plan: &Plan, index: usize, bytes: &Atomic
     while let Some(batch) = consumer.next_batch().await {
         for record in &batch? {
             let (topic, partition, offset) = (&copy.topic, record.partition(), record.offset());
-            let grown = (copy.apply)(record.into()).or_else(|reason| {
+            let applied = catch_unwind(AssertUnwindSafe(|| (copy.apply)(record.into()))).map_err(|panic| {
+                let place = format!("offset {offset} of partition {partition} of topic `{topic}`");
+                Error::new(ErrorKind::Step, format!("`everywhere` panicked at {place}: {}", panic_message(&*panic)))
+            })?;
+            let grown = applied.or_else(|reason| {
                 let message = format!(
                     "`everywhere` cannot take the record at offset {offset} of partition {partition} of topic `{topic}`: \
                      {reason}"

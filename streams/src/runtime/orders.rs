@@ -15,8 +15,8 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    pub(super) fn new(lease: Lease) -> Arc<Self> {
-        Arc::new(Self { position: Mutex::new(GroupPosition { cursor: lease.committed(), is_current: true }), lease })
+    pub(super) fn new(lease: Lease, is_current: bool) -> Arc<Self> {
+        Arc::new(Self { position: Mutex::new(GroupPosition { cursor: lease.committed(), is_current }), lease })
     }
 }
 

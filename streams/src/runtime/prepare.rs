@@ -14,6 +14,11 @@ use crate::manifest::Manifest;
 use crate::plan::{Plan, manifest_topic};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The largest record that a producer takes.
+const PRODUCER_BYTES_MAX: usize = 16 << 20;
+/// What a batch adds to the key and value of a single record, at most.
+const BATCH_BYTES: usize = 128;
 
 /// Returns `None` if there is no such topic.
 pub(super) async fn existing(client: &Client, topic: &str) -> Result<Option<Existing>> {
@@ -38,7 +43,20 @@ pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Lay
     let made = wanted.iter().map(|(topic, purpose, partitions)| ensure(client, topic, *purpose, *partitions));
     let made = futures::future::try_join_all(made).await?;
     topics.extend(wanted.into_iter().map(|(topic, ..)| topic).zip(made));
-    Ok(Arc::new(Layout::new(plan.clone(), topics, generation)?))
+    let mut layout = Layout::new(plan.clone(), topics, generation)?;
+    for topic in plan.topics_written() {
+        layout.record_bytes_max.extend(record_bytes_max(client, topic).await.map(|bytes| (topic.to_owned(), bytes)));
+    }
+    Ok(Arc::new(layout))
+}
+
+/// Returns how many bytes a topic takes in one record, so that a step can refuse a larger result. Returns `None` if the
+/// user may not see that, or a leader is away. The broker then refuses the record, and the app stops.
+pub(super) async fn record_bytes_max(client: &Client, topic: &str) -> Option<usize> {
+    let described = tokio::time::timeout(DESCRIBE_TIMEOUT, client.admin().describe_topic(topic)).await.ok()?.ok()?;
+    let limit =
+        described.configs.iter().find(|config| config.key == "max.message.bytes")?.value.parse::<usize>().ok()?;
+    Some(limit.min(PRODUCER_BYTES_MAX).saturating_sub(BATCH_BYTES))
 }
 
 /// Checks that all topics of the user exist, and returns those that tasks read.

@@ -92,7 +92,8 @@ impl Running {
     /// moves no task. Otherwise the other processes take over at once.
     ///
     /// # Errors
-    /// The app had failed before, or its last commit fails.
+    /// The app had failed before, or its workers do not end in time. A last commit that is aborted is no error: its
+    /// records are processed again at the next start.
     pub async fn stop(self) -> Result<()> {
         self.stop.send_replace(true);
         self.ended().await

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_client::{Assignor, Client, ErrorCode, Lease, LeaseHolder, LeaseState};
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -35,6 +35,8 @@ pub(super) struct Session {
     stores: Arc<dyn Stores>,
     /// `None` if the app has only sinks.
     member: Option<LeaseHolder>,
+    /// The partitions of which the session has had a lease. A commit under an earlier lease may still arrive.
+    claimed: BTreeSet<(String, i32)>,
     /// By topic and partition.
     claims: BTreeMap<(String, i32), Arc<Claim>>,
     orders: Vec<watch::Sender<Orders>>,
@@ -58,6 +60,7 @@ impl Session {
             board: Arc::new(Board { layout: layout.clone(), instance: instance.to_owned(), posts: Default::default() }),
             stores: stores.clone(),
             member: None,
+            claimed: BTreeSet::new(),
             claims: BTreeMap::new(),
             orders: Vec::new(),
             ends: FuturesUnordered::new(),
@@ -102,7 +105,8 @@ impl Session {
                 return Ok(());
             }
             for lease in granted {
-                self.claims.insert((lease.topic().to_owned(), lease.partition()), Claim::new(lease));
+                let partition = (lease.topic().to_owned(), lease.partition());
+                self.claims.insert(partition.clone(), Claim::new(lease, self.claimed.insert(partition)));
             }
             if self.has_topic_changed().await? {
                 return Ok(());
@@ -208,22 +212,27 @@ impl Session {
         (0..layout.numbers()).filter_map(of_number).collect()
     }
 
-    /// Lets the workers commit and end, and leaves the group. With `keeps_place`, the tasks wait for this process to return,
-    /// for one session timeout.
-    pub(super) async fn end(mut self, keeps_place: bool) -> Result<()> {
+    /// Lets the workers commit and end, and leaves the group. With `keeps_place`, the tasks wait for this process to
+    /// return, for one session timeout.
+    ///
+    /// Once `hurry` is ready, the workers have a limited time. One that misses it may still use its stores, so the error
+    /// for that must end the app.
+    pub(super) async fn end(mut self, keeps_place: bool, hurry: impl Future<Output = ()>) -> Result<()> {
         for orders in &self.orders {
             orders.send_replace(Orders { tasks: BTreeMap::new(), is_last: true });
         }
-        let settings = &self.board.layout.plan.settings;
-        let (mut result, deadline) = (Ok(()), Instant::now() + settings.session_timeout + LEAVE_TIMEOUT);
-        while let Some(ended) = tokio::time::timeout_at(deadline, self.ends.next()).await.transpose() {
-            let Ok(ended) = ended else {
-                let message = "the last commit has not ended in time, because of a slow step or a broker that is away; its \
-                               records are processed again at the next start";
-                result = result.and(Err(Error::new(ErrorKind::Cluster, message)));
-                break;
-            };
-            result = result.and(flatten(ended));
+        let (mut result, patience) = (Ok(()), self.board.layout.plan.settings.session_timeout + LEAVE_TIMEOUT);
+        let mut too_late = std::pin::pin!(hurry.then(|()| tokio::time::sleep(patience)));
+        while !self.ends.is_empty() {
+            tokio::select! {
+                Some(ended) = self.ends.next() => result = result.and(flatten(ended)),
+                () = &mut too_late => {
+                    let message = "the last commit has not ended in time, because of a slow step or a broker that is \
+                                   away; its records are processed again at the next start";
+                    result = Err(Error::new(ErrorKind::Cluster, message));
+                    break;
+                }
+            }
         }
         self.orders.clear();
         self.claims.clear();

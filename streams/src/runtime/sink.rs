@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::commit::dead_letter;
+use super::prepare::record_bytes_max;
 use crate::api::{Row, Sink};
 use crate::engine::OwnedRecord;
 use crate::error::{BoxError, Error, ErrorKind, Result, panic_message};
@@ -181,13 +182,22 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
             );
             return Err(Error::new(ErrorKind::BadRecord, message));
         };
-        let producer = match &self.letters {
-            Some(producer) => producer,
-            None => self.letters.insert(self.client.producer().build().await?),
-        };
         let letter = OwnedRecord::from(record).into_dead_letter(Some((topic, partition)), &step, reason);
-        producer.send(dead_letter(dead_letters, &letter)).await?.await?;
-        Ok(())
+        let limit = record_bytes_max(&self.client, dead_letters).await;
+        let letter = letter.fitted(|bytes| limit.filter(|limit| *limit < bytes));
+        loop {
+            let send = async {
+                let producer = match &self.letters {
+                    Some(producer) => producer,
+                    None => self.letters.insert(self.client.producer().build().await?),
+                };
+                producer.send(dead_letter(dead_letters, &letter)).await?.await
+            };
+            match send.await {
+                Err(error) if error.is_retriable() => tokio::time::sleep(RETRY_FIRST).await,
+                sent => return Ok(sent.map(drop)?),
+            }
+        }
     }
 }
 

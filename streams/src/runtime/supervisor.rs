@@ -20,8 +20,8 @@ use crate::plan::Plan;
 use crate::store::{DiskStores, Folder, MemoryStores, Stores};
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Local state that fails again within this time is not restored again.
-const DAMAGE_REPEATS_WITHIN: Duration = Duration::from_secs(600);
+/// If local state or positions fail again within this time, the app stops.
+const FAILURE_REPEATS_WITHIN: Duration = Duration::from_secs(600);
 
 struct Supervisor {
     client: Client,
@@ -30,6 +30,8 @@ struct Supervisor {
     stores: Option<Arc<dyn Stores>>,
     folder: Arc<Folder>,
     discarded_at: Option<Instant>,
+    /// When positions have last ended a session.
+    doubted_at: Option<Instant>,
     copies: JoinSet<Result<()>>,
     sinks: JoinSet<Result<()>>,
 }
@@ -78,7 +80,8 @@ impl Supervisor {
         let (name, chosen) = (plan.name.clone(), plan.settings.state_dir.clone());
         let folder = Arc::new(blocking(move || Folder::take(&name, chosen.as_deref())).await?);
         let (client, plan, copies, sinks) = (client.clone(), plan.clone(), JoinSet::new(), JoinSet::new());
-        let mut supervisor = Self { client, plan, stores: None, folder, discarded_at: None, copies, sinks };
+        let mut supervisor =
+            Self { client, plan, stores: None, folder, discarded_at: None, doubted_at: None, copies, sinks };
         let layout = prepare(&supervisor.client, &supervisor.plan).await?;
         copies::load(&supervisor.client, &supervisor.plan, &mut supervisor.copies).await?;
         let stores = supervisor.stores().await?;
@@ -106,7 +109,7 @@ impl Supervisor {
     /// Throws the local state away because of `error`, unless the disk is to blame, or that has not helped before.
     async fn discard_stores(&mut self, error: Error) -> Result<()> {
         let (stores, folder) = (self.stores.take(), self.folder.clone());
-        let has_failed_before = self.discarded_at.is_some_and(|at| at.elapsed() < DAMAGE_REPEATS_WITHIN);
+        let has_failed_before = self.discarded_at.is_some_and(|at| at.elapsed() < FAILURE_REPEATS_WITHIN);
         self.discarded_at = Some(Instant::now());
         blocking(move || {
             let checked = folder.check_disk();
@@ -138,20 +141,41 @@ impl Supervisor {
                 Some(Ok(Err(error))) = self.sinks.join_next() => (Err(error), true),
                 _ = stop.wait_for(|stop| *stop) => (Ok(()), true),
             };
-            // The next session says what a missing topic means.
-            let is_passing = |error: &Error| error.kind() == ErrorKind::LocalState || error.is_not_found();
-            let goes_on = !is_last && ended.as_ref().err().is_none_or(is_passing);
-            match ended.and(session.end(goes_on || keeps_place).await) {
-                Err(error) if goes_on && error.kind() == ErrorKind::LocalState => self.discard_stores(error).await?,
-                Err(error) if goes_on && (error.is_not_found() || error.kind() == ErrorKind::Cluster) => {}
-                Ok(()) if goes_on => {}
-                result => return result,
+            let goes_on = !is_last && ended.as_ref().err().is_none_or(|error| self.may_pass(error));
+            let hurry = async {
+                if goes_on {
+                    let _ = stop.wait_for(|stop| *stop).await;
+                }
+            };
+            let closed = session.end(goes_on || keeps_place, hurry).await;
+            if !goes_on {
+                return ended.and(closed);
+            }
+            if closed.as_ref().is_err_and(|error| !self.may_pass(error)) {
+                return closed;
+            }
+            match ended.and(closed) {
+                Err(error) if error.kind() == ErrorKind::LocalState => self.discard_stores(error).await?,
+                Err(error) if error.kind() == ErrorKind::Positions => self.doubted_at = Some(Instant::now()),
+                _ => {}
             }
             session = tokio::select! {
                 session = self.next_session() => session?,
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
             };
             boards.send_replace(session.board.clone());
+        }
+    }
+
+    /// Returns whether a new session may get past an error, or explain it better.
+    ///
+    /// Positions get a second look. A process that has slept past its session does not know that at once. It may compare
+    /// its positions with what the next owner has written or trimmed.
+    fn may_pass(&self, error: &Error) -> bool {
+        match error.kind() {
+            ErrorKind::LocalState => true,
+            ErrorKind::Positions => self.doubted_at.is_none_or(|at| at.elapsed() > FAILURE_REPEATS_WITHIN),
+            _ => error.is_not_found(),
         }
     }
 

@@ -12,10 +12,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use flowstone_client::{Client, Reader};
-use futures::future::LocalBoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::board::Board;
@@ -57,7 +55,9 @@ struct Worker {
     slots: BTreeMap<TaskId, Slot>,
     reader: Reader,
     committer: Committer,
-    calls: FuturesUnordered<LocalBoxFuture<'static, Answer>>,
+    calls: JoinSet<Answer>,
+    /// Size of the changes at which the worker commits at once.
+    changes_max: usize,
     last_serial: u64,
     committed_at: Instant,
     looked_at: Instant,
@@ -99,10 +99,11 @@ impl Worker {
         Ok(Self {
             reader: equipment.client.consumer().prefetch_bytes(equipment.shares.buffer).reader()?,
             layout: equipment.board.layout.clone(),
+            changes_max: equipment.shares.changes,
             equipment,
             slots: BTreeMap::new(),
             committer,
-            calls: FuturesUnordered::new(),
+            calls: JoinSet::new(),
             last_serial: 0,
             committed_at: now,
             looked_at: now,
@@ -118,7 +119,7 @@ impl Worker {
             }
             let look_at = self.looked_at + LOOK_EVERY;
             let wake_at = self.commit_at().map_or(look_at, |at| at.min(look_at));
-            let bytes_max = self.equipment.shares.changes;
+            let bytes_max = self.changes_max;
             tokio::select! {
                 biased;
                 Ok(()) = orders.changed() => {
@@ -128,7 +129,9 @@ impl Worker {
                         return Ok(());
                     }
                 }
-                Some(answer) = self.calls.next() => self.take_answer(answer)?,
+                Some(answer) = self.calls.join_next() => {
+                    self.take_answer(answer.map_err(|error| Error::new(ErrorKind::Cluster, error.to_string()))?)?;
+                }
                 worked = std::future::poll_fn(|context| poll_work(&mut self.slots, bytes_max, context)) => worked?,
                 fetched = self.reader.next() => self.take_fetched(fetched).await?,
                 () = tokio::time::sleep_until(wake_at) => {}
@@ -199,7 +202,7 @@ impl Worker {
         let (serial, following) = (self.last_serial, Following::new(changelogs, self.last_serial));
         if claims.is_owner() && !claims.is_lost() {
             let lookup = following.look_up(&self.equipment.client, &self.layout, id, &claims);
-            self.calls.push(lookup.map(move |found| Answer::Found(id, serial, found)).boxed_local());
+            self.calls.spawn(async move { Answer::Found(id, serial, lookup.await) });
         }
         self.insert(Slot { id, claims, phase: Phase::Following(following) }).await
     }

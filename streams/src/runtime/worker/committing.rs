@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::{Answer, LOOK_EVERY, Worker};
@@ -18,6 +18,8 @@ use crate::timestamp::Timestamp;
 const SOMETIME: Duration = Duration::from_secs(1);
 /// Time between two deletions of the records that a shuffle's reader has committed.
 const TRIM_EVERY: Duration = Duration::from_secs(10);
+/// Size down to which failures shrink the commits.
+const CHANGES_BYTES_MIN: usize = 64 << 10;
 
 impl Worker {
     /// Returns when the next commit is due; `None` if there is nothing to commit.
@@ -27,9 +29,7 @@ impl Worker {
         let wait = match tasks().map(|task| task.urgency(now)).max()? {
             Urgency::Nothing => return None,
             Urgency::Sometime => every.max(SOMETIME),
-            Urgency::Soon if tasks().map(Task::changed_bytes).sum::<usize>() >= self.equipment.shares.changes => {
-                Duration::ZERO
-            }
+            Urgency::Soon if tasks().map(Task::changed_bytes).sum::<usize>() >= self.changes_max => Duration::ZERO,
             Urgency::Soon if tasks().flat_map(Task::inputs).all(|input| input.lag() == 0) => every / 10,
             Urgency::Soon => every,
         };
@@ -38,24 +38,27 @@ impl Worker {
 
     /// Commits the tasks that have anything to commit. If that fails, they start again from what the cluster holds.
     pub(super) async fn commit(&mut self) -> Result<()> {
-        let (now, mut sealed) = (Timestamp::now().0, Vec::new());
-        let ids: Vec<TaskId> = self.slots.values().filter(|slot| slot.task().is_some()).map(|slot| slot.id).collect();
-        for id in ids {
-            if self.slots[&id].claims.is_lost() {
-                // Its positions would fail the transaction of all.
-                self.restart(id).await?;
-            } else if let Some(running) = self.slots.get_mut(&id).and_then(Slot::running)
-                && running.task.urgency(now) != Urgency::Nothing
-            {
-                sealed.push((id, seal(&mut running.task).await?));
-            }
+        // The positions of a lost task would fail the transaction of all.
+        let lost = self.slots.values().filter(|slot| slot.task().is_some() && slot.claims.is_lost());
+        for id in lost.map(|slot| slot.id).collect::<Vec<_>>() {
+            self.restart(id).await?;
         }
+        let now = Timestamp::now().0;
+        let tasks = self.slots.iter_mut().filter_map(|(id, slot)| Some((*id, &mut slot.running()?.task)));
+        let tasks = tasks.filter(|(_, task)| task.urgency(now) != Urgency::Nothing);
+        // Together, because the async calls of one task may wait for those of another, as for a pool's connections.
+        let sealed = try_join_all(tasks.map(async |(id, task)| seal(task).await.map(|commit| (id, commit)))).await?;
         let parts = sealed.iter().filter_map(|(id, commit)| {
             let slot = self.slots.get(id)?;
             Some(Part { number: id.number, task: slot.task()?, claims: &slot.claims, commit })
         });
         let parts: Vec<_> = parts.collect();
         let written = if parts.is_empty() { None } else { self.committer.commit(&self.layout.plan, &parts).await? };
+        if !parts.is_empty() {
+            // The commit may have been too large for its timeout.
+            let wanted = if written.is_some() { self.changes_max * 2 } else { self.changes_max / 2 };
+            self.changes_max = wanted.clamp(CHANGES_BYTES_MIN, self.equipment.shares.changes);
+        }
         for (index, (id, commit)) in sealed.into_iter().enumerate() {
             match written.as_ref().zip(self.slots.get_mut(&id).and_then(Slot::running)) {
                 Some((last_offsets, running)) => running.task.committed(commit, &last_offsets[index])?,
@@ -101,7 +104,7 @@ impl Worker {
                 if plan.is_shuffle() && std::mem::replace(trimmed, offset) < offset {
                     let (admin, topic) = (self.equipment.client.admin(), plan.topic.clone());
                     let trim = async move { admin.trim(&topic, id.number, offset).await.map(drop).map_err(Into::into) };
-                    self.calls.push(trim.map(Answer::Trimmed).boxed_local());
+                    self.calls.spawn(async { Answer::Trimmed(trim.await) });
                 }
             }
         }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use flowstone_client::{ErrorCode, Fetched};
-use futures::FutureExt;
 use tokio::time::Instant;
 
 use super::{Answer, Worker};
@@ -125,7 +124,7 @@ impl Worker {
             let found = extents(&client, &partitions, is_exact).await;
             Answer::Extents(partitions, found, asked_at)
         };
-        self.calls.push(ask.boxed_local());
+        self.calls.spawn(ask);
     }
 
     pub(super) fn take_extents(
