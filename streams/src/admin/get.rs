@@ -1,0 +1,131 @@
+//! Reads the committed value of a key from a store's changelog, as JSON.
+
+use std::fmt::{self, Write};
+
+use flowstone_client::Partitioner;
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
+
+use super::app::StoredApp;
+use super::{Access, Exit, Failure, Outcome, key_text};
+use crate::engine::value_key;
+use crate::key;
+
+/// The kinds of stores that have one value for each key.
+const KINDS: [&str; 5] = ["table", "count", "aggregate", "fold", "processor"];
+
+pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Outcome<Value> {
+    let app = StoredApp::open(access, name).await?;
+    let remedy = format!("`flowstone-streams describe {name}` shows the stores");
+    let Some(store) = app.manifest.stores.get(store_name) else {
+        return Err(Failure::new(Exit::NotFound, format!("app `{name}` has no store `{store_name}`; {remedy}")));
+    };
+    if !KINDS.contains(&store.kind.as_str()) {
+        let message = format!(
+            "store `{store_name}` holds {}, and `get` reads only tables, aggregates and processors; {remedy}",
+            store.kind
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let Some(bytes) = key_text::parse(&store.key, key) else {
+        let (key_type, form) = (&store.key, key_text::form(&store.key));
+        let message = format!("`{key}` is no key of store `{store_name}`, whose keys are `{key_type}`; write {form}");
+        return Err(Failure::new(Exit::Usage, message));
+    };
+    let partition = Partitioner::partition_for_key(&bytes, access.client.partition_count(&store.changelog).await?);
+    let stored = access.value(&store.changelog, partition, &value_key(&bytes)).await?;
+    let place = format!("key {} in store `{store_name}`", key::shown(&bytes));
+    match stored.map_or(Ok(None), |stored| decode(&store.kind, &stored)) {
+        Ok(Some(value)) => Ok(value),
+        Ok(None) => Err(Failure::new(Exit::NotFound, format!("{place} has no committed value"))),
+        Err(error) => {
+            let message = format!("cannot show the value of {place} as JSON: {error}; query it with `Running::get`");
+            Err(Failure::new(Exit::Failed, message))
+        }
+    }
+}
+
+fn decode(kind: &str, bytes: &[u8]) -> Result<Option<Value>, rmp_serde::decode::Error> {
+    match kind {
+        // Only the program knows the codec of a table's topic.
+        "table" => Ok(Some(serde_json::from_slice(bytes).unwrap_or_else(|_| text_or_hex(bytes)))),
+        // The state stands before the timers, in a list of its own. A key may have only timers.
+        "processor" => Ok(rmp_serde::from_slice::<Json>(bytes)?.0.pointer("/0/0").cloned()),
+        _ => Ok(Some(rmp_serde::from_slice::<Json>(bytes)?.0)),
+    }
+}
+
+fn text_or_hex(bytes: &[u8]) -> Value {
+    std::str::from_utf8(bytes).map_or_else(|_| hex(bytes), Value::from)
+}
+
+fn hex(bytes: &[u8]) -> Value {
+    let mut digits = "0x".to_owned();
+    for byte in bytes {
+        let _ = write!(digits, "{byte:02x}");
+    }
+    Value::String(digits)
+}
+
+/// MessagePack as JSON. What JSON does not have becomes text: bytes, NaN, and keys of maps that are no text.
+struct Json(Value);
+
+struct JsonVisitor;
+
+impl<'de> Deserialize<'de> for Json {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(JsonVisitor).map(Self)
+    }
+}
+
+impl<'de> Visitor<'de> for JsonVisitor {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MessagePack without extensions")
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
+        Ok(if value.is_finite() { Value::from(value) } else { Value::String(value.to_string()) })
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_bytes<E>(self, value: &[u8]) -> Result<Value, E> {
+        Ok(hex(value))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
+        let mut list = Vec::new();
+        while let Some(Json(item)) = items.next_element()? {
+            list.push(item);
+        }
+        Ok(Value::Array(list))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
+        let mut map = Map::new();
+        while let Some((Json(key), Json(value))) = entries.next_entry()? {
+            map.insert(key_text::plain(key), value);
+        }
+        Ok(Value::Object(map))
+    }
+}
