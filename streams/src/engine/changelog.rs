@@ -9,7 +9,7 @@ use flowstone_client::Cursor;
 use serde::{Deserialize, Serialize};
 
 use super::injected_bugs::{Bug, is_injected};
-use super::{Fetch, tag};
+use super::{Fetch, limit, tag};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::Layout;
 use crate::plan::OperatorId;
@@ -18,7 +18,7 @@ use crate::store::{Entries, Store, Stores, store_name};
 pub(crate) const POSITION_KEY: [u8; 1] = [tag::POSITION];
 const START: Cursor = Cursor { offset: 0, leader_epoch: -1 };
 /// Fewest bytes that are worth a table of their own.
-const LOAD_BYTES_MIN: usize = 1 << 20;
+const LOAD_BYTES_MIN: usize = limit(1 << 20, 100);
 
 /// Says of which changelog a local store is a copy, and up to where.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

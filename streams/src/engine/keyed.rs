@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cache, State, Tick, tag};
+use super::{Cache, State, Tick, limit, tag};
 use crate::error::Result;
 use crate::key::Key;
 use crate::plan::Query;
@@ -10,7 +10,7 @@ use crate::timestamp::{after_tag, sortable};
 use crate::topic::{Data, message_pack};
 
 /// Most timers that one tick fires.
-const PIECE: usize = 1024;
+const PIECE: usize = limit(1024, 2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timer {

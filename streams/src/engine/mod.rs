@@ -26,6 +26,8 @@ mod state;
 mod task;
 
 pub(crate) use cache::{Cache, CacheBudget, value_key};
+#[cfg(feature = "cli")]
+pub(crate) use changelog::StoredPosition;
 pub(crate) use changelog::{Changelog, Followed};
 pub(crate) use fetch::{Fetch, OwnedRecord, Raw};
 pub(crate) use keyed::{Entry, Keyed, Timer, query as keyed_query};
@@ -45,3 +47,8 @@ pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::
 
 /// Most bytes of key and value in a record of an internal topic.
 pub(crate) const RECORD_BYTES_MAX: usize = 1_000_000;
+
+/// Returns `usual`. In this crate's unit tests it returns `small`, which the simulator's few records can reach.
+pub(crate) const fn limit(usual: usize, small: usize) -> usize {
+    if cfg!(test) { small } else { usual }
+}

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::engine::{Entry, Keyed, Moment, Operator, Outlet, Scope, State, Tick, Timer, tag};
+use crate::engine::{Entry, Keyed, Moment, Operator, Outlet, Scope, State, Tick, Timer, limit, tag};
 use crate::error::Result;
 use crate::key::Key;
 use crate::topic::{Data, Value, message_pack};
 
-const PAGE_BYTES: usize = 32 << 10;
+const PAGE_BYTES: usize = limit(32 << 10, 30);
 
 /// A right record matches a left one from `before` earlier to `after` later, in milliseconds.
 #[derive(Clone, Copy, Debug)]

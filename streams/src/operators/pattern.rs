@@ -8,14 +8,14 @@
 use std::sync::Arc;
 
 use crate::api::Pattern;
-use crate::engine::{Keyed, Moment, Operator, Outlet, Scope, State, Tick, Timer, tag};
+use crate::engine::{Keyed, Moment, Operator, Outlet, Scope, State, Tick, Timer, limit, tag};
 use crate::error::Result;
 use crate::key::Key;
 use crate::timestamp::{after_tag, sortable};
 use crate::topic::{Data, message_pack};
 
 /// Most events that one tick takes.
-const PIECE: usize = 1024;
+const PIECE: usize = limit(1024, 3);
 /// Bytes of tag, time and id before the key of a waiting event.
 const PREFIX_BYTES: usize = 1 + 8 + 12;
 

@@ -13,14 +13,16 @@ use std::sync::Arc;
 
 use super::combiner::{Adder, Piece};
 use crate::api::Windowed;
-use crate::engine::{HashMap, Operator, Outlet, Scope, State, Tick, tag};
+use crate::engine::{HashMap, Operator, Outlet, Scope, State, Tick, limit, tag};
 use crate::error::Result;
 use crate::key::Key;
 use crate::timestamp::{Timestamp, after_tag, sortable};
 use crate::topic::{Data, message_pack};
 
 /// Entries that one tick reads, from all slices together.
-const PIECE: usize = 8192;
+const PIECE: usize = limit(8192, 4);
+/// Fewest entries that one tick reads from each slice.
+const SLICE_PIECE_MIN: usize = limit(8, 2);
 /// Bytes of tag and slice before a record's key.
 const PREFIX_BYTES: usize = 9;
 
@@ -143,7 +145,7 @@ impl<K: Key, V, A: Data + Default> Slices<K, V, A> {
     fn close_some(&mut self, scope: &mut Scope, end: i64) -> Result<()> {
         let oldest = end - self.shape.length + self.shape.every;
         let slices: Vec<i64> = self.slices.range(oldest..=end).copied().collect();
-        let limit = (PIECE / slices.len().max(1)).max(8);
+        let limit = (PIECE / slices.len().max(1)).max(SLICE_PIECE_MIN);
         let from = self.progress.1.take().map_or_else(Vec::new, |last| [&last[..], &[0]].concat());
         let mut entries = Vec::new();
         // A slice that fills its limit has more keys. Only the keys up to the least last one are complete.
