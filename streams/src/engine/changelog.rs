@@ -169,7 +169,8 @@ impl Changelog {
             Some(last) => self.position = Cursor { offset: last + 1, leader_epoch: -1 },
             None => {}
         }
-        self.can_load = false;
+        // A copy that has never got an answer is no longer empty, so any later removal of tombstones matters.
+        (self.clean_to, self.can_load) = (Some(0), false);
         self.store(changes)
     }
 
