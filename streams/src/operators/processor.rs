@@ -7,8 +7,8 @@ use crate::engine::{Entry, Keyed, Moment, Operator, Outlet, Scope, State, Tick, 
 use crate::error::{BoxError, Result};
 use crate::timestamp::Timestamp;
 
-/// Most timers of a key that fire before one of its records. Any further ones fire after it.
-const TIMERS_BEFORE_RECORD_MAX: usize = 1024;
+/// Most timers of a key that fire before one of its records, and most that fire with it. A tick fires any further ones.
+const TIMERS_WITH_RECORD_MAX: usize = 1024;
 
 pub(crate) struct Processing<P: Processor> {
     pub(crate) processor: Arc<P>,
@@ -50,22 +50,29 @@ fn wake<P: Processor>(
     scope: &Scope,
     key: &P::Key,
     entry: &mut Entry<P::State>,
-    time: i64,
+    moment: Moment,
 ) -> Option<Outcome<P>> {
-    call(scope, key, entry, (Moment { time, seen: time }, time + 1), |at| processor.timer(at))
+    call(scope, key, entry, (moment, moment.time + 1), |at| processor.timer(at))
 }
 
 impl<P: Processor> Processing<P> {
     /// Handles a record. If the key's timer is due by the time of the record's own partition, it fires first. So their
     /// order does not depend on when the other partitions get that far.
+    ///
+    /// A timer that the record sets before that time fires at once. Its results are as late as a record of its time would
+    /// be. From a tick they would count as on time, although a later step may have closed their window.
     pub(crate) fn record(&mut self, scope: &mut Scope, key: &P::Key, value: P::In) -> Result<()> {
         let (processor, moment, mut outcomes) = (&*self.processor, scope.moment, Vec::new());
         self.keyed.update(key, |entry, _| {
-            for _ in 0..TIMERS_BEFORE_RECORD_MAX {
+            for _ in 0..TIMERS_WITH_RECORD_MAX {
                 let Some(due) = entry.due[Timer::Event as usize].take_if(|due| *due <= moment.seen) else { break };
-                outcomes.extend(wake(processor, scope, key, entry, due));
+                outcomes.extend(wake(processor, scope, key, entry, Moment { time: due, seen: due }));
             }
             outcomes.extend(call(scope, key, entry, (moment, 0), |at| processor.record(at, value)));
+            for _ in 0..TIMERS_WITH_RECORD_MAX {
+                let Some(due) = entry.due[Timer::Event as usize].take_if(|due| *due < moment.seen) else { break };
+                outcomes.extend(wake(processor, scope, key, entry, Moment { time: due, ..moment }));
+            }
             Ok(())
         })?;
         self.tell(scope, outcomes)
@@ -93,7 +100,7 @@ impl<P: Processor> Operator for Processing<P> {
         let mut outcomes = Vec::new();
         self.keyed.fire(tick, |key, timer, due, entry, _| {
             let time = if timer == Timer::Clock { due.max(tick.time) } else { due };
-            outcomes.extend(wake(&*self.processor, scope, key, entry, time));
+            outcomes.extend(wake(&*self.processor, scope, key, entry, Moment { time, seen: time }));
             Ok(())
         })?;
         self.tell(scope, outcomes)
