@@ -1,0 +1,37 @@
+//! The boundaries of joins of two streams.
+
+use flowstone_streams::{App, Within};
+
+use super::{OTHER, OUT, Texts, check, ms};
+
+fn inner(within: Within) -> impl Fn(&App, Texts) {
+    move |app, left| left.join("pairs", &app.stream(OTHER), within, |left, right| format!("{left}{right}")).to(OUT)
+}
+
+#[test]
+fn join_includes_both_ends_of_its_span() {
+    let (after, around) = (inner(Within::after(ms(10))), inner(Within::around(ms(10))));
+    check(&after, "10 a x, >9 a p, >10 a q, >20 a r, >21 a s, >15 b t", "a xq, a xr");
+    check(&after, ">20 a p, 9 a x, 10 a y, 20 a z, 21 a w", "a yp, a zp");
+    check(&around, ">9 a p, >10 a q, 20 a x, >30 a r, >31 a s", "a xq, a xr");
+}
+
+#[test]
+fn record_further_behind_than_the_grace_is_counted_and_dropped() {
+    let join = inner(Within::after(ms(10)).grace(ms(5)));
+    for mut test in check(&join, "20 a x, 15 a y, 14 a z, >20 a p", "a xp, a yp") {
+        assert_eq!(test.late_records(), 1);
+    }
+}
+
+#[test]
+fn left_record_is_alone_once_both_sides_have_passed_span_and_grace() {
+    let join = |app: &App, left: Texts| {
+        let pair = |left: &String, right: Option<&String>| format!("{left}{}", right.map_or("!", String::as_str));
+        left.left_join("pairs", &app.stream(OTHER), Within::after(ms(10)).grace(ms(5)), pair).to(OUT);
+    };
+    check(&join, "0 a x, 15 b y, >15 c p", "");
+    check(&join, "0 a x, 16 b y, >16 c p", "a x!");
+    check(&join, "0 a x, 99 b y", "");
+    check(&join, "0 a x, 15 b y, >15 c p, >10 a q, 16 b z, >16 c r", "a xq");
+}
