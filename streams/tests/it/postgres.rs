@@ -1,0 +1,207 @@
+//! The example `hashtags_postgres`, against a real PostgreSQL.
+
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use flowstone_client::Record;
+use flowstone_streams::{Timestamp, Windowed};
+use flowstone_test_support::until;
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use serde_json::json;
+use tokio_postgres::NoTls;
+
+use crate::support::Brokers;
+
+const PARTITIONS: i32 = 2;
+/// The example's window, and also its grace.
+const WINDOW_MS: i64 = 5000;
+/// The user and the group that PostgreSQL gets if the test runs as root, which it refuses.
+const NOBODY: u32 = 65534;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hashtags_equal_a_recount_after_an_outage_a_restored_backup_and_a_kill() {
+    let Some(programs) = programs() else {
+        // `eprintln!` would be captured.
+        let line = b"SKIPPED: no PostgreSQL on the PATH or in /usr/lib/postgresql, so its sink is not tested\n";
+        return std::io::Write::write_all(&mut std::io::stderr(), line).unwrap();
+    };
+    let mut database = Postgres::create(programs);
+    database.start();
+    let brokers = Brokers::with(&[("posts", PARTITIONS), ("mentions", PARTITIONS)]).await;
+    let config = database.config();
+    let start_worker = || Process::start(brokers.example("hashtags_postgres").arg(&config), Signal::KILL);
+    let worker = start_worker();
+    let mut posts = Posts::new();
+
+    posts.send(&brokers).await;
+    posts.until_recounted(&database).await;
+
+    database.stop();
+    posts.send(&brokers).await;
+    until("new counts in the topic while the database is stopped", async || {
+        let counted = |bytes: &[u8]| serde_json::from_slice::<Windowed<u64>>(bytes).unwrap();
+        let records = brokers.records("mentions").await;
+        records.iter().any(|record| counted(record.value_bytes().unwrap()).end.0 == posts.closed_until())
+    })
+    .await;
+    database.start();
+    posts.until_recounted(&database).await;
+
+    // The positions are no longer those that the worker knows. Its next write must fail, and it must begin again.
+    let empty_backup = "delete from mentions; update positions set next_offset = 0";
+    database.connect().await.batch_execute(empty_backup).await.unwrap();
+    posts.send(&brokers).await;
+    posts.until_recounted(&database).await;
+
+    posts.send(&brokers).await;
+    drop(worker);
+    let _worker = start_worker();
+    posts.send(&brokers).await;
+    posts.until_recounted(&database).await;
+}
+
+/// Returns the rows that are only in the table or only in the recount of the posts `$1` and `$2`, up to the time `$3`.
+const DIFFERENCES: &str = "
+    with recount as (
+        select lower(substr(word, 2)) as hashtag, to_timestamp((written_at / 5000 + 1) * 5) as window_end, count(*)
+        from unnest($1::bigint[], $2::text[]) as posts (written_at, text), unnest(string_to_array(text, ' ')) as word
+        where word like '#_%' and written_at < $3 group by 1, 2)
+    select 'missing ' || missing::text from (table recount except all table mentions) as missing
+    union all
+    select 'wrong ' || wrong::text from (table mentions except all table recount) as wrong
+    limit 5";
+
+/// The posts that were sent.
+struct Posts {
+    times: Vec<i64>,
+    texts: Vec<String>,
+    /// The start of the next window. It is ahead of the clock, so that a pause of the test makes no post late.
+    now: i64,
+}
+
+impl Posts {
+    fn new() -> Self {
+        Self { times: Vec::new(), texts: Vec::new(), now: (Timestamp::now().0 + 600_000) / WINDOW_MS * WINDOW_MS }
+    }
+
+    /// Sends the posts of four windows. The last two windows stay open.
+    async fn send(&mut self, brokers: &Brokers) {
+        let mut values = Vec::new();
+        for number in 0..400 {
+            let written_at = self.now + number * WINDOW_MS / 100;
+            let text = format!("on #tag{} and #Tag{}, no#tag # #all", number % 7, number % 11);
+            values.push(json!({ "text": text, "written_at": written_at }).to_string());
+            self.times.push(written_at);
+            self.texts.push(text);
+        }
+        self.now += 4 * WINDOW_MS;
+        let partitions = (0..PARTITIONS).cycle();
+        brokers
+            .send(values.iter().zip(partitions).map(|(value, to)| Record::to("posts").partition(to).value(value)))
+            .await;
+    }
+
+    fn closed_until(&self) -> i64 {
+        self.now - 2 * WINDOW_MS
+    }
+
+    async fn until_recounted(&self, database: &Postgres) {
+        let connection = database.connect().await;
+        until("a table that equals the recount", async || {
+            let rows = connection.query(DIFFERENCES, &[&self.times, &self.texts, &self.closed_until()]).await;
+            let differences: Vec<String> =
+                rows.map_err(|error| format!("{error:?}"))?.iter().map(|row| row.get(0)).collect();
+            if differences.is_empty() { Ok(()) } else { Err(differences.join(", ")) }
+        })
+        .await;
+    }
+}
+
+/// A child that gets a signal when this is dropped. A failed test prints its log.
+struct Process {
+    child: Child,
+    ends_with: Signal,
+    log: tempfile::NamedTempFile,
+}
+
+impl Process {
+    fn start(command: &mut Command, ends_with: Signal) -> Self {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        Self { child: command.stderr(log.reopen().unwrap()).spawn().unwrap(), ends_with, log }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = kill_process(Pid::from_child(&self.child), self.ends_with);
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!("{}", std::fs::read_to_string(&self.log).unwrap_or_default());
+        }
+    }
+}
+
+/// A server on loopback, with its data in a temporary folder.
+struct Postgres {
+    server: Option<Process>,
+    data: tempfile::TempDir,
+    programs: PathBuf,
+    address: SocketAddr,
+}
+
+impl Postgres {
+    fn create(programs: PathBuf) -> Self {
+        let [address, ..] = flowstone_chaos::free_addresses().unwrap();
+        let this = Self { server: None, data: tempfile::tempdir().unwrap(), programs, address };
+        if geteuid().is_root() {
+            std::os::unix::fs::chown(this.data.path(), Some(NOBODY), Some(NOBODY)).unwrap();
+        }
+        let options = ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync"];
+        let output = this.command("initdb").args(options).output().unwrap();
+        assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
+        this
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(self.programs.join(program));
+        command.arg("-D").arg(self.data.path()).current_dir("/");
+        if geteuid().is_root() {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command
+    }
+
+    fn start(&mut self) {
+        let mut command = self.command("postgres");
+        command.args([format!("--listen_addresses={}", self.address.ip()), format!("--port={}", self.address.port())]);
+        command.args(["--unix_socket_directories=", "--log_min_messages=fatal"]);
+        // SIGINT ends all connections and stops the server.
+        self.server = Some(Process::start(&mut command, Signal::INT));
+    }
+
+    fn stop(&mut self) {
+        self.server = None;
+    }
+
+    fn config(&self) -> String {
+        format!("host={} port={} user=postgres", self.address.ip(), self.address.port())
+    }
+
+    async fn connect(&self) -> tokio_postgres::Client {
+        let config = self.config();
+        let connect = async || tokio_postgres::connect(&config, NoTls).await.map_err(|error| format!("{error:?}"));
+        let (connection, socket) = until("a connection to PostgreSQL", connect).await;
+        tokio::spawn(socket);
+        connection
+    }
+}
+
+/// Returns the folder with PostgreSQL's programs. Debian does not put the server on the `PATH`.
+fn programs() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let debian = Path::new("/usr/lib/postgresql").read_dir().into_iter().flatten().flatten();
+    let mut folders = std::env::split_paths(&path).chain(debian.map(|version| version.path().join("bin")));
+    folders.find(|folder| ["postgres", "initdb"].iter().all(|program| folder.join(program).is_file()))
+}
