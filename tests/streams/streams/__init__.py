@@ -1,0 +1,1 @@
+"""Long checks of `flowstone-streams`: its examples run against real brokers and databases, and are killed."""
