@@ -89,9 +89,9 @@ impl Layout {
             )
         } else if let Some((other, theirs)) = internal.iter().find(|(_, theirs)| theirs != count) {
             format!(
-                "`{first}` has {count} partitions, but the state in `{other}` is for {theirs}: keys have moved. Give the \
-                 step a new name, so that it starts empty, or start over with `flowstone-streams reset {app}`. State \
-                 behind `.shuffle()` lets its source grow."
+                "`{first}` has {count} partitions, but the state in `{other}` is for {theirs}: keys have moved. Read the \
+                 source through `.shuffle()`, which keeps the state; or give the step a new name, so that it starts \
+                 empty; or start over with `flowstone-streams reset {app}`"
             )
         } else {
             return Ok(*count);

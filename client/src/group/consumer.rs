@@ -548,6 +548,15 @@ impl GroupConsumer {
         self.close_boxed(timeout).await
     }
 
+    /// As [`close`](Self::close), but other members get the partitions at once, even those of a static member.
+    ///
+    /// # Errors
+    /// As [`close`](Self::close).
+    pub async fn leave(self, timeout: Duration) -> Result<()> {
+        self.shared.state().membership.keeps_place = false;
+        self.close_boxed(timeout).await
+    }
+
     #[inline(never)]
     fn close_boxed(mut self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {

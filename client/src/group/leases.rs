@@ -121,8 +121,7 @@ impl LeaseHolder {
     /// # Errors
     /// As [`GroupConsumer::close`].
     pub async fn leave(self, timeout: Duration) -> Result<()> {
-        self.member.shared.state().membership.keeps_place = false;
-        self.close(timeout).await
+        self.member.leave(timeout).await
     }
 }
 

@@ -27,6 +27,9 @@ pub(crate) struct StoredPosition {
     pub(crate) generation: u64,
     pub(crate) offset: i64,
     pub(crate) leader_epoch: i32,
+    /// Whether the last record is the count of commits that this process has written, and has not read back. No leader
+    /// epoch is known then, so a broker could not tell if the log has lost it.
+    pub(crate) is_written: bool,
 }
 
 /// What [`Changelog::follow`] did with records.
@@ -81,7 +84,7 @@ impl Changelog {
             partition,
             stores: stores.clone(),
             local: stores.open(&name)?,
-            stored: StoredPosition { topic_id, generation, offset: 0, leader_epoch: -1 },
+            stored: StoredPosition { topic_id, generation, offset: 0, leader_epoch: -1, is_written: false },
             position: START,
             buffer: Entries::default(),
             clean_to: None,
@@ -110,12 +113,23 @@ impl Changelog {
         self.stores.remove(&name)?;
         self.local = self.stores.open(&name)?;
         (self.position, self.stored.offset, self.stored.leader_epoch) = (START, 0, -1);
-        (self.buffer, self.clean_to, self.can_load) = (Entries::default(), None, true);
+        (self.buffer, self.clean_to, self.can_load, self.stored.is_written) = (Entries::default(), None, true, false);
         Ok(())
     }
 
+    /// Returns where reading continues. A count of commits that was only written is read back.
     pub(crate) fn position(&self) -> Cursor {
-        self.position
+        Cursor { offset: self.position.offset - i64::from(self.stored.is_written), ..self.position }
+    }
+
+    /// Returns whether the log has lost records, given that it has put `records` new ones up to the offset `last`.
+    pub(crate) fn is_shortened(&self, records: usize, last: i64) -> bool {
+        last + 1 - (records as i64) < self.position.offset
+    }
+
+    /// Returns how many commits have changed the store. It is 0 if the log no longer has the last one.
+    pub(super) fn commits(&self) -> Result<u64> {
+        if self.stored.is_written { Ok(0) } else { super::state::commits(&*self.local) }
     }
 
     pub(crate) fn local(&self) -> &Arc<dyn Store> {
@@ -135,6 +149,10 @@ impl Changelog {
             self.start_over("it is older than the deletions that its changelog keeps")?;
             return Ok(Followed::StartedOver);
         }
+        if std::mem::take(&mut self.stored.is_written) {
+            // The count stays only if the log still has it, or a later one.
+            self.buffer.push(&[tag::COMMITS], None);
+        }
         for raw in fetch.iter() {
             // Others may have written to the topic. A store takes no empty or huge key.
             if let Some(key) =
@@ -152,7 +170,7 @@ impl Changelog {
 
     /// Stores the records that have been read.
     pub(crate) fn flush(&mut self) -> Result<()> {
-        if self.position.offset == self.stored.offset {
+        if self.position.offset == self.stored.offset && self.buffer.is_empty() {
             return Ok(());
         }
         let mut entries = std::mem::take(&mut self.buffer);
@@ -164,10 +182,8 @@ impl Changelog {
     /// Stores the changes of the task's own transaction, once that is committed. `last` is the offset of their last
     /// record, if it is known. If not, the position stays, and a restore reads them once more.
     pub(super) fn committed(&mut self, changes: Entries, last: Option<i64>) -> Result<()> {
-        match last {
-            Some(last) if last < self.position.offset => return Err(self.lost()),
-            Some(last) => self.position = Cursor { offset: last + 1, leader_epoch: -1 },
-            None => {}
+        if let Some(last) = last {
+            (self.position, self.stored.is_written) = (Cursor { offset: last + 1, leader_epoch: -1 }, true);
         }
         // A copy that has never got an answer is no longer empty, so any later removal of tombstones matters.
         (self.clean_to, self.can_load) = (Some(0), false);

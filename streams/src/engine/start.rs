@@ -2,7 +2,7 @@
 
 use flowstone_client::Cursor;
 
-use super::{Changelog, InputRecord, Ledger, state};
+use super::{Changelog, InputRecord, Ledger};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::Layout;
 use crate::plan::{Delivery, InputId, Plan};
@@ -103,7 +103,7 @@ pub(crate) fn out_of_range(plan: &Plan, (topic, partition): (&str, i32), offset:
 /// Checks that a restored store has exactly the commits that the positions belong to.
 pub(super) fn check_store(plan: &Plan, changelog: &Changelog, name: &str, ledger: &Ledger) -> Result<()> {
     let wanted = ledger.stores.get(name).map_or(Some(0), |record| record.commits);
-    let found = state::commits(&**changelog.local())?;
+    let found = changelog.commits()?;
     match wanted {
         Some(wanted) if wanted != found && plan.settings.delivery == Delivery::ExactlyOnce => Err(changelog.lost()),
         _ => Ok(()),

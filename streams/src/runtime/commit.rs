@@ -68,12 +68,12 @@ impl Committer {
         let throttled_before = self.client.writes_throttled();
         let written = match &mut self.writer {
             Writer::Transactional(producer) => in_transaction(producer, plan, parts).await,
-            Writer::Plain(producer) => one_by_one(producer, plan, parts).await,
+            Writer::Plain(producer) => one_by_one(producer, plan, parts).await.map(Some),
         };
         let error = match written {
             Ok(offsets) => {
                 self.throttled = 0;
-                return Ok(Some(offsets));
+                return Ok(offsets);
             }
             Err(error) => error,
         };
@@ -132,7 +132,12 @@ pub(super) fn is_passing(error: &flowstone_client::Error) -> bool {
     has_moved || error.kind() != flowstone_client::ErrorKind::Fatal
 }
 
-async fn in_transaction(producer: &mut TransactionalProducer, plan: &Plan, parts: &[Part<'_>]) -> Sent<LastOffsets> {
+/// Returns `None` if it has aborted the transaction, because a changelog has lost records.
+async fn in_transaction(
+    producer: &mut TransactionalProducer,
+    plan: &Plan,
+    parts: &[Part<'_>],
+) -> Sent<Option<LastOffsets>> {
     let transaction = producer.begin().await?;
     let sender = Sender::Transaction(&transaction);
     sender.results(plan, parts).await?;
@@ -144,8 +149,17 @@ async fn in_transaction(producer: &mut TransactionalProducer, plan: &Plan, parts
             transaction.consumed_to(&claim.lease, *position);
         }
     }
-    transaction.commit().await?;
-    last_offsets(acks).await
+    transaction.flush().await?;
+    let offsets = last_offsets(acks).await?;
+    // This commit would make the counts of a changelog and of `APP.tasks` agree again, and so hide a loss.
+    let is_shortened = |(part, offsets): (&Part<'_>, &Vec<Option<i64>>)| {
+        let mut written = part.task.changelogs().iter().zip(&part.commit.changes).zip(offsets);
+        written.any(|((log, changes), last)| last.is_some_and(|last| log.is_shortened(changes.iter().len(), last)))
+    };
+    if parts.iter().zip(&offsets).any(is_shortened) {
+        return transaction.abort().await.map(|()| None);
+    }
+    transaction.commit().await.map(|()| Some(offsets))
 }
 
 /// Without a transaction, the order makes sure that nothing is lost: results, state, time, positions.

@@ -26,9 +26,9 @@ const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs a sink until the receiver has `true`.
+/// Runs a sink, as the static member with this name, until the receiver has `true`.
 pub(crate) type SinkRunner =
-    Box<dyn FnOnce(Client, Arc<Plan>, watch::Receiver<bool>) -> BoxFuture<'static, Result<()>> + Send>;
+    Box<dyn FnOnce(Client, Arc<Plan>, String, watch::Receiver<bool>) -> BoxFuture<'static, Result<()>> + Send>;
 
 pub(crate) fn sink_runner<K: Key, V: Value + Sync, S: Sink<K, V>>(
     name: &str,
@@ -36,10 +36,10 @@ pub(crate) fn sink_runner<K: Key, V: Value + Sync, S: Sink<K, V>>(
     sink: S,
 ) -> SinkRunner {
     let name = name.to_owned();
-    Box::new(move |client, plan, stop| {
+    Box::new(move |client, plan, instance, stop| {
         let (placed, retry_after) = (BTreeSet::new(), RETRY_FIRST);
         let feeder = Feeder { client, plan, name: name.clone(), topic, sink, placed, retry_after, letters: None };
-        Box::pin(AssertUnwindSafe(feeder.run(stop)).catch_unwind().map(move |ended| {
+        Box::pin(AssertUnwindSafe(feeder.run(instance, stop)).catch_unwind().map(move |ended| {
             ended.unwrap_or_else(|panic| {
                 Err(Error::new(ErrorKind::Step, format!("sink `{name}` panicked: {}", panic_message(&*panic))))
             })
@@ -60,12 +60,13 @@ struct Feeder<K, V, S> {
 }
 
 impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
-    async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<()> {
+    async fn run(mut self, instance: String, mut stop: watch::Receiver<bool>) -> Result<()> {
         let joining = self.client.group(sink_group(&self.plan.name, &self.name)).topic(self.topic.name());
         let joining = joining.session_timeout(self.plan.settings.session_timeout).prefetch_bytes(PREFETCH_BYTES);
+        let joining = joining.instance_id(instance).commit_manually();
         let mut group = loop {
             let joined = tokio::select! {
-                joined = joining.clone().commit_manually().join() => joined,
+                joined = joining.clone().join() => joined,
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
             };
             match joined {
@@ -77,7 +78,7 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
             fed = self.feed(&mut group) => fed,
             _ = stop.wait_for(|stop| *stop) => Ok(()),
         };
-        if let Err(error) = group.close(LEAVE_TIMEOUT).await {
+        if let Err(error) = group.leave(LEAVE_TIMEOUT).await {
             tracing::debug!(%error, "a sink has not left its group");
         }
         fed

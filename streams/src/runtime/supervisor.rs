@@ -44,7 +44,12 @@ pub(crate) async fn start(client: Client, plan: Plan, sinks: Vec<SinkRunner>) ->
     };
     let (stop_sinks, sinks_stop) = watch::channel(false);
     for sink in sinks {
-        supervisor.sinks.spawn(sink(client.clone(), plan.clone(), sinks_stop.clone()));
+        supervisor.sinks.spawn(sink(
+            client.clone(),
+            plan.clone(),
+            supervisor.folder.instance.clone(),
+            sinks_stop.clone(),
+        ));
     }
     let (stop, stopping) = watch::channel(false);
     let (boards, board) = watch::channel(session.board.clone());
@@ -147,7 +152,7 @@ impl Supervisor {
                     let _ = stop.wait_for(|stop| *stop).await;
                 }
             };
-            let closed = session.end(goes_on || keeps_place, hurry).await;
+            let closed = session.end(goes_on || keeps_place && ended.is_ok(), hurry).await;
             if !goes_on {
                 return ended.and(closed);
             }
