@@ -1,0 +1,12 @@
+//! Faults and bad input, against real brokers. A test checks the error's kind and words, that nothing is half committed,
+//! and that the way out which the error names works.
+
+mod access;
+mod brokers;
+mod child;
+mod local_state;
+mod positions;
+mod processes;
+mod records;
+mod scene;
+mod topics;
