@@ -38,6 +38,9 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod admin;
 mod api;
 mod engine;
 mod error;
@@ -47,6 +50,8 @@ mod manifest;
 mod operators;
 mod plan;
 mod runtime;
+#[cfg(test)]
+mod simulator;
 mod store;
 mod testing;
 mod timestamp;

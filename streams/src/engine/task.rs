@@ -24,7 +24,7 @@ use crate::timestamp::{NO_TIME, millis};
 /// Most records of one [`Task::run`], so that the other tasks and the commit get their turn.
 const RUN_RECORDS_MAX: usize = 4096;
 /// Most pieces of due work in one [`Task::run`].
-const RUN_PIECES_MAX: usize = 8;
+const RUN_PIECES_MAX: usize = limit(8, 2);
 /// Records after which the size of the changes is looked at again.
 const LOOK_EVERY: usize = limit(64, 3);
 /// Time between two marks in a shuffle, in milliseconds. A mark goes to every partition.

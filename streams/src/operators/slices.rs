@@ -20,9 +20,9 @@ use crate::timestamp::{Timestamp, after_tag, sortable};
 use crate::topic::{Data, message_pack};
 
 /// Entries that one tick reads, from all slices together.
-const PIECE: usize = limit(8192, 4);
+const PIECE: usize = limit(8192, 2);
 /// Fewest entries that one tick reads from each slice.
-const SLICE_PIECE_MIN: usize = limit(8, 2);
+const SLICE_PIECE_MIN: usize = limit(8, 1);
 /// Bytes of tag and slice before a record's key.
 const PREFIX_BYTES: usize = 9;
 

@@ -1,7 +1,7 @@
 //! The steps of the public API, through `App::test`. All keys and values are text.
 //!
-//! An input such as `5 a x, >7 b y` has each record's time, key and value. `>` sends it to [`OTHER`] instead of [`IN`], and
-//! the value `-` is a tombstone. Results are written the same way, without times.
+//! An input such as `5 a x, >7 b y` has each record's time, key and value. `>` sends it to [`OTHER`] instead of [`IN`],
+//! and the value `-` is a tombstone. Results are written the same way, without times.
 
 mod calls;
 mod dead_letters;

@@ -9,8 +9,8 @@ use super::{IN, OUT, app, ms, results, send};
 /// What the calls have done: `(x` when one has begun, `x)` when it has ended.
 type Story = Arc<Mutex<Vec<String>>>;
 
-/// Returns a test that makes a call for each part of a value between `+`. The call `x/y` ends after the call `y`, and the
-/// call `bad` fails.
+/// Returns a test that makes a call for each part of a value between `+`. The call `x/y` ends after the call `y`,
+/// and the call `bad` fails.
 fn calling(app: App, limit: usize) -> (Test, Story) {
     let story = Story::default();
     let told = story.clone();
