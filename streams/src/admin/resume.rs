@@ -89,7 +89,7 @@ pub async fn resume(access: &Access, name: &str, wanted: Wanted) -> Outcome<Resu
     let (mut positions, mut offsets, mut records) = (Vec::new(), Vec::new(), Vec::<(i32, Pair)>::new());
     for facts in facts(&app, &ledgers, group.as_ref()).await? {
         let decided = match at {
-            At::State => facts.at_state(name)?,
+            At::State => facts.at_state(&app).await?,
             At::Group => facts.at_group(),
         };
         let Some((to, reason)) = decided else { continue };
@@ -100,7 +100,7 @@ pub async fn resume(access: &Access, name: &str, wanted: Wanted) -> Outcome<Resu
         }
         // Also where the offsets agree: the leader epochs must go, because a log may have diverged below its end.
         offsets.push(Position::new(topic, partition, to));
-        if let Some(old) = facts.record.filter(|_| at == At::Group) {
+        if let Some(old) = facts.record.filter(|old| at == At::Group || old.offset != to) {
             let new = InputRecord { topic_id: facts.topic_id.clone(), offset: to, leader_epoch: -1, ..old.clone() };
             records.extend((new != *old).then(|| (partition, new.encode(topic))));
         }
@@ -151,10 +151,12 @@ async fn facts<'a>(
 
 impl Facts<'_> {
     /// Returns the state's position, or `None` if the app has committed nothing here.
-    fn at_state(&self, app: &str) -> Outcome<Option<(i64, &'static str)>> {
+    async fn at_state(&self, app: &StoredApp<'_>) -> Outcome<Option<(i64, &'static str)>> {
         let (Some(record), Extent { start, end, .. }) = (self.record, self.extent) else { return Ok(None) };
         let what = if record.topic_id != self.topic_id {
             "the topic was deleted and created again".to_owned()
+        } else if record.offset < start && self.has_missed_nothing(app.access, record.offset).await? {
+            return Ok(Some((start, "the log's start, because no record was before it")));
         } else if !(start..=end).contains(&record.offset) {
             format!("the state is at offset {}, but the log goes from {start} to {end}", record.offset)
         } else {
@@ -163,9 +165,19 @@ impl Facts<'_> {
         let message = format!(
             "app `{app}` cannot go on where its state is in partition {} of `{}`: {what}; go on with what is there: \
              `flowstone-streams resume {app} --at group`; or start over: `flowstone-streams reset {app}`",
-            self.partition, self.topic
+            self.partition,
+            self.topic,
+            app = app.name
         );
         Err(Failure::new(Exit::Failed, message))
+    }
+
+    /// Returns whether only markers were between an offset and the log's start. The broker serves such an offset.
+    async fn has_missed_nothing(&self, access: &Access, offset: i64) -> Outcome<bool> {
+        match access.read(self.topic, self.partition, offset..self.extent.start, |_| Ok(())).await {
+            Err(failure) if failure.exit == Exit::Failed => Ok(false),
+            read => read.map(|_| true),
+        }
     }
 
     /// Returns the position in the log that is nearest to the group's, or `None` if nobody has a position here.
