@@ -167,7 +167,8 @@ impl Task {
         if let Some(quiet_since) = plan.settings.quiet_after.map(|time| asked_at - millis(time))
             && input.active_at <= quiet_since
             && input.position().offset >= extent.end
-            && self.scope.calls.values == 0
+            // A value in an async call may not have reached `event_time` yet.
+            && (self.scope.calls.values == 0 || plan.inputs[input.id].time != TimeSource::Event)
             && !plan.inputs[input.id].is_shuffle()
         {
             self.scope.times[input.id] = self.scope.times[input.id].max(quiet_since);
