@@ -1,4 +1,4 @@
-//! The flags and environment variables that name a cluster and a login. They are those of `flowstone`, without profiles.
+//! The flags and environment variables that name a cluster and a login. They are those of `flowstone`.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -62,8 +62,8 @@ enum Command {
     },
     /// Print the committed value of a key in a table, an aggregate or a processor, as JSON
     ///
-    /// The value comes from the store's changelog, so the app need not run. A table's value that is no JSON is printed as
-    /// text, or else in hexadecimal.
+    /// The value comes from the store's changelog, so the app need not run. A table's value that is no JSON is printed
+    /// as text, or else in hexadecimal.
     Get {
         /// Name of the app
         app: String,
@@ -75,7 +75,7 @@ enum Command {
     },
     /// Compare the local state of a stopped process with its changelogs
     ///
-    /// Run it as the user who owns the folder. The app's other processes may go on. The exit code is 1 if a copy differs.
+    /// Run it as the user who owns the folder. The app's other processes may go on. Exits with 1 if a copy differs.
     Verify {
         /// Name of the app
         app: String,

@@ -106,7 +106,7 @@ impl Access {
         Ok(newest.into_values().collect())
     }
 
-    /// Returns the committed value of a key. It reads ever longer pieces from the end, so a recent change is found quickly.
+    /// Returns the committed value of a key. It reads ever longer pieces from the end, so a recent change costs little.
     pub(super) async fn value(&self, topic: &str, partition: i32, key: &[u8]) -> Outcome<Option<Vec<u8>>> {
         let Extent { start, mut end, .. } = self.extent(topic, partition).await?;
         let (mut length, mut found): (i64, Option<OwnedRecord>) = (TAIL_OFFSETS, None);

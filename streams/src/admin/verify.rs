@@ -117,7 +117,13 @@ async fn check(
     keys_max: usize,
 ) -> Outcome<LocalCopy> {
     let Some(stored) = StoredPosition::of(local).map_err(damaged)? else {
-        return Ok(LocalCopy { result: Verdict::Empty, ..LocalCopy::default() });
+        let mut copy = LocalCopy { result: Verdict::Empty, ..LocalCopy::default() };
+        let mut note_entry = |_: &[u8], _: &[u8]| {
+            copy.result = Verdict::Outdated;
+            false
+        };
+        local.scan(&[0], &[tag::POSITION], &mut note_entry).map_err(damaged)?;
+        return Ok(copy);
     };
     let (access, position) = (app.access, stored.offset);
     let only = |result: Verdict| LocalCopy { position: Some(position), result, ..LocalCopy::default() };
