@@ -59,7 +59,8 @@ async fn changelog_recovered_with_loss_stops_the_app_until_it_is_resumed() {
     // A broker that has led the partition has all of it.
     until("broker 3 as the leader", async || admin.transfer_leader(CHANGELOG, 0, Some(3)).await.is_ok()).await;
     scene.brokers.cluster.broker(3).terminate(HANG).unwrap();
-    scene.send(["a", "a"].into_iter().map(str::to_owned).chain(numbered_words(10))).await;
+    // This is the smallest commit that can be lost.
+    scene.send(["a"]).await;
     let before_loss = scene.recount().await;
     scene.expect_of(&running, &before_loss).await;
 

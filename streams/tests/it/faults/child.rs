@@ -105,5 +105,5 @@ async fn app() {
     let (tell, closed) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || tell.send(std::io::read_to_string(std::io::stdin()).is_ok()));
     let client = Client::connect(std::env::var("FLOWSTONE_SERVER").unwrap()).await.unwrap();
-    app.run_until(&client, async { drop(closed.await) }).await.unwrap();
+    app.run_until(&client, closed).await.unwrap();
 }

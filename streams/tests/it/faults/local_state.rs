@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use flowstone_chaos::{SmallDisk, flip_byte};
 use flowstone_client::Record;
@@ -66,6 +67,7 @@ async fn store_from_another_cluster_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes 30 s, because a broker compacts every 15 s, and removes a tombstone in its second pass"]
 async fn store_older_than_kept_deletions_is_restored() {
     let scene = Scene::new(1).await;
     let (changelog, deleted) = ("app.words.changelog", "deleted".to_owned());
@@ -85,6 +87,7 @@ async fn store_older_than_kept_deletions_is_restored() {
     let running = start("current").await;
     until("the tombstone's removal", async || {
         scene.send(["other"]).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
         !scene.brokers.records(changelog).await.iter().any(|record| record.key_text().contains(&deleted))
     })
     .await;
