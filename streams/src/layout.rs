@@ -90,8 +90,8 @@ impl Layout {
         } else if let Some((other, theirs)) = internal.iter().find(|(_, theirs)| theirs != count) {
             format!(
                 "`{first}` has {count} partitions, but the state in `{other}` is for {theirs}: keys have moved. Read the \
-                 source through `.shuffle()`, which keeps the state; or give the step a new name, so that it starts \
-                 empty; or start over with `flowstone-streams reset {app}`"
+                 source through `.shuffle()`, which keeps the state. A reset would not help: the old records of a key \
+                 stay in their old partition"
             )
         } else {
             return Ok(*count);

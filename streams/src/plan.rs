@@ -43,6 +43,7 @@ pub(crate) struct Plan {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::enum_variant_names, reason = "these are the field's terms")]
 pub(crate) enum Delivery {
     ExactlyOnce,
     AtLeastOnce,

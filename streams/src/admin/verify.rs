@@ -21,7 +21,7 @@ use crate::key;
 use crate::store::{DiskStores, Folder, Store, Stores, store_name};
 
 const CACHE_BYTES: usize = 16 << 20;
-const MEMTABLE_BYTES: usize = 64 << 20;
+const BUFFER_BYTES: usize = 64 << 20;
 const EXAMPLES_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -89,7 +89,7 @@ pub async fn verify(access: &Access, name: &str, path: &Path, keys_max: NonZeroU
     let folder = Folder::take(name, Some(path)).map_err(|error| {
         Failure::from(error).advising("run `verify` as the app's user, once the process has stopped")
     })?;
-    let stores = DiskStores::open(&folder.stores(), CACHE_BYTES, MEMTABLE_BYTES).map_err(damaged)?;
+    let stores = DiskStores::open(&folder.stores(), CACHE_BYTES, BUFFER_BYTES).map_err(damaged)?;
     let (names, mut copies) = (stores.names(), Vec::new());
     for (store, entry) in &app.manifest.stores {
         let partitions = access.partitions(&entry.changelog).await?;

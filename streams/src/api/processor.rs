@@ -63,6 +63,7 @@ impl<P: Processor + ?Sized> Context<'_, P> {
     }
 
     /// Calls [`Processor::timer`] once the records' time has reached `time`. A key has one such timer, which this replaces.
+    /// If the record's own partition is past `time` already, the timer fires at once, and its results can be late.
     pub fn wake_at(&mut self, time: Timestamp) {
         self.due[Timer::Event as usize] = Some(time.0.min(i64::MAX / 2).max(self.earliest_wake));
     }

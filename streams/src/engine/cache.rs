@@ -134,14 +134,13 @@ impl<K: Key, V> Cache<K, V> {
         self.changed_bytes
     }
 
-    /// Encodes the changed values into `state`. They are sorted, which makes the local store's work cheaper.
+    /// Encodes the changed values into `state`.
     pub(crate) fn seal(&mut self, state: &mut State) -> Result<()> {
-        let mut changed: Vec<_> = self.changed.drain().collect();
-        changed.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        self.changed.shrink_to(changed.len());
+        let mut changed = std::mem::take(&mut self.changed);
+        let count = changed.len();
         self.changed_bytes = 0;
         let mut value_bytes = Vec::new();
-        for (key, mut slot) in changed {
+        for (key, mut slot) in changed.drain() {
             self.buffer.clear();
             self.buffer.push(tag::VALUE);
             key.encode(&mut self.buffer);
@@ -158,6 +157,8 @@ impl<K: Key, V> Cache<K, V> {
                 None => {}
             }
         }
+        changed.shrink_to(count);
+        self.changed = changed;
         Ok(())
     }
 }

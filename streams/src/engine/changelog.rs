@@ -55,8 +55,6 @@ pub(crate) struct Changelog {
     /// Offset below which a removed tombstone cannot matter, because every log from which this copy was read had
     /// removed its key's records too. `None` until the first answer, if the copy is empty.
     clean_to: Option<i64>,
-    /// Whether [`Store::load`] may be used.
-    can_load: bool,
 }
 
 impl StoredPosition {
@@ -88,7 +86,6 @@ impl Changelog {
             position: START,
             buffer: Entries::default(),
             clean_to: None,
-            can_load: !existed,
         };
         match StoredPosition::of(&*changelog.local)? {
             Some(found) if found.topic_id == changelog.stored.topic_id && found.generation == generation => {
@@ -113,7 +110,7 @@ impl Changelog {
         self.stores.remove(&name)?;
         self.local = self.stores.open(&name)?;
         (self.position, self.stored.offset, self.stored.leader_epoch) = (START, 0, -1);
-        (self.buffer, self.clean_to, self.can_load, self.stored.is_written) = (Entries::default(), None, true, false);
+        (self.buffer, self.clean_to, self.stored.is_written) = (Entries::default(), None, false);
         Ok(())
     }
 
@@ -175,8 +172,8 @@ impl Changelog {
         }
         let mut entries = std::mem::take(&mut self.buffer);
         entries.sort();
-        self.can_load &= entries.bytes() >= LOAD_BYTES_MIN;
-        self.store(entries)
+        let is_large = entries.bytes() >= LOAD_BYTES_MIN;
+        self.store(entries, is_large)
     }
 
     /// Stores the changes of the task's own transaction, once that is committed. `last` is the offset of their last
@@ -186,11 +183,12 @@ impl Changelog {
             (self.position, self.stored.is_written) = (Cursor { offset: last + 1, leader_epoch: -1 }, true);
         }
         // A copy that has never got an answer is no longer empty, so any later removal of tombstones matters.
-        (self.clean_to, self.can_load) = (Some(0), false);
-        self.store(changes)
+        self.clean_to = Some(0);
+        self.store(changes, false)
     }
 
-    fn store(&mut self, mut entries: Entries) -> Result<()> {
+    /// Writes entries with the position. They must be sorted for a table of their own.
+    fn store(&mut self, mut entries: Entries, as_table: bool) -> Result<()> {
         (self.stored.offset, self.stored.leader_epoch) = (self.position.offset, self.position.leader_epoch);
         let position = rmp_serde::to_vec(&self.stored).expect("text and numbers can be written to memory");
         if is_injected(Bug::PositionApartFromData) {
@@ -199,7 +197,7 @@ impl Changelog {
             return self.local.write(&alone).and_then(|()| self.local.write(&entries));
         }
         entries.push(&POSITION_KEY, Some(&position));
-        if self.can_load { self.local.load(&entries) } else { self.local.write(&entries) }
+        if as_table { self.local.load(&entries) } else { self.local.write(&entries) }
     }
 
     /// Returns the error for a changelog that lacks committed records.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{CacheBudget, RECORD_BYTES_MAX};
 use crate::error::{Error, ErrorKind, Result};
 use crate::key;
-use crate::store::{Entries, KEY_BYTES_MAX, Pair, Store};
+use crate::store::{Entries, KEY_BYTES_MAX, Pair, Store, Visit, overlaid};
 use crate::topic::Codec;
 
 /// The first byte of a key in a store and its changelog.
@@ -83,29 +83,23 @@ impl State {
         }
     }
 
+    /// Calls `visit` with the entries from `from` up to `to`, which is left out, in order, until it returns false.
+    pub(crate) fn visit(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
+        if from >= to {
+            return Ok(());
+        }
+        let pending = self.pending.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)));
+        let pending = pending.map(|(key, pending)| (&key[..], pending.value.as_deref()));
+        overlaid(pending, |visit| self.local.scan(from, to, visit), visit)
+    }
+
     /// Returns the first `limit` entries from `from` up to `to`, which is left out.
     pub(crate) fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>> {
         let mut found = Vec::new();
-        if from >= to {
-            return Ok(found);
-        }
-        let mut pending = self.pending.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to))).peekable();
-        let live = |(key, pending): (&Vec<u8>, &Pending)| pending.value.clone().map(|value| (key.clone(), value));
-        self.local.scan(from, to, &mut |key, value| {
-            let mut is_replaced = false;
-            while found.len() < limit
-                && let Some(next) = pending.next_if(|(changed, _)| changed.as_slice() <= key)
-            {
-                is_replaced = next.0 == key;
-                found.extend(live(next));
-            }
-            if !is_replaced && found.len() < limit {
-                found.push((key.to_vec(), value.to_vec()));
-            }
+        self.visit(from, to, &mut |key, value| {
+            found.push((key.to_vec(), value.to_vec()));
             found.len() < limit
         })?;
-        let missing = limit - found.len();
-        found.extend(pending.filter_map(live).take(missing));
         Ok(found)
     }
 

@@ -16,6 +16,7 @@ use crate::api::Windowed;
 use crate::engine::{HashMap, Operator, Outlet, Scope, State, Tick, limit, tag};
 use crate::error::Result;
 use crate::key::Key;
+use crate::store::Entries;
 use crate::timestamp::{Timestamp, after_tag, sortable};
 use crate::topic::{Data, message_pack};
 
@@ -147,28 +148,32 @@ impl<K: Key, V, A: Data + Default> Slices<K, V, A> {
         let slices: Vec<i64> = self.slices.range(oldest..=end).copied().collect();
         let limit = (PIECE / slices.len().max(1)).max(SLICE_PIECE_MIN);
         let from = self.progress.1.take().map_or_else(Vec::new, |last| [&last[..], &[0]].concat());
-        let mut entries = Vec::new();
+        let (mut entries, mut of_oldest) = (Entries::default(), 0);
         // A slice that fills its limit has more keys. Only the keys up to the least last one are complete.
         let mut complete_to: Option<Vec<u8>> = None;
         for slice in slices {
-            let found = self.state.scan(&entry(slice, &from), &entry(slice + 1, b""), limit)?;
-            if let Some(last) = found.get(limit - 1).map(|(last, _)| &last[PREFIX_BYTES..])
-                && complete_to.as_deref().is_none_or(|known| last < known)
-            {
-                complete_to = Some(last.to_vec());
+            let (full, bound) = (entries.len() + limit, complete_to.as_deref().map(|last| [last, &[0]].concat()));
+            let to = bound.map_or_else(|| entry(slice + 1, b""), |bound| entry(slice, &bound));
+            self.state.visit(&entry(slice, &from), &to, &mut |entry, sum| {
+                entries.push(&entry[PREFIX_BYTES..], Some(sum));
+                entries.len() < full
+            })?;
+            if entries.len() == full {
+                complete_to = Some(entries.get(full - 1).0.to_vec());
             }
-            entries.extend(found);
+            if slice == oldest {
+                of_oldest = entries.len();
+            }
         }
-        entries.retain(|(entry, _)| complete_to.as_deref().is_none_or(|last| entry[PREFIX_BYTES..] <= *last));
-        entries.sort_by(|a, b| a.0[PREFIX_BYTES..].cmp(&b.0[PREFIX_BYTES..]));
-        let step = scope.step;
-        for sums in entries.chunk_by(|a, b| a.0[PREFIX_BYTES..] == b.0[PREFIX_BYTES..]) {
-            let (first, bytes) = (&sums[0].0, &sums[0].0[PREFIX_BYTES..]);
+        let (step, at) = (scope.step, |index: &u32| entries.get(*index as usize));
+        let is_complete = |index: &usize| complete_to.as_deref().is_none_or(|last| entries.get(*index).0 <= last);
+        for sums in entries.sorted((0..entries.len()).filter(is_complete)).chunk_by(|a, b| at(a).0 == at(b).0) {
+            let bytes = at(&sums[0]).0;
             let key = K::decode(bytes).map_err(|error| self.state.undecodable(bytes, error))?;
             scope.step = step;
-            let value = self.merged(bytes, sums.iter().map(|(_, sum)| &sum[..]))?;
-            if after_tag(first) == Some(oldest) {
-                self.state.remove(first.clone());
+            let value = self.merged(bytes, sums.iter().filter_map(|index| at(index).1))?;
+            if (sums[0] as usize) < of_oldest {
+                self.state.remove(entry(oldest, bytes));
             }
             self.out.push_at(scope, end - 1, key, self.windowed(end, value, true))?;
         }

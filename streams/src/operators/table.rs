@@ -8,6 +8,9 @@ use crate::error::Result;
 use crate::key::Key;
 use crate::topic::{Codec, Value};
 
+/// Most keys of a commit that are written in their order. That is for tests and for people; more would cost time.
+const SORTED_MAX: usize = 4096;
+
 /// One value for each key.
 pub(crate) struct Values<K, V> {
     state: State,
@@ -68,7 +71,9 @@ impl<K: Key, V> TableWriter<K, V> {
 impl<K: Key, V: Value> Operator for TableWriter<K, V> {
     fn before_commit(&mut self, scope: &mut Scope) -> Result<()> {
         let mut changed: Vec<_> = self.changed.drain().collect();
-        changed.sort_unstable();
+        if changed.len() <= SORTED_MAX {
+            changed.sort_unstable();
+        }
         self.changed.shrink_to(changed.len());
         for (key, time) in changed {
             let value = (self.get)(scope, &key)?;

@@ -29,7 +29,7 @@ pub(super) struct Part<'a> {
 pub(super) type LastOffsets = Vec<Vec<Option<i64>>>;
 
 enum Writer {
-    Transactional(TransactionalProducer),
+    Transactional(Box<TransactionalProducer>),
     Plain(Producer),
 }
 
@@ -49,11 +49,11 @@ enum Sender<'a> {
 impl Committer {
     /// Creates a worker's producer. This aborts what an earlier process with the same `id` has left open.
     pub(super) async fn new(client: &Client, plan: &Plan, id: String, buffer_bytes: usize) -> Result<Self> {
-        let settings = client.producer().buffer_bytes(buffer_bytes.max(4 << 20)).paced(false);
+        let settings = client.producer().buffer_bytes(buffer_bytes).paced(false);
         let writer = match plan.settings.delivery {
             Delivery::ExactlyOnce => {
                 let settings = settings.transactional_id(id).transaction_timeout(plan.settings.session_timeout);
-                Writer::Transactional(settings.build().await?)
+                Writer::Transactional(Box::new(settings.build().await?))
             }
             Delivery::AtLeastOnce | Delivery::AtMostOnce => Writer::Plain(settings.build().await?),
         };
@@ -154,7 +154,7 @@ async fn in_transaction(
     // This commit would make the counts of a changelog and of `APP.tasks` agree again, and so hide a loss.
     let is_shortened = |(part, offsets): (&Part<'_>, &Vec<Option<i64>>)| {
         let mut written = part.task.changelogs().iter().zip(&part.commit.changes).zip(offsets);
-        written.any(|((log, changes), last)| last.is_some_and(|last| log.is_shortened(changes.iter().len(), last)))
+        written.any(|((log, changes), last)| last.is_some_and(|last| log.is_shortened(changes.len(), last)))
     };
     if parts.iter().zip(&offsets).any(is_shortened) {
         return transaction.abort().await.map(|()| None);

@@ -23,7 +23,7 @@ pub(super) async fn explained(client: &Client, plan: &Plan, error: Error) -> Err
         grants.push(format!("write --transactional-id '{app}.*'"));
     }
     grants.extend(plan.topics_read().map(|topic| format!("read --topic {}", quoted(topic))));
-    grants.extend(plan.topics_written().map(|topic| format!("write --topic {}", quoted(topic))));
+    grants.extend(plan.topics_written().map(|topic| format!("write describe-configs --topic {}", quoted(topic))));
     let commands: String = grants.iter().map(|grant| format!("\n  flowstone acl allow {user} {grant}")).collect();
     error.reworded(format!("{error}\nIn all, app `{app}` needs:{commands}"))
 }

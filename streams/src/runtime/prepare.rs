@@ -14,6 +14,8 @@ use crate::manifest::Manifest;
 use crate::plan::{Plan, manifest_topic};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+const ATTEMPTS: usize = 10;
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest record that a producer takes.
 const PRODUCER_BYTES_MAX: usize = 16 << 20;
@@ -31,6 +33,17 @@ pub(super) async fn existing(client: &Client, topic: &str) -> Result<Option<Exis
 }
 
 pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
+    for _ in 1..ATTEMPTS {
+        match attempt(client, plan).await {
+            // Just after a reset, the client's metadata may still have topics that are deleted.
+            Err(error) if error.is_not_found() => tokio::time::sleep(RETRY_AFTER).await,
+            prepared => return prepared,
+        }
+    }
+    attempt(client, plan).await
+}
+
+async fn attempt(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
     let mut topics = sources(client, plan).await?;
     let internal = Layout::new(plan.clone(), topics.clone(), 0)?.internal_topics();
     for (topic, ..) in &internal {

@@ -16,7 +16,7 @@ use super::orders::{Claim, Claims, Orders};
 use super::prepare::existing;
 use super::shares::Shares;
 use super::worker::{self, Equipment};
-use crate::engine::CacheBudget;
+use crate::engine::{CacheBudget, RECORD_BYTES_MAX};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{Layout, TaskId};
 use crate::locked;
@@ -75,8 +75,10 @@ impl Session {
         let shares = Shares::new(plan.settings.memory_bytes, workers);
         let budget = CacheBudget::new(shares.values);
         let equipment = Equipment { client: client.clone(), board: session.board.clone(), stores, budget, shares };
-        let committer =
-            |number| Committer::new(client, &plan, format!("{}.{instance}.{number}", plan.name), shares.buffer);
+        // A producer takes no record that is larger than its buffer.
+        let largest = layout.record_bytes_max.values().copied().fold(RECORD_BYTES_MAX, usize::max);
+        let buffer = shares.buffer.max(2 * largest);
+        let committer = |number| Committer::new(client, &plan, format!("{}.{instance}.{number}", plan.name), buffer);
         for (number, committer) in
             futures::future::try_join_all((0..workers).map(committer)).await?.into_iter().enumerate()
         {

@@ -1,15 +1,15 @@
 //! Divides an app's memory among its uses.
 
-/// Sizes in bytes. With one broker they add up to about the whole.
+/// Sizes in bytes. They add up to less than the whole, since buffers grow by doubling, and allocators keep what is freed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shares {
     /// Decoded values that have not changed.
     pub(super) values: usize,
     /// Blocks of the local stores.
     pub(super) blocks: usize,
-    /// Writes that the local stores have not flushed.
-    pub(super) memtables: usize,
-    /// Of each worker: changes that wait for the commit. A commit has them twice for a moment. Restored records that
+    /// Writes that are not on the disk yet.
+    pub(super) writes: usize,
+    /// Of each worker: changes that wait for the commit. A commit has them several times for a moment. Restored records that
     /// wait for the local store have the same limit.
     pub(super) changes: usize,
     /// Of each worker: records that its producer holds, and those that each broker may send ahead.
@@ -19,11 +19,11 @@ pub(super) struct Shares {
 impl Shares {
     pub(super) fn new(memory: usize, workers: usize) -> Self {
         Self {
-            values: memory / 4,
+            values: memory / 8,
             blocks: memory / 8,
-            memtables: memory / 4,
-            changes: (memory / 8 / workers).clamp(256 << 10, 64 << 20),
-            buffer: (memory / 16 / workers).clamp(256 << 10, 16 << 20),
+            writes: memory / 16 * 3,
+            changes: (memory / 16 / workers).clamp(256 << 10, 64 << 20),
+            buffer: (memory / 32 / workers).clamp(256 << 10, 16 << 20),
         }
     }
 }

@@ -104,7 +104,7 @@ impl Supervisor {
                 return Ok(Arc::new(MemoryStores::default()));
             }
             let (path, shares) = (self.folder.stores(), Shares::new(self.plan.settings.memory_bytes, 1));
-            match blocking(move || DiskStores::open(&path, shares.blocks, shares.memtables)).await {
+            match blocking(move || DiskStores::open(&path, shares.blocks, shares.writes)).await {
                 Ok(stores) => self.stores = Some(Arc::new(stores)),
                 Err(error) => self.discard_stores(error).await?,
             }

@@ -22,8 +22,6 @@ type Undo = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 struct Contents {
     entries: BTreeMap<Vec<u8>, Vec<u8>>,
     unsynced: Vec<Undo>,
-    /// Whether [`Store::write`] has been called.
-    has_journal: bool,
 }
 
 impl Contents {
@@ -82,15 +80,13 @@ impl Store for Keyspace {
     fn write(&self, entries: &Entries) -> Result<()> {
         let (mut contents, mut different) = (locked(&self.0), entries.clone());
         different.sort();
-        assert_eq!(different.iter().len(), entries.iter().len(), "a write has a key twice");
-        contents.has_journal = true;
+        assert_eq!(different.len(), entries.len(), "a write has a key twice");
         contents.apply(entries);
         Ok(())
     }
 
     fn load(&self, entries: &Entries) -> Result<()> {
         let mut contents = locked(&self.0);
-        assert!(!contents.has_journal, "a load follows a write");
         assert!(entries.iter().is_sorted_by(|a, b| a.0 < b.0), "a load is not sorted");
         contents.apply(entries);
         Ok(())

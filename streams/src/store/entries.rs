@@ -1,5 +1,7 @@
 //! A list of keys with values or tombstones, in one buffer.
 
+use std::cmp::Ordering;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entries {
     bytes: Vec<u8>,
@@ -34,11 +36,19 @@ impl Entries {
         self.bytes.extend_from_slice(value.unwrap_or_default());
     }
 
+    #[inline]
+    pub(crate) fn get(&self, index: usize) -> (&[u8], Option<&[u8]>) {
+        let place = self.places[index];
+        let value = || &self.bytes[place.at + place.key_bytes as usize..][..place.value_bytes as usize];
+        (place.key(&self.bytes), (place.value_bytes != TOMBSTONE).then(value))
+    }
+
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], Option<&[u8]>)> {
-        self.places.iter().map(|place| {
-            let value = || &self.bytes[place.at + place.key_bytes as usize..][..place.value_bytes as usize];
-            (place.key(&self.bytes), (place.value_bytes != TOMBSTONE).then(value))
-        })
+        (0..self.len()).map(|index| self.get(index))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.places.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -50,17 +60,30 @@ impl Entries {
         self.bytes.len() + self.places.len() * size_of::<Place>()
     }
 
+    /// Returns indexes of entries in the order of their keys. Equal keys keep their order.
+    pub(crate) fn sorted(&self, indexes: impl Iterator<Item = usize>) -> Vec<u32> {
+        // Most comparisons need only the first bytes, which then lie side by side.
+        let with_prefix = |index: usize| {
+            let (key, mut prefix) = (self.get(index).0, [0; 16]);
+            let bytes = key.len().min(prefix.len());
+            prefix[..bytes].copy_from_slice(&key[..bytes]);
+            let prefix = u128::from_be_bytes(prefix);
+            ((prefix >> 64) as u64, prefix as u64, key.len() as u32, index as u32)
+        };
+        let mut order: Vec<_> = indexes.map(with_prefix).collect();
+        // A stable sort merges the sorted runs that it finds, such as the slices of a window.
+        order.sort_by(|a, b| match (a.0, a.1).cmp(&(b.0, b.1)) {
+            Ordering::Equal if a.2.max(b.2) <= 16 => a.2.cmp(&b.2),
+            Ordering::Equal => self.get(a.3 as usize).0.cmp(self.get(b.3 as usize).0),
+            unequal => unequal,
+        });
+        order.iter().map(|(.., index)| *index).collect()
+    }
+
     /// Sorts by key, and keeps only the last entry of each key.
     pub(crate) fn sort(&mut self) {
-        let bytes = &self.bytes;
-        // A stable sort is quick on a changelog, which consists of sorted runs.
-        self.places.sort_by(|a, b| a.key(bytes).cmp(b.key(bytes)));
-        self.places.dedup_by(|later, earlier| {
-            let is_same = later.key(bytes) == earlier.key(bytes);
-            if is_same {
-                *earlier = *later;
-            }
-            is_same
-        });
+        let order = self.sorted(0..self.len());
+        let same = order.chunk_by(|a, b| self.get(*a as usize).0 == self.get(*b as usize).0);
+        self.places = same.map(|indexes| self.places[indexes[indexes.len() - 1] as usize]).collect();
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
-use super::{Entries, Store, Stores};
+use super::{Entries, Store, Stores, Visit};
 use crate::error::Result;
 use crate::locked;
 
@@ -34,7 +34,7 @@ impl Store for MemoryStore {
         Ok(locked(&self.0).get(key).cloned())
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<()> {
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()> {
         let entries = locked(&self.0);
         entries.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to))).all(|(key, value)| visit(key, value));
         Ok(())

@@ -1,5 +1,6 @@
 //! Local stores: sorted bytes, which are a copy of a changelog's partition.
 
+mod buffer;
 mod disk;
 mod entries;
 mod folder;
@@ -20,6 +21,9 @@ pub(crate) const KEY_BYTES_MAX: usize = 60_000;
 /// A key with its value.
 pub(crate) type Pair = (Vec<u8>, Vec<u8>);
 
+/// Gets a key with its value, and returns whether the scan goes on. It must not call the store.
+pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
 /// One local store. All its errors have the kind `LocalState`.
 ///
 /// A crash may undo the newest writes, but never a part of one.
@@ -27,12 +31,12 @@ pub(crate) trait Store: Send + Sync {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
     /// Calls `visit` with the entries from `from` up to `to`, which is left out, in order, until it returns false.
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<()>;
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<()>;
 
     /// Writes entries with different keys, all or none.
     fn write(&self, entries: &Entries) -> Result<()>;
 
-    /// Writes many sorted entries, as [`write`](Self::write) does. Only for a store that `write` has never changed.
+    /// Writes many sorted entries, as [`write`](Self::write) does.
     fn load(&self, entries: &Entries) -> Result<()> {
         self.write(entries)
     }
@@ -49,6 +53,28 @@ pub(crate) trait Stores: Send + Sync {
     fn remove(&self, name: &str) -> Result<()>;
 
     fn names(&self) -> Vec<String>;
+}
+
+/// Scans sorted `changes`, with their tombstones, on top of what `scan_below` finds.
+pub(crate) fn overlaid<'a>(
+    changes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    scan_below: impl FnOnce(Visit<'_>) -> Result<()>,
+    visit: Visit<'_>,
+) -> Result<()> {
+    let (mut changes, mut goes_on) = (changes.peekable(), true);
+    scan_below(&mut |key, value| {
+        let mut is_replaced = false;
+        while goes_on && let Some((changed, value)) = changes.next_if(|(changed, _)| *changed <= key) {
+            is_replaced = changed == key;
+            goes_on = value.is_none_or(|value| visit(changed, value));
+        }
+        goes_on = goes_on && (is_replaced || visit(key, value));
+        goes_on
+    })?;
+    if goes_on {
+        changes.all(|(key, value)| value.is_none_or(|value| visit(key, value)));
+    }
+    Ok(())
 }
 
 /// Returns the name of the local copy of a changelog's partition.

@@ -1,4 +1,9 @@
 //! Tests of `flowstone-streams`. Those of the steps need no broker; the others run against real `flowstone` processes.
 
 mod cluster;
+mod commands;
+mod examples;
+mod faults;
+mod postgres;
+mod steps;
 mod support;

@@ -36,7 +36,7 @@ async fn each_missing_acl_stops_the_app_and_is_printed() {
         "read --group app",
         "write --transactional-id 'app.*'",
         "read --topic words",
-        "write --topic counts",
+        "write describe-configs --topic counts",
     ];
     assert_eq!(grants, wanted.map(|grant| format!("flowstone acl allow ann {grant}")));
     scene.send(["a"]).await;

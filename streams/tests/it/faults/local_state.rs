@@ -19,6 +19,11 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
+pub(super) fn largest_table(folder: &Path) -> PathBuf {
+    let tables = files(folder).into_iter().filter(|file| file.parent().unwrap().ends_with("tables"));
+    tables.max_by_key(|file| file.metadata().unwrap().len()).unwrap()
+}
+
 /// Runs the app until its counts equal a recount. Checks that it has logged one restore, with this reason.
 async fn assert_restores_once(scene: &Scene, folder: &Path, reason: &str) {
     let child = Child::start(scene, Steps::Count, folder);
@@ -43,14 +48,10 @@ async fn store_with_torn_files_is_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn store_with_rotten_table_is_restored() {
     let scene = Scene::new(1).await;
-    let (folder, words) = (scene.brokers.path("restored"), long_words(1100));
+    let (folder, words) = (scene.brokers.path("restored"), long_words(200));
     scene.send(&words).await;
-    scene.run(counting(scene.app("first"))).await;
-    // A restore of more than 1 MiB writes a table.
-    scene.send(["a"]).await;
     scene.run(counting(scene.app("restored"))).await;
-    let tables = files(&folder).into_iter().filter(|file| file.parent().unwrap().ends_with("tables"));
-    flip_byte(&tables.max_by_key(|file| file.metadata().unwrap().len()).unwrap()).unwrap();
+    flip_byte(&largest_table(&folder)).unwrap();
     scene.send(&words).await;
     assert_restores_once(&scene, &folder, &folder.display().to_string()).await;
 }
@@ -110,8 +111,9 @@ async fn full_disk_stops_the_app_and_loses_nothing() {
         Err(failure) => return eprintln!("skipped, this test needs root: {failure}"),
     };
     let (folder, filler) = (disk.folder().join("state").display().to_string(), disk.folder().join("filler"));
-    let words = long_words(100);
-    let running = scene.start(counting(scene.app("disk/state"))).await;
+    // These are more than the store's buffer holds.
+    let words = long_words(4500);
+    let running = scene.start(counting(scene.app("disk/state").memory(16 << 20))).await;
     scene.send(["a"]).await;
     scene.expect_of(&running, &scene.recount().await).await;
     fs::write(&filler, vec![0; 128 << 20]).unwrap_err();
@@ -120,8 +122,7 @@ async fn full_disk_stops_the_app_and_loses_nothing() {
     assert_says(&error, ErrorKind::LocalState, &[&folder, "its disk is full", "make space"]);
     scene.assert_nothing_half_committed().await;
 
-    scene.send(&words).await;
-    let error = scene.failure(counting(scene.app("disk/state"))).await;
+    let error = scene.failure(counting(scene.app("disk/state").memory(16 << 20))).await;
     assert_says(&error, ErrorKind::LocalState, &[&folder, "its disk is full"]);
     fs::remove_file(filler).unwrap();
     scene.run(counting(scene.app("disk/state"))).await;

@@ -3,19 +3,18 @@
 use std::fs;
 use std::time::Duration;
 
-use flowstone_chaos::{flip_byte, forget_tail};
 use flowstone_client::Record;
 use flowstone_streams::{ErrorKind, Found};
 use flowstone_test_support::{soon, until};
 
 use super::child::{Child, Steps};
+use super::local_state::largest_table;
 use super::scene::{Scene, assert_says, copy_folder, counting, counts, long_words, numbered_words};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kills_and_power_failures_leave_counts_equal_to_recount() {
     let scene = Scene::new(2).await;
     let (folder, older) = (scene.brokers.path("state"), scene.brokers.path("older"));
-    let journal = folder.join("stores/0.jnl");
     let feed = async {
         loop {
             scene.send((0..20).map(|_| format!("word-{}", rand::random_range(0..50)))).await;
@@ -30,11 +29,15 @@ async fn kills_and_power_failures_leave_counts_equal_to_recount() {
             until("a commit", async || scene.counts().await != before).await;
             // This chooses the point of the kill.
             tokio::time::sleep(Duration::from_millis(rand::random_range(0..50))).await;
-            drop(child);
+            // A stop writes the stores' buffers, so that the later rounds find tables.
+            if round % 2 == 0 && round < 4 {
+                drop(child.stop().await)
+            } else {
+                drop(child)
+            }
             match round {
                 0 => copy_folder(&folder, &older),
-                1 => forget_tail(&journal).unwrap(),
-                2 => assert!(flip_byte(&journal).is_ok()),
+                4 => fs::File::options().write(true).open(largest_table(&folder)).unwrap().set_len(100).unwrap(),
                 3 => {
                     fs::remove_dir_all(&folder).unwrap();
                     fs::rename(&older, &folder).unwrap();
@@ -60,9 +63,11 @@ async fn restart_after_kill_reads_only_behind_the_stored_position() {
     let mut scene = Scene::new(1).await;
     let words = long_words(200);
     scene.send(&words).await;
+    scene.run(counting(scene.app("kept"))).await;
+    // A start reads the last commit's last batch again, so that one is small.
+    scene.send(["a"]).await;
+    scene.run(counting(scene.app("kept"))).await;
     let child = Child::start(&scene, Steps::Count, &scene.brokers.path("kept"));
-    scene.expect(&scene.recount().await).await;
-    // A worker stores one commit before it begins the next.
     scene.send(["last"]).await;
     scene.expect(&scene.recount().await).await;
     drop(child);
