@@ -44,7 +44,7 @@ pub(crate) fn describe(app: &Description) -> String {
     }
     let sinks =
         table(["SINK", "TOPIC", "GROUP", "MEMBERS"], &app.sinks, |it| row![it.name, it.topic, it.group, it.members]);
-    let members = table(["INSTANCE", "CLIENT", "HOST", "TASKS", "STANDBY-TASKS"], &app.members, |it| {
+    let members = table(["INSTANCE", "CLIENT", "HOST", "TASK-NUMBERS", "STANDBY-NUMBERS"], &app.members, |it| {
         let client = Some(&it.client_id).filter(|id| !id.is_empty());
         row![it.instance_id, or_dash(client), it.host, joined(&it.tasks), joined(&it.standby_tasks)]
     });
@@ -69,7 +69,10 @@ pub(crate) fn lag(lag: &Lag) -> String {
 fn awaited(input: &InputLag) -> String {
     let Progress { topic, partition, lag, .. } = &input.progress;
     let shown = input.time.map_or_else(|| "has shown no time yet".to_owned(), |at| format!("is at {}", time(at)));
-    sentence(&format!("Windows wait for partition {partition} of `{topic}`, which {shown} and has a lag of {lag}."))
+    let then = if *lag == 0 { " Its time moves on with its next record, or once it is quiet." } else { "" };
+    sentence(&format!(
+        "Windows wait for partition {partition} of `{topic}`, which {shown} and has a lag of {lag}.{then}"
+    ))
 }
 
 pub(crate) fn verify(copies: &[LocalCopy]) -> String {

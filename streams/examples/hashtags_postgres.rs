@@ -7,6 +7,7 @@
 //! ```
 //!
 //! `FLOWSTONE_SERVER` names the brokers. While the database is away, the counts wait in the topic `mentions`.
+//! After `flowstone-streams reset hashtags`, empty the table `mentions`: its windows are written again.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -12,10 +12,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use clap::{Parser, ValueEnum};
 use flowstone_streams::{App, BoxError, Client, Codec, Key, Stream, Topic, Window, Within, bytes, json, text};
 
-/// Keys and values are many small allocations, for which this is quicker than the system's allocator.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Parser)]

@@ -126,7 +126,7 @@ pub(crate) fn is_absent<K: Key>() -> bool {
 #[inline]
 pub(crate) fn of_record<K: Key>(bytes: Option<&[u8]>) -> Result<K, String> {
     if bytes.is_none() && !is_absent::<K>() {
-        return Err("it has no key; for records without keys, declare the topic with the key `()`".to_owned());
+        return Err("it has no key, which only a topic with the key `()` allows".to_owned());
     }
     K::decode(bytes.unwrap_or_default()).map_err(|error| format!("its key is no `{}`: {error}", K::name()))
 }

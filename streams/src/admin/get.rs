@@ -22,7 +22,8 @@ pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Ou
     };
     if !KINDS.contains(&store.kind.as_str()) {
         let message = format!(
-            "store `{store_name}` holds {}, and `get` reads only tables, aggregates and processors; {remedy}",
+            "store `{store_name}` holds {}, which cannot be queried: read its output topic. `get` reads only tables, \
+             aggregates and processors without windows; {remedy}",
             store.kind
         );
         return Err(Failure::new(Exit::Usage, message));

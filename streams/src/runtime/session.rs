@@ -43,6 +43,8 @@ pub(super) struct Session {
     ends: FuturesUnordered<oneshot::Receiver<Result<()>>>,
     /// The worker of each number. It never changes, so two workers never have one store.
     worker_of: BTreeMap<i32, usize>,
+    /// The numbers that the coordinator wants this process to follow, with the time since which it does.
+    standby_since: BTreeMap<i32, Instant>,
     /// The local stores that no order needs, with the time since which that is so.
     unused: BTreeMap<String, Instant>,
 }
@@ -65,6 +67,7 @@ impl Session {
             orders: Vec::new(),
             ends: FuturesUnordered::new(),
             worker_of: BTreeMap::new(),
+            standby_since: BTreeMap::new(),
             unused: BTreeMap::new(),
         };
         if plan.inputs.is_empty() {
@@ -140,10 +143,21 @@ impl Session {
         let (layout, mut wanted) = (&self.board.layout, BTreeMap::new());
         let standbys = self.member.as_ref().map(LeaseHolder::standby_tasks).unwrap_or_default();
         let followed: BTreeSet<i32> = self.orders.iter().flat_map(|it| numbers(&it.borrow().tasks)).collect();
+        let now = Instant::now();
+        self.standby_since =
+            standbys.iter().map(|it| (*it, self.standby_since.get(it).copied().unwrap_or(now))).collect();
+        // A process that has left may only be restarting, and have the copy that this one is asked to make. Copying
+        // would slow this one's tasks just while it takes over others.
+        let may_copy = |id: TaskId, since: &Instant| {
+            let has_copy =
+                followed.contains(&id.number) || self.store_names(id).any(|it| self.unused.contains_key(&it));
+            has_copy || self.claims.is_empty() || since.elapsed() >= layout.plan.settings.session_timeout
+        };
         for id in layout.tasks() {
             let claims =
                 layout.input_topics(id.stage).map(|topic| self.claims.get(&(topic.to_owned(), id.number)).cloned());
-            let is_standby = standbys.contains(&id.number) && layout.stores(id.stage).next().is_some();
+            let is_standby = layout.stores(id.stage).next().is_some()
+                && self.standby_since.get(&id.number).is_some_and(|since| may_copy(id, since));
             if let Some(claims) = claims.collect::<Option<_>>().map(Claims).or(is_standby.then(Claims::default)) {
                 wanted.insert(id, claims);
             }

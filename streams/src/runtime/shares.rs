@@ -21,7 +21,7 @@ impl Shares {
         Self {
             values: memory / 8,
             blocks: memory / 8,
-            writes: memory / 16 * 3,
+            writes: memory / 4,
             changes: (memory / 16 / workers).clamp(256 << 10, 64 << 20),
             buffer: (memory / 32 / workers).clamp(256 << 10, 16 << 20),
         }

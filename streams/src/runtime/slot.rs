@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_client::{Client, Cursor};
+use tokio::time::Instant;
 
 use super::board::{Post, TaskState, TaskStatus};
 use super::lookups::{extents, newest_records};
@@ -35,6 +36,10 @@ pub(super) struct Following {
     /// Tells this phase's lookup from that of an earlier one.
     pub(super) serial: u64,
     pub(super) found: Option<Found>,
+    /// Time that a standby has spent copying since its last rest.
+    pub(super) worked: Duration,
+    /// The end of a standby's rest, during which its changelogs are paused.
+    pub(super) rests_until: Option<Instant>,
 }
 
 pub(super) struct Running {
@@ -56,7 +61,14 @@ pub(super) struct Found {
 
 impl Following {
     pub(super) fn new(changelogs: Vec<Changelog>, serial: u64) -> Self {
-        Self { stable_ends: vec![None; changelogs.len()], changelogs, serial, found: None }
+        Self {
+            stable_ends: vec![None; changelogs.len()],
+            changelogs,
+            serial,
+            found: None,
+            worked: Duration::ZERO,
+            rests_until: None,
+        }
     }
 
     /// Returns the lookup of what the owner needs. It waits for brokers that are away.

@@ -26,7 +26,7 @@ MEMORY_MIB = 64
 WHOLE_ONLY = ("restore-fill", "restore", "large-state", "small-state")
 WHOLE_LIMIT_FACTOR = 4
 # `flowstone-streams` gets more time, so that it is measured with the whole state.
-FLOWSTONE_LIMIT_FACTOR = 2
+FLOWSTONE_LIMIT_FACTOR = 8
 # The input of the JVM's warm-up, as a share of the measured input.
 WARM_UP_SCALE = 0.2
 

@@ -12,13 +12,16 @@ use crate::layout::TaskId;
 use crate::plan::Delivery;
 use crate::runtime::commit::{commit_position, is_passing};
 use crate::runtime::lookups::extents;
-use crate::runtime::slot::Phase;
+use crate::runtime::slot::{Phase, Slot};
 use crate::timestamp::Timestamp;
 
 /// A partition is paused if records arrive while more than this waits in its queue.
 const QUEUE_BYTES_MAX: usize = 512 << 10;
 /// Time between two questions for the ends of the partitions. They tell the lag, and that a partition is quiet.
 const ASK_EVERY: Duration = Duration::from_secs(1);
+/// Work after which a standby rests, and how many times as long the rest is.
+const STANDBY_TURN: Duration = Duration::from_millis(20);
+const STANDBY_RESTS: u32 = 4;
 
 impl Worker {
     /// Returns the task that reads a partition, and the partition's index among its reads.
@@ -38,11 +41,13 @@ impl Worker {
         match &mut slot.phase {
             Phase::Following(following) => {
                 following.stable_ends[index] = following.stable_ends[index].max(Some(fetch.stable_end));
-                let changelog = &mut following.changelogs[index];
+                let (changelog, began) = (&mut following.changelogs[index], Instant::now());
                 if changelog.follow(&fetch)? == Followed::StartedOver {
                     self.reader.add(&topic, number, changelog.position()).await?;
                 }
-                self.limit_restore_buffers()
+                self.limit_restore_buffers()?;
+                self.pace_standby(id, began.elapsed());
+                Ok(())
             }
             Phase::Running(running) => {
                 if self.layout.plan.settings.delivery == Delivery::AtMostOnce {
@@ -58,6 +63,20 @@ impl Worker {
                 }
                 running.task.feed(index, fetch, Timestamp::now().0);
                 Ok(())
+            }
+        }
+    }
+
+    /// Lets a standby rest after it has worked, so that copying a large store leaves time for the running tasks.
+    fn pace_standby(&mut self, id: TaskId, worked: Duration) {
+        if self.slots.values().any(|slot| slot.claims.is_owner())
+            && let Some(Slot { phase: Phase::Following(following), claims, .. }) = self.slots.get_mut(&id)
+            && !claims.is_owner()
+        {
+            following.worked += worked;
+            if following.worked >= STANDBY_TURN && following.rests_until.is_none() {
+                following.rests_until = Some(Instant::now() + std::mem::take(&mut following.worked) * STANDBY_RESTS);
+                following.changelogs.iter().for_each(|changelog| self.reader.pause(&changelog.topic, id.number));
             }
         }
     }
@@ -79,6 +98,11 @@ impl Worker {
     pub(super) fn resume_inputs(&mut self) {
         for slot in self.slots.values_mut() {
             let id = slot.id;
+            if let Phase::Following(following) = &mut slot.phase
+                && following.rests_until.take_if(|until| *until <= Instant::now()).is_some()
+            {
+                following.changelogs.iter().for_each(|changelog| self.reader.resume(&changelog.topic, id.number));
+            }
             let Some(running) = slot.running() else { continue };
             let inputs = self.layout.input_topics(id.stage).zip(running.task.inputs());
             for ((topic, input), is_paused) in inputs.zip(&mut running.is_paused) {
