@@ -311,7 +311,9 @@ impl Task {
         Ok(pieces)
     }
 
-    /// Returns the first operator that has work, and notes the time if none has. None has while async calls hold values that may be older than its time.
+    /// Returns the first operator that has work, and notes the time if none has.
+    ///
+    /// None has work while async calls hold values, which may be older than its time.
     fn first_due(&mut self) -> Option<(OperatorId, Tick)> {
         if self.scope.calls.values > 0 {
             return None;

@@ -50,7 +50,7 @@ MEGABYTES, SPARE_MEGABYTES = 4000, 500
 
 DESCRIPTION = f"""\
 Measures flowstone-streams beside Kafka Streams {KAFKA_VERSION}, both exactly once, and prints a Markdown table.
-It takes about 15 minutes on two cores. It needs Go, and for Kafka Streams `mvn` and JDK 17.
+It takes about 20 minutes on two cores. It needs Go, and for Kafka Streams `mvn` and JDK 17.
 
 rows, with their sizes at scale 1:
   word-count  400 000 lines of ten words, with a shuffle. All of 1 M distinct words occur; 3 in 4 follow Zipf's law.
