@@ -18,8 +18,9 @@ use crate::locked;
 const BEGINNING: i64 = 1_000_000;
 /// Time in which the results of any chain of steps are out.
 const ALL_WINDOWS: i64 = 600_000;
-/// Most rounds that an app may need to come to rest, once the faults have ended.
-const CALM_ROUNDS_MAX: usize = 2000;
+/// Most rounds that an app may need to come to rest, once the faults have ended. Three joins on one key give
+/// thousands of results, of which an async step may take only one in each round.
+const CALM_ROUNDS_MAX: usize = 20_000;
 
 struct World<'a> {
     program: &'a Program,
@@ -196,8 +197,9 @@ impl<'a> World<'a> {
     }
 
     fn come_to_rest(&mut self) -> Result<(), Fault> {
-        for _ in 0..CALM_ROUNDS_MAX {
+        for round in 0..CALM_ROUNDS_MAX {
             if !self.round(false)? && self.tasks().count() == self.around.layout.tasks().count() {
+                self.around.trace(format_args!("the app is at rest after {round} rounds"));
                 return Ok(());
             }
         }
