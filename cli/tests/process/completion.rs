@@ -1,6 +1,7 @@
 //! Tests the CLI's tab completion by calling the CLI in the same way as a shell does.
 
 use crate::daemon::{Daemon, port_for_later};
+use crate::dev_cluster::until;
 use crate::running::{FLOWSTONE, Running, flowstone};
 use std::path::Path;
 use std::process::Command;
@@ -35,9 +36,13 @@ fn bash_completes_commands_flags_topics_and_groups() {
     assert_eq!(offered("flowstone prod"), ["produce"]);
     assert_eq!(offered("flowstone consume --to-e"), ["--to-end"]);
     let server = &broker.server;
-    assert_eq!(offered(&format!("flowstone --server {server} consume ord")), ["orders", "orders-eu"]);
-    assert_eq!(offered(&format!("flowstone --server {server} topic delete bills ord")), ["orders", "orders-eu"]);
-    assert_eq!(offered(&format!("flowstone --server {server} group describe b")), ["billing"]);
+    // Completion offers nothing if the answer is slow.
+    let answered = |line: &str| {
+        until("an offer", || Some(offered(&format!("flowstone --server {server} {line}"))).filter(|it| !it.is_empty()))
+    };
+    assert_eq!(answered("consume ord"), ["orders", "orders-eu"]);
+    assert_eq!(answered("topic delete bills ord"), ["orders", "orders-eu"]);
+    assert_eq!(answered("group describe b"), ["billing"]);
 }
 
 #[test]

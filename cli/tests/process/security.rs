@@ -121,7 +121,9 @@ fn users_get_only_what_acls_and_roles_allow() {
         json!({"principal": "User:shipping", "memberships": ["Role:viewer"], "method": "certificate", "tls": true, "access": "enforce"})
     );
     let completed = "FLOWSTONE_COMPLETE=fish flowstone -- flowstone --profile tls user passwd bi";
-    assert_eq!(home.run(completed).text(), "billing\n");
+    // Completion offers nothing if the answer is slow.
+    let offered = until("an offer", || Some(home.run(completed).text()).filter(|text| !text.is_empty()));
+    assert_eq!(offered, "billing\n");
     assert_eq!(home.run("flowstone role list -o json").json()[1]["members"], json!(["User:shipping"]));
     home.run("flowstone role revoke viewer shipping").ok();
     home.run("flowstone doctor --profile tls").fails(5, &[]);
