@@ -6,7 +6,7 @@ use std::hash::Hash;
 
 use crate::error::BoxError;
 
-/// The key of a record. One type has one encoding, so equal keys lie in the same partition, whoever wrote them.
+/// The key of a record. One type has one encoding, so all apps write equal keys to the same partition.
 ///
 /// | type | bytes |
 /// |---|---|

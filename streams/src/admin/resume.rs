@@ -180,7 +180,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Returns the position in the log that is nearest to the group's, or `None` if nobody has a position here.
+    /// Returns the position in the log that is nearest to the group's. Returns `None` if neither the group nor the
+    /// task has a position here.
     fn at_group(&self) -> Option<(i64, &'static str)> {
         let Extent { start, end, .. } = self.extent;
         let (offset, reason) = match (self.group, self.record) {

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::app::StoredApp;
 use super::{Access, Exit, Failure, Outcome};
-use crate::engine::{Raw, StoredPosition, tag};
+use crate::engine::{Changelog, Raw, StoredPosition, tag};
 use crate::key;
 use crate::store::{DiskStores, Folder, Store, Stores, store_name};
 
@@ -163,9 +163,7 @@ impl Pass {
 
     /// Takes the next record of the changelog. If that makes too many keys, leaves half of them to a later pass.
     fn take(&mut self, raw: Raw<'_>) -> Outcome {
-        // A local store does not take the others.
-        let is_stored = |key: &[u8]| (1..=usize::from(u16::MAX)).contains(&key.len()) && key[0] != tag::POSITION;
-        let hash = raw.key.filter(|key| is_stored(key)).map(|key| self.hasher.hash_one(key));
+        let hash = raw.key.filter(|key| Changelog::stores_key(key)).map(|key| self.hasher.hash_one(key));
         if let Some(hash) = hash.filter(|hash| self.hashes.contains(hash)) {
             let value = (raw.offset < self.position).then(|| self.value_hash(raw.value));
             let expected = self.keys.entry(hash).or_default();

@@ -99,6 +99,11 @@ impl Changelog {
         Ok(changelog)
     }
 
+    /// Returns whether a local store takes a key of its changelog. Other programs may have written empty or huge ones.
+    pub(crate) fn stores_key(key: &[u8]) -> bool {
+        (1..=u16::MAX.into()).contains(&key.len()) && key[0] != tag::POSITION
+    }
+
     fn start_over(&mut self, why: &str) -> Result<()> {
         let (topic, partition) = (&self.topic, self.partition);
         tracing::warn!("the local copy of partition {partition} of `{topic}` is thrown away and restored: {why}");
@@ -151,10 +156,7 @@ impl Changelog {
             self.buffer.push(&[tag::COMMITS], None);
         }
         for raw in fetch.iter() {
-            // Others may have written to the topic. A store takes no empty or huge key.
-            if let Some(key) =
-                raw.key.filter(|key| (1..=u16::MAX.into()).contains(&key.len()) && key[0] != tag::POSITION)
-            {
+            if let Some(key) = raw.key.filter(|key| Self::stores_key(key)) {
                 self.buffer.push(key, raw.value);
             }
         }

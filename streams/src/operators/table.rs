@@ -50,7 +50,7 @@ impl<K: Key, V: 'static> Operator for Values<K, V> {
     }
 }
 
-/// Writes the newest value of each changed key. Before the commit nobody could read more.
+/// Writes the newest value of each changed key, once per commit.
 pub(crate) struct TableWriter<K, V> {
     get: Getter<K, V>,
     writer: Arc<Writer<V>>,

@@ -189,10 +189,8 @@ impl Session {
         let posted: Vec<TaskId> = locked(&self.board.posts).keys().copied().collect();
         let used: BTreeSet<String> = ordered.into_iter().chain(posted).flat_map(|id| self.store_names(id)).collect();
         let (unused, now) = (self.stores.names().into_iter().filter(|name| !used.contains(name)), Instant::now());
-        self.unused = unused
-            .map(|name| (self.unused.get(&name).copied().unwrap_or(now), name))
-            .map(|(at, name)| (name, at))
-            .collect();
+        let mut known = std::mem::take(&mut self.unused);
+        self.unused = unused.map(|name| known.remove_entry(&name).unwrap_or((name, now))).collect();
     }
 
     async fn remove_unused(&mut self) -> Result<()> {

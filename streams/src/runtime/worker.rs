@@ -83,7 +83,7 @@ pub(super) fn spawn(
             () = async { while watched.changed().await.is_ok() {} } => return Ok(()),
             result = worker.run(orders) => result,
         };
-        // Whatever is open is aborted before the tasks' partitions are released.
+        // An open transaction is aborted before the tasks' partitions are released.
         worker.committer.close().await;
         result
     };
@@ -136,7 +136,7 @@ impl Worker {
                 fetched = self.reader.next() => self.take_fetched(fetched).await?,
                 () = tokio::time::sleep_until(wake_at) => {}
             }
-            self.resume_inputs();
+            self.resume_reads();
             self.start_restored().await?;
             if Instant::now() >= look_at {
                 self.looked_at = Instant::now();

@@ -157,7 +157,7 @@ impl Cluster {
         self.assignments[lease.number as usize].lease == Some(lease)
     }
 
-    /// Grants a lease, if the member is the target, nobody has one, and no transaction holds the positions.
+    /// Grants a lease if the member is the target, no other lease exists, and no transaction holds the positions.
     pub(super) fn grant(&mut self, member: MemberId, number: i32) -> Option<Lease> {
         let assignment = &mut self.assignments[number as usize];
         if assignment.target != member || assignment.lease.is_some() || !assignment.holders.is_empty() {

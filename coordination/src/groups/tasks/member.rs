@@ -73,7 +73,7 @@ pub struct Copies {
 }
 
 impl Copies {
-    /// Returns the sorted tasks that `member` is told to copy. They include the tasks that it waits for, so that its
+    /// Returns the sorted tasks that `member` must copy. They include the tasks that it waits for, so that its
     /// copy stays current until the previous owner has released them.
     pub fn standby_tasks(&self, member: &Member) -> Vec<i32> {
         let mut tasks = &self.warming | &self.standbys;

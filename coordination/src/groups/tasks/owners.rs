@@ -81,7 +81,7 @@ enum Fitness {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Move {
     fitness: Fitness,
-    /// False if the member is warming up for the task, or is ready for a task that nobody runs yet. This ranks before
+    /// False if the member is warming up for the task, or is ready for a task that has no owner yet. This ranks before
     /// `lag`, so that changing lags do not change the choice.
     disturbs: bool,
     lag: u64,
@@ -90,7 +90,7 @@ struct Move {
 }
 
 /// Returns the moves to members that have state of a task or are warming up for it, the best first. `unowned` has the
-/// tasks that nobody runs yet.
+/// tasks that have no owner yet.
 fn preferred_moves(tasks: &Range<i32>, takers: &[Taker<'_>], unowned: &BTreeSet<i32>) -> Vec<Move> {
     let mut moves = Vec::new();
     for (to, taker) in takers.iter().enumerate() {

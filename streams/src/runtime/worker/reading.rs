@@ -95,7 +95,8 @@ impl Worker {
         changelogs.into_iter().max_by_key(|changelog| changelog.buffered_bytes()).map_or(Ok(()), Changelog::flush)
     }
 
-    pub(super) fn resume_inputs(&mut self) {
+    /// Resumes the inputs whose queues have space again, and the changelogs of standbys that have rested.
+    pub(super) fn resume_reads(&mut self) {
         for slot in self.slots.values_mut() {
             let id = slot.id;
             if let Phase::Following(following) = &mut slot.phase
