@@ -8,6 +8,8 @@ pub mod authority;
 #[cfg(feature = "server")]
 pub mod certificate;
 #[cfg(feature = "server")]
+pub mod code_flow;
+#[cfg(feature = "server")]
 pub mod jwt;
 pub mod oauth;
 mod pem;
@@ -16,6 +18,8 @@ mod random;
 mod sasl;
 pub mod scram;
 mod secret;
+#[cfg(feature = "server")]
+pub mod session;
 pub mod tls;
 #[cfg(feature = "server")]
 pub mod token;

@@ -12,8 +12,8 @@ use crate::random::random;
 
 /// The beginning of every login token. It contains the version of the token format. No JWT starts like this.
 const PREFIX: &str = "fs1_";
-const SIGNATURE_BYTES: usize = 32;
-const MAX_TOKEN_BYTES: usize = 8192;
+pub(crate) const SIGNATURE_BYTES: usize = 32;
+pub(crate) const MAX_TOKEN_BYTES: usize = 8192;
 
 /// A key that signs tokens.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ impl Key {
         Key { id: u64::from_be_bytes(random()), secret: random() }
     }
 
-    fn hmac_key(&self) -> hmac::Key {
+    pub(crate) fn hmac_key(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, &self.secret)
     }
 }

@@ -38,6 +38,11 @@ impl Config {
             }
         }
         self.check_kafka()?;
+        for address in &self.http.listen {
+            let (host, _) = split_address(address)
+                .map_err(|reason| ConfigError::Conflict(format!("listen.http = `{address}`: {reason}")))?;
+            self.check_protected("http", address, &host)?;
+        }
         if self.batch_bytes_max() == 0 {
             return conflict(format!("limits.request_bytes must be above {REQUEST_OVERHEAD_BYTES} bytes"));
         }

@@ -72,7 +72,14 @@ impl Config {
             ("audience_claim", &oidc.audience_claim),
             ("groups_claim", &oidc.groups_claim),
         ];
-        let is_used = keys[..3].iter().any(|(_, value)| !value.is_empty()) || !oidc.ca.as_os_str().is_empty();
+        let has_client = !self.http.oidc_client_id.is_empty();
+        if !has_client && !self.http.oidc_client_secret_file.as_os_str().is_empty() {
+            return Err(ConfigError::Conflict(
+                "oidc.client_secret_file is set, but oidc.client_id is not; set both, or neither".to_owned(),
+            ));
+        }
+        let is_used =
+            has_client || keys[..3].iter().any(|(_, value)| !value.is_empty()) || !oidc.ca.as_os_str().is_empty();
         if let Some((key, _)) = keys.iter().find(|(_, value)| is_used && value.is_empty()) {
             return Err(ConfigError::Conflict(format!(
                 "oidc.{key} is not set, but other keys in [oidc] are; set oidc.issuer, oidc.audience and oidc.jwks, or \

@@ -4,13 +4,15 @@ use std::fmt;
 
 use flowstone_coordination::config::units::{parse_bytes, parse_duration};
 
+use super::http::{http_addresses, list, origins, scopes};
 use super::kafka_addresses::{listened, shown as shown_addresses, told};
 use super::settings::Config;
 use super::values::{
     address, addresses, advertised, assignor, broker_id, certificate_field, choice, decompressed_size, host_patterns,
     journal_size, local_socket, log_format, log_level, optional_path, parsed, path, positive, positive_duration,
     positive32, shown, shown_choice, shown_duration, shown_format, shown_list, shown_path, shown_socket,
-    shown_tls_mode, size, size_u32, size_u64, size_usize, size32, size64, text, tls_mode, url_or_path, window,
+    shown_tls_mode, size, size_or_zero, size_u32, size_u64, size_usize, size32, size64, text, tls_mode, url_or_path,
+    window,
 };
 
 /// A configuration key of the broker, with its default and description. The reference in `docs/configuration.md` is
@@ -79,6 +81,17 @@ pub const NEW_KEYS: &[&str] = &[
     "oidc.ca",
     "oidc.audience_claim",
     "oidc.groups_claim",
+    "listen.http",
+    "advertise.http",
+    "http.trusted_proxies",
+    "http.allowed_origins",
+    "oidc.client_id",
+    "oidc.client_secret_file",
+    "oidc.scopes",
+    "limits.http_connections",
+    "limits.http_streams",
+    "limits.http_searches",
+    "limits.history_bytes",
 ];
 
 /// All configuration keys of the broker, except those that set topic defaults (`topic.retention.ms`, for example, is
@@ -104,6 +117,14 @@ pub const KEYS: &[Key] = &[
         listened,
         shown_addresses,
         "Where Kafka clients connect; several as `name=host:port,name=host:port`; `[]`: nowhere."
+    ),
+    key!(
+        "listen.http",
+        "[]",
+        http.listen,
+        http_addresses,
+        shown_list,
+        "Where the HTTP API and the console are served; several as `host:port,host:port`; `[]`: nowhere."
     ),
     key!(
         "listen.local",
@@ -145,6 +166,33 @@ pub const KEYS: &[Key] = &[
         told,
         shown_addresses,
         "Addresses advertised to Kafka clients, by listener name, if not those in `listen.kafka`."
+    ),
+    key!(
+        "advertise.http",
+        "[]",
+        http.advertise,
+        list,
+        shown_list,
+        "URLs by which people reach `listen.http`, with a proxy's prefix: `https://example.com/flowstone`. An OIDC \
+         login returns to the first."
+    ),
+    key!(
+        "http.trusted_proxies",
+        "[]",
+        http.trusted_proxies,
+        list,
+        shown_list,
+        "Addresses or networks, such as `10.0.0.0/8`, of the proxies whose `X-Forwarded-For` and \
+         `X-Forwarded-Proto` count. They may connect without TLS."
+    ),
+    key!(
+        "http.allowed_origins",
+        "[]",
+        http.allowed_origins,
+        origins,
+        shown_list,
+        "Other websites whose pages may call the HTTP API (CORS), such as `https://app.example.com`. Cookies and \
+         client certificates do not count in their requests."
     ),
     key!(
         "kafka.auto_create_topics",
@@ -221,7 +269,7 @@ pub const KEYS: &[Key] = &[
         tls.clients,
         tls_mode,
         shown_tls_mode,
-        "Whether clients must use TLS on the client, Kafka and admin listeners, if `tls.certificate` is set: \
+        "Whether clients must use TLS on the client, Kafka, HTTP and admin listeners, if `tls.certificate` is set: \
          `required`, or `optional` while a running cluster moves to TLS."
     ),
     key!(
@@ -300,7 +348,32 @@ pub const KEYS: &[Key] = &[
         oidc.ca,
         optional_path,
         shown_path,
-        "PEM file with the CAs of the server in `oidc.jwks`, if not the system's."
+        "PEM file with the CAs of the identity provider's servers, if not the system's."
+    ),
+    key!(
+        "oidc.client_id",
+        "",
+        http.oidc_client_id,
+        text,
+        shown,
+        "Id of the console at the identity provider. Turns on the console's OIDC login."
+    ),
+    key!(
+        "oidc.client_secret_file",
+        "",
+        http.oidc_client_secret_file,
+        optional_path,
+        shown_path,
+        "File with the secret of `oidc.client_id`, unless it is a public client. It is read at each login."
+    ),
+    key!(
+        "oidc.scopes",
+        "openid profile email",
+        http.oidc_scopes,
+        scopes,
+        shown,
+        "Scopes that the console's OIDC login requests. Some providers name the user's groups only with the scope \
+         `groups`."
     ),
     key!(
         "storage.shards",
@@ -405,6 +478,38 @@ pub const KEYS: &[Key] = &[
         "Maximum number of partitions in all fetch sessions together. Each takes up to 1 KiB of memory."
     ),
     key!(
+        "limits.http_connections",
+        "4096",
+        http.connections,
+        positive,
+        shown,
+        "Maximum number of connections to `listen.http`."
+    ),
+    key!(
+        "limits.http_streams",
+        "1024",
+        http.streams,
+        positive,
+        shown,
+        "Maximum number of streams of records that are open over HTTP. One user gets half of them."
+    ),
+    key!(
+        "limits.http_searches",
+        "4",
+        http.searches,
+        positive,
+        shown,
+        "Maximum number of searches over HTTP that run at the same time. One user gets half of them."
+    ),
+    key!(
+        "limits.history_bytes",
+        "8 MiB",
+        history.bytes,
+        size_or_zero,
+        size_usize,
+        "Memory for the history that the console's charts show. 0 turns it off."
+    ),
+    key!(
         "limits.streams_per_connection",
         "256",
         limits.streams_per_connection,
@@ -444,7 +549,7 @@ pub const KEYS: &[Key] = &[
         positive_duration,
         shown_duration,
         "Timeout for receiving the rest of a message, or its next MiB. For calls with a single message, it starts with \
-         the call."
+         the call. Also the time for which a client of `listen.http` may stop reading an answer."
     ),
     key!(
         "limits.header_bytes",

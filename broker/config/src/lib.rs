@@ -11,6 +11,7 @@ mod check;
 mod check_security;
 mod clock;
 mod file;
+mod http;
 mod kafka_addresses;
 mod keys;
 mod origin;
@@ -25,12 +26,13 @@ mod windows;
 
 pub use self::check_security::is_off_loopback;
 pub use self::clock::now;
+pub use self::http::{HttpConfig, Network, WebAddress};
 pub use self::keys::{KEYS, Key, NEW_KEYS};
 pub use self::origin::{ConfigError, Explained, Origin};
 pub use self::paths::{data_dir_warning, expand_home, resolve_data_dir};
 pub use self::settings::{
-    Addresses, ClusterConfig, Config, GroupConfig, KafkaAddress, KafkaConfig, LimitsConfig, LocalSocket, LogConfig,
-    LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode,
+    Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaAddress, KafkaConfig, LimitsConfig, LocalSocket,
+    LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode,
     TransactionConfig,
 };
 pub use self::tls_files::{TlsFiles, TlsMaterial};

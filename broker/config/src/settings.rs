@@ -7,6 +7,7 @@ use std::time::Duration;
 use flowstone_coordination::config::topic::TopicOverrides;
 use flowstone_protocol::BrokerId;
 
+use super::http::HttpConfig;
 use super::origin::Origin;
 
 /// Configuration of a broker. [`Config::load`] and [`Config::dev`] create it. A program that embeds a broker may then
@@ -24,6 +25,10 @@ pub struct Config {
     pub advertise: Addresses,
     /// Settings for Kafka clients: section `[kafka]`, plus related keys such as `listen.kafka`.
     pub kafka: KafkaConfig,
+    /// Settings of the HTTP API and the console: section `[http]`, plus related keys such as `listen.http`.
+    pub http: HttpConfig,
+    /// Settings of the history that the console's charts show.
+    pub history: HistoryConfig,
     /// Section `[cluster]`: settings that concern the whole cluster.
     pub cluster: ClusterConfig,
     /// Section `[security]`: who may reach the broker.
@@ -118,6 +123,14 @@ impl fmt::Display for KafkaAddress {
     }
 }
 
+/// Settings of the history that the console's charts show.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct HistoryConfig {
+    /// Key `limits.history_bytes`: memory for the history, in bytes; 0 turns it off.
+    pub bytes: usize,
+}
+
 /// Section `[cluster]` of the configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterConfig {
@@ -163,7 +176,7 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// PEM file with the CAs that sign the certificates of brokers.
     pub ca: PathBuf,
-    /// Whether clients must use TLS on the client, Kafka and admin listeners.
+    /// Whether clients must use TLS on the client, Kafka, HTTP and admin listeners.
     pub clients: TlsMode,
     /// Whether connections between brokers must use TLS.
     pub peers: TlsMode,

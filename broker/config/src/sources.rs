@@ -9,12 +9,13 @@ use flowstone_coordination::config::units::did_you_mean;
 use flowstone_protocol::BrokerId;
 
 use super::file::read_file;
+use super::http::HttpConfig;
 use super::keys::KEYS;
 use super::origin::{ConfigError, Explained, Origin};
 use super::paths::data_dir_warning;
 use super::settings::{
-    Addresses, ClusterConfig, Config, GroupConfig, KafkaConfig, LimitsConfig, LocalSocket, LogConfig, LogFormat,
-    NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TransactionConfig,
+    Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, LimitsConfig, LocalSocket, LogConfig,
+    LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TransactionConfig,
 };
 
 /// Prefix of environment variables that set configuration keys. After the prefix, `__` must separate the section from
@@ -154,6 +155,8 @@ impl Config {
                 fetch_sessions: 0,
                 fetch_session_partitions: 0,
             },
+            http: HttpConfig::default(),
+            history: HistoryConfig::default(),
             cluster: ClusterConfig {
                 seeds: Vec::new(),
                 preferred_leaders: false,

@@ -108,6 +108,11 @@ fn mistakes_are_refused_with_remedy() {
     check("", &["listen.client=::1:7070"], "needs brackets");
     check("", &["listen.client=[::1:7070"], "bracket");
     check("", &["listen.client=10.0.0.1:7070"], "security.insecure = true");
+    check("", &["listen.http=127.0.0.1:7073,10.0.0.1:7073"], "listen.http = `10.0.0.1:7073` is not a loopback");
+    check("", &["advertise.http=example.com:7073"], "is not a URL");
+    check("", &["oidc.client_id=console"], "oidc.issuer is not set");
+    check("", &["oidc.client_secret_file=secret"], "oidc.client_id is not");
+    check("", &["oidc.scopes=groups"], "must include `openid`");
     check("", &["tls.key=b.key"], "TLS would be off");
     check("", &["tls.certificate=b.crt"], "tls.key is not");
     check("", &["tls.certificate=/nonexistent/b.crt", "tls.key=b.key"], "tls.certificate = `/nonexistent/b.crt`");

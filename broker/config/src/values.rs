@@ -197,6 +197,11 @@ pub(super) fn size(text: &str) -> Result<usize, String> {
     if bytes > u64::from(u32::MAX) { Err("at most 4 GiB".to_owned()) } else { Ok(bytes as usize) }
 }
 
+/// Parses a size like [`size`], but also accepts 0.
+pub(super) fn size_or_zero(text: &str) -> Result<usize, String> {
+    if parse_bytes(text)? == 0 { Ok(0) } else { size(text) }
+}
+
 /// Parses the limit on a batch's decompressed size. Rejects a limit above half of [`DECOMPRESSED_BYTES_MAX`].
 ///
 /// Compaction may double the size of a batch with tiny records, and the doubled batch must still be readable.
@@ -276,7 +281,8 @@ pub(super) fn shown_path(path: &Path) -> String {
     path.display().to_string()
 }
 
-pub(super) fn shown_list(items: &[String]) -> String {
+pub(super) fn shown_list(items: &[impl ToString]) -> String {
+    let items: Vec<String> = items.iter().map(ToString::to_string).collect();
     if items.is_empty() { EMPTY_LIST.to_owned() } else { items.join(",") }
 }
 

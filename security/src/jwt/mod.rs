@@ -15,4 +15,4 @@ mod verify;
 
 pub use groups::Groups;
 pub use keys::KeySet;
-pub use verify::{Expected, Identity, JwtError, verify};
+pub use verify::{Expected, Identity, JwtError, check_id_token, verify};

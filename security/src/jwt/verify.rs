@@ -83,6 +83,19 @@ pub fn verify(token: &str, keys: &KeySet, expected: &Expected, now_ms: i64) -> R
     }
 }
 
+/// Checks that an ID token answers the login with this `nonce`, and was issued to `client_id`. The token must also pass
+/// [`verify`].
+pub fn check_id_token(token: &str, client_id: &str, nonce: &str) -> Result<(), JwtError> {
+    let claims = Parts::split(token).map(|parts| parts.claims).unwrap_or_default();
+    if claims["nonce"] != nonce {
+        return Err(invalid("the token's claim `nonce` is not that of this login"));
+    }
+    if !list(&claims, "aud").contains(&Some(client_id)) || claims.get("azp").is_some_and(|party| party != client_id) {
+        return Err(invalid("the token's claim `aud` or `azp` names another client than `oidc.client_id`"));
+    }
+    Ok(())
+}
+
 struct Parts<'a> {
     header: Value,
     claims: Value,
