@@ -1,0 +1,92 @@
+// Runs the page that the fragment names, and ends it when the fragment names another.
+
+import { href, parseAddress } from '../kit/address.js';
+import { asError } from '../kit/api.js';
+import { button } from '../kit/controls.js';
+import { closeDialogs } from '../kit/dialog.js';
+import { h, redraw } from '../kit/dom.js';
+import { card, header } from '../kit/layout.js';
+import { Page } from '../kit/page.js';
+import { session } from '../kit/session.js';
+import { empty, loading } from '../kit/states.js';
+import { sentence } from '../kit/text.js';
+import { PAGES } from '../pages.js';
+
+/** @import { Child } from '../kit/dom.js' */
+
+export class Router {
+  /** @type {Page | undefined} */
+  page;
+  /** The first segment of the address. */
+  name = '';
+  /** @type {() => Child} */
+  #view = loading;
+  #visit = new AbortController();
+  /** Counts the pages that were opened, so that no page inherits the elements of another. */
+  #visits = 0;
+
+  /** Follows the fragment until `signal` ends. @param {AbortSignal} signal */
+  run(signal) {
+    addEventListener('hashchange', () => this.page?.follow(location.hash) || this.#open(), { signal });
+    signal.addEventListener('abort', () => this.#leave());
+    this.#open();
+  }
+
+  view() {
+    /** @type {Child} */
+    let content;
+    try {
+      content = this.#view();
+    } catch (error) {
+      reportError(error);
+      content = broken(error);
+    }
+    // The focus begins in the page: screen readers announce it, and Tab does not pass the navigation again.
+    return h('main', { key: this.#visits, tabindex: -1, ref: (main) => main.focus({ preventScroll: true }) }, content);
+  }
+
+  async #open() {
+    this.#leave();
+    if (parseAddress(location.hash).path.length === 0) {
+      history.replaceState(null, '', href([session().allowed.includes('describe') ? 'overview' : 'topics']));
+    }
+    const page = (this.page = new Page(location.hash, this.#visit.signal));
+    this.name = parseAddress(location.hash).path[0] ?? '';
+    scrollTo(0, 0);
+    redraw();
+    try {
+      const module = await PAGES.find(({ name }) => name === this.name)?.load(page.path);
+      if (page.signal.aborted) return;
+      this.#view = module ? module.default(page) : notFound;
+    } catch (error) {
+      if (page.signal.aborted) return;
+      this.#view = () => broken(error);
+      reportError(error);
+    }
+    redraw();
+  }
+
+  #leave() {
+    this.#visit.abort();
+    closeDialogs();
+    this.#visit = new AbortController();
+    this.#visits += 1;
+    this.#view = loading;
+    this.page = undefined;
+  }
+}
+
+function notFound() {
+  return [header('No such page'), card(null, empty('The console has no page at this address', 'Choose one in the navigation.'))];
+}
+
+/** A browser does not load a module again after it failed once, so only a reload helps. @param {unknown} error */
+function broken(error) {
+  return [
+    header('This page cannot be shown'),
+    card(null, h('div.state',
+      h('p', 'The broker may be down, or may have been upgraded since the console was opened.'),
+      h('p.dim', sentence(asError(error).message)),
+      h('p', button('Reload', () => location.reload(), { main: true })))),
+  ];
+}

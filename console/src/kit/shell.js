@@ -1,0 +1,45 @@
+// Writes commands that are safe to paste into bash or zsh, whatever the names in them hold.
+
+import { INVISIBLE } from './text.js';
+
+/** @typedef {string | number | bigint} Word */
+
+/** Quotes one word, if it needs quotes. @param {Word} word */
+export function quote(word) {
+  const text = String(word);
+  if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(text)) return text;
+  if (text.search(INVISIBLE) < 0) return `'${text.replaceAll("'", "'\\''")}'`;
+  // A terminal acts on pasted control characters even between quotes, so these are written as bytes.
+  return `$'${text.replace(/[\\'!]/g, asBytes).replace(INVISIBLE, asBytes)}'`;
+}
+
+/** Returns the `flowstone` command of these words. False, null and undefined are left out. @param {...(Word | false | null | undefined)} words */
+export function flowstone(...words) {
+  return ['flowstone', ...words.flatMap((word) => (isGiven(word) ? [quote(word)] : []))].join(' ');
+}
+
+/**
+ * Returns a `flowstone` command in which no name or value is taken for a flag, even if it begins with `-`.
+ * @param {string} subcommand Such as `group reset`.
+ * @param {Word[]} names
+ * @param {Record<string, Word | Word[] | boolean | null | undefined>} [flags] True is a flag without a value; an array repeats it.
+ */
+export function commandLine(subcommand, names, flags = {}) {
+  const options = Object.entries(flags).flatMap(([name, values]) => [values].flat().flatMap((value) => {
+    if (value === true) return [`--${name}`];
+    if (!isGiven(value) || value === '') return [];
+    return String(value).startsWith('-') ? [`--${name}=${value}`] : [`--${name}`, value];
+  }));
+  const rest = names.some((name) => String(name).startsWith('-')) ? [...options, '--', ...names] : [...names, ...options];
+  return flowstone(...subcommand.split(' '), ...rest);
+}
+
+/** @param {Word | false | null | undefined} word @returns {word is Word} */
+function isGiven(word) {
+  return word !== false && word !== null && word !== undefined;
+}
+
+/** @param {string} character */
+function asBytes(character) {
+  return [...new TextEncoder().encode(character)].map((byte) => `\\x${byte.toString(16).padStart(2, '0')}`).join('');
+}

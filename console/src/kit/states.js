@@ -1,0 +1,55 @@
+// What a card shows in place of its data, or above them: loading, empty, denied, failed, incomplete.
+
+import { ApiError } from './api.js';
+import { command } from './controls.js';
+import { h } from './dom.js';
+import { ago } from './format.js';
+import { flag } from './layout.js';
+import { aclCommand, refusal } from './session.js';
+import { sentence } from './text.js';
+
+/** @import { Child } from './dom.js' */
+/** @import { Need } from './session.js' */
+
+/**
+ * Draws a poll's data with `view`. After a failure the last data stay, below the error and their age.
+ * @template T
+ * @param {{ data: T | undefined, error: Error | undefined, at: number }} polled
+ * @param {(data: T) => Child} view
+ * @param {{ need?: Need }} [options] The permission to suggest if the request is denied.
+ * @returns {Child}
+ */
+export function loaded({ data, error, at }, view, { need } = {}) {
+  if (error instanceof ApiError && error.status === 403) return denied(need, error);
+  if (data === undefined) return error ? failure(error) : loading();
+  const missing = /** @type {{ missing?: string[] } | null} */ (data)?.missing ?? [];
+  return [
+    error && failure(error, `These data were loaded ${ago(at)}.`),
+    missing.length > 0 && h('p.notice.is-warn', flag('warn'), h('span', h('b', 'Incomplete. '), missing.map(sentence).join(' '))),
+    view(data),
+  ];
+}
+
+export function loading() {
+  return h('p.loading.dim', { 'aria-busy': true }, 'Loading…');
+}
+
+/** @param {Error} error @param {string} [note] */
+export function failure(error, note) {
+  return h('p.notice.is-bad', flag('bad'), h('span', h('span', { role: 'alert' }, sentence(error.message)), note && ` ${note}`));
+}
+
+/** Says that there is nothing yet, and shows the commands that change that. @param {Child} title @param {Child} [text] @param {...string} commands */
+export function empty(title, text, ...commands) {
+  return h('div.state', h('h2', title), text && h('p.dim', text), commands.map(command));
+}
+
+/** Says what the user may not do, and shows the command that allows it. @param {Need | undefined} need @param {Error} [error] */
+export function denied(need, error) {
+  return h('div.state',
+    h('h2', need ? refusal([], need) : 'Permission denied'),
+    need
+      ? [h('p.dim', 'An administrator can allow it with this command:'), command(aclCommand(need))]
+      : error && h('p.dim', sentence(error.message)),
+    error instanceof ApiError && h('code.dim', error.code));
+}

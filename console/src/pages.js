@@ -1,0 +1,31 @@
+// The console's pages, in the order of the navigation. A page is a line here and a folder in pages/.
+
+/** @import { Child } from './kit/dom.js' */
+/** @import { Page } from './kit/page.js' */
+/**
+ * @typedef {object} Entry
+ * @property {string} name The first segment of the page's addresses.
+ * @property {string} title
+ * @property {string} [section] The heading above it in the navigation.
+ * @property {(path: string[]) => Promise<{ default: (page: Page) => () => Child }>} load
+ *   Imports the module for the segments after `name`. Its default export runs once, and returns the page's view.
+ */
+
+/** @type {Entry[]} */
+export const PAGES = [
+  { name: 'overview', title: 'Overview', load: () => import('./pages/overview/index.js') },
+  {
+    name: 'topics',
+    title: 'Topics',
+    section: 'Data',
+    load: (path) => (path.length === 1 ? import('./pages/records/index.js') : import('./pages/topics/index.js')),
+  },
+  { name: 'groups', title: 'Groups', section: 'Data', load: () => import('./pages/groups/index.js') },
+  { name: 'transactions', title: 'Transactions', section: 'Data', load: () => import('./pages/transactions/index.js') },
+  { name: 'brokers', title: 'Brokers', section: 'Cluster', load: () => import('./pages/brokers/index.js') },
+  { name: 'replicas', title: 'Replicas', section: 'Cluster', load: () => import('./pages/replicas/index.js') },
+  { name: 'settings', title: 'Settings', section: 'Cluster', load: () => import('./pages/settings/index.js') },
+  { name: 'users', title: 'Users', section: 'Access', load: () => import('./pages/users/index.js') },
+  { name: 'permissions', title: 'Permissions', section: 'Access', load: () => import('./pages/permissions/index.js') },
+  { name: 'audit', title: 'Audit log', section: 'Access', load: () => import('./pages/audit/index.js') },
+];
