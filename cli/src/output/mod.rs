@@ -2,8 +2,6 @@
 
 pub(crate) mod moves;
 pub(crate) mod new_file;
-pub(crate) mod record_json;
-pub(crate) mod record_view;
 pub(crate) mod shell;
 pub(crate) mod status;
 pub(crate) mod stdio;

@@ -1,8 +1,8 @@
 //! The template of `consume -f`. It can contain `%t` topic, `%p` partition, `%o` offset, `%k` key, `%v` value, `%h`
 //! headers, `%T` timestamp in milliseconds, `%%`, and the escapes of [`crate::values::escape`]. No line end is added.
 
-use crate::output::record_view::RecordView;
 use crate::values::escape::escape;
+use flowstone_notation::RecordView;
 use std::io::Write;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

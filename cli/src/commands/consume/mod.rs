@@ -7,16 +7,16 @@ mod reader;
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::output::record_view::RecordView;
-use crate::output::stdio::{remark, stdout_closed};
+use crate::output::stdio::{remark, say, stdout_closed};
 use crate::output::template::Template;
-use crate::output::{Format, record_json, status};
+use crate::output::{Format, status};
 use crate::values::moment;
 use crate::values::position::{From, Until};
 use crate::values::topics::Topics;
 use clap::{Args, ValueEnum};
 use ends::{Ends, Goal};
 use flowstone_client::{Client, Isolation, OffsetSpec, Position, RecordBatch, RecordRef, StartAt, StopAt};
+use flowstone_notation::{Filter, RecordView, Verdict, record_json};
 use futures::FutureExt;
 use reader::Reader;
 use std::collections::HashMap;
@@ -38,6 +38,7 @@ Examples:
   flowstone consume orders --from @-1h -e      The last hour
   flowstone consume 'orders.*' bills           All topics that begin with orders, and bills
   flowstone consume orders -g billing          As a member of the group billing
+  flowstone consume orders --filter declined   Only records that have this word
   flowstone consume orders -f '%k: %v\\n'       Keys and values";
 
 /// Read records from topics, and print the value of each on a line
@@ -68,6 +69,11 @@ pub(crate) struct ConsumeArgs {
     /// too
     #[arg(long, value_name = "POSITION")]
     until: Option<Until>,
+
+    /// Print only the records that match: a word, or comparisons such as "key = o-17" or "value.total > 100 and not
+    /// header.source ~ '^test'". -n counts these. With -g, the others are committed too
+    #[arg(long, value_name = "FILTER", allow_hyphen_values = true)]
+    filter: Option<Filter>,
 
     /// Stop after COUNT records, over all partitions
     #[arg(short = 'n', long = "count", value_name = "COUNT")]
@@ -146,7 +152,8 @@ pub(crate) async fn run(args: ConsumeArgs, common: &Common) -> Outcome {
     };
     let topics = Topics::parse(&args.topics)?;
     let client = connect(common).await?;
-    let mut printing = Printing { form, left: args.count, printed: Vec::new() };
+    let mut printing =
+        Printing { form, filter: args.filter.clone(), has_met_undecoded: false, left: args.count, printed: Vec::new() };
     if let Some(group) = &args.group {
         return group::run(&client, &args, group, &topics, printing, common).await;
     }
@@ -309,6 +316,9 @@ async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, 
 #[derive(Debug)]
 struct Printing {
     form: Form,
+    filter: Option<Filter>,
+    /// Whether a record was left out because the filter asks for a field and the record is not JSON.
+    has_met_undecoded: bool,
     /// Number of records left to print before the limit of `-n`; `None` without a limit.
     left: Option<u64>,
     printed: Vec<u8>,
@@ -322,13 +332,30 @@ impl Printing {
             if self.left == Some(0) || record.offset() >= until {
                 return Ok(Some(record.offset()));
             }
+            if !self.selects(record) {
+                continue;
+            }
             self.left = self.left.map(|left| left - 1);
             self.form.render(record, &mut self.printed);
             if self.printed.len() >= PRINT_BYTES {
                 self.flush()?;
             }
         }
+        // Rare matches would otherwise wait in the buffer until a long search ends.
+        if self.filter.is_some() {
+            self.flush()?;
+        }
         Ok(None)
+    }
+
+    fn selects(&mut self, record: RecordRef<'_>) -> bool {
+        let Some(filter) = &self.filter else { return true };
+        let verdict = filter.test(&RecordView::from(record));
+        if verdict == Verdict::NotDecoded && !std::mem::replace(&mut self.has_met_undecoded, true) {
+            let (topic, partition, offset) = (record.topic(), record.partition(), record.offset());
+            say(format_args!("--filter leaves out records that are not JSON, first {topic}/{partition} at {offset}"));
+        }
+        verdict == Verdict::Match
     }
 
     fn flush(&mut self) -> Outcome {

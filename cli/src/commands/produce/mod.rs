@@ -8,10 +8,9 @@ use crate::command_line::args::{Common, key_value};
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::input::lines::{Chunk, LINE_BYTES_MAX};
-use crate::output::record_json::Parsed;
+use crate::output::Format;
 use crate::output::status::Progress;
 use crate::output::stdio::{remark, say, waiting_for};
-use crate::output::{Format, record_json};
 use crate::signals::StopSignals;
 use crate::values::escape::unescape;
 use crate::values::moment;
@@ -21,6 +20,7 @@ use flowstone_client::{
     Ack, Acks, Client, Compression, ErrorCode, Producer, ProducerBuilder, Record, Transaction, TransactionState,
     TransactionalProducer,
 };
+use flowstone_notation::record_json::{self, Parsed};
 use input::{Input, ReadAhead};
 use sent::{End, Pending, Sent};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Parses a line of `produce --input json`: Flowstone's own form, that of `kcat -J`, or one that a person wrote.
 
 use super::parts::{members, parts};
-use crate::values::moment;
+use crate::moment;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -15,17 +15,30 @@ type Header = (Bytes, Option<Bytes>);
 /// A record parsed from one line. The line's `topic` and `offset` are left out, because they do not affect where the
 /// record is written.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Parsed {
+pub struct Parsed {
     /// Partition that the record was read from, if the line has a valid one.
-    pub(crate) partition: Option<i32>,
-    pub(crate) timestamp: Option<i64>,
-    pub(crate) key: Option<Bytes>,
-    pub(crate) value: Option<Bytes>,
+    pub partition: Option<i32>,
+    /// Milliseconds since 1970.
+    pub timestamp: Option<i64>,
+    /// `None` if the key is missing or `null`.
+    pub key: Option<Bytes>,
+    /// `None` if the value is missing or `null`.
+    pub value: Option<Bytes>,
     /// Whether the line has the field `value`, even if that is `null`.
-    pub(crate) has_value: bool,
+    pub has_value: bool,
     /// Whether kcat has converted the key or the value from Avro to JSON.
-    pub(crate) is_decoded: bool,
-    pub(crate) headers: Vec<Header>,
+    pub is_decoded: bool,
+    /// Keys and values of the headers, in their order.
+    pub headers: Vec<Header>,
+}
+
+/// Where a record's JSON comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// `produce --input json`.
+    Command,
+    /// The HTTP API. `{"json": X}` stands for the text of `X`, and `partition` chooses the partition.
+    Request,
 }
 
 /// The JSON text of each field of a line.
@@ -49,7 +62,12 @@ struct AnyObject {}
 ///
 /// # Errors
 /// A text that describes the mistake.
-pub(crate) fn parse(line: &[u8]) -> Result<Parsed, String> {
+pub fn parse(line: &[u8]) -> Result<Parsed, String> {
+    parse_object(checked_object(line)?, Origin::Command)
+}
+
+/// Checks that `line` is one JSON object, and returns it without the white space around it.
+pub(super) fn checked_object(line: &[u8]) -> Result<&[u8], String> {
     let object = line.trim_ascii();
     match object.first() {
         Some(b'{') => {}
@@ -67,7 +85,12 @@ pub(crate) fn parse(line: &[u8]) -> Result<Parsed, String> {
         let text = error.to_string().replace(" at line 1 column ", " at column ");
         if error.is_eof() { format!("{text}; a record must be on one line, as `jq -c` prints it") } else { text }
     })?;
-    let fields = Fields::of(object)?;
+    Ok(object)
+}
+
+/// Parses a record from an object whose syntax is valid.
+pub(super) fn parse_object(object: &[u8], origin: Origin) -> Result<Parsed, String> {
+    let fields = Fields::of(object, origin)?;
     // kcat copies the bytes of a binary key or value into the string.
     if !fields.is_from_kcat && std::str::from_utf8(object).is_err() {
         return Err(
@@ -81,11 +104,24 @@ pub(crate) fn parse(line: &[u8]) -> Result<Parsed, String> {
         None => None,
     };
     // A record with an offset is a copy of a stored record, so its timestamp is kept without a check.
-    if let (Some(Timestamp(ms)), None | Some(b"null")) = (&timestamp, fields.offset) {
+    let is_copy = !matches!(fields.offset, None | Some(b"null"));
+    if let (Some(Timestamp(ms)), false) = (&timestamp, is_copy) {
         moment::check_unit(*ms).map_err(|error| format!("timestamp {error}"))?;
     }
+    let mut partition = fields.partition.and_then(|json| serde_json::from_slice(json).ok()).filter(|it: &i32| *it >= 0);
+    if origin == Origin::Request {
+        if is_copy {
+            partition = None;
+        } else if partition.is_none() && !matches!(fields.partition, None | Some(b"null")) {
+            return Err("`partition`: expected a whole number, 0 or more".to_owned());
+        }
+    }
+    let content = |json| match (origin, only_member(json, b"json")) {
+        (Origin::Request, Some(text)) => Ok(Some(Bytes::copy_from_slice(text))),
+        _ => content(json),
+    };
     Ok(Parsed {
-        partition: fields.partition.and_then(|json| serde_json::from_slice(json).ok()).filter(|it: &i32| *it >= 0),
+        partition,
         timestamp: timestamp.map(|Timestamp(ms)| ms).filter(|ms| *ms >= 0),
         key: fields.key.map_or(Ok(None), content).map_err(|error| in_field("key", &error))?,
         value: fields.value.map_or(Ok(None), content).map_err(|error| in_field("value", &error))?,
@@ -96,7 +132,7 @@ pub(crate) fn parse(line: &[u8]) -> Result<Parsed, String> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(object: &'a [u8]) -> Result<Self, String> {
+    fn of(object: &'a [u8], origin: Origin) -> Result<Self, String> {
         let mut fields = Fields::default();
         for (name, json) in members(object) {
             let name = string(name)?;
@@ -120,9 +156,12 @@ impl<'a> Fields<'a> {
                     );
                 }
                 _ => {
+                    let remedy = match origin {
+                        Origin::Command => "each whole line as a value, leave out --input json",
+                        Origin::Request => "the whole object, make it the `value` of a record",
+                    };
                     return Err(format!(
-                        "unknown field `{}`; a record has `key`, `value`, `headers` and `timestamp`. To store each \
-                         whole line as a value, leave out --input json",
+                        "unknown field `{}`; a record has `key`, `value`, `headers` and `timestamp`. To store {remedy}",
                         name.escape_debug()
                     ));
                 }
@@ -147,7 +186,7 @@ fn content(json: &[u8]) -> Result<Option<Bytes>, String> {
     let bytes = match json {
         b"null" => return Ok(None),
         [b'"', ..] => string(json)?.into_owned(),
-        _ => match base64_of(json) {
+        _ => match only_member(json, b"base64") {
             Some(encoded @ [b'"', ..]) => {
                 BASE64.decode(string(encoded)?).map_err(|error| format!("base64: {error}"))?
             }
@@ -158,11 +197,11 @@ fn content(json: &[u8]) -> Result<Option<Bytes>, String> {
     Ok(Some(bytes.into()))
 }
 
-/// Returns the value of the member `base64` if `json` is an object with that member and no other.
-fn base64_of(json: &[u8]) -> Option<&[u8]> {
-    let mut members = json.starts_with(b"{").then(|| members(json))?;
-    let (name, encoded) = members.next()?;
-    (string(name).is_ok_and(|name| *name == *b"base64") && members.next().is_none()).then_some(encoded)
+/// Returns the value of the member `wanted` if `json` is an object with that member and no other.
+fn only_member<'a>(json: &'a [u8], wanted: &[u8]) -> Option<&'a [u8]> {
+    let mut parts = json.starts_with(b"{").then(|| parts(json))?;
+    parts.next().filter(|name| string(name).is_ok_and(|name| *name == *wanted))?;
+    parts.next().filter(|_| parts.next().is_none())
 }
 
 /// Returns the content of a JSON string. Bytes that are not UTF-8 are kept.

@@ -7,7 +7,7 @@ use serde::de::IgnoredAny;
 
 /// Returns the elements of an array, or the names and values of an object in turn. `json` must be a valid array or
 /// object, without white space before it.
-pub(super) fn parts(json: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn parts(json: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = json;
     std::iter::from_fn(move || {
         let [b'{' | b'[' | b',' | b':', after @ ..] = rest.trim_ascii_start() else { return None };
@@ -21,7 +21,7 @@ pub(super) fn parts(json: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Returns the members of an object: the text of each name, with its quotes, and the text of its value.
-pub(super) fn members(object: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+pub(crate) fn members(object: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     let mut parts = parts(object);
     std::iter::from_fn(move || parts.next().zip(parts.next()))
 }

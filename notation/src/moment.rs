@@ -10,7 +10,7 @@ const CYCLE_YEARS: i64 = 400;
 const CYCLE_MS: i64 = 146_097 * 86_400_000;
 
 /// Returns the current time in milliseconds since 1970.
-pub(crate) fn now_ms() -> i64 {
+pub fn now_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
@@ -18,7 +18,7 @@ pub(crate) fn now_ms() -> i64 {
 ///
 /// # Errors
 /// A text that describes the mistake, for a usage error.
-pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
+pub fn parse_span(text: &str) -> Result<Duration, String> {
     let invalid = || format!("`{text}` is not a span of time; write 500ms, 10s, 5m, 1h or 7d");
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let number: f64 = text[..digits].parse().map_err(|_| invalid())?;
@@ -39,7 +39,7 @@ pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
 ///
 /// # Errors
 /// A text that describes the mistake, for a usage error.
-pub(crate) fn parse_moment(text: &str, now_ms: i64) -> Result<i64, String> {
+pub fn parse_moment(text: &str, now_ms: i64) -> Result<i64, String> {
     if let Some(span) = text.strip_prefix('-') {
         let span = parse_span(span)?;
         return Ok(now_ms.saturating_sub(i64::try_from(span.as_millis()).unwrap_or(i64::MAX)).max(0));
@@ -58,7 +58,7 @@ pub(crate) fn parse_moment(text: &str, now_ms: i64) -> Result<i64, String> {
 ///
 /// # Errors
 /// A text that names the number's unit and the correct value.
-pub(crate) fn check_unit(number: i64) -> Result<(), String> {
+pub fn check_unit(number: i64) -> Result<(), String> {
     // 10^8 seconds are in 1973, 10^11 seconds in the year 5138. Read as milliseconds, they are in January 1970 and in
     // 1973.
     let (unit, ms) = match number {
@@ -71,7 +71,7 @@ pub(crate) fn check_unit(number: i64) -> Result<(), String> {
 }
 
 /// Parses an RFC 3339 time, which must end in `Z` or an offset such as `+01:00`. Returns whole milliseconds since 1970.
-pub(crate) fn parse_rfc3339(text: &str) -> Option<i64> {
+pub fn parse_rfc3339(text: &str) -> Option<i64> {
     // `time` would accept any character between the date and the time.
     if !matches!(text.get(10..11)?, "T" | "t" | " ") {
         return None;
@@ -86,7 +86,7 @@ pub(crate) fn parse_rfc3339(text: &str) -> Option<i64> {
 }
 
 /// Formats a time in milliseconds since 1970 as RFC 3339 in UTC.
-pub(crate) fn rfc3339(ms: i64) -> String {
+pub fn rfc3339(ms: i64) -> String {
     // A record can have any timestamp, but `time` ends with the year 9999. So whole cycles are counted here.
     let time = OffsetDateTime::UNIX_EPOCH + time::Duration::milliseconds(ms.rem_euclid(CYCLE_MS));
     let year = i64::from(time.year()) + ms.div_euclid(CYCLE_MS) * CYCLE_YEARS;
@@ -96,7 +96,7 @@ pub(crate) fn rfc3339(ms: i64) -> String {
 }
 
 /// Formats `ms` milliseconds as a short duration with at most two units, such as `3m05s`.
-pub(crate) fn span(ms: i64) -> String {
+pub fn span(ms: i64) -> String {
     let seconds = ms / 1_000;
     match seconds {
         ..1 => format!("{ms}ms"),

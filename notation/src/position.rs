@@ -1,6 +1,6 @@
 //! Parses the positions at which reading of a partition begins and ends: `start`, `end`, an offset, `-N`, `@TIME`.
 
-use crate::values::moment;
+use crate::moment;
 
 /// Words for the two ends of a partition: Flowstone's own, and those of Kafka's clients and tools.
 const START: &[&str] = &["start", "earliest", "beginning", "oldest", "smallest"];
@@ -8,7 +8,7 @@ const END: &[&str] = &["end", "latest", "newest", "largest"];
 
 /// Position at which reading begins, such as the value of `--from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum From {
+pub enum From {
     /// Begins at the oldest record.
     Start,
     /// Begins at the end of each partition, so that only new records are read.
@@ -24,7 +24,7 @@ pub(crate) enum From {
 
 /// Position at which reading ends: the value of `--until`. The record at this position is not printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Until {
+pub enum Until {
     /// Stops at the end that each partition had when reading began.
     End,
     /// Stops at this offset in every partition.

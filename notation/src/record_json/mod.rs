@@ -5,30 +5,42 @@
 //! change.
 
 mod parse;
-mod parts;
+pub(crate) mod parts;
+mod request;
+mod shown;
 
-use crate::output::record_view::RecordView;
-use crate::output::template::number;
+use crate::RecordView;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-pub(crate) use parse::{Parsed, parse};
+pub use parse::{Parsed, parse};
+pub use request::{parse_lines, parse_list};
+pub use shown::{Shown, write_shown};
+use std::io::Write as _;
 
 /// Appends the record as one line of JSON, including the line end.
-pub(crate) fn write(record: &RecordView<'_>, out: &mut Vec<u8>) {
+pub fn write(record: &RecordView<'_>, out: &mut Vec<u8>) {
+    write_members(record, nullable, out);
+    out.extend_from_slice(b"}\n");
+}
+
+/// Appends the record's object without its closing brace.
+fn write_members(record: &RecordView<'_>, write_value: fn(Option<&[u8]>, &mut Vec<u8>), out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"topic\":");
     text(record.topic, out);
-    out.extend_from_slice(b",\"partition\":");
-    number(out, i64::from(record.partition));
-    out.extend_from_slice(b",\"offset\":");
-    number(out, record.offset);
-    out.extend_from_slice(b",\"timestamp\":");
-    number(out, record.timestamp);
-    out.extend_from_slice(b",\"key\":");
+    let RecordView { partition, offset, timestamp, .. } = record;
+    // Writing to memory cannot fail.
+    let _ = write!(out, ",\"partition\":{partition},\"offset\":{offset},\"timestamp\":{timestamp},\"key\":");
     nullable(record.key, out);
     out.extend_from_slice(b",\"value\":");
-    nullable(record.value, out);
-    out.extend_from_slice(b",\"headers\":[");
-    for (at, (key, value)) in record.headers.iter().enumerate() {
+    write_value(record.value, out);
+    out.extend_from_slice(b",\"headers\":");
+    write_headers(&record.headers, out);
+}
+
+/// Appends headers as the array that a record's object has.
+pub fn write_headers(headers: &[(&[u8], Option<&[u8]>)], out: &mut Vec<u8>) {
+    out.push(b'[');
+    for (at, (key, value)) in headers.iter().enumerate() {
         if at > 0 {
             out.push(b',');
         }
@@ -38,10 +50,11 @@ pub(crate) fn write(record: &RecordView<'_>, out: &mut Vec<u8>) {
         nullable(*value, out);
         out.push(b'}');
     }
-    out.extend_from_slice(b"]}\n");
+    out.push(b']');
 }
 
-fn nullable(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
+/// Appends a key or value as a string, as `{"base64": "..."}` or as `null`.
+pub fn nullable(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
         None => out.extend_from_slice(b"null"),
         Some((_, Ok(string))) => text(string, out),

@@ -4,16 +4,21 @@ use flowstone_client::RecordRef;
 
 /// A borrowed record with its topic, partition and offset.
 #[derive(Clone, Debug)]
-pub(crate) struct RecordView<'a> {
-    pub(crate) topic: &'a str,
-    pub(crate) partition: i32,
-    pub(crate) offset: i64,
+pub struct RecordView<'a> {
+    /// Name of the topic.
+    pub topic: &'a str,
+    /// Number of the partition.
+    pub partition: i32,
+    /// Offset in the partition.
+    pub offset: i64,
     /// Timestamp of the record, in milliseconds since 1970.
-    pub(crate) timestamp: i64,
-    pub(crate) key: Option<&'a [u8]>,
-    pub(crate) value: Option<&'a [u8]>,
+    pub timestamp: i64,
+    /// `None` is a null key, which differs from an empty one.
+    pub key: Option<&'a [u8]>,
+    /// `None` is a null value: a tombstone.
+    pub value: Option<&'a [u8]>,
     /// The record's headers in their original order. A key may occur more than once.
-    pub(crate) headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
+    pub headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
 impl<'a> From<RecordRef<'a>> for RecordView<'a> {

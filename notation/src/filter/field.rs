@@ -1,0 +1,124 @@
+//! The left side of a comparison: finds a field in a record.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+
+use serde::de::IgnoredAny;
+
+use crate::RecordView;
+use crate::record_json::parts::{members, parts};
+
+#[derive(Clone, Debug)]
+pub(super) enum Field {
+    /// The key if the path is empty, otherwise a part of its JSON.
+    Key(Vec<Step>),
+    Value(Vec<Step>),
+    Header(String),
+    Partition,
+    Offset,
+    Timestamp,
+}
+
+/// One step of a path into JSON.
+#[derive(Clone, Debug)]
+pub(super) enum Step {
+    /// The member of an object with this name, or the element of an array with this number.
+    Name(String),
+    EveryElement,
+}
+
+/// The content of a field.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Found<'a> {
+    /// The field is null or missing.
+    Null,
+    Number(&'a [u8]),
+    /// Bytes, a JSON string without its quotes and escapes, or other JSON as it was written.
+    Text(&'a [u8]),
+}
+
+type Test<'a> = &'a dyn Fn(Found<'_>) -> bool;
+
+/// The record under test. It checks only once whether its key and its value are JSON.
+pub(super) struct Subject<'a> {
+    record: &'a RecordView<'a>,
+    key_json: OnceCell<Option<&'a [u8]>>,
+    value_json: OnceCell<Option<&'a [u8]>>,
+}
+
+impl<'a> Subject<'a> {
+    pub(super) fn new(record: &'a RecordView<'a>) -> Self {
+        Self { record, key_json: OnceCell::new(), value_json: OnceCell::new() }
+    }
+
+    /// Returns the texts in which a word is searched.
+    pub(super) fn texts(&self) -> impl Iterator<Item = &[u8]> {
+        let headers = self.record.headers.iter().map(|(_, value)| *value);
+        [self.record.value, self.record.key].into_iter().chain(headers).flatten()
+    }
+}
+
+impl Field {
+    /// Returns whether `test` accepts one of the field's occurrences, or `None` if the field is in text that is not JSON.
+    pub(super) fn any(&self, subject: &Subject<'_>, test: Test<'_>) -> Option<bool> {
+        let record = subject.record;
+        let number = |number: i64| Some(test(Found::Number(number.to_string().as_bytes())));
+        let whole = |bytes: Option<&[u8]>| test(bytes.map_or(Found::Null, Found::Text));
+        let (bytes, json, path) = match self {
+            Self::Partition => return number(record.partition.into()),
+            Self::Offset => return number(record.offset),
+            Self::Timestamp => return number(record.timestamp),
+            Self::Header(name) => {
+                let named = record.headers.iter().filter(|(key, _)| *key == name.as_bytes());
+                return Some(any_or_null(named.map(|(_, value)| whole(*value)), test));
+            }
+            Self::Key(path) => (record.key, &subject.key_json, path),
+            Self::Value(path) => (record.value, &subject.value_json, path),
+        };
+        match bytes.filter(|_| !path.is_empty()) {
+            Some(bytes) => json.get_or_init(|| as_json(bytes)).map(|json| any_at(json, path, test)),
+            None => Some(whole(bytes)),
+        }
+    }
+}
+
+/// Returns valid JSON without the white space and the byte order mark around it.
+fn as_json(bytes: &[u8]) -> Option<&[u8]> {
+    let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).trim_ascii();
+    serde_json::from_slice::<IgnoredAny>(json).ok().map(|_| json)
+}
+
+fn any_at(json: &[u8], path: &[Step], test: Test<'_>) -> bool {
+    let Some((step, path)) = path.split_first() else {
+        return match json {
+            b"null" => test(Found::Null),
+            [b'-' | b'0'..=b'9', ..] => test(Found::Number(json)),
+            [b'"', ..] => test(Found::Text(&unquoted(json))),
+            _ => test(Found::Text(json)),
+        };
+    };
+    let below = |json: &[u8]| any_at(json, path, test);
+    match (json.first(), step) {
+        (Some(b'{'), Step::Name(name)) => {
+            let named = members(json).filter(|(given, _)| *unquoted(given) == *name.as_bytes());
+            any_or_null(named.map(|(_, member)| below(member)), test)
+        }
+        (Some(b'['), Step::Name(name)) => {
+            name.parse().ok().and_then(|number| parts(json).nth(number)).map_or_else(|| test(Found::Null), below)
+        }
+        (Some(b'['), Step::EveryElement) => any_or_null(parts(json).map(below), test),
+        _ => test(Found::Null),
+    }
+}
+
+/// Returns whether one of the results is true. If there are none, the field is missing.
+fn any_or_null(mut results: impl Iterator<Item = bool>, test: Test<'_>) -> bool {
+    results.next().map_or_else(|| test(Found::Null), |first| first || results.any(|result| result))
+}
+
+/// Returns the text of a JSON string. One that cannot be decoded stays as it was written.
+fn unquoted(string: &[u8]) -> Cow<'_, [u8]> {
+    let written = &string[1..string.len() - 1];
+    let decoded = memchr::memchr(b'\\', written).and_then(|_| serde_json::from_slice::<String>(string).ok());
+    decoded.map_or(Cow::Borrowed(written), |text| Cow::Owned(text.into_bytes()))
+}

@@ -1,0 +1,133 @@
+//! The filter that selects records, in `flowstone consume --filter` and in the HTTP API.
+//!
+//! ```text
+//! declined                        the word is in the key, the value or a header's value, in any case
+//! key = o-17                      = != < <= > >=
+//! value.total > 100               a field of a JSON value; also key.id, value.items[0], value.items[*].sku, value."a b"
+//! header.source ~ '^test'         a regular expression; !~ is its opposite
+//! value.note contains ring        a word in one field, in any case
+//! timestamp >= -1h                also partition and offset
+//! a b or not (c and d)            words side by side mean `and`, which binds more tightly than `or`
+//! ```
+//!
+//! - Quotes only hold a text together. Within them, a quote is written twice, and `\` is an ordinary character.
+//! - Numbers are compared exactly, whatever their length. If the right side of `<` is not a number, texts are compared.
+//! - What is missing equals `null`. `a != b` is `not a = b`.
+//! - A comparison with `[*]`, or with a header that occurs several times, holds if it holds for one of them.
+//!
+//! A filter is not a program: the time to test a record grows only with the sizes of the filter and of the record.
+
+mod comparison;
+mod decimal;
+mod field;
+mod parse;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::fmt;
+use std::str::FromStr;
+
+use regex::bytes::Regex;
+
+use self::comparison::Comparison;
+use self::field::{Field, Subject};
+use crate::RecordView;
+
+/// A parsed filter.
+#[derive(Clone, Debug)]
+pub struct Filter(Condition);
+
+/// What a filter says of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The filter does not select the record.
+    NoMatch,
+    /// The answer depends on a field of a key or value that is not JSON. The record is not selected.
+    NotDecoded,
+    /// The filter selects the record.
+    Match,
+}
+
+/// A mistake in a filter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FilterError {
+    /// Number of characters (code points) before the mistake.
+    pub position: usize,
+    /// What is wrong, and what to write instead.
+    pub message: String,
+}
+
+#[derive(Clone, Debug)]
+enum Condition {
+    Word(Regex),
+    Compare(Field, Comparison),
+    Not(Box<Condition>),
+    All(Vec<Condition>),
+    Any(Vec<Condition>),
+}
+
+impl Filter {
+    /// Parses a filter of at most 4 KiB, 32 levels and 64 words and comparisons. An empty one selects every record.
+    pub fn parse(text: &str) -> Result<Self, FilterError> {
+        parse::parse(text).map(Self)
+    }
+
+    /// Tests a record.
+    pub fn test(&self, record: &RecordView<'_>) -> Verdict {
+        self.0.test(&Subject::new(record))
+    }
+}
+
+impl Condition {
+    fn test(&self, subject: &Subject<'_>) -> Verdict {
+        match self {
+            Self::Word(word) => Verdict::of(subject.texts().any(|text| word.is_match(text))),
+            Self::Compare(field, comparison) => {
+                let holds = field.any(subject, &|found| comparison.holds(found));
+                holds.map_or(Verdict::NotDecoded, Verdict::of)
+            }
+            Self::Not(condition) => match condition.test(subject) {
+                Verdict::NotDecoded => Verdict::NotDecoded,
+                verdict => Verdict::of(verdict == Verdict::NoMatch),
+            },
+            Self::All(conditions) => Self::test_until(Verdict::NoMatch, conditions, subject),
+            Self::Any(conditions) => Self::test_until(Verdict::Match, conditions, subject),
+        }
+    }
+
+    /// Tests conditions until one has the `decisive` verdict.
+    fn test_until(decisive: Verdict, conditions: &[Self], subject: &Subject<'_>) -> Verdict {
+        let mut otherwise = Verdict::of(decisive == Verdict::NoMatch);
+        for condition in conditions {
+            match condition.test(subject) {
+                verdict if verdict == decisive => return verdict,
+                Verdict::NotDecoded => otherwise = Verdict::NotDecoded,
+                _ => {}
+            }
+        }
+        otherwise
+    }
+}
+
+impl Verdict {
+    fn of(is_match: bool) -> Self {
+        if is_match { Self::Match } else { Self::NoMatch }
+    }
+}
+
+impl FromStr for Filter {
+    type Err = FilterError;
+
+    fn from_str(text: &str) -> Result<Self, FilterError> {
+        Self::parse(text)
+    }
+}
+
+impl fmt::Display for FilterError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at character {}: {}", self.position + 1, self.message)
+    }
+}
+
+impl std::error::Error for FilterError {}

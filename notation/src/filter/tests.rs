@@ -1,0 +1,139 @@
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::Verdict::{Match, NoMatch, NotDecoded};
+use super::decimal::Decimal;
+use super::*;
+
+const ORDER: &str = r#" {"id": 7331451071417548801, "status": "Failed", "total": 249.90, "zip": "007", "coupon": null,
+    "paid": false, "a b": {"c.d": 1}, "name": "M\u00fcller's", "due": "2026-01-31", "n\u0061me2": "x",
+    "items": [{"sku": "a"}, {"sku": "b", "count": "12"}]} "#;
+
+fn verdict(filter: &str, value: Option<&[u8]>) -> Verdict {
+    let headers: Vec<(&[u8], _)> =
+        vec![(b"x.source", Some(&b"shop"[..])), (b"x.source", Some(b"test-1")), (b"n", None)];
+    let record =
+        RecordView { topic: "t", partition: 2, offset: 40, timestamp: 5_000, key: Some(b"o-17"), value, headers };
+    Filter::parse(filter).unwrap_or_else(|error| panic!("{filter}: {error}")).test(&record)
+}
+
+#[test]
+fn first_filter_of_each_pair_selects_the_order_and_second_does_not() {
+    for (selects, skips) in [
+        ("", "declined"),
+        ("failed", "fail.d"),
+        ("O-17 TEST-1", "o-17 x.source"),
+        ("MÜLLER's", "Möller"),
+        ("“a b”", "'b a'"),
+        ("not key", "key"),
+        ("not keyboard", "values"),
+        ("key=o-17", "key = O-17"),
+        ("value.id == 7331451071417548801", "value.id = 7331451071417548800"),
+        ("value.id > 7331451071417548800", "value.id>7331451071417548801"),
+        ("value.total = 2.499e2", "value.total = x"),
+        ("value.total>=249.9", "value.total < 249.9"),
+        ("value.zip = 007", "value.zip = 7"),
+        ("value.items[1].count > 9", "value.status > 9"),
+        ("value.due < 2026-02-01", "value.due <= 2026-01-30"),
+        ("value.coupon = null and value.none.x = null", "value.status = null"),
+        ("value.none != 1", "value.none < 1"),
+        ("value.paid = false", "value.paid <> false"),
+        (r#"value."a b"['c.d'] = 1"#, "value.'a b'.c.d = 1"),
+        ("value.name = 'Müller''s' && value.name2 = x", "value.name = Müller"),
+        ("value.items[*].sku = b", "value.items.0.sku = b"),
+        ("value.status contains AIL", "value.name contains ail"),
+        (r"header.x.source ~ '^test-\d$'", "header.x.source !~ ^test"),
+        ("header.n = null and header.none = null", "header.x.source = null"),
+        ("partition = 2 offset < 41", "partition = 2 offset < 40"),
+        ("timestamp = 1970-01-01T00:00:05Z", "timestamp > -1h"),
+        ("failed or x1 and x2", "(failed OR x1) and x2"),
+        ("not x1 and failed", "not(x1 || failed)"),
+    ] {
+        assert_eq!(verdict(selects, Some(ORDER.as_bytes())), Match, "{selects}");
+        assert_eq!(verdict(skips, Some(ORDER.as_bytes())), NoMatch, "{skips}");
+    }
+}
+
+#[test]
+fn value_that_is_not_json_counts_only_where_it_would_decide() {
+    for (filter, expected) in [
+        ("value.a = 1", NotDecoded),
+        ("value.a != 1", NotDecoded),
+        ("value.a = 1 and key = o-17", NotDecoded),
+        ("value.a = 1 and key = x", NoMatch),
+        ("value.a = 1 or key = o-17", Match),
+        ("value.a = 1 or key = x", NotDecoded),
+        ("value ~ a", Match),
+    ] {
+        assert_eq!(verdict(filter, Some(br#"{"a": 1, "#)), expected, "{filter}");
+    }
+    assert_eq!([verdict("value.a = 1", None), verdict("value = null", None)], [NoMatch, Match]);
+    assert_eq!(verdict("value.a = 1", Some("\u{feff}{\"a\":1}\r\n".as_bytes())), Match);
+    let deep = "[".repeat(100_000) + &"]".repeat(100_000);
+    assert_eq!(verdict("value[0][0] = 1", Some(deep.as_bytes())), NoMatch);
+}
+
+#[test]
+fn mistakes_have_a_position_and_a_remedy() {
+    for (filter, position, part) in [
+        ("ä status = failed", 2, "write value.status"),
+        ("value.total 100", 12, "an operator is missing"),
+        ("value.total >", 13, "a text or a number is missing"),
+        ("key = and a", 6, "missing after `=`"),
+        ("key => 1", 5, "missing after `=`"),
+        ("value. = 1", 6, "a name is missing"),
+        ("value[0 = 1", 5, "`[` is not closed"),
+        ("a and", 5, "a word or a comparison is missing"),
+        ("or a", 0, "is missing here"),
+        ("a (b", 2, "`(` is not closed"),
+        ("a) b", 1, "has no `(`"),
+        ("key = 'a", 6, "quote is not closed"),
+        ("key ~ '(a'", 6, "unclosed group"),
+        ("key ~ a(b|c)", 6, "quote a text"),
+        (r"key ~ '(\w{99}){99}'", 6, "too large"),
+        ("offset = x", 9, "not a number"),
+        ("timestamp > 1700000000", 12, "in seconds"),
+        (&"(".repeat(33), 32, "32 levels"),
+        (&format!("value{} = 1", ".a".repeat(33)), 69, "32 levels"),
+        (&"key=1 ".repeat(65), 384, "64 conditions"),
+        (&"a".repeat(4_097), 0, "at most 4096"),
+    ] {
+        let error = Filter::parse(filter).expect_err(filter);
+        assert!(error.position == position && error.message.contains(part), "{filter}: {error:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 2_000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn decimals_are_ordered_as_integers(a in -999_i64..999, b in -999_i64..999, shifts in (0_usize..4, 0_usize..4)) {
+        // Writes `number` with its point moved to the left, and an exponent that moves it back.
+        let written = |number: i64, shift: usize| {
+            let digits = format!("{:04}", number.abs());
+            let (before, after) = digits.split_at(4 - shift);
+            format!("{}{before}.{after}e{shift}", if number < 0 { "-" } else { "" })
+        };
+        for b in [a, b] {
+            let (left, right) = (written(a, shifts.0), written(b, shifts.1));
+            let [left, right] = [&left, &right].map(|text| Decimal::parse(text.as_bytes()).expect("a number"));
+            prop_assert_eq!(left.compare(right), a.cmp(&b));
+        }
+    }
+
+    #[test]
+    fn any_filter_on_any_damaged_value_ends_without_a_panic(
+        filter in r#"(value|key|header|offset|\.items|\.name|\.|\[\*]|\[1]|\[| = |<|!|~| and | or |not |\(|\)|'|"|“|ü|1e| ){0,9}"#,
+        at in 0..ORDER.len(),
+        byte: u8,
+    ) {
+        let mut value = ORDER.as_bytes().to_vec();
+        value[at] = byte;
+        match Filter::parse(&filter) {
+            Ok(_) => _ = verdict(&filter, Some(&value)),
+            Err(error) => prop_assert!(error.position <= filter.chars().count()),
+        }
+        let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&value).is_ok();
+        prop_assert_eq!(verdict("value.items[*].sku = b or value.name < x", Some(&value)) != NotDecoded, is_json);
+    }
+}

@@ -1,0 +1,15 @@
+//! Records, positions, times and filters as text. The command line and the HTTP API share these forms, so that what one
+//! prints or accepts, the other does too.
+//!
+//! The crate opens no socket and no file.
+
+#![forbid(unsafe_code)]
+
+mod filter;
+pub mod moment;
+pub mod position;
+pub mod record_json;
+mod record_view;
+
+pub use filter::{Filter, FilterError, Verdict};
+pub use record_view::RecordView;
