@@ -1,0 +1,3 @@
+//! Tests the HTTP API of the program `flowstone`, against real brokers.
+
+mod support;

@@ -1,0 +1,130 @@
+//! One request as its handler sees it, and answers in JSON.
+
+use std::error::Error as _;
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use flowstone_client::{Client, ErrorCode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http_body_util::LengthLimitError;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::clients::{Clients, Connected};
+use crate::failure::Failure;
+use crate::query::Query;
+use crate::route::Names;
+use crate::visitor::{Sharing, Visitor};
+use crate::{Limits, records};
+
+/// What all requests to one broker share.
+pub(crate) struct Shared {
+    pub(crate) limits: Limits,
+    pub(crate) clients: Clients,
+    pub(crate) records: records::State,
+}
+
+/// A request whose route was found, and whose parameters are all known to that route.
+pub(crate) struct Call {
+    pub(crate) visitor: Arc<dyn Visitor>,
+    pub(crate) query: Query,
+    pub(crate) headers: HeaderMap,
+    pub(crate) shared: Arc<Shared>,
+    names: Names,
+    /// The lock is never contended. It only lets handlers hold a `&Call` while they wait.
+    body: parking_lot::Mutex<Body>,
+}
+
+impl Call {
+    pub(crate) fn new(
+        visitor: Arc<dyn Visitor>,
+        names: Names,
+        query: Query,
+        headers: HeaderMap,
+        body: Body,
+        shared: Arc<Shared>,
+    ) -> Self {
+        Self { visitor, query, headers, shared, names, body: body.into() }
+    }
+
+    /// Returns the text that the path has for a placeholder of its route.
+    pub(crate) fn name(&self, placeholder: &str) -> &str {
+        let found = self.names.iter().find(|(name, _)| *name == placeholder);
+        &found.expect("a handler asks only for placeholders of its route").1
+    }
+
+    /// Parses the text that the path has for a placeholder of its route.
+    pub(crate) fn parsed<T: FromStr<Err: Display>>(&self, placeholder: &str) -> Result<T, Failure> {
+        let parsed = self.name(placeholder).parse();
+        parsed.map_err(|error| Failure::invalid(format!("the {placeholder} in the path is not valid: {error}")))
+    }
+
+    /// Returns a client that acts as this visitor, from this visitor's address.
+    pub(crate) fn client(&self) -> Result<Client, Failure> {
+        Ok(self.connected(Sharing::Address)?.client.clone())
+    }
+
+    /// Returns a client that acts as this visitor, with what belongs to it.
+    pub(crate) fn connected(&self, sharing: Sharing) -> Result<Arc<Connected>, Failure> {
+        Ok(self.shared.clients.get(&*self.visitor, sharing)?)
+    }
+
+    /// Reads the whole body. A second call finds it empty.
+    pub(crate) async fn bytes(&self) -> Result<Bytes, Failure> {
+        let limit = self.shared.limits.request_bytes;
+        let too_large = || {
+            let message = format!("the body is larger than {limit} bytes (limits.request_bytes); send less at once");
+            Failure::new(ErrorCode::MessageTooLarge, message)
+        };
+        if self.headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+            let failure = Failure::invalid("the body has a `Content-Encoding`; send it uncompressed");
+            return Err(failure.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+        }
+        let body = std::mem::take(&mut *self.body.lock());
+        if body.size_hint().lower() > limit as u64 {
+            return Err(too_large());
+        }
+        axum::body::to_bytes(body, limit).await.map_err(|error| {
+            if error.source().is_some_and(|source| source.is::<LengthLimitError>()) {
+                return too_large();
+            }
+            Failure::invalid(format!("the body did not arrive whole, so nothing was changed: {error}"))
+        })
+    }
+
+    /// Reads the body as a JSON object. An empty body counts as `{}`, and a byte order mark is skipped.
+    pub(crate) async fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        let bytes = self.bytes().await?;
+        let text = object_text(&bytes)?;
+        serde_json::from_slice(text).map_err(|error| Failure::invalid(format!("the body is not valid: {error}")))
+    }
+}
+
+/// Returns the text of the object in a body. serde would also read an array into a struct, field by field.
+pub(crate) fn object_text(body: &[u8]) -> Result<&[u8], Failure> {
+    let text = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    match text.trim_ascii_start() {
+        [] => Ok(b"{}"),
+        [b'{', ..] => Ok(text),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(Failure::invalid("the body is in UTF-16; send it in UTF-8")),
+        _ => Err(Failure::invalid("the body is not a JSON object; it must begin with `{`")),
+    }
+}
+
+/// Creates a response whose body is `value` as JSON, with a line end.
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body> {
+    let mut text = serde_json::to_vec(value).expect("the API's types have only texts as keys");
+    text.push(b'\n');
+    response(status, "application/json", text.into())
+}
+
+/// Creates a response with a body of this media type.
+pub(crate) fn response(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
+}

@@ -1,0 +1,85 @@
+//! The HTTP API of Flowstone, and the route to the console's pages. `openapi.json` is its contract.
+//!
+//! This crate is an ordinary user of the client crate. Each request comes with a [`Visitor`], and all calls to brokers
+//! are made as that visitor: there is no service account. Leaders and coordinators check them as they check any
+//! client's.
+//!
+//! The crate never knows the broker, sockets, TLS or logins. The broker's listener has authenticated a request, and
+//! refused those of other websites, before it arrives here.
+
+#![forbid(unsafe_code)]
+
+mod admin;
+mod call;
+mod clients;
+mod failure;
+mod pages;
+mod query;
+mod records;
+mod route;
+mod visitor;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+
+use self::call::{Call, Shared};
+use self::clients::Clients;
+use self::failure::Failure;
+use self::query::Query;
+pub use self::route::Route;
+pub use self::visitor::{Sharing, Visitor};
+
+/// The beginning of every path of the API.
+const API: &str = "/api/v1/";
+
+/// Limits of one broker's API.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Maximum size of a request's body.
+    pub request_bytes: usize,
+    /// Maximum number of open streams. One user gets half of them.
+    pub streams: usize,
+    /// Maximum number of running searches. One user gets half of them.
+    pub searches: usize,
+}
+
+/// The API and the console of one broker. Clones share their clients and limits.
+#[derive(Clone)]
+pub struct Web {
+    routes: Arc<[Route]>,
+    shared: Arc<Shared>,
+}
+
+impl Web {
+    /// Creates the API. It starts no task and opens no connection before the first request.
+    pub fn new(limits: Limits) -> Self {
+        let shared = Shared { limits, clients: Clients::default(), records: records::State::new(&limits) };
+        Self { routes: Self::routes().into(), shared: Arc::new(shared) }
+    }
+
+    /// Returns the routes below `/api/v1/` that act as a visitor. The broker's listener serves `session` itself.
+    pub fn routes() -> Vec<Route> {
+        records::routes().into_iter().chain(admin::routes()).collect()
+    }
+
+    /// Answers one request as `visitor`. Dropping the future, or the body of its response, ends the work.
+    #[inline(never)]
+    pub fn answer(&self, visitor: Arc<dyn Visitor>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        let web = self.clone();
+        Box::pin(async move { web.dispatch(visitor, request).await.unwrap_or_else(Failure::into_response) })
+    }
+
+    async fn dispatch(&self, visitor: Arc<dyn Visitor>, request: Request<Body>) -> Result<Response<Body>, Failure> {
+        let (head, body) = request.into_parts();
+        let Some(path) = head.uri.path().strip_prefix(API).filter(|path| *path != pages::CONTRACT) else {
+            return pages::answer(&head);
+        };
+        let mut query = Query::parse(head.uri.query().unwrap_or_default())?;
+        let (route, names) = route::find(&self.routes, &head.method, path, &mut query)?;
+        query.refuse_all_but(route.parameters)?;
+        route.handle(Call::new(visitor, names, query, head.headers, body, Arc::clone(&self.shared))).await
+    }
+}
