@@ -9,9 +9,42 @@ use crate::error::{Error, ErrorCode, Result};
 /// Address of a server.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct ServerAddress {
-    /// `HOST:PORT` or `unix:PATH`. IPv6 hosts keep their brackets.
+    /// `HOST:PORT`, `unix:PATH`, or `node ID`. IPv6 hosts keep their brackets.
     text: String,
-    is_socket: bool,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+enum Kind {
+    Network,
+    Socket,
+    /// The broker with this id, which a relay finds.
+    Broker(i32),
+}
+
+/// How a client finds the brokers that metadata and errors name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Addressing {
+    /// At the addresses that they advertise.
+    #[default]
+    Advertised,
+    /// By their ids, through a relay. Seen from a broker, the advertised addresses may be unreachable, or all the same.
+    ById,
+}
+
+impl Addressing {
+    /// Returns where to find the broker `id`, which advertises the address `advertised`.
+    pub(crate) fn locate(self, id: i32, advertised: &str) -> Result<ServerAddress> {
+        match self {
+            Self::Advertised => ServerAddress::parse(advertised),
+            Self::ById => Ok(ServerAddress::of_broker(id)),
+        }
+    }
+
+    /// Returns where to find the broker that `error` names as the leader; `None` if it names none.
+    pub(crate) fn hinted(self, error: &Error) -> Option<ServerAddress> {
+        error.leader_hint().and_then(|(id, advertised)| self.locate(id, advertised).ok())
+    }
 }
 
 const SOCKET_PREFIX: &str = "unix:";
@@ -55,7 +88,7 @@ impl ServerAddress {
         match port.parse::<u16>() {
             Ok(0) | Err(_) => refuse("the port must be a number from 1 to 65535"),
             Ok(_) if !port.bytes().all(|digit| digit.is_ascii_digit()) => refuse("the port must contain only digits"),
-            Ok(_) => Ok(Self { text: text.to_owned(), is_socket: false }),
+            Ok(_) => Ok(Self { text: text.to_owned(), kind: Kind::Network }),
         }
     }
 
@@ -64,7 +97,7 @@ impl ServerAddress {
         match text.strip_prefix(SOCKET_PREFIX) {
             // `unix:7070` is a host with a port. So is `unix:`, whose error shows what is missing.
             Some(path) if !path.bytes().all(|byte| byte.is_ascii_digit()) => {
-                Ok(Self { text: text.to_owned(), is_socket: true })
+                Ok(Self { text: text.to_owned(), kind: Kind::Socket })
             }
             _ => Self::parse(text),
         }
@@ -86,16 +119,29 @@ impl ServerAddress {
                 "no server address was given; write HOST:PORT, such as 127.0.0.1:7070",
             ));
         }
-        if list.len() > 1 && list.iter().any(|address| address.is_socket) {
+        if list.len() > 1 && list.iter().any(|address| address.kind == Kind::Socket) {
             let message = format!("{text:?} names a local socket among other servers; write `unix:PATH` alone");
             return Err(Error::new(ErrorCode::InvalidRequest, message));
         }
         Ok(list)
     }
 
+    /// Returns the address under which a relayed client knows the broker `id`.
+    pub(crate) fn of_broker(id: i32) -> Self {
+        Self { text: format!("node {id}"), kind: Kind::Broker(id) }
+    }
+
+    /// Returns the id in an address from [`Self::of_broker`]; `None` for all others.
+    pub(crate) fn broker_id(&self) -> Option<i32> {
+        match self.kind {
+            Kind::Broker(id) => Some(id),
+            Kind::Network | Kind::Socket => None,
+        }
+    }
+
     /// Returns the path of a local socket; `None` for `HOST:PORT`.
     pub(crate) fn socket_path(&self) -> Option<&str> {
-        self.text.strip_prefix(SOCKET_PREFIX).filter(|_| self.is_socket)
+        self.text.strip_prefix(SOCKET_PREFIX).filter(|_| self.kind == Kind::Socket)
     }
 
     /// Returns the host of `HOST:PORT`, without brackets.
@@ -111,7 +157,7 @@ impl ServerAddress {
     }
 
     pub(crate) fn uri(&self) -> String {
-        if self.is_socket { "http://localhost".to_owned() } else { format!("http://{}", self.text) }
+        if self.kind == Kind::Network { format!("http://{}", self.text) } else { "http://localhost".to_owned() }
     }
 }
 

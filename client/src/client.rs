@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::io::{AsyncRead, AsyncWrite};
+
 use crate::address::ServerAddress;
 use crate::admin::Admin;
 use crate::cluster::Cluster;
-use crate::connection::{Access, ConnectionSettings};
+use crate::connection::{Access, ConnectionSettings, Relay};
 use crate::consumer::ConsumerBuilder;
 use crate::error::{Error, ErrorCode, Result};
 use crate::group::GroupBuilder;
@@ -48,6 +50,7 @@ pub struct ClientBuilder {
     on_wait: Option<OnWait>,
     tls: Option<Tls>,
     login: Option<Login>,
+    relay: Option<Arc<Relay>>,
 }
 
 impl Client {
@@ -71,7 +74,21 @@ impl Client {
             on_wait: None,
             tls: None,
             login: None,
+            relay: None,
         }
+    }
+
+    /// Returns a builder for a client that runs inside the broker with the id `own_broker`, as that of the HTTP API
+    /// does. `open` gets a broker's id, and returns a connection to its gRPC services that needs no login. The client
+    /// ignores the addresses that brokers advertise, and the settings for TLS and login.
+    #[doc(hidden)]
+    pub fn relayed<T, E, F>(own_broker: i32, open: impl Fn(i32) -> F + Send + Sync + 'static) -> ClientBuilder
+    where
+        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        E: std::fmt::Display,
+        F: Future<Output = std::result::Result<T, E>> + Send + 'static,
+    {
+        ClientBuilder { relay: Some(Arc::new(Relay::new(own_broker, open))), ..Self::builder("") }
     }
 
     /// Connects with default settings.
@@ -246,7 +263,10 @@ impl ClientBuilder {
     /// # Panics
     /// If called outside a Tokio runtime.
     pub fn connect_lazy(self) -> Result<Client> {
-        let bootstrap = ServerAddress::parse_list(&self.servers)?;
+        let bootstrap = match &self.relay {
+            Some(relay) => vec![ServerAddress::of_broker(relay.own_broker)],
+            None => ServerAddress::parse_list(&self.servers)?,
+        };
         for (name, timeout) in [
             ("connect", self.connect_timeout),
             ("request", self.request_timeout),
@@ -261,7 +281,10 @@ impl ClientBuilder {
             connect_timeout: self.connect_timeout,
             keep_alive_timeout: self.keep_alive_timeout,
             message_bytes_max: self.message_bytes_max,
-            access: Access::new(&bootstrap, self.tls, self.login, self.connect_timeout)?,
+            access: match self.relay {
+                Some(relay) => Access::relayed(relay),
+                None => Access::new(&bootstrap, self.tls, self.login, self.connect_timeout)?,
+            },
         };
         let waits = Waits::new(self.on_wait);
         let waits_for_broker = self.wait_for_broker.unwrap_or(true);

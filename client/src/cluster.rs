@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::address::ServerAddress;
+use crate::address::{Addressing, ServerAddress};
 use crate::any_response::{Answered, AnyAttempt, AnyResponse};
 use crate::connection::{BrokerChannel, ConnectionSettings, ControlConnections, CoordinatorConnection};
 use crate::error::{Error, ErrorCode, Result};
@@ -162,6 +162,10 @@ impl Cluster {
         self.connections.settings()
     }
 
+    pub(crate) fn addressing(&self) -> Addressing {
+        self.settings().access.addressing()
+    }
+
     pub(crate) fn request_timeout(&self) -> Duration {
         self.request_timeout
     }
@@ -267,13 +271,13 @@ impl Cluster {
 
     fn change(&self, change: impl FnOnce(&mut Snapshot)) {
         self.watched.send_modify(|watched| {
-            change(Arc::make_mut(watched.snapshot.get_or_insert_default()));
+            change(Arc::make_mut(watched.snapshot.get_or_insert_with(|| Arc::new(Snapshot::new(self.addressing())))));
         });
     }
 
     /// Returns the broker addresses in the order to try them: the preferred address `first`, the brokers in the
     /// metadata, then the bootstrap servers. Apart from `first`, brokers that failed recently come last. If the client
-    /// uses a local Unix socket, returns only that socket.
+    /// uses a local Unix socket, returns only that socket. A relayed client prefers the broker in which it runs.
     fn candidates(&self, first: Option<&ServerAddress>) -> Vec<ServerAddress> {
         if self.settings().access.is_local() {
             return self.bootstrap.clone();
@@ -285,7 +289,10 @@ impl Cluster {
             let middle = self.spread % known.len();
             known.rotate_left(middle);
         }
-        let mut list: Vec<ServerAddress> = Vec::new();
+        let mut list = match self.addressing() {
+            Addressing::Advertised => Vec::new(),
+            Addressing::ById => self.bootstrap.clone(),
+        };
         for address in known.into_iter().map(|(_, address)| address).chain(self.bootstrap.iter().cloned()) {
             if !list.contains(&address) {
                 list.push(address);
@@ -385,7 +392,7 @@ impl Cluster {
                 *retried |= error.may_have_taken_effect();
                 asked.push(address);
                 // Each broker is asked once per round, so two brokers that name each other do not cause a loop.
-                let hint = error.leader_hint().and_then(|(_, hint)| ServerAddress::parse(hint).ok());
+                let hint = self.addressing().hinted(&error);
                 if let Some(hint) = hint.filter(|_| !self.settings().access.is_local()) {
                     if !asked.contains(&hint) {
                         waiting.retain(|address| *address != hint);

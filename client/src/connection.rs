@@ -8,6 +8,7 @@ mod access;
 mod channel;
 mod connector;
 mod handshake;
+mod relay;
 mod replay;
 mod socket;
 
@@ -29,6 +30,7 @@ use crate::error::{Error, ErrorCode, Result};
 
 pub(crate) use access::Access;
 pub(crate) use channel::BrokerChannel;
+pub(crate) use relay::Relay;
 
 use channel::Admission;
 use connector::Connector;
@@ -92,13 +94,18 @@ impl ConnectionSettings {
             .keep_alive_while_idle(true))
     }
 
-    /// Returns how to connect and how to authenticate to the broker at `address`. The `Connector` opens TLS or Unix
-    /// socket connections; it is `None` for plain TCP.
+    /// Returns how to connect and how to authenticate to the broker at `address`. The `Connector` opens TLS, Unix
+    /// socket and relayed connections; it is `None` for plain TCP.
     ///
     /// # Errors
-    /// Fails if [`Access::check_private`] rejects `address`.
+    /// Fails if [`Access::check_private`] or [`Relay::broker_at`] rejects `address`.
     fn route(&self, address: &ServerAddress) -> Result<(Option<Connector>, Admission)> {
-        let Access { socket, tls, credentials } = &self.access;
+        let Access { relay, socket, tls, credentials } = &self.access;
+        if let Some(relay) = relay {
+            let (broker, within) = (Relay::broker_at(address)?, self.connect_timeout);
+            let connector = Connector::new(relay.clone(), move |relay| async move { relay.open(broker, within).await });
+            return Ok((Some(connector), Admission::Direct));
+        }
         if let Some(socket) = socket {
             let connector = Connector::new(socket.clone(), |socket| async move { socket.open().await });
             return Ok((Some(connector), Admission::Socket(socket.clone())));
@@ -227,6 +234,10 @@ pub(crate) struct CoordinatorConnection {
 impl CoordinatorConnection {
     pub(crate) fn coordinators(self) -> CoordinatorsClient<BrokerChannel> {
         CoordinatorsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
+    }
+
+    pub(crate) fn admin(&self) -> AdminClient<BrokerChannel> {
+        AdminClient::new(self.channel.clone()).max_decoding_message_size(self.message_bytes_max)
     }
 
     pub(crate) fn groups(self) -> GroupsClient<BrokerChannel> {

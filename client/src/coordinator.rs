@@ -60,7 +60,7 @@ impl Coordinator {
             return Err(Error::from_detail(detail));
         }
         let broker = found.broker.unwrap_or_default();
-        let address = ServerAddress::parse(&broker.address)?;
+        let address = self.cluster.addressing().locate(broker.broker_id, &broker.address)?;
         *locked(&self.known) = Some(address.clone());
         Ok(address)
     }
@@ -76,7 +76,7 @@ impl Coordinator {
     /// Updates the cached coordinator address after a call to `address` failed. Switches to the address that `error`
     /// names, if any; otherwise the next call looks the coordinator up again.
     pub(crate) fn failed(&self, address: &ServerAddress, error: &Error) {
-        let hint = error.leader_hint().and_then(|(_, hint)| ServerAddress::parse(hint).ok());
+        let hint = self.cluster.addressing().hinted(error);
         *locked(&self.last_failed) = Some(address.clone());
         let mut known = locked(&self.known);
         if known.as_ref() == Some(address) || hint.is_some() {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::pb;
 
-use crate::address::ServerAddress;
+use crate::address::{Addressing, ServerAddress};
 use crate::error::Error;
 
 /// Last known state of a topic: its partitions and their leaders.
@@ -95,6 +95,7 @@ pub(crate) struct Hint {
 /// The cluster's metadata at one moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
+    addressing: Addressing,
     pub(crate) cluster_id: String,
     pub(crate) controller: Option<i32>,
     pub(crate) brokers: HashMap<i32, BrokerInfo>,
@@ -108,6 +109,11 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns a snapshot that knows nothing yet.
+    pub(crate) fn new(addressing: Addressing) -> Self {
+        Self { addressing, ..Self::default() }
+    }
+
     pub(crate) fn topic(&self, name: &str) -> Option<&Arc<TopicInfo>> {
         self.topics.get(name)
     }
@@ -173,7 +179,7 @@ impl Snapshot {
         (self.metadata_recovery, self.metadata_offset) = reach(update);
         self.controller = (update.controller_id >= 0).then_some(update.controller_id);
         if !update.brokers.is_empty() {
-            self.brokers = brokers(&update.brokers).collect();
+            self.brokers = brokers(&update.brokers, self.addressing).collect();
         }
         if !deleted.is_empty() {
             self.topics.retain(|_, topic| !deleted.contains(&topic.id));
@@ -193,7 +199,7 @@ impl Snapshot {
         if self.cluster_id != answer.cluster_id {
             return false;
         }
-        for (id, broker) in brokers(&answer.brokers) {
+        for (id, broker) in brokers(&answer.brokers, self.addressing) {
             self.brokers.entry(id).or_insert(broker);
         }
         if reach(answer) < (self.metadata_recovery, self.metadata_offset) {
@@ -277,7 +283,7 @@ impl Snapshot {
         let (broker, address) = error.leader_hint().filter(|(broker, _)| *broker >= 0)?;
         let leaders = &self.topics.get(topic)?.leaders;
         let number = usize::try_from(partition).ok().filter(|number| *number < leaders.len())?;
-        let address = ServerAddress::parse(address).ok().or_else(|| self.address(broker).cloned())?;
+        let address = self.addressing.locate(broker, address).ok().or_else(|| self.address(broker).cloned())?;
         (leaders[number] != Some(broker)).then_some(Hint { number, broker, address })
     }
 
@@ -308,9 +314,9 @@ fn reach(told: &pb::MetadataResponse) -> (i64, i64) {
     (told.metadata_recovery, told.metadata_offset)
 }
 
-fn brokers(list: &[pb::Broker]) -> impl Iterator<Item = (i32, BrokerInfo)> {
-    list.iter().filter_map(|broker| {
-        let address = ServerAddress::parse(&broker.address).ok()?;
+fn brokers(list: &[pb::Broker], addressing: Addressing) -> impl Iterator<Item = (i32, BrokerInfo)> {
+    list.iter().filter_map(move |broker| {
+        let address = addressing.locate(broker.id, &broker.address).ok()?;
         Some((broker.id, BrokerInfo { address, rack: Arc::from(broker.rack.as_str()) }))
     })
 }

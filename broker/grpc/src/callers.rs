@@ -6,6 +6,7 @@
 use flowstone_broker_net::sockets::connections::ConnectionCalls;
 use flowstone_broker_net::sockets::receiving::PUBLIC;
 use flowstone_broker_node::access::{Access, Caller, Usage};
+use flowstone_broker_node::cluster::relay::relayed_caller;
 use flowstone_protocol::{Error, ErrorCode};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -53,8 +54,9 @@ pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, 
         return Ok(());
     }
     let origin = connection.origin();
-    let caller = match bearer_token(call) {
-        Some(token) if access.expects_tokens(&origin) => access.with_token(&origin, token).await?,
+    let caller = match (connection.relayed(), bearer_token(call)) {
+        (Some(client), _) => relayed_caller(access, client)?,
+        (None, Some(token)) if access.expects_tokens(&origin) => access.with_token(&origin, token).await?,
         _ => access.caller(&origin)?,
     };
     caller.require_login()?;

@@ -2,14 +2,16 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use flowstone_broker_config::{Config, LimitsConfig};
+use flowstone_broker_history::Recorder;
 use flowstone_broker_net::peer::wrong_port::{OnlyOn, Port};
 use flowstone_broker_net::sockets::buffer_space::BufferSpace;
-use flowstone_broker_net::sockets::connections::{Connections, Incoming};
+use flowstone_broker_net::sockets::connections::{Connections, GuardedSocket, Incoming};
 use flowstone_broker_net::sockets::guarded_calls::{CALL_ERRORS_MAX, GuardedCalls, HTTP2};
 use flowstone_broker_net::sockets::listener::Listener;
 use flowstone_broker_net::sockets::receiving::{PUBLIC_BYTES_MAX, Receiving};
@@ -27,6 +29,7 @@ use flowstone_protocol::pb::security_server::SecurityServer;
 use flowstone_protocol::pb::transactions_server::TransactionsServer;
 use flowstone_protocol::{Error, FILE_DESCRIPTOR_SET};
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -79,8 +82,8 @@ impl Gate {
     }
 
     /// Starts passing client calls to the gRPC services. Calling it again has no effect.
-    pub fn open(&self, node: &Arc<Node>) {
-        self.routes.get_or_init(|| routes(node, &node.config.limits));
+    pub fn open(&self, node: &Arc<Node>, history: &Arc<Recorder>) {
+        self.routes.get_or_init(|| routes(node, history, &node.config.limits));
     }
 
     /// Starts accepting requests to recover the metadata log, while all other client calls are still refused.
@@ -123,15 +126,26 @@ pub fn serve(
     listener: Listener,
     connections: Arc<Connections>,
     space: BufferSpace,
-    mut drain: watch::Receiver<bool>,
+    drain: watch::Receiver<bool>,
     cut: watch::Receiver<bool>,
+) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
+    serve_incoming(gate, config, Box::pin(Incoming::new(listener, connections, HTTP2, cut)), space, drain)
+}
+
+/// Like [`serve`], for the connections of `incoming`.
+#[inline(never)]
+pub fn serve_incoming(
+    gate: Arc<Gate>,
+    config: Config,
+    incoming: BoxStream<'static, io::Result<GuardedSocket>>,
+    space: BufferSpace,
+    mut drain: watch::Receiver<bool>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
     Box::pin(async move {
         let (limits, windows) = (&config.limits, config.windows());
         let receiving = Receiving::new(space, limits.message_timeout);
         let clients = OnlyOn::new(Port::Client, "", GatedCalls { gate, header_bytes: limits.header_bytes });
         let routes = GuardedCalls { inner: clients, receiving };
-        let incoming = Incoming::new(listener, connections, HTTP2, cut);
         Server::builder()
             .initial_stream_window_size(windows.call)
             .initial_connection_window_size(windows.connection)
@@ -153,13 +167,13 @@ pub fn serve(
     })
 }
 
-fn routes(node: &Arc<Node>, limits: &LimitsConfig) -> Routes {
+fn routes(node: &Arc<Node>, history: &Arc<Recorder>, limits: &LimitsConfig) -> Routes {
     let log = LogServer::new(LogService::new(Arc::clone(node)))
         .max_decoding_message_size(limits.admin_request_bytes)
         .max_encoding_message_size(RESPONSE_BYTES_MAX);
     let log = LogCalls::new(Arc::clone(node), log);
-    let admin =
-        AdminServer::new(AdminService::new(Arc::clone(node))).max_decoding_message_size(limits.admin_request_bytes);
+    let admin = AdminServer::new(AdminService::new(Arc::clone(node), Arc::clone(history)))
+        .max_decoding_message_size(limits.admin_request_bytes);
     let coordinators = CoordinatorsServer::new(CoordinatorsService::new(Arc::clone(node)))
         .max_decoding_message_size(limits.admin_request_bytes);
     let groups =

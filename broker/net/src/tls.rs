@@ -21,11 +21,12 @@ const RELOAD_EVERY: Duration = Duration::from_secs(10);
 const WARNING_DAYS: f64 = 14.0;
 const DAY_MS: f64 = 86_400_000.0;
 
-/// Kind of listener: gRPC clients, Kafka clients, admin HTTP, or other brokers. Each kind has its own TLS settings.
+/// Kind of listener: gRPC, Kafka, the HTTP API, admin HTTP, or other brokers. Each kind has its own TLS settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
     Grpc,
     Kafka,
+    Http,
     Admin,
     Peer,
 }
@@ -36,6 +37,7 @@ impl Service {
         match self {
             Self::Grpc => "client",
             Self::Kafka => "kafka",
+            Self::Http => "http",
             Self::Admin => "admin",
             Self::Peer => "peer",
         }
@@ -64,6 +66,7 @@ struct Loaded {
     chain_ends_ms: i64,
     grpc: Arc<ServerConfig>,
     kafka: Arc<ServerConfig>,
+    http: Arc<ServerConfig>,
     admin: Arc<ServerConfig>,
     peer: Arc<ServerConfig>,
     /// TLS settings for connections to other brokers; `None` if `tls.ca` is not configured.
@@ -90,6 +93,7 @@ impl Loaded {
         Ok(Self {
             grpc: server(client_ca.as_ref(), &[ALPN_H2]),
             kafka: server(client_ca.as_ref(), &[]),
+            http: server(client_ca.as_ref(), &[ALPN_H2, ALPN_HTTP1]),
             admin: server(client_ca.as_ref(), &[ALPN_HTTP1]),
             peer: server(ca.as_ref(), &[ALPN_H2]),
             to_peers: ca.as_ref().map(|ca| peer_config(ca, &identity, &[ALPN_H2])),
@@ -135,6 +139,7 @@ impl Certificates {
         Arc::clone(match service {
             Service::Grpc => &loaded.grpc,
             Service::Kafka => &loaded.kafka,
+            Service::Http => &loaded.http,
             Service::Admin => &loaded.admin,
             Service::Peer => &loaded.peer,
         })

@@ -30,7 +30,7 @@ pub(crate) struct BrokerChannel {
 /// What a channel must do before it sends a call to its broker, such as getting a login token.
 #[derive(Clone, Debug)]
 pub(super) enum Admission {
-    /// Calls need no login token: the client is anonymous, or its TLS certificate identifies it.
+    /// Calls need no login token: the client is anonymous, or its TLS certificate or its relay identifies it.
     Direct,
     /// Each call must carry a login token, which is obtained from these credentials.
     Token(Arc<Credentials>),
@@ -64,7 +64,7 @@ impl BrokerChannel {
         self.check_socket().await.map_err(Error::into_status)?;
         let response = self.transmit(request).await?;
         match refusal(&response) {
-            // The broker refuses the certificate's user, and would do so again.
+            // The broker refuses the user of the certificate or relay, and would do so again.
             Some(refusal) => Err(refusal.into_final().into_status()),
             None => Ok(response),
         }

@@ -11,7 +11,7 @@ use tonic::codegen::Service;
 use crate::error::{Error, Result};
 
 /// The byte stream over which an HTTP/2 connection runs, such as a TLS stream or a Unix socket.
-pub(super) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 

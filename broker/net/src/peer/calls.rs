@@ -3,6 +3,7 @@
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use flowstone_replication::{GroupMessage, Machine, PullAnswer, PullRequest, Reply, Shards};
+use tokio::io::DuplexStream;
 
 use super::identity::PeerIdentity;
 
@@ -27,6 +28,12 @@ pub trait PeerCalls: Send + Sync + 'static {
 
     /// Runs a call that another broker forwards to this one. Only registered brokers can call this.
     async fn forward(&self, from: PeerIdentity, request: pb::ForwardRequest) -> Result<pb::ForwardResponse, Error>;
+
+    /// Opens a connection to this broker's gRPC services for `client`, whom the calling broker has authenticated. Only
+    /// registered brokers can call this.
+    fn relay(&self, _client: pb::ForwardedClient) -> Result<DuplexStream, Error> {
+        Err(Error::new(ErrorCode::Unsupported, "this broker serves no clients; ask another one"))
+    }
 
     /// Returns the state of the replicas on this broker. Only registered brokers can call this.
     async fn report(&self, from: PeerIdentity, request: pb::ReportRequest) -> Result<pb::ReportResponse, Error>;

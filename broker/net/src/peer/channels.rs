@@ -6,8 +6,8 @@ use flowstone_protocol::BrokerId;
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 
-/// Connections for calls to other brokers. They are opened when needed. Snapshot transfers use a separate connection,
-/// so that small calls do not wait behind them.
+/// Connections for calls to other brokers. They are opened when needed. Snapshot transfers and relays use separate
+/// connections, so that small calls do not wait behind them.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
     /// Open connections to other brokers, each with the address to which it was opened. The lock is held only briefly,
@@ -26,4 +26,6 @@ impl Channels {
 pub(crate) enum Lane {
     Calls,
     Ranges,
+    /// One of the connections for relays, by its number.
+    Relays(usize),
 }

@@ -34,7 +34,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// in time, the call fails with a retriable error. Every error message says what to do.
 #[derive(Clone, Debug)]
 pub struct PeerClient {
-    shared: Arc<NetworkState>,
+    pub(super) shared: Arc<NetworkState>,
 }
 
 macro_rules! call {
@@ -147,9 +147,8 @@ impl PeerClient {
         self.heard(to, Lane::Ranges, &address, answer).await
     }
 
-    /// Returns the address of broker `to` and a gRPC client for it. `lane` selects one of two connections: the one for
-    /// snapshot transfers, or the one for all remaining calls.
-    fn to(&self, to: BrokerId, lane: Lane) -> Result<(String, GrpcClient<Channel>), Error> {
+    /// Returns the address of broker `to` and a gRPC client for it. `lane` selects the connection.
+    pub(super) fn to(&self, to: BrokerId, lane: Lane) -> Result<(String, GrpcClient<Channel>), Error> {
         let address = match self.shared.book.get(to) {
             Some(entry) if !entry.address.is_empty() => entry.address,
             _ => {
@@ -177,7 +176,13 @@ impl PeerClient {
     /// A `PERMISSION_DENIED` error may indicate the wrong broker. On that error, this function drops the connection,
     /// and the next call opens a new one. If a different broker now listens at `address`, the function returns a
     /// retriable error. In all other cases it returns `answer` unchanged.
-    async fn heard<T>(&self, to: BrokerId, lane: Lane, address: &str, answer: Result<T, Error>) -> Result<T, Error> {
+    pub(super) async fn heard<T>(
+        &self,
+        to: BrokerId,
+        lane: Lane,
+        address: &str,
+        answer: Result<T, Error>,
+    ) -> Result<T, Error> {
         if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::PermissionDenied) {
             return answer;
         }
@@ -290,7 +295,7 @@ async fn answered<T>(
 }
 
 /// Text in the error of every call that did not reach its broker. [`is_unanswered`] looks for it.
-const UNREACHED: &str = "cannot be reached";
+pub(super) const UNREACHED: &str = "cannot be reached";
 
 /// Returns whether `error` means that a call timed out or could not reach its broker.
 pub fn is_unanswered(error: &Error) -> bool {
@@ -299,7 +304,7 @@ pub fn is_unanswered(error: &Error) -> bool {
 
 /// Converts the gRPC status of a failed call to an error. An error sent by the called broker is returned unchanged.
 /// `whom` names that broker in messages.
-fn error_of(whom: &str, status: &Status) -> Error {
+pub(super) fn error_of(whom: &str, status: &Status) -> Error {
     if let Some(error) = Error::from_status(status) {
         return error;
     }

@@ -57,10 +57,12 @@ pub struct QueueLimits {
 /// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of connections from other brokers. If `limits.connections` is higher, that setting applies instead.
-/// Each other broker opens four connections, two of them for Raft streams.
+/// Each other broker opens four connections, two of them for Raft streams, and those for relays.
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of concurrent gRPC calls on one connection between brokers.
-const STREAMS_PER_CONNECTION: u32 = 64;
+pub(super) const STREAMS_PER_CONNECTION: u32 = 64;
+/// Maximum number of connections for relays to one other broker. The next is opened when all others are full.
+pub(super) const RELAY_CONNECTIONS_MAX: usize = 32;
 /// Maximum size of a record batch sent between brokers. Only metadata batches get this large; batches from clients are
 /// smaller.
 const BATCH_BYTES_MAX: usize = 64 << 20;
@@ -78,6 +80,7 @@ impl PeerConfig {
         let mut limits = limits.clone();
         let message_bytes_max = limits.request_bytes.max(BATCH_BYTES_MAX) + MESSAGE_OVERHEAD_BYTES;
         limits.connections = limits.connections.max(CONNECTIONS_MAX);
+        limits.connections_per_address = limits.connections_per_address.saturating_add(RELAY_CONNECTIONS_MAX);
         limits.streams_per_connection = STREAMS_PER_CONNECTION;
         limits.admin_request_bytes += CALL_OVERHEAD_BYTES;
         limits.receiving_bytes = limits.receiving_bytes.max(2 * message_bytes_max);

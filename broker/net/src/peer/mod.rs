@@ -19,7 +19,7 @@
 //!
 //! Reading order: [`PeerNetwork`] (the connections of one broker), `link` and `sending` (streams to other brokers),
 //! `streams` (streams from other brokers), `wire` (encoding), `identity` and `tls` (checks of other brokers), `server`
-//! and `client` (calls), `pull` (snapshot transfers).
+//! and `client` (calls), `pull` (snapshot transfers), `relay` (connections of HTTP users).
 
 mod book;
 mod calls;
@@ -36,6 +36,7 @@ pub mod pull;
 mod pull_limits;
 mod queue;
 mod reach;
+mod relay;
 mod sending;
 mod server;
 mod shared;

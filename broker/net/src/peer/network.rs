@@ -21,6 +21,7 @@ use super::identity::PeerIdentity;
 use super::link::Link;
 use super::pull::{self, PendingReply};
 use super::pull_limits::{ReceiveLimits, ServeLimits};
+use super::relay::RelayLanes;
 use super::shared::{NetworkState, Peer};
 use super::stream_kind::StreamKind;
 use super::{sending, server};
@@ -40,6 +41,7 @@ impl PeerNetwork {
             receive_limits: ReceiveLimits::new(&config),
             serve_limits: ServeLimits::new(&config),
             channels: Channels::default(),
+            relays: RelayLanes::default(),
             config,
             identity: RwLock::new(identity),
             book,

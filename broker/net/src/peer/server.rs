@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{Error, ErrorCode};
-use futures::stream;
+use futures::stream::{self, BoxStream};
 use pb::peer_server::{Peer, PeerServer};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -25,7 +25,7 @@ use super::sending::MESSAGE_BYTES_AIM;
 use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
 use super::wrong_port::{OnlyOn, Port};
-use super::{pull, streams};
+use super::{pull, relay, streams};
 use crate::sockets::buffer_space::BufferSpace;
 use crate::sockets::connections::{ConnectionCalls, Connections, Incoming};
 use crate::sockets::guarded_calls::{CALL_ERRORS_MAX, GuardedCalls, HTTP2};
@@ -207,6 +207,7 @@ macro_rules! check_and_call {
 impl Peer for PeerService {
     type VotesStream = stream::Empty<Result<pb::StreamAnswer, Status>>;
     type AppendsStream = stream::Empty<Result<pb::StreamAnswer, Status>>;
+    type RelayStream = BoxStream<'static, Result<pb::RelayMessage, Status>>;
 
     /// Never called: [`Dispatch`] handles the Raft streams `Votes` and `Appends` before they reach the generated gRPC
     /// service. The same holds for the method `appends`.
@@ -245,6 +246,17 @@ impl Peer for PeerService {
 
     async fn forward(&self, request: Request<pb::ForwardRequest>) -> Result<Response<pb::ForwardResponse>, Status> {
         check_and_call!(self, request, Trust::Registered, forward)
+    }
+
+    async fn relay(
+        &self,
+        request: Request<Streaming<pb::RelayMessage>>,
+    ) -> Result<Response<Self::RelayStream>, Status> {
+        let (_, mut extensions, mut received) = request.into_parts();
+        let held = extensions.remove().unwrap_or_default();
+        let (caller, client) = relay::introduction(&self.shared, &mut received).await?;
+        let open = |from| self.calls.relay(client).map(|pipe| relay::serve(&self.shared, from, received, held, pipe));
+        self.answer(extensions.get(), caller.as_ref(), "", Trust::Registered, |from| ready(open(from))).await
     }
 
     async fn report(&self, request: Request<pb::ReportRequest>) -> Result<Response<pb::ReportResponse>, Status> {

@@ -20,6 +20,7 @@ use super::identity::PeerIdentity;
 use super::link::Link;
 use super::pull_limits::{ReceiveLimits, ServeLimits};
 use super::reach::Refusals;
+use super::relay::RelayLanes;
 use super::stream_kind::StreamKind;
 use crate::sockets::connections::ConnectionCalls;
 
@@ -40,6 +41,7 @@ pub struct NetworkState {
     pub(crate) receive_limits: ReceiveLimits,
     pub(crate) serve_limits: ServeLimits,
     pub(crate) channels: Channels,
+    pub(super) relays: RelayLanes,
     /// Brokers to which the vote stream has broken or could not be opened, and has not been opened since.
     pub(super) lost: watch::Sender<BTreeSet<BrokerId>>,
     /// True once the peer network has stopped.

@@ -3,6 +3,7 @@
 mod calls;
 mod faults;
 mod hostile;
+mod relays;
 mod streams;
 
 use std::collections::HashMap;
@@ -174,6 +175,10 @@ impl PeerCalls for Calls {
 
     async fn forward(&self, _: PeerIdentity, request: pb::ForwardRequest) -> Result<pb::ForwardResponse, Error> {
         Ok(pb::ForwardResponse { error: None, response: request.request })
+    }
+
+    fn relay(&self, client: pb::ForwardedClient) -> Result<tokio::io::DuplexStream, Error> {
+        Ok(relays::echo(client))
     }
 
     async fn report(&self, from: PeerIdentity, _: pb::ReportRequest) -> Result<pb::ReportResponse, Error> {

@@ -15,6 +15,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use flowstone_broker_config::{Config, LimitsConfig};
+use flowstone_protocol::peer::ForwardedClient;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::certificate::Certificate;
 use futures::Stream;
@@ -22,7 +23,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
@@ -104,10 +105,31 @@ impl Connections {
         })
     }
 
+    /// Creates the connection counter for the listeners of the HTTP API. One address may have all connections, because
+    /// it may be a proxy's.
+    pub fn for_http(config: &Config, metrics: &ConnectionMetrics, admission: &Admission) -> Arc<Self> {
+        let connections = config.http.connections;
+        let limits = LimitsConfig { connections, connections_per_address: connections, ..config.limits.clone() };
+        Arc::new(Self {
+            keys: ["limits.http_connections"; 2],
+            tls: admission.acceptor(Service::Http),
+            admission: Some(admission.clone()),
+            ..Self::new(limits, metrics.clone())
+        })
+    }
+
     /// Creates the connection counter for the Unix socket. It counts separately, so that an administrator gets in even
     /// if the client listener is full.
     pub fn for_local(config: &Config, metrics: &ConnectionMetrics) -> Arc<Self> {
         Arc::new(Self::new(config.limits.clone(), metrics.clone()))
+    }
+
+    /// Creates the counter of the connections that brokers open for their HTTP users. It has no limit per address,
+    /// because the HTTP port has applied one.
+    pub(super) fn for_relayed(config: &Config, metrics: &ConnectionMetrics) -> Arc<Self> {
+        let connections = config.http.connections;
+        let limits = LimitsConfig { connections, connections_per_address: connections, ..config.limits.clone() };
+        Arc::new(Self { keys: ["limits.http_connections"; 2], ..Self::new(limits, metrics.clone()) })
     }
 
     /// Creates the connection counter for the peer listener.
@@ -265,7 +287,8 @@ impl Stream for Incoming {
                     let channel = if address.is_some() { Channel::Plain } else { Channel::Local };
                     let origin = Origin { address, channel, certificate_user: None, is_exposed: self.is_exposed };
                     if let Some(permit) = self.connections.admit(&origin) {
-                        let guarded = GuardedSocket::new(stream, origin, permit, self.handshake, self.cut.clone());
+                        let guarded =
+                            GuardedSocket::new(stream, origin, None, permit, self.handshake, self.cut.clone());
                         return Poll::Ready(Some(Ok(guarded)));
                     }
                 }
@@ -298,6 +321,8 @@ struct CallsState {
     slot: Slot,
     /// Information about the connection's origin, as known when it was accepted, before any TLS handshake.
     accepted: Origin,
+    /// The client for whom a broker has opened this connection; `None` if the client has connected by itself.
+    relayed: Option<ForwardedClient>,
     /// TLS details of the connection: whether the client uses TLS, and the client's certificate. On a TLS listener,
     /// this field is set after the TLS handshake, before the first request byte is read.
     remote: OnceLock<Remote>,
@@ -325,6 +350,11 @@ impl ConnectionCalls {
             Some(remote) => Origin { channel: Channel::Tls, certificate_user: remote.user.clone(), ..accepted },
             None => accepted,
         }
+    }
+
+    /// Returns the client for whom a broker has opened this connection. Every call on it is made as that client.
+    pub fn relayed(&self) -> Option<&ForwardedClient> {
+        self.state.relayed.as_ref()
     }
 
     fn tls(&self) -> Option<&Remote> {
@@ -436,9 +466,24 @@ pub struct GuardedSocket {
 }
 
 impl GuardedSocket {
+    /// Wraps a pipe that a broker has opened for `client`. Returns `None` if `connections` has reached its limit.
+    pub(super) fn relayed(
+        pipe: DuplexStream,
+        client: ForwardedClient,
+        connections: &Arc<Connections>,
+        handshake: Handshake,
+        cut: watch::Receiver<bool>,
+    ) -> Option<Self> {
+        let (address, is_exposed) = (client.address.parse().ok(), client.is_exposed);
+        let origin = Origin { address, channel: Channel::Plain, certificate_user: None, is_exposed };
+        let permit = connections.admit(&origin)?;
+        Some(Self::new(ByteStream::Pipe(pipe), origin, Some(client), permit, handshake, cut))
+    }
+
     fn new(
         stream: ByteStream,
         accepted: Origin,
+        relayed: Option<ForwardedClient>,
         place: ConnectionPermit,
         handshake: Handshake,
         mut cut: watch::Receiver<bool>,
@@ -451,6 +496,7 @@ impl GuardedSocket {
             connections: Arc::clone(&place.connections),
             slot: place.slot,
             accepted,
+            relayed,
             remote: OnceLock::new(),
             is_authenticated: AtomicBool::new(false),
             quotas: Mutex::default(),

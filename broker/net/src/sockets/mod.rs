@@ -13,6 +13,7 @@ pub mod guarded_calls;
 pub mod listener;
 pub mod names;
 pub mod origin;
+pub mod pipes;
 pub mod receiving;
 mod send_file;
 mod slots;

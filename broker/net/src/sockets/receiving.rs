@@ -33,13 +33,14 @@ use super::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 /// a client could hold buffer space indefinitely by trickling bytes.
 const PROGRESS_BYTES_MIN: usize = 1 << 20;
 /// Paths of the client-streaming gRPC calls, in which a client may pause indefinitely between messages.
-const STREAMS: [&str; 7] = [
+const STREAMS: [&str; 8] = [
     "/flowstone.v1.Log/Produce",
     "/flowstone.v1.Log/Fetch",
     "/flowstone.v1.Groups/Session",
     "/flowstone.v1.Auth/Login",
     "/flowstone.peer.v1.Peer/Votes",
     "/flowstone.peer.v1.Peer/Appends",
+    "/flowstone.peer.v1.Peer/Relay",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
 /// Paths of the gRPC calls that need no login. Their messages are exempt from the memory budget for incoming requests,

@@ -1,10 +1,10 @@
-//! The byte stream of one connection: plain TCP, TLS over TCP, or a Unix socket.
+//! The byte stream of one connection: plain TCP, TLS over TCP, a Unix socket, or a pipe in memory.
 
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
@@ -21,6 +21,7 @@ pub enum ByteStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<ReadAhead>>),
     Local(UnixStream),
+    Pipe(DuplexStream),
 }
 
 impl ByteStream {
@@ -42,6 +43,7 @@ macro_rules! write_to {
             ByteStream::Plain(stream) => Pin::new(stream).$method($($argument),*),
             ByteStream::Tls(stream) => Pin::new(stream).$method($($argument),*),
             ByteStream::Local(stream) => Pin::new(stream).$method($($argument),*),
+            ByteStream::Pipe(stream) => Pin::new(stream).$method($($argument),*),
         }
     };
 }
@@ -51,6 +53,7 @@ impl AsyncRead for ByteStream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
             Self::Local(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Pipe(stream) => Pin::new(stream).poll_read(cx, buf),
             Self::Tls(stream) => match ready!(Pin::new(stream).poll_read(cx, buf)) {
                 // A killed process closes its socket without TLS's closing message. That is an ordinary end here,
                 // because all our protocols state the length of their messages.
@@ -75,6 +78,7 @@ impl AsyncWrite for ByteStream {
             Self::Plain(socket) => send_file::poll_write_parts(socket, cx, bufs),
             Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Self::Local(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            Self::Pipe(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
         }
     }
 

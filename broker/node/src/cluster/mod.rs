@@ -10,6 +10,7 @@
 //! | [`controller_client`], [`broker_calls`] | call the controller and other brokers |
 //! | [`peer_service`], [`report`] | answer calls from other brokers |
 //! | `forwarded_clients`, [`token_keys`] | check forwarded calls of clients; exchange the keys of login tokens |
+//! | [`relay`] | connects the users of the HTTP port to the gRPC services of all brokers |
 //! | [`controller_state`], [`controller_loop`], [`broker_sessions`] | do the work of the controller |
 //! | [`lagging`] | holds the replicas that their leaders report as not in sync |
 //! | [`soft_state_file`] | stores the facts by which a restored data directory is noticed |
@@ -32,6 +33,7 @@ pub mod lagging;
 pub mod peer_service;
 pub mod recovery;
 pub mod registration;
+pub mod relay;
 pub mod report;
 pub mod soft_state_file;
 pub mod token_keys;

@@ -5,14 +5,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use flowstone_broker_net::peer::{PeerCalls, PeerIdentity};
+use flowstone_broker_net::sockets::pipes::Pipes;
 use flowstone_protocol::peer::{
     AddToTransactionRequest, AddToTransactionResponse, BrokerHeartbeatRequest, BrokerHeartbeatResponse, ForwardRequest,
-    ForwardResponse, HelloRequest, HelloResponse, InstructRequest, InstructResponse, KnownBroker, RegisterRequest,
-    RegisterResponse, ReportRequest, ReportResponse, WriteMarkersRequest, WriteMarkersResponse, instruct_request,
+    ForwardResponse, ForwardedClient, HelloRequest, HelloResponse, InstructRequest, InstructResponse, KnownBroker,
+    RegisterRequest, RegisterResponse, ReportRequest, ReportResponse, WriteMarkersRequest, WriteMarkersResponse,
+    instruct_request,
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use futures::future::BoxFuture;
+use tokio::io::DuplexStream;
 
 use super::broker_calls::{
     BrokerCall, HandOnHeartbeat, MetadataEnd, MetadataPosition, RecoverMetadata, Response, Runs, pass_on, run_forwarded,
@@ -32,16 +35,22 @@ use crate::transactions::markers::answer_markers;
 pub struct PeerService {
     joined: Arc<JoinedCluster>,
     node: OnceLock<Arc<Node>>,
+    pipes: OnceLock<Pipes>,
 }
 
 impl PeerService {
     pub fn new(joined: &Arc<JoinedCluster>) -> Arc<Self> {
-        Arc::new(Self { joined: Arc::clone(joined), node: OnceLock::new() })
+        Arc::new(Self { joined: Arc::clone(joined), node: OnceLock::new(), pipes: OnceLock::new() })
     }
 
     /// Starts answering the calls that need a fully started broker. Until then, they return an error.
     pub fn serve_all(&self, node: &Arc<Node>) {
         self.node.get_or_init(|| Arc::clone(node));
+    }
+
+    /// Starts accepting the connections that other brokers relay, and passes them to `pipes`.
+    pub fn serve_relays(&self, pipes: Pipes) {
+        self.pipes.get_or_init(|| pipes);
     }
 
     fn node(&self) -> Result<&Arc<Node>, Error> {
@@ -191,6 +200,10 @@ impl PeerCalls for PeerService {
             }
         };
         Ok(ForwardResponse { error: None, response })
+    }
+
+    fn relay(&self, client: ForwardedClient) -> Result<DuplexStream, Error> {
+        self.pipes.get().ok_or_else(|| self.joined.starting())?.open(client)
     }
 
     async fn report(&self, _from: PeerIdentity, request: ReportRequest) -> Result<ReportResponse, Error> {
