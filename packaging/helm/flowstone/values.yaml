@@ -46,6 +46,12 @@ outside:
   # Annotations of these Services.
   annotations: {}
 
+# The HTTP API and the web console, on port 7073 of the Service RELEASE. They use the same TLS and logins.
+http:
+  enabled: false
+  # URLs by which people reach the port through your Ingress or Gateway. An OIDC login returns to the first.
+  urls: []
+
 # Objects for the Prometheus Operator: a PodMonitor, and a PrometheusRule with the alerts.
 prometheus:
   enabled: false
@@ -57,7 +63,7 @@ prometheus:
 # Admits only brokers to the port for brokers.
 networkPolicy:
   enabled: true
-  # Who may use the client ports inside Kubernetes, as in `from` of a NetworkPolicy. Empty: everybody.
+  # Who may use the client and HTTP ports inside Kubernetes, as in `from` of a NetworkPolicy. Empty: everybody.
   clients: []
 
 # Refuses an upgrade while the cluster is unhealthy, because one more stopped broker could cost a majority.

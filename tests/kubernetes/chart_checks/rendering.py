@@ -6,10 +6,12 @@ SECURE: Json = {"image": "flowstone", "tlsSecret": "tls", "adminSecret": "admin"
 NO_SECRETS: Json = {"tlsSecret": "", "adminSecret": ""}
 BALANCER: Json = {"type": "LoadBalancer", "domain": "example.com", "sourceRanges": ["192.0.2.0/24"]}
 NODE_PORT: Json = {"type": "NodePort", "domain": "example.com", "nodePort": 30090}
+ENABLED: Json = {"enabled": True}
+CONSOLE: Json = ENABLED | {"urls": ["https://example.com/flowstone"]}
 
 GOOD: dict[str, Json] = {
     "default": SECURE,
-    "trial": {"image": "flowstone", "insecure": True, "replicas": 1, "prometheus": {"enabled": True}},
+    "trial": {"image": "flowstone", "insecure": True, "replicas": 1, "prometheus": ENABLED, "http": ENABLED},
     "node-ports": SECURE | {"outside": NODE_PORT, "networkPolicy": {"enabled": False}, "oneBrokerPerNode": False},
     "everything": SECURE
     | {
@@ -20,6 +22,7 @@ GOOD: dict[str, Json] = {
         "rackLabel": "topology.kubernetes.io/zone",
         "config": {"limits.partitions": 1000000, "storage.busy_poll": False, "tls.principal": "dns"},
         "outside": BALANCER | {"grpc": True, "annotations": {"example.com/internal": "true"}},
+        "http": CONSOLE,
         "prometheus": {"enabled": True, "loginSecret": "prometheus", "labels": {"release": "prometheus"}},
         "networkPolicy": {"clients": [{"namespaceSelector": {"matchLabels": {"team": "billing"}}}]},
         "podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None},
@@ -55,6 +58,9 @@ BAD: list[tuple[Json, str]] = [
     ({"outside": NODE_PORT | {"grpc": True}}, "need `outside.type=LoadBalancer`"),
     ({"outside": NODE_PORT | {"nodePort": None}}, "need each other"),
     ({"outside": BALANCER | {"nodePort": 30090}}, "need each other"),
+    ({"http": CONSOLE | {"enabled": False}}, "without `http.enabled`"),
+    ({"http": CONSOLE | {"urls": ["example.com"]}}, "urls"),
+    (NO_SECRETS | {"insecure": True, "http": CONSOLE}, "every visitor"),
     ({"config": {"limits": {"partitions": 5}}}, "not a whole key"),
     ({"config": {"security.insecure": True}}, "the chart sets"),
     ({"config": {"cluster.seeds": "other:7071"}}, "the chart sets"),
@@ -71,6 +77,11 @@ def check(workspace: Workspace) -> None:
         workspace.run(["helm", "lint", "--strict", CHART, *workspace.values(values)])
         # Random or time-dependent output would restart the brokers at each upgrade.
         expect(workspace.run(template(values)) == workspace.run(template(values)), f"`{name}` renders in two ways")
+    # The HTTP port is off by default, also with the values of a chart that did not know it.
+    for values in [SECURE, SECURE | {"http": None}]:
+        expect("7073" not in workspace.run(template(values)), "the HTTP port is open without `http.enabled`")
+    advertised = "https://example.com/flowstone,https://flowstone.default.svc:7073"
+    expect_in(advertised, workspace.run(template(GOOD["everything"])))
     for change, reason in BAD:
         expect_in(reason, workspace.refusal(template(SECURE | change)))
     expect_in("part of host names", workspace.refusal(template(SECURE, "a.b")))

@@ -12,6 +12,11 @@
 {{- end -}}
 {{- end }}
 
+{{/* URL of the HTTP port inside Kubernetes. */}}
+{{- define "flowstone.httpUrl" -}}
+{{ ternary "http" "https" .Values.insecure }}://{{ .Release.Name }}.{{ .Release.Namespace }}.svc:7073
+{{- end }}
+
 {{- define "flowstone.releaseLabels" -}}
 app.kubernetes.io/name: flowstone
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

@@ -66,6 +66,11 @@ limits: {memory: 512Mi}
   {{- /* With node ports, broker.sh replaces the last port. */}}
   {{- $_ := set $keys "advertise.kafka" (printf "inside=%s:9092,outside=%s:9094" $host $outsideHost) }}
 {{- end }}
+{{- /* The parentheses are for `helm upgrade --reuse-values` from a chart that had no `http`. */}}
+{{- if (.Values.http).enabled }}
+  {{- $_ := set $keys "listen.http" "0.0.0.0:7073" }}
+  {{- $_ := set $keys "advertise.http" (append (.Values.http.urls | default list) (include "flowstone.httpUrl" .) | join ",") }}
+{{- end }}
 {{- if .Values.insecure }}
   {{- $_ := set $keys "security.insecure" "true" }}
 {{- else }}

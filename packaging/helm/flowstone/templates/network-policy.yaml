@@ -15,7 +15,7 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "flowstone.brokerLabels" . | nindent 14 }}
-    - ports: [{port: 7070}, {port: 9092}]
+    - ports: [{port: 7070}, {port: 9092}{{ if (.Values.http).enabled }}, {port: 7073}{{ end }}]
       {{- with .Values.networkPolicy.clients }}
       from:
         {{- /* The hooks are clients, too. */}}

@@ -53,6 +53,15 @@
   {{- fail "`outside.type=NodePort` and `outside.nodePort` need each other: set both, or neither" }}
 {{- end }}
 
+{{- if (.Values.http).urls }}
+  {{- if not .Values.http.enabled }}
+    {{- fail "`http.urls` has no effect without `http.enabled`: set it to true" }}
+  {{- end }}
+  {{- if .Values.insecure }}
+    {{- fail "`insecure` with `http.urls` would let every visitor read and delete everything: use `tlsSecret` and `adminSecret`, or `kubectl port-forward`" }}
+  {{- end }}
+{{- end }}
+
 {{- range $key, $value := .Values.config }}
   {{- if or (not (contains "." $key)) (kindIs "map" $value) (kindIs "slice" $value) (kindIs "invalid" $value) }}
     {{- fail (printf "`config` has `%s`, which is not a whole key with one value: write keys as in `limits.partitions: 50000`" $key) }}

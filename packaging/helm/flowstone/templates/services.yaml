@@ -9,6 +9,9 @@ spec:
   ports:
     - {name: grpc, port: 7070, targetPort: grpc, appProtocol: tcp}
     - {name: kafka, port: 9092, targetPort: kafka, appProtocol: tcp}
+    {{- if (.Values.http).enabled }}
+    - {name: http, port: 7073, targetPort: http, appProtocol: {{ ternary "http" "https" .Values.insecure }}}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -84,6 +84,9 @@ spec:
             - {name: peer, containerPort: 7071}
             - {name: admin, containerPort: 7072}
             - {name: kafka, containerPort: 9092}
+            {{- if (.Values.http).enabled }}
+            - {name: http, containerPort: 7073}
+            {{- end }}
             {{- if .Values.outside.type }}
             - {name: kafka-outside, containerPort: 9094}
             {{- end }}
