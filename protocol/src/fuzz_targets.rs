@@ -130,7 +130,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         TrimPartitionRequest, DescribeClusterRequest, DescribeClusterConfigRequest, AlterClusterConfigRequest,
         ClusterHealthRequest, DrainBrokerRequest,
         DecommissionBrokerRequest, ReplaceBrokerRequest, MovePartitionRequest, CancelMoveRequest, ListMovesRequest,
-        TransferLeaderRequest, RebalanceRequest, RecoverPartitionRequest,
+        TransferLeaderRequest, RebalanceRequest, RecoverPartitionRequest, ListPartitionsRequest, ReadHistoryRequest,
         // Coordinators
         FindCoordinatorsRequest,
         // Groups

@@ -93,5 +93,7 @@ not_yet! {
     cancel_move(CancelMoveRequest) -> CancelMoveResponse;
     list_moves(ListMovesRequest) -> ListMovesResponse;
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse;
+    list_partitions(ListPartitionsRequest) -> ListPartitionsResponse;
+    read_history(ReadHistoryRequest) -> ReadHistoryResponse;
     rebalance(RebalanceRequest) -> RebalanceResponse;
 }

@@ -64,7 +64,8 @@ async fn readers_see_committed_transactions_whole_and_aborted_ones_never() {
     for (isolation, offset) in [(pb::IsolationLevel::ReadCommitted, 1), (pb::IsolationLevel::ReadUncommitted, 3)] {
         let at = Some(pb::offset_query::At::RecordsFromEnd(2));
         let query = pb::OffsetQuery { topic_id: topic.id.clone(), partition: 1, at };
-        let request = pb::ListOffsetsRequest { queries: vec![query], linearizable: true, isolation: isolation.into() };
+        let (queries, isolation) = (vec![query], isolation.into());
+        let request = pb::ListOffsetsRequest { queries, linearizable: true, isolation, ..Default::default() };
         let found = world.any().log.list_offsets(request).await.expect("answered").into_inner();
         assert_eq!(found.answers[0].offset, offset, "{isolation:?}");
     }

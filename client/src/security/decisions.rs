@@ -76,6 +76,15 @@ pub struct Denial {
     pub count: u64,
     /// Time of the last of the denied requests, in milliseconds since 1970.
     pub last_ms: i64,
+    /// What [`Security::test_access`] answers for this request now. `None` if the broker is too old to report it.
+    #[serde(skip)]
+    pub decision: Option<AccessDecision>,
+}
+
+impl AccessDecision {
+    fn from_pb(pb::TestAccessResponse { allowed, reason, acl }: pb::TestAccessResponse) -> Result<Self> {
+        Ok(Self { is_allowed: allowed, reason, acl: acl.map(Acl::from_pb).transpose()? })
+    }
 }
 
 impl Security {
@@ -92,8 +101,7 @@ impl Security {
     fn test_access_boxed(&self, test: AccessTest) -> BoxFuture<'_, Result<AccessDecision>> {
         Box::pin(async move {
             let answer = self.call(test.0, |mut security, request| async move { security.test_access(request).await });
-            let pb::TestAccessResponse { allowed, reason, acl } = answer.await?;
-            Ok(AccessDecision { is_allowed: allowed, reason, acl: acl.map(Acl::from_pb).transpose()? })
+            AccessDecision::from_pb(answer.await?)
         })
     }
 
@@ -112,7 +120,8 @@ impl Security {
             let request = pb::ListDenialsRequest {};
             let answer =
                 self.call(request, |mut security, request| async move { security.list_denials(request).await });
-            let pb::ListDenialsResponse { denials, silent_brokers } = answer.await?;
+            let pb::ListDenialsResponse { denials, silent_brokers, decisions } = answer.await?;
+            let mut decisions = decisions.into_iter();
             let denial = |denial: pb::Denial| {
                 Ok(Denial {
                     principal: denial.principal,
@@ -121,6 +130,7 @@ impl Security {
                     resource: Resource::from_pb(denial.resource_type, denial.name)?,
                     count: denial.count,
                     last_ms: denial.last_ms,
+                    decision: decisions.next().map(AccessDecision::from_pb).transpose()?,
                 })
             };
             Ok(Denials { denials: denials.into_iter().map(denial).collect::<Result<_>>()?, silent_brokers })

@@ -1,8 +1,10 @@
 //! Reads and changes the settings of the cluster and of topics.
 
-use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, check_key};
+use flowstone_coordination::config::cluster::{
+    ClusterConfig, NUM_PARTITIONS, REPLICATION_FACTOR, SECURITY_ACCESS, TOPIC, check_key,
+};
 use flowstone_coordination::config::given;
-use flowstone_coordination::config::topic::TopicOverrides;
+use flowstone_coordination::config::topic::{TopicOverrides, topic_key};
 use flowstone_coordination::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{Error, pb};
@@ -134,7 +136,20 @@ pub async fn alter_cluster(
 fn show(config: &ClusterConfig) -> Vec<pb::ConfigValue> {
     let configs = config.entries().map(|(key, value, is_set)| {
         let source = if is_set { pb::ConfigSource::Cluster } else { pb::ConfigSource::Default };
-        pb::ConfigValue { key, value: value.to_owned(), source: source.into() }
+        let (default, help) = about(&key);
+        let (default_value, help) = (default.to_owned(), help.to_owned());
+        pb::ConfigValue { key, value: value.to_owned(), source: source.into(), default_value, help }
     });
     configs.collect()
+}
+
+/// Returns the default and the description of a setting of the cluster.
+fn about(key: &str) -> (&'static str, &'static str) {
+    match key {
+        SECURITY_ACCESS => ("open", "`open` ignores permissions, `observe` records denials, `enforce` refuses."),
+        NUM_PARTITIONS => ("1", "Number of partitions of a topic that is created without one."),
+        REPLICATION_FACTOR => ("", "Number of replicas of a topic that is created without one. If unset: up to 3."),
+        "log.level" => ("", "Log level of all brokers. If unset, each broker uses its own setting."),
+        _ => key.strip_prefix(TOPIC).and_then(topic_key).map_or(("", ""), |key| (key.default, key.doc)),
+    }
 }

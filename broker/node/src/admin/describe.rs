@@ -1,7 +1,7 @@
 //! Describes topics for clients: their settings, and the state of their partitions according to the partitions'
 //! leaders.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use flowstone_coordination::config::topic::TOPIC_KEYS;
@@ -10,9 +10,11 @@ use flowstone_coordination::metadata::commands::unknown_topic;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::peer::ReplicaReport;
 use flowstone_protocol::{
-    BrokerId, Error, ErrorCode, LeaderEpoch, ReplicaId, Term, TopicName, TopicNameError, TopicPartition, pb,
+    BrokerId, Error, ErrorCode, LeaderEpoch, ReplicaId, Term, TopicId, TopicName, TopicNameError, TopicPartition, pb,
 };
+use futures::future::BoxFuture;
 
+use crate::access::{Caller, Operation, Resource};
 use crate::cluster::report::{Reports, Rows, health_error};
 use crate::names::repeated;
 use crate::node::Node;
@@ -32,6 +34,35 @@ pub(super) async fn describe(node: &Node, topic: &Topic) -> pb::TopicDescription
     described(node, topic, &reports)
 }
 
+/// Describes the partitions of all topics that the caller may describe. Asks each broker once.
+#[inline(never)]
+pub fn list_partitions<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
+    request: pb::ListPartitionsRequest,
+) -> BoxFuture<'a, Result<pb::ListPartitionsResponse, Error>> {
+    Box::pin(async move {
+        let (mut topics, brokers): (Vec<Arc<Topic>>, Vec<BrokerId>) = node
+            .table
+            .with(|table| (table.topics().cloned().collect(), table.brokers().map(|broker| broker.id).collect()));
+        topics.retain(|topic| {
+            (request.include_internal || !topic.internal)
+                && caller.may(Operation::Describe, Resource::Topic(&topic.name))
+        });
+        if topics.is_empty() {
+            return Ok(pb::ListPartitionsResponse::default());
+        }
+        let ids: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
+        let reports = Reports::of(node, brokers.iter().copied(), &ids).await;
+        let (leaders, rows) = (reports.leaders(), reports.rows());
+        let silent = brokers.iter().filter(|broker| !reports.by_broker.contains_key(broker));
+        Ok(pb::ListPartitionsResponse {
+            topics: topics.iter().map(|topic| without_configs(node, topic, &leaders, &rows)).collect(),
+            silent_broker_ids: silent.map(|broker| broker.get()).collect(),
+        })
+    })
+}
+
 pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::TopicDescription {
     let inherited = node.table.with(|table| table.inherited(topic));
     let configs = TOPIC_KEYS.iter().map(|key| {
@@ -40,9 +71,19 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
             (None, Some(value)) => (value.as_str(), pb::ConfigSource::Cluster),
             (None, None) => (key.default, pb::ConfigSource::Default),
         };
-        pb::ConfigValue { key: key.name.to_owned(), value: value.to_owned(), source: source.into() }
+        let (default_value, help) = (key.default.to_owned(), key.doc.to_owned());
+        pb::ConfigValue { key: key.name.to_owned(), value: value.to_owned(), source: source.into(), default_value, help }
     });
-    let (leaders, rows) = (reports.leaders(), reports.rows());
+    let described = without_configs(node, topic, &reports.leaders(), &reports.rows());
+    pb::TopicDescription { configs: configs.collect(), ..described }
+}
+
+fn without_configs(
+    node: &Node,
+    topic: &Topic,
+    leaders: &HashMap<TopicPartition, (BrokerId, &ReplicaReport)>,
+    rows: &Rows<'_>,
+) -> pb::TopicDescription {
     let partitions = topic.entries().map(|(tp, entry)| match leaders.get(&tp) {
         Some((leader, report)) => {
             let mut description =
@@ -60,7 +101,7 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
                     ))
                 })
             });
-            description.in_sync = in_sync((tp, entry), *leader, report, &rows);
+            description.in_sync = in_sync((tp, entry), *leader, report, rows);
             description
         }
         None => partition_here(node, tp, entry),
@@ -70,7 +111,7 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
         topic_id: topic.id.to_bytes().to_vec().into(),
         replication_factor: topic.replication_factor as i32,
         internal: topic.internal,
-        configs: configs.collect(),
+        configs: Vec::new(),
         partitions: partitions.collect(),
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_coordination::access::{AccessCommand, Acl, check_principal};
+use flowstone_coordination::access::{AccessCommand, AccessRules, Acl, Decision, check_principal};
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_security::random;
@@ -171,13 +171,20 @@ pub async fn test_access(
         "" | "*" => None,
         host => Some(host.parse().map_err(|_| invalid(format!("host `{}` is not an IP address", repeated(host))))?),
     };
-    let rules = node.access.rules();
-    let decision = rules.authorize(&request.principals, host, operation, resource);
-    Ok(pb::TestAccessResponse {
-        allowed: decision.is_allowed(),
-        reason: decision.reason(),
-        acl: decision.acl().map(Acl::to_pb),
-    })
+    Ok(explained(&node.access.rules().authorize(&request.principals, host, operation, resource)))
+}
+
+fn explained(decision: &Decision<'_>) -> pb::TestAccessResponse {
+    let acl = decision.acl().map(Acl::to_pb);
+    pb::TestAccessResponse { allowed: decision.is_allowed(), reason: decision.reason(), acl }
+}
+
+/// Decides a denied request again, by today's rules. The groups in the user's token are not known any more.
+fn decided_again(rules: &AccessRules, denial: &pb::Denial) -> pb::TestAccessResponse {
+    let asked = Operation::from_pb(denial.operation()).zip(Resource::from_pb(denial.resource_type(), &denial.name));
+    let Some((operation, resource)) = asked else { return pb::TestAccessResponse::default() };
+    let principals = std::slice::from_ref(&denial.principal);
+    explained(&rules.authorize(principals, denial.host.parse().ok(), operation, resource))
 }
 
 /// Lists the requests that lacked a permission, including those that were served because permissions were not enforced.
@@ -204,7 +211,9 @@ pub async fn list_denials(
             |known: &mut pb::Denial| (known.count, known.last_ms) = (known.count + count, known.last_ms.max(last_ms));
         merged.entry((principal, resource_type, name, operation, host)).and_modify(add).or_insert(denial);
     }
-    Ok(pb::ListDenialsResponse { denials: merged.into_values().collect(), silent_brokers })
+    let rules = node.access.rules();
+    let decisions = merged.values().map(|denial| decided_again(&rules, denial)).collect();
+    Ok(pb::ListDenialsResponse { denials: merged.into_values().collect(), silent_brokers, decisions })
 }
 
 impl Runs<calls::ListDenials> for Node {
@@ -213,9 +222,9 @@ impl Runs<calls::ListDenials> for Node {
         _caller: &'a Caller,
         _call: calls::ListDenials,
     ) -> BoxFuture<'a, Result<pb::ListDenialsResponse, Error>> {
-        Box::pin(async move {
-            Ok(pb::ListDenialsResponse { denials: self.access.audit.denials(), silent_brokers: Vec::new() })
-        })
+        Box::pin(
+            async move { Ok(pb::ListDenialsResponse { denials: self.access.audit.denials(), ..Default::default() }) },
+        )
     }
 }
 

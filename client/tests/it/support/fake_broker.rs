@@ -1058,6 +1058,8 @@ impl Admin for Service {
         cluster_health: ClusterHealthRequest -> ClusterHealthResponse,
         drain_broker: DrainBrokerRequest -> DrainBrokerResponse,
         replace_broker: ReplaceBrokerRequest -> ReplaceBrokerResponse,
+        list_partitions: ListPartitionsRequest -> ListPartitionsResponse,
+        read_history: ReadHistoryRequest -> ReadHistoryResponse,
         list_moves: ListMovesRequest -> ListMovesResponse,
         transfer_leader: TransferLeaderRequest -> TransferLeaderResponse,
     }
