@@ -3,6 +3,7 @@
 
 mod session;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use flowstone_broker_net::sockets::receiving::CallReservations;
@@ -13,6 +14,7 @@ use flowstone_broker_node::groups::calls::earliest::positions;
 use flowstone_broker_node::groups::calls::offsets::{
     self, Fetched, IfPending, OffsetCommit, OffsetFetch, OffsetReset, Refused,
 };
+use flowstone_broker_node::groups::calls::progress::{coverage, progress};
 use flowstone_broker_node::groups::classic_members::readable_members;
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::named_partitions::{NamedPartitions, by_topic};
@@ -192,16 +194,25 @@ fn to_offset(node: &Node, (tp, fetched): Fetched) -> pb::CommittedOffset {
 async fn list_groups(
     node: &Arc<Node>,
     caller: &Caller,
-    _request: pb::ListGroupsRequest,
+    request: pb::ListGroupsRequest,
 ) -> Result<pb::ListGroupsResponse, Error> {
-    let groups = list(node, caller).into_iter().map(|(name, group)| pb::GroupListing {
-        group: name.to_string(),
-        state: to_state(group.activity).into(),
-        members: group.members as i32,
-        group_epoch: group.epoch,
-        assignor: group.assignor,
+    // Taken first, so that it names no partition that was loaded after the list was made.
+    let coverage = Some(coverage(node));
+    let topic = Some(request.topic.as_str()).filter(|topic| !topic.is_empty());
+    let mut progress = if request.with_lag || topic.is_some() { progress(node, caller, topic) } else { HashMap::new() };
+    let groups = list(node, caller).into_iter().filter_map(|(name, group)| {
+        let (topics, offsets) = progress.remove(&name).map(|it| (it.topics, it.offsets)).unwrap_or_default();
+        (topic.is_none() || !topics.is_empty()).then(|| pb::GroupListing {
+            group: name.to_string(),
+            state: to_state(group.activity).into(),
+            members: group.members as i32,
+            group_epoch: group.epoch,
+            assignor: group.assignor,
+            topics,
+            offsets: offsets.into_iter().map(|fetched| to_offset(node, fetched)).collect(),
+        })
     });
-    Ok(pb::ListGroupsResponse { groups: groups.collect() })
+    Ok(pb::ListGroupsResponse { groups: groups.collect(), coverage })
 }
 
 fn to_state(activity: GroupActivity) -> pb::GroupState {

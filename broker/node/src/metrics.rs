@@ -1,11 +1,14 @@
 //! Metrics of the broker, and their output at `/metrics` as Prometheus text. Names have the form
-//! `flowstone_<what>_<unit>[_total]`. Each label has only few different values.
+//! `flowstone_<what>_<unit>[_total]`. Each label has a bounded number of values.
 
 pub mod collector;
 mod journal;
+pub mod latencies;
 mod process;
 mod rows;
 mod shard_totals;
+pub mod topics;
+pub mod traffic;
 
 use std::fmt;
 use std::time::Instant;
@@ -20,6 +23,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
+
+use self::latencies::Latencies;
+use self::topics::TopicMetrics;
 
 /// Upper bounds of the latency histograms' buckets, in seconds: from 50 us to 6.5 s, each twice the previous one.
 pub const LATENCY_BUCKETS: [f64; 18] = [
@@ -84,6 +90,12 @@ pub struct Metrics {
     pub(crate) group_members_removed: Counter,
     /// Number of consumer offsets committed on this broker.
     pub(crate) group_commits: Counter,
+    /// Numbers of transactions whose markers this broker has written as their coordinator.
+    pub(crate) transactions_committed: Counter,
+    pub(crate) transactions_aborted: Counter,
+    pub topics: TopicMetrics,
+    /// Latencies of produced batches, in finer buckets than those of `/metrics`.
+    pub write_latencies: Latencies,
 }
 
 /// Guard that counts one read as waiting for new records. Dropping it decrements the gauge.
@@ -150,6 +162,8 @@ impl Default for Metrics {
         let group_members_removed =
             counter("group_members_removed", "Consumer group members removed after a session or rebalance timeout");
         let group_commits = counter("group_commits", "Offsets committed by consumer groups");
+        let transactions_committed = counter("transactions_committed", "Transactions that ended with a commit");
+        let transactions_aborted = counter("transactions_aborted", "Transactions that ended with an abort");
         let open = Gauge::default();
         registry.register("connections", "Client connections open now", open.clone());
         let reads_parked = Gauge::default();
@@ -171,6 +185,10 @@ impl Default for Metrics {
             group_rebalances,
             group_members_removed,
             group_commits,
+            transactions_committed,
+            transactions_aborted,
+            topics: TopicMetrics::default(),
+            write_latencies: Latencies::default(),
         }
     }
 }
@@ -192,7 +210,11 @@ impl Metrics {
     }
 
     pub fn answered(&self, api: Api, received: Instant, error: Option<&Error>) {
-        self.latency[api as usize].observe(received.elapsed().as_secs_f64());
+        let latency = received.elapsed();
+        self.latency[api as usize].observe(latency.as_secs_f64());
+        if api == Api::Produce {
+            self.write_latencies.add(latency);
+        }
         if let Some(error) = error {
             self.refused(api, error);
         }

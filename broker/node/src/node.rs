@@ -17,7 +17,8 @@ use crate::cluster::controller_client::ControllerClient;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::metrics::Metrics;
-use crate::partitions::open::LocalReplicas;
+use crate::metrics::topics::TopicCounters;
+use crate::partitions::open::{LocalReplicas, OpenPartition};
 use crate::topic_creations::TopicCreations;
 use crate::transactions::progress::Transactions;
 
@@ -62,6 +63,12 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the counters of a partition's topic. Only the first call for a partition takes locks.
+    pub(crate) fn counters<'a>(&self, partition: &'a OpenPartition) -> &'a TopicCounters {
+        let OpenPartition { tp, topic, counters, .. } = partition;
+        counters.get_or_init(|| self.metrics.topics.counters(tp.topic, topic, &self.table))
+    }
+
     /// Returns a future that completes when the broker is shutting down or has lost its session with the controller.
     pub fn drained(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let mut drain = self.drain.clone();

@@ -73,8 +73,9 @@ async fn metrics_and_their_documentation_agree() {
     let text = text_of("monitoring.md");
     let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
     let mut documented: BTreeSet<&str> = words.filter(|word| word.starts_with("flowstone_")).collect();
-    // This metric has no values if there is no consumer group. The tests of groups check it.
+    // These metrics have no values if there is no consumer group. The tests of groups check them.
     assert!(documented.remove("flowstone_group_lag"), "{documented:?}");
+    assert!(documented.remove("flowstone_group_lag_seconds"), "{documented:?}");
     // The tests of Kafka's protocol check these.
     documented.retain(|name| !name.starts_with("flowstone_kafka_"));
     // This metric exists only with TLS. The tests of TLS check it.

@@ -12,6 +12,7 @@ pub mod earliest;
 pub mod members;
 pub mod offsets;
 pub mod polling;
+pub mod progress;
 
 use std::sync::Arc;
 

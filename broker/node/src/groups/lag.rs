@@ -1,33 +1,35 @@
-//! Computes the lag of the consumer groups that this broker coordinates, for `/metrics`.
+//! Computes the lag of the consumer groups that this broker coordinates, in records and in seconds.
 //!
 //! The lag is computed repeatedly, and each computation redoes only the work for what has changed:
 //!
 //! 1. Read each group's committed offset in each partition from `__consumer_offsets`. A partition of that topic is read
 //!    again only if new offsets were committed there.
 //! 2. Get the end offset of each consumed partition from its leader, which is on this broker or on another one.
-//! 3. Count the unread records of a partition again only if the committed offset or the end offset has changed.
-//! 4. Sum the counts by group and topic, and show the sums in `/metrics`.
+//! 3. Count the unread records of a partition again only if the committed offset or the end offset has changed. Look up
+//!    the timestamp of the first unread batch again only if that batch is another one.
+//! 4. Sum the counts by group and topic, and publish the sums as [`ShownLag`].
 //!
 //! If this broker does not lead a partition, it asks the leader's broker for the partition's end offset. The call is a
 //! long poll ([`ListOffsetsOnceNew`]) that waits until an end offset changes, so an idle cluster exchanges only one
 //! message in several minutes. A broker of an older release may not support this call. The partitions that such a
 //! broker leads are left out of the lag, and the call is retried much later.
 
+mod count;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use flowstone_coordination::groups::state::{Group, GroupTable};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, TopicId, TopicPartition, pb};
-use flowstone_replication::{OffsetQuery, Reply};
 use futures::{StreamExt, stream};
-use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 
+use self::count::{Counted, Uncounted, count_at, count_here, query};
 use super::classic_members::{read_topics, readable_members};
-use super::shown_lag::TopicLag;
-use crate::cluster::broker_calls::{ListOffsets, ListOffsetsOnceNew, send};
+use super::shown_lag::{ShownLag, TopicLag};
+use crate::clock::now;
+use crate::cluster::broker_calls::{ListOffsetsOnceNew, send};
 use crate::node::Node;
 use crate::partitions::open::{LocalReplica, OpenPartition};
 
@@ -36,14 +38,8 @@ use crate::partitions::open::{LocalReplica, OpenPartition};
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Maximum number of (group, partition) pairs whose lag is computed.
 const PLACES_MAX: usize = 100_000;
-/// Maximum number of lag values in `/metrics`. There is one for each group and topic.
-const SERIES_MAX: usize = 10_000;
 /// Maximum number of concurrent requests that ask local replicas how many records a consumer group has not read.
 const COUNTS_AT_ONCE: usize = 32;
-/// Maximum number of (consumer group, partition) pairs whose unread records are counted in one call to another broker.
-const COUNTS_PER_CALL: usize = 500;
-/// Timeout of a request that asks another broker to count a consumer group's unread records.
-const COUNT_MAX: Duration = Duration::from_secs(10);
 /// Timeout of the long poll that asks another broker for new end offsets. That broker answers before this timeout, even
 /// if no end offset has changed.
 const NEWS_MAX: Duration = Duration::from_secs(330);
@@ -52,8 +48,9 @@ const AGAIN: Duration = Duration::from_secs(10);
 /// Pause before end offsets are requested again from a broker whose release does not support the call.
 const AGAIN_UNSUPPORTED: Duration = Duration::from_secs(600);
 
-/// A computed lag: the partition's end offset at the time, and the number of records that the group had not read.
-type Counted = (Offset, u64);
+/// Value at which [`LagEntry::offsets_read`] begins again at 0. Clients may commit any offset, and the sum of all entries
+/// must not overflow.
+const OFFSETS_READ_END: u64 = u64::MAX / PLACES_MAX as u64;
 
 /// A partition that a consumer group reads, with the group's position and its lag.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,11 +61,13 @@ struct LagEntry {
     from: Offset,
     /// Lag as last computed, with the partition's end offset at that time; `None` if the lag has yet to be computed.
     counted: Option<Counted>,
+    /// Number of offsets by which `from` has advanced since this entry exists.
+    offsets_read: u64,
 }
 
 /// Returns the group's next offset in every partition that has a committed offset or is assigned to a member. Leaves
 /// out topics to which no member subscribes any more.
-fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
+pub(super) fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
     let members = readable_members(node, group);
     let read = group.has_classic_members().then(|| read_topics(node, group)).flatten();
     let is_read = |tp: TopicPartition| read.as_ref().map_or(!group.is_unread(tp), |read| read.contains(&tp.topic));
@@ -98,28 +97,37 @@ fn places(
                 return places;
             }
             let known = before.binary_search_by(|place| (&place.group, place.tp).cmp(&(name, tp))).ok();
-            let counted = known.map(|at| &before[at]).filter(|known| known.from == from).and_then(|it| it.counted);
-            places.push(LagEntry { group: Arc::clone(name), tp, from, counted });
+            let known = known.map(|at| &before[at]);
+            let counted = known.filter(|known| known.from == from).and_then(|known| known.counted);
+            // A group's first commit may be far into the log, although it has read nothing.
+            let offsets_read = known.filter(|known| known.from > Offset::ZERO).map_or(0, |known| {
+                known.offsets_read.wrapping_add((from.get() - known.from.get()).max(0).unsigned_abs())
+                    % OFFSETS_READ_END
+            });
+            places.push(LagEntry { group: Arc::clone(name), tp, from, counted, offsets_read });
         }
     }
     places
 }
 
-/// Sums the unread records of the lag entries `places` by group and topic. The closure `name` looks up a topic's name.
-/// Leaves out a topic if the records of one of its partitions were not counted, because the sum would be too low.
+/// Sums the lag entries `places` by group and topic, and sorts the sums. The closure `name` looks up a topic's name.
 fn summed<'a>(
     places: impl IntoIterator<Item = &'a LagEntry>,
     name: impl Fn(TopicId) -> Option<String>,
 ) -> Vec<TopicLag> {
-    let mut sums: BTreeMap<(&Arc<str>, TopicId), Option<u64>> = BTreeMap::new();
-    for place in places {
-        let sum = sums.entry((&place.group, place.tp.topic)).or_insert(Some(0));
-        *sum = sum.zip(place.counted).map(|(sum, (_, records))| sum + records);
-    }
-    let rows = sums.into_iter().filter_map(|((group, topic), records)| {
-        Some(TopicLag { group: Arc::clone(group), topic: name(topic)?, records: records? })
-    });
-    rows.take(SERIES_MAX).collect()
+    let mut places: Vec<&LagEntry> = places.into_iter().collect();
+    places.sort_unstable_by(|a, b| (&a.group, a.tp.topic).cmp(&(&b.group, b.tp.topic)));
+    let sum = |places: &[&LagEntry]| {
+        let (group, topic_id) = (Arc::clone(&places[0].group), places[0].tp.topic);
+        let counts = || places.iter().map(|place| place.counted);
+        // Without one partition the sum would be too low. `None` is also less than every timestamp.
+        let records = counts().map(|counted| Some(counted?.records)).sum();
+        let unread = counts().filter(|counted| counted.is_none_or(|counted| counted.records > 0));
+        let unread_since = unread.map(|counted| counted?.first_timestamp).min().flatten();
+        let offsets_read = places.iter().map(|place| place.offsets_read).sum();
+        Some(TopicLag { group, topic_id, topic: name(topic_id)?, records, unread_since, offsets_read })
+    };
+    places.chunk_by(|a, b| a.group == b.group && a.tp.topic == b.tp.topic).filter_map(sum).collect()
 }
 
 /// Location of the replica that is asked to count a partition's records: this broker or another broker.
@@ -148,11 +156,11 @@ struct Follower {
     ends: HashMap<TopicPartition, Offset>,
     news: HashMap<BrokerId, News>,
     waiting: JoinSet<Answered>,
-    /// Whether lag values were discarded since the last computation, so that `/metrics` needs an update.
+    /// Whether lag values were discarded since the last computation, so that the sums need an update.
     has_dropped: bool,
 }
 
-/// Computes the lag of all groups repeatedly and stores it in [`ShownLag`](super::shown_lag::ShownLag), until aborted.
+/// Computes the lag of all groups repeatedly and stores it in [`ShownLag`], until aborted.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut follower = Follower {
         node,
@@ -182,6 +190,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 impl Follower {
     async fn look(&mut self) {
+        let at = now();
         let mut is_new = self.read_groups() | std::mem::take(&mut self.has_dropped);
         let tps: BTreeSet<TopicPartition> =
             self.led.values().flat_map(|(_, places)| places.iter().map(|place| place.tp)).collect();
@@ -202,12 +211,13 @@ impl Follower {
         self.ends.retain(|tp, _| elsewhere.values().any(|tps| tps.contains(tp)));
         self.ask_for_news(elsewhere);
         is_new |= self.count(&replicas).await;
-        if is_new {
-            let table = &self.node.table;
-            let name = |topic| table.with(|table| table.topic(topic).map(|topic| topic.name.to_string()));
-            let shown = summed(self.led.values().flat_map(|(_, places)| places), name);
-            *self.node.groups.lag.0.write() = Arc::new(shown);
-        }
+        let table = &self.node.table;
+        let name = |topic| table.with(|table| table.topic(topic).map(|topic| topic.name.to_string()));
+        let topics = match is_new {
+            true => summed(self.led.values().flat_map(|(_, places)| places), name).into(),
+            false => self.node.groups.lag().topics,
+        };
+        *self.node.groups.lag.write() = ShownLag { at, topics };
     }
 
     /// Reloads the groups' positions from each partition of `__consumer_offsets` that has changed. Returns whether
@@ -334,18 +344,19 @@ impl Follower {
         let mut elsewhere: HashMap<BrokerId, Vec<Uncounted>> = HashMap::new();
         for (at, place) in self.led.values_mut().flat_map(|(_, places)| places).enumerate() {
             let Some((replica, end)) = replicas.get(&place.tp) else { continue };
-            if place.counted.is_some_and(|(counted, _)| counted == *end) {
+            if place.counted.is_some_and(|counted| counted.is_current(*end)) {
                 continue;
             }
             is_new = true;
-            let uncounted = Uncounted { at, tp: place.tp, from: place.from, end: *end };
+            let uncounted = Uncounted { at, tp: place.tp, from: place.from, end: *end, before: place.counted };
             match replica {
-                _ if place.from >= *end => place.counted = Some((*end, 0)),
+                _ if place.from >= *end => place.counted = Some(Counted::nothing(*end)),
                 Replica::Here(partition) => here.push((Arc::clone(partition), uncounted)),
                 Replica::At(broker) => elsewhere.entry(*broker).or_default().push(uncounted),
             }
         }
-        let here = stream::iter(here.into_iter().map(|(partition, uncounted)| count_here(partition, uncounted)));
+        let here = here.into_iter().map(|(partition, place)| count_here(Arc::clone(&self.node), partition, place));
+        let here = stream::iter(here);
         let mut counts: HashMap<usize, Option<Counted>> = here.buffer_unordered(COUNTS_AT_ONCE).collect().await;
         let calls = elsewhere.into_iter().map(|(broker, places)| count_at(Arc::clone(&self.node), broker, places));
         counts.extend(futures::future::join_all(calls).await.into_iter().flatten());
@@ -358,58 +369,9 @@ impl Follower {
     }
 }
 
-/// A partition in which a consumer group's lag must be recomputed, with the next offset that the group will read.
-struct Uncounted {
-    /// Index of the `LagEntry` to update. A `LagEntry` holds one consumer group's lag in one partition. The entries of
-    /// all `__consumer_offsets` partitions are numbered as one list.
-    at: usize,
-    tp: TopicPartition,
-    from: Offset,
-    /// End of the partition, as far as this broker knows.
-    end: Offset,
-}
-
-/// Counts a consumer group's unread records in a partition that this broker leads. Returns the index of the `LagEntry`
-/// to update, and the count (`None` if counting failed).
-async fn count_here(partition: Arc<OpenPartition>, place: Uncounted) -> (usize, Option<Counted>) {
-    let (sender, receiver) = oneshot::channel();
-    partition.replica.list_offset(OffsetQuery::RecordsFrom(place.from), Reply::from(sender));
-    let found = receiver.await.ok().and_then(Result::ok).flatten();
-    (place.at, found.and_then(|found| Some((place.end, found.records?))))
-}
-
-/// Asks another broker to count the unread records of each (consumer group, partition) pair in `places`. Returns for
-/// each pair the index of the `LagEntry` to update, and the count (`None` if counting failed).
-async fn count_at(node: Arc<Node>, broker: BrokerId, places: Vec<Uncounted>) -> Vec<(usize, Option<Counted>)> {
-    let mut counts: Vec<_> = places.iter().map(|place| (place.at, None)).collect();
-    for (places, counts) in places.chunks(COUNTS_PER_CALL).zip(counts.chunks_mut(COUNTS_PER_CALL)) {
-        let queries = places.iter().map(|place| query(place.tp, place.from.get())).collect();
-        let request = pb::ListOffsetsRequest { queries, ..Default::default() };
-        let answer = match send(&node.control.peers, broker, &ListOffsets(request), COUNT_MAX).await {
-            Ok(answer) => answer,
-            Err(error) => {
-                tracing::debug!(%broker, %error, "cannot get record counts from a broker; omitting their lag");
-                break;
-            }
-        };
-        for ((place, answer), (_, counted)) in places.iter().zip(answer.answers).zip(counts) {
-            *counted = answer.error.is_none().then_some((place.end, answer.records));
-        }
-    }
-    counts
-}
-
-fn query(tp: TopicPartition, from: i64) -> pb::OffsetQuery {
-    pb::OffsetQuery {
-        topic_id: Bytes::copy_from_slice(&tp.topic.to_bytes()),
-        partition: tp.partition.get(),
-        at: Some(pb::offset_query::At::RecordsFrom(from)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use flowstone_protocol::PartitionId;
+    use flowstone_protocol::{PartitionId, Timestamp};
 
     use super::*;
 
@@ -418,8 +380,13 @@ mod tests {
     }
 
     fn place(group: &str, tp: TopicPartition, from: i64, counted: Option<(i64, u64)>) -> LagEntry {
-        let counted = counted.map(|(end, records)| (Offset::new(end), records));
-        LagEntry { group: group.into(), tp, from: Offset::new(from), counted }
+        // The more records are unread, the older they are.
+        let counted = counted.map(|(end, records)| {
+            let mut counted = Counted::nothing(Offset::new(end));
+            (counted.records, counted.first_timestamp) = (records, Some(Timestamp::new(100 - records as i64)));
+            counted
+        });
+        LagEntry { group: group.into(), tp, from: Offset::new(from), counted, offsets_read: 0 }
     }
 
     #[test]
@@ -430,7 +397,7 @@ mod tests {
         let names: Vec<Arc<str>> = ["a", "b", "gone"].map(Into::into).to_vec();
         let wanted = [
             place("a", tp(1, 0), 5, Some((9, 4))),
-            place("a", tp(1, 1), 6, None),
+            LagEntry { offsets_read: 1, ..place("a", tp(1, 1), 6, None) },
             place("b", tp(1, 0), 5, None),
             place("b", tp(1, 1), 6, None),
         ];
@@ -450,7 +417,9 @@ mod tests {
             place("b", tp(1, 0), 9, Some((9, 0))),
         ];
         let name = |topic: TopicId| (topic != TopicId::new(3)).then(|| "orders".to_owned());
-        let row = |group: &str, records| TopicLag { group: group.into(), topic: "orders".to_owned(), records };
-        assert_eq!(summed(&places, name), [row("a", 5), row("b", 0)], "topic 3 was deleted");
+        let sums = summed(&places, name);
+        let sums: Vec<_> =
+            sums.iter().map(|it| (&*it.group, it.records, it.unread_since.map(Timestamp::get))).collect();
+        assert_eq!(sums, [("a", Some(5), Some(96)), ("a", None, None), ("b", Some(0), None)], "topic 3 was deleted");
     }
 }

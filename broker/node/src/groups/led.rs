@@ -8,11 +8,12 @@ use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::groups::state::GroupTable;
 use flowstone_protocol::{Error, Term, TopicPartition};
 use parking_lot::RwLock;
+use tokio::sync::Semaphore;
 
 use super::classic::ClassicGroups;
 use super::polled::Polled;
 use super::sessions::{LiveMembers, MemberSession};
-use super::shown_lag::{ShownLag, TopicLag};
+use super::shown_lag::ShownLag;
 use crate::partitions::open::OpenPartition;
 
 /// Consumer groups in one partition of `__consumer_offsets` that this broker leads.
@@ -97,7 +98,19 @@ pub struct GroupCoordinators {
     /// background task changes the map.
     pub(super) led: Arc<RwLock<HashMap<TopicPartition, Arc<LedGroups>>>>,
     /// Most recently computed lag of the consumer groups that this broker coordinates.
-    pub(super) lag: Arc<ShownLag>,
+    pub(super) lag: Arc<RwLock<ShownLag>>,
+    pub(crate) batch_reads: Arc<BatchReads>,
+}
+
+/// Limits how many batches this broker reads at the same time to find the age of groups' unread records. Each may take
+/// the memory of the largest batch. Further reads wait.
+#[derive(Debug)]
+pub(crate) struct BatchReads(pub(crate) Semaphore);
+
+impl Default for BatchReads {
+    fn default() -> Self {
+        Self(Semaphore::new(4))
+    }
 }
 
 impl GroupCoordinators {
@@ -114,8 +127,8 @@ impl GroupCoordinators {
     }
 
     /// Returns the lag of each group and topic, as last computed some seconds ago.
-    pub fn lag(&self) -> Arc<Vec<TopicLag>> {
-        self.lag.get()
+    pub fn lag(&self) -> ShownLag {
+        self.lag.read().clone()
     }
 
     /// Returns the number of groups and the number of members that this broker coordinates.

@@ -24,5 +24,5 @@ pub(crate) mod lag;
 pub mod led;
 mod polled;
 pub(crate) mod sessions;
-pub(crate) mod shown_lag;
+pub mod shown_lag;
 mod tasks;

@@ -1,23 +1,52 @@
-//! Consumer lag as shown in `/metrics`.
+//! Consumer lag as shown in `/metrics`, in lists of groups and in the history.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use parking_lot::RwLock;
+use flowstone_protocol::{Timestamp, TopicId};
 
-/// Number of records in a topic that a consumer group has not read yet.
+/// How far a consumer group is behind in one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicLag {
     pub group: Arc<str>,
+    pub topic_id: TopicId,
     pub topic: String,
-    pub records: u64,
+    /// Number of unread records; `None` if those of a partition are not counted.
+    pub records: Option<u64>,
+    /// Oldest timestamp of the partitions' first unread batches; `None` if nothing is unread, or if one is unknown.
+    pub unread_since: Option<Timestamp>,
+    /// Number of offsets by which the group has advanced while this broker was its coordinator.
+    pub offsets_read: u64,
 }
 
-/// Consumer lag by group and topic, as last computed.
-#[derive(Debug, Default)]
-pub(crate) struct ShownLag(pub(super) RwLock<Arc<Vec<TopicLag>>>);
+/// The lag of all groups that this broker coordinates, as last computed.
+#[derive(Clone, Debug)]
+pub struct ShownLag {
+    /// Time at which the committed offsets were read.
+    pub(super) at: Timestamp,
+    /// Sorted by group and topic id.
+    pub topics: Arc<[TopicLag]>,
+}
+
+impl Default for ShownLag {
+    fn default() -> Self {
+        Self { at: Timestamp::NONE, topics: Arc::default() }
+    }
+}
 
 impl ShownLag {
-    pub(crate) fn get(&self) -> Arc<Vec<TopicLag>> {
-        Arc::clone(&self.0.read())
+    pub(super) fn of(&self, group: &str, topic: TopicId) -> Option<&TopicLag> {
+        let found = self.topics.binary_search_by(|row| (&*row.group, row.topic_id).cmp(&(group, topic)));
+        found.ok().map(|at| &self.topics[at])
+    }
+
+    /// Returns the age of the first unread batch of `row`: zero if nothing is unread, `None` if it is unknown. The age is
+    /// that at the time of the computation, because the group may have read the batch since.
+    pub fn age(&self, row: &TopicLag) -> Option<Duration> {
+        if row.records? == 0 {
+            return Some(Duration::ZERO);
+        }
+        let ms = self.at.get().saturating_sub(row.unread_since?.get());
+        Some(Duration::from_millis(ms.max(0).unsigned_abs()))
     }
 }

@@ -22,9 +22,13 @@ use super::shard_totals::ShardTotals;
 use crate::cluster::controller_client::ControllerClient;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
+use crate::groups::shown_lag::TopicLag;
 use crate::partitions::membership_exchange::MembershipExchange;
 use crate::partitions::open::{LocalReplica, LocalReplicas};
 use crate::partitions::unassigned_files::SetAside;
+
+/// Maximum number of series of each metric of lag. There is one for each group and topic.
+const LAG_SERIES_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct PartitionLabels {
@@ -136,15 +140,14 @@ impl BrokerCollector {
 
     fn encode_groups(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let lag = self.groups.lag();
-        if !lag.is_empty() {
-            let help = "Records of a topic that a consumer group has not read yet; may be a few seconds old";
-            let mut family = encoder.encode_descriptor("group_lag", help, None, ConstGauge::new(0i64).metric_type())?;
-            for row in lag.iter() {
-                let labels = GroupLabels { group: row.group.to_string(), topic: row.topic.clone() };
-                let gauge = ConstGauge::new(i64::try_from(row.records).unwrap_or(i64::MAX));
-                gauge.encode(family.encode_family(&labels)?)?;
-            }
-        }
+        let shown: Vec<&TopicLag> =
+            lag.topics.iter().filter(|row| row.records.is_some()).take(LAG_SERIES_MAX).collect();
+        let help = "Records of a topic that a consumer group has not read yet; may be a few seconds old";
+        encode_lag(encoder, ("group_lag", help, None), &shown, |row| row.records)?;
+        let help =
+            "Age of the oldest batch of a topic that a consumer group has not read yet; may be a few seconds old";
+        let seconds = |row: &TopicLag| lag.age(row).map(|age| age.as_secs());
+        encode_lag(encoder, ("group_lag", help, Some(Unit::Seconds)), &shown, seconds)?;
         let (groups, members) = self.groups.counts();
         gauges(
             encoder,
@@ -296,6 +299,25 @@ impl BrokerCollector {
             ],
         )
     }
+}
+
+/// Writes one gauge with a series for each of `rows` that has a `value`.
+fn encode_lag(
+    encoder: &mut DescriptorEncoder<'_>,
+    (name, help, unit): (&str, &str, Option<Unit>),
+    rows: &[&TopicLag],
+    value: impl Fn(&TopicLag) -> Option<u64>,
+) -> fmt::Result {
+    let mut known = rows.iter().filter_map(|row| Some((row, value(row)?))).peekable();
+    if known.peek().is_none() {
+        return Ok(());
+    }
+    let mut family = encoder.encode_descriptor(name, help, unit.as_ref(), ConstGauge::new(0i64).metric_type())?;
+    for (row, value) in known {
+        let labels = GroupLabels { group: row.group.to_string(), topic: row.topic.clone() };
+        ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
 }
 
 fn encode_partitions(encoder: &mut DescriptorEncoder<'_>, rows: &[(PartitionLabels, ReplicaStatus)]) -> fmt::Result {

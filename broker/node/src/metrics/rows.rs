@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
 /// A metric's name, help text, unit and value.
-type Row<V> = (&'static str, &'static str, Option<Unit>, V);
+pub(super) type Row<V> = (&'static str, &'static str, Option<Unit>, V);
 
 pub(super) fn gauges(encoder: &mut DescriptorEncoder<'_>, rows: &[Row<i64>]) -> fmt::Result {
     encode(encoder, rows, ConstGauge::new)

@@ -1,7 +1,7 @@
 //! Registry of the replicas on this broker, in which request handlers look up partitions.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flowstone_coordination::config::topic::TopicConfig;
@@ -13,6 +13,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::added_transactions::AddedTransactions;
+use crate::metrics::topics::TopicCounters;
 
 /// Handle of a partition's replica on this broker.
 pub type Replica = ReplicaHandle<PartitionMachine>;
@@ -32,6 +33,8 @@ pub struct OpenPartition {
     /// Committed state of the replica's state machine.
     pub view: MachineView,
     pub(crate) added: AddedTransactions,
+    /// Counters of the topic. Set when a client first writes or reads a batch, so an idle topic has none.
+    pub(crate) counters: OnceLock<Arc<TopicCounters>>,
     /// Replicas of the partition's Raft group, with their brokers. Updated when the cluster metadata changes.
     peers: RwLock<Peers>,
     /// Settings of the topic. They are replaced when the cluster metadata changes them; readers clone the `Arc`.
@@ -55,6 +58,7 @@ impl OpenPartition {
             replica,
             view: MachineView::Records,
             added: AddedTransactions::default(),
+            counters: OnceLock::new(),
             peers: RwLock::new(peers),
             config: RwLock::new(config.into()),
         }

@@ -7,6 +7,7 @@ use flowstone_replication::OffsetQuery;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
+use super::first_batch::first_timestamp;
 use super::offsets::{QUERIES_AT_ONCE, ends_once_new, look_up, partition};
 use crate::access::Caller;
 use crate::cluster::broker_calls::{ListOffsets, ListOffsetsOnceNew, Runs};
@@ -88,9 +89,7 @@ async fn answer(
     }
     // Runs only a few queries at a time: finding a timestamp may read from the disk, and other calls need the disk,
     // too.
-    let (isolation, is_linearizable) = (request.isolation(), request.linearizable);
-    let lookups: Vec<_> =
-        request.queries.into_iter().map(|query| one(node, caller, query, isolation, is_linearizable)).collect();
+    let lookups: Vec<_> = request.queries.iter().map(|query| one(node, caller, query, &request)).collect();
     let answers: Vec<_> = stream::iter(lookups).buffered(QUERIES_AT_ONCE).collect().await;
     let answers = answers.into_iter().map(|answer: Result<pb::OffsetAnswer, Error>| {
         answer.unwrap_or_else(|error| pb::OffsetAnswer {
@@ -109,13 +108,16 @@ async fn answer(
 async fn one(
     node: &Node,
     caller: &Caller,
-    query: pb::OffsetQuery,
-    isolation: pb::IsolationLevel,
-    is_linearizable: bool,
+    query: &pb::OffsetQuery,
+    request: &pb::ListOffsetsRequest,
 ) -> Result<pb::OffsetAnswer, Error> {
     let partition = partition(node, caller, parse_tp(&query.topic_id, query.partition)?)?;
-    let wanted = parse_query(query.at, isolation).map_err(|error| node.explain(error, &partition))?;
-    let found = look_up(node, &partition, wanted, is_linearizable).await?;
+    let wanted = parse_query(query.at, request.isolation()).map_err(|error| node.explain(error, &partition))?;
+    let mut found = look_up(node, &partition, wanted, request.linearizable).await?;
+    if request.with_first_timestamps && matches!(wanted, OffsetQuery::RecordsFrom(_)) && found.records > 0 {
+        // Boxed, so that the futures of all other queries stay small.
+        found.timestamp = Box::pin(first_timestamp(node, &partition, found.offset)).await.unwrap_or(Timestamp::NONE);
+    }
     Ok(pb::OffsetAnswer {
         offset: found.offset.get(),
         timestamp: found.timestamp.get(),

@@ -1,6 +1,7 @@
 //! Writes and reads the records of partitions. Does not depend on the protocol of the client's connection.
 
 pub mod batch_rules;
+pub(crate) mod first_batch;
 pub mod leader_epoch;
 pub mod list_offsets;
 pub mod offsets;

@@ -143,11 +143,14 @@ impl PartitionReader {
             // records of this log.
             self.from.last_epoch = None;
         }
+        if !answer.bytes.is_empty() {
+            node.counters(&self.partition).count_read(&answer.bytes);
+        }
         Ok(Some(answer))
     }
 }
 
-fn read_now(
+pub(super) fn read_now(
     partition: &OpenPartition,
     request: ReadRequest,
 ) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {

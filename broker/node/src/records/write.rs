@@ -315,9 +315,14 @@ impl<T: Send + 'static> Writer<T> {
         let Checked { sender, received, acks, partition, batch, header, .. } = checked;
         let (node, answer) = (Arc::clone(&self.node), self.answer);
         let replica = partition.replica.clone();
-        let producer = header.producer_id;
+        let (producer, bytes, records) = (header.producer_id, batch.len(), header.data_records());
+        // Looks the counters up now, because the reply runs on the shard's thread, which must not wait for locks.
+        node.counters(&partition);
         let reply = Reply::new(move |produced: Result<Produced, Error>| {
             node.metrics.answered(Api::Produce, received, produced.as_ref().err());
+            if produced.as_ref().is_ok_and(|produced| !produced.is_duplicate) {
+                node.counters(&partition).count_written(bytes, records);
+            }
             // The coordinator's answer may have arrived after the marker of its transaction.
             if produced.as_ref().is_err_and(|error| error.code == ErrorCode::ConcurrentTransactions) {
                 partition.added.remove(producer);

@@ -249,6 +249,20 @@ pub async fn list(node: &Node, caller: &Caller, filter: &Filter) -> Vec<Listed> 
     transactions
 }
 
+/// Returns the number of open transactions that this broker coordinates, and for how long the oldest has been open.
+pub(crate) fn open_now(node: &Node) -> (usize, Duration) {
+    let (mut count, mut longest) = (0, Duration::ZERO);
+    for (partition, view) in led_tables(node) {
+        measured(node, &partition, &view, |table, clocks| {
+            for (id, _) in table.iter().filter(|(_, it)| it.stage == Stage::Ongoing) {
+                count += 1;
+                longest = longest.max(clocks.open_for(id).unwrap_or_default());
+            }
+        });
+    }
+    (count, longest)
+}
+
 /// A transaction as shown to clients, with its partitions and consumer groups.
 #[derive(Clone, Debug)]
 pub struct Described {

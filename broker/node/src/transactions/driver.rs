@@ -214,6 +214,10 @@ async fn end(node: &Arc<Node>, partition: &OpenPartition, mut turn: Turn) -> Don
     if turn.left.is_empty() {
         let written = TransactionCommand::Written { id: Arc::clone(id), decision: *decision, next: early.finish() };
         if act(node, partition, written).await {
+            match decision.commit {
+                true => node.metrics.transactions_committed.inc(),
+                false => node.metrics.transactions_aborted.inc(),
+            };
             return Done::Ended(turn.ending);
         }
     } else {

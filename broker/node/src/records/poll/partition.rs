@@ -227,6 +227,7 @@ impl PolledPartition {
             return Ok(Polled { log_start, high_watermark, last_stable_offset, content });
         };
         if self.is_verified {
+            node.counters(&self.partition).count_read(&answer.bytes);
             // The reader is dropped here, so its position need not advance.
             return Ok(Polled::new(self.from.offset, *answer));
         }
