@@ -8,6 +8,7 @@
 //!                                          hard-state files
 //! founding                                 cluster identity, encoded by the broker: the cluster's bootstrap record,
 //!                                          and the id of this broker's replica of the metadata log
+//! history                                  figures of the last day for charts, encoded by the broker
 //! soft-state                               generations of all data directories and commit indexes, encoded by the
 //!                                          broker
 //! set-aside/                               folders of replicas that are no longer used, but were not deleted
@@ -43,6 +44,9 @@ const BOOTSTRAP_FORMAT_VERSION: u32 = 1;
 const SOFT_STATE_NAME: &str = "soft-state";
 const SOFT_STATE_MAGIC: [u8; 8] = *b"FLOWSOFT";
 const SOFT_STATE_FORMAT_VERSION: u32 = 1;
+const HISTORY_NAME: &str = "history";
+const HISTORY_MAGIC: [u8; 8] = *b"FLOWHIST";
+const HISTORY_FORMAT_VERSION: u32 = 1;
 /// Name of the folder for replicas whose records may be the only copy. The broker never reads them again.
 pub const SET_ASIDE_NAME: &str = "set-aside";
 /// End of the name of a folder in [`SET_ASIDE_NAME`] whose replica had committed entries that its leader lacks.
@@ -264,6 +268,11 @@ impl DataDir {
         self.read_body(SOFT_STATE_NAME, SOFT_STATE_MAGIC, SOFT_STATE_FORMAT_VERSION)
     }
 
+    /// Returns the broker's encoded history for charts, or `None` if none is stored yet.
+    pub fn history(&self) -> Result<Option<Bytes>, DataDirError> {
+        self.read_body(HISTORY_NAME, HISTORY_MAGIC, HISTORY_FORMAT_VERSION)
+    }
+
     fn read_body(&self, name: &str, magic: [u8; 8], known: u32) -> Result<Option<Bytes>, DataDirError> {
         let path = self.path.join(name);
         let file = match small_file::read_file(&self.disk, &path) {
@@ -281,15 +290,22 @@ impl DataDir {
     /// Durably stores `body`, the broker's encoded cluster identity. The identity includes the cluster's bootstrap
     /// record and the id of this broker's replica of the metadata log.
     pub fn set_cluster_identity(&self, body: &[u8]) -> Result<(), DataDirError> {
-        let path = self.path.join(BOOTSTRAP_NAME);
-        let file = small_file::frame(BOOTSTRAP_MAGIC, BOOTSTRAP_FORMAT_VERSION, body);
-        small_file::replace_file(&self.disk, &path, &file).map(|_| ()).map_err(DataDirError::io(&path))
+        self.write_body(BOOTSTRAP_NAME, BOOTSTRAP_MAGIC, BOOTSTRAP_FORMAT_VERSION, body)
     }
 
     /// Durably stores `body`, the broker's encoded soft state.
     pub fn set_soft_state(&self, body: &[u8]) -> Result<(), DataDirError> {
-        let path = self.path.join(SOFT_STATE_NAME);
-        let file = small_file::frame(SOFT_STATE_MAGIC, SOFT_STATE_FORMAT_VERSION, body);
+        self.write_body(SOFT_STATE_NAME, SOFT_STATE_MAGIC, SOFT_STATE_FORMAT_VERSION, body)
+    }
+
+    /// Durably stores `body`, the broker's encoded history for charts.
+    pub fn set_history(&self, body: &[u8]) -> Result<(), DataDirError> {
+        self.write_body(HISTORY_NAME, HISTORY_MAGIC, HISTORY_FORMAT_VERSION, body)
+    }
+
+    fn write_body(&self, name: &str, magic: [u8; 8], version: u32, body: &[u8]) -> Result<(), DataDirError> {
+        let path = self.path.join(name);
+        let file = small_file::frame(magic, version, body);
         small_file::replace_file(&self.disk, &path, &file).map(|_| ()).map_err(DataDirError::io(&path))
     }
 

@@ -59,3 +59,6 @@ pub const TASKS_ASSIGNOR: u32 = 3;
 
 /// Minimum feature level at which logs use the [journal](crate::journal). An older release would not replay it.
 pub const JOURNAL: u32 = 3;
+
+/// Minimum feature level at which a broker stores the file `history` in its data directory.
+pub const HISTORY: u32 = 3;

@@ -58,7 +58,7 @@ pub(super) struct Advertised {
 pub(super) struct Member {
     pub(super) peer_service: Arc<PeerService>,
     joining: Joining,
-    data_dir: Arc<DataDir>,
+    pub(super) data_dir: Arc<DataDir>,
     identity: ClusterIdentity,
     soft_state: SoftStateFile,
     shards: Arc<Shards<PartitionMachine>>,

@@ -1,0 +1,162 @@
+//! Takes a sample every 5 seconds, keeps the file `history` up to date, and answers the call `ReadHistory`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::clock::now;
+use flowstone_broker_node::node::Node;
+use flowstone_protocol::{Error, ErrorCode, pb};
+use flowstone_storage::{DataDir, feature_level};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+
+use super::file;
+use super::layout::{TICK_MS, Tick, last_tick};
+use super::sampler::Sampler;
+use super::store::Store;
+
+/// Number of ticks between two writes of the file: a minute.
+const SAVE_EVERY: Tick = 60_000 / TICK_MS;
+/// Maximum number of topics or groups that one request may name.
+const NAMES_MAX: usize = 100;
+
+/// The history of one broker.
+#[derive(Debug)]
+pub struct Recorder {
+    node: Arc<Node>,
+    /// Locked to record a sample, to encode the file and to copy an answer; never while waiting for the disk.
+    store: Mutex<Store>,
+}
+
+impl Recorder {
+    /// Creates an empty history. [`Recorder::run`] fills it.
+    pub fn new(node: &Arc<Node>) -> Arc<Self> {
+        Arc::new(Self { node: Arc::clone(node), store: Mutex::new(Store::new(node.config.history.bytes)) })
+    }
+
+    /// Loads the file, and records samples until the broker stops. Then writes the file a last time.
+    #[inline(never)]
+    pub fn run(self: Arc<Self>, data_dir: Arc<DataDir>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.node.config.history.bytes == 0 {
+                return;
+            }
+            let mut stops = self.node.stops.clone();
+            let mut sampler = Sampler::new(last_tick(now().get()));
+            self.off_runtime(&data_dir, Self::load).await;
+            loop {
+                let rest = Duration::from_millis((TICK_MS - now().get().rem_euclid(TICK_MS)).unsigned_abs());
+                if tokio::time::timeout(rest, stops.wait_for(|stops| *stops)).await.is_ok() {
+                    break;
+                }
+                let (tick, previous) = (last_tick(now().get()), sampler.tick);
+                if tick == previous {
+                    continue;
+                }
+                let sampled = self.off_runtime(&data_dir, move |recorder, _| recorder.sample(sampler, tick)).await;
+                let Some(sampled) = sampled else { return };
+                sampler = sampled;
+                if tick / SAVE_EVERY != previous / SAVE_EVERY {
+                    self.off_runtime(&data_dir, Self::save).await;
+                }
+            }
+            self.off_runtime(&data_dir, Self::save).await;
+        })
+    }
+
+    /// Runs `work` on a thread that serves no sockets. Returns `None` if the runtime shuts down.
+    async fn off_runtime<R: Send + 'static>(
+        self: &Arc<Self>,
+        data_dir: &Arc<DataDir>,
+        work: impl FnOnce(&Self, &DataDir) -> R + Send + 'static,
+    ) -> Option<R> {
+        let (recorder, data_dir) = (Arc::clone(self), Arc::clone(data_dir));
+        spawn_blocking(move || work(&recorder, &data_dir)).await.ok()
+    }
+
+    fn load(&self, data_dir: &DataDir) {
+        let bytes_max = self.node.config.history.bytes;
+        let loaded = data_dir.history().map_err(|error| error.to_string()).and_then(|body| match body {
+            Some(body) => file::decode(&body, bytes_max).ok_or_else(|| "its content is malformed".to_owned()),
+            None => Ok(Store::new(bytes_max)),
+        });
+        let mut store = loaded.unwrap_or_else(|error| {
+            tracing::warn!(error, "cannot read the file `history`: this broker's charts begin anew");
+            Store::new(bytes_max)
+        });
+        store.note_start(now().get());
+        *self.store.lock() = store;
+    }
+
+    fn sample(&self, mut sampler: Sampler, tick: Tick) -> Sampler {
+        let sample = sampler.sample(&self.node, tick);
+        let mut store = self.store.lock();
+        store.record(tick, &sample);
+        store.retain_topics(|name| self.node.table.with(|table| table.topic_named(name).is_some()));
+        sampler
+    }
+
+    fn save(&self, data_dir: &DataDir) {
+        let level = self.node.table.with(|table| table.feature_level()).unsigned_abs();
+        // Records need the last free space more than charts do.
+        if level < feature_level::HISTORY || self.node.disk_space.is_full() {
+            return;
+        }
+        let body = file::encode(&self.store.lock());
+        if let Err(error) = data_dir.set_history(&body) {
+            tracing::debug!(%error, "cannot write the file `history`; trying again in a minute");
+        }
+    }
+
+    /// Answers the call `ReadHistory`.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` for a wrong number of names; `PERMISSION_DENIED`; `UNSUPPORTED` if the history is turned off.
+    pub fn read(&self, caller: &Caller, mut request: pb::ReadHistoryRequest) -> Result<pb::ReadHistoryResponse, Error> {
+        check(&request)?;
+        let (scope, span) = (request.scope(), request.span());
+        request.names.sort_unstable();
+        request.names.dedup();
+        if resource(scope, "") == Resource::Cluster {
+            caller.check(Operation::Describe, Resource::Cluster)?;
+        }
+        request.names.iter().try_for_each(|name| caller.check(Operation::Describe, resource(scope, name)))?;
+        if self.node.config.history.bytes == 0 {
+            let message = "the broker keeps no history, because `limits.history_bytes` is 0; raise that setting";
+            return Err(Error::new(ErrorCode::Unsupported, message));
+        }
+        let mut response = self.store.lock().read(scope, span, &request.names, last_tick(now().get()));
+        response.items.retain(|item| caller.may(Operation::Describe, resource(scope, &item.name)));
+        Ok(response)
+    }
+}
+
+fn resource(scope: pb::HistoryScope, name: &str) -> Resource<'_> {
+    match scope {
+        pb::HistoryScope::Unspecified | pb::HistoryScope::Broker => Resource::Cluster,
+        pb::HistoryScope::Topics => Resource::Topic(name),
+        pb::HistoryScope::Groups => Resource::Group(name),
+    }
+}
+
+fn check(request: &pb::ReadHistoryRequest) -> Result<(), Error> {
+    let is_known = pb::HistoryScope::try_from(request.scope).is_ok() && pb::HistorySpan::try_from(request.span).is_ok();
+    let is_broker = resource(request.scope(), "") == Resource::Cluster;
+    let is_latest = matches!(request.span(), pb::HistorySpan::Unspecified | pb::HistorySpan::Latest);
+    let mistake = match request.names.len() {
+        _ if !is_known => {
+            "the history's scope or span is unknown; choose one that this broker's release has".to_owned()
+        }
+        1.. if is_broker => "the history of a broker takes no names; leave them out".to_owned(),
+        0 if !is_broker && !is_latest => {
+            "the hour or day of all topics or groups is too large; name some, or ask for the latest values".to_owned()
+        }
+        0..=NAMES_MAX => return Ok(()),
+        count => {
+            format!("{count} names exceed the limit of {NAMES_MAX} for one history; split them into several calls")
+        }
+    };
+    Err(Error::new(ErrorCode::InvalidRequest, mistake))
+}

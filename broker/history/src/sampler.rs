@@ -1,0 +1,81 @@
+//! Turns the broker's counters into the sample of one tick.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use flowstone_broker_node::groups::shown_lag::TopicLag;
+use flowstone_broker_node::metrics::latencies::LatencyCounts;
+use flowstone_broker_node::metrics::topics::Traffic;
+use flowstone_broker_node::node::Node;
+use flowstone_protocol::TopicId;
+
+use super::layout::{TICK_MS, Tick, Values};
+use super::store::Sample;
+
+/// The counters as they were at the previous sample.
+#[derive(Debug)]
+pub(crate) struct Sampler {
+    pub(crate) tick: Tick,
+    topics: HashMap<TopicId, Traffic>,
+    /// Number of offsets that each group had read.
+    groups: HashMap<Arc<str>, u64>,
+    latencies: LatencyCounts,
+}
+
+impl Sampler {
+    /// Creates the sampler of a broker that has served nothing up to the end of `tick`.
+    pub(crate) fn new(tick: Tick) -> Self {
+        Self { tick, topics: HashMap::new(), groups: HashMap::new(), latencies: LatencyCounts::default() }
+    }
+
+    /// Returns the sample of `tick`. Its rates are the means since the previous sample.
+    pub(crate) fn sample(&mut self, node: &Node, tick: Tick) -> Sample {
+        let seconds = ((tick - self.tick).max(1) * TICK_MS) as f32 / 1_000.0;
+        self.tick = tick;
+        let topics = self.topics(node, seconds);
+        let groups = self.groups(node, seconds);
+        let total = |series: usize| topics.iter().fold(0.0, |total, (_, values)| total + values[series]);
+        let latencies = node.metrics.write_latencies.counts();
+        let p99 = latencies.quantile_since(&self.latencies, 0.99).map_or(f32::NAN, |it| it.as_secs_f32());
+        self.latencies = latencies;
+        // `max` ignores NaN, so the result is unknown only if the lag of all groups is.
+        let lag_seconds = groups.iter().map(|(_, values)| values[1]).reduce(f32::max).unwrap_or(0.0);
+        Sample { broker: [total(0), total(1), total(2), total(3), p99, lag_seconds], topics, groups }
+    }
+
+    /// Returns the rates of the topics that this broker has served, and zeros for the others in which it leads a partition.
+    fn topics(&mut self, node: &Node, seconds: f32) -> Vec<(Arc<str>, Values)> {
+        let led = node.replicas.open().into_iter().filter(|partition| partition.replica.status().is_ready());
+        let mut rates: HashMap<Arc<str>, Values> = led.map(|it| (Arc::clone(&it.topic), Values::default())).collect();
+        let before = std::mem::take(&mut self.topics);
+        for topic in node.metrics.topics.all(&node.table) {
+            let (now, before) = (topic.traffic, before.get(&topic.id).copied().unwrap_or_default());
+            if now != before {
+                let rate = |of: fn(&Traffic) -> u64| of(&now).saturating_sub(of(&before)) as f32 / seconds;
+                let (bytes_in, records_in) = (rate(|it| it.bytes_in), rate(|it| it.records_in));
+                let (bytes_out, records_out) = (rate(|it| it.bytes_out), rate(|it| it.records_out));
+                rates.insert(topic.name, [bytes_in, records_in, bytes_out, records_out, 0.0, 0.0]);
+            }
+            self.topics.insert(topic.id, now);
+        }
+        rates.into_iter().collect()
+    }
+
+    /// Returns the values of the groups that this broker coordinates, each for all its topics together.
+    fn groups(&mut self, node: &Node, seconds: f32) -> Vec<(Arc<str>, Values)> {
+        let (lag, before) = (node.groups.lag(), std::mem::take(&mut self.groups));
+        let of_group = |topics: &[TopicLag]| {
+            let name = &topics[0].group;
+            let records = topics.iter().map(|topic| topic.records).sum::<Option<u64>>();
+            let age = topics.iter().try_fold(0.0, |age: f32, topic| Some(age.max(lag.age(topic)?.as_secs_f32())));
+            let read: u64 = topics.iter().map(|topic| topic.offsets_read).sum();
+            // The sum falls if the group stops reading a topic.
+            let newly_read = read.checked_sub(before.get(name).copied().unwrap_or(read));
+            self.groups.insert(Arc::clone(name), read);
+            let known = [records.map(|it| it as f32), age, newly_read.map(|it| it as f32 / seconds)];
+            let [records, age, rate] = known.map(|value| value.unwrap_or(f32::NAN));
+            (Arc::clone(name), [records, age, rate, 0.0, 0.0, 0.0])
+        };
+        lag.topics.chunk_by(|a, b| a.group == b.group).map(of_group).collect()
+    }
+}
