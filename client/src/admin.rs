@@ -3,7 +3,9 @@
 mod ask;
 mod cluster_config;
 mod groups;
+mod history;
 mod operations;
+mod survey;
 mod transactions;
 
 use std::sync::Arc;
@@ -22,12 +24,15 @@ pub use crate::offsets::{OffsetInfo, OffsetSpec};
 pub use ask::BrokerAnswer;
 pub use cluster_config::AlterClusterConfig;
 pub use groups::{
-    CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, MemberPartition, PartitionLag,
+    CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, MemberPartition, OffsetChange,
+    PartitionLag, ResetTo, TopicLag,
 };
+pub use history::{BrokerStart, History, HistoryItem, HistoryOf, HistorySpan};
 pub use operations::{
     BrokerHealth, BrokerState, ClusterHealth, HealthCause, MoveDescription, PartitionHealth, PartitionProblem,
     PlannedMove, RebalancePlan, RecoveredPartition,
 };
+pub use survey::Gathered;
 pub use transactions::{TransactionDescription, TransactionState, TransactionSummary};
 
 /// The admin client, which manages topics, consumer groups, transactions and brokers. Created by
@@ -109,6 +114,12 @@ pub struct ConfigValue {
     pub value: String,
     /// Where the value comes from: the default, the cluster's configuration or the topic's.
     pub source: ConfigSource,
+    /// The built-in value. Empty if there is none, or if the broker is too old to report it.
+    #[serde(skip)]
+    pub default_value: String,
+    /// Description of the setting. Empty if the broker is too old to report it.
+    #[serde(skip)]
+    pub help: String,
 }
 
 /// Where the effective value of a configuration key comes from.
@@ -626,7 +637,7 @@ impl ConfigValue {
             pb::ConfigSource::Cluster => ConfigSource::Cluster,
             pb::ConfigSource::Default | pb::ConfigSource::Unspecified => ConfigSource::Default,
         };
-        Self { key: config.key, value: config.value, source }
+        Self { key: config.key, value: config.value, source, default_value: config.default_value, help: config.help }
     }
 }
 

@@ -111,12 +111,12 @@ mod waiting;
 mod wire;
 
 pub use admin::{
-    Admin, AlterClusterConfig, AlterTopic, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerState,
-    ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, GroupDescription, GroupMember,
-    GroupState, GroupSummary, HealthCause, MemberPartition, MoveDescription, NewTopic, OffsetInfo, OffsetSpec,
-    PartitionDescription, PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove,
-    RebalancePlan, RecoveredPartition, TopicDescription, TopicSummary, TransactionDescription, TransactionState,
-    TransactionSummary,
+    Admin, AlterClusterConfig, AlterTopic, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerStart, BrokerState,
+    ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered, GroupDescription,
+    GroupMember, GroupState, GroupSummary, HealthCause, History, HistoryItem, HistoryOf, HistorySpan, MemberPartition,
+    MoveDescription, NewTopic, OffsetChange, OffsetInfo, OffsetSpec, PartitionDescription, PartitionHealth,
+    PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove, RebalancePlan, RecoveredPartition, ResetTo,
+    TopicDescription, TopicLag, TopicSummary, TransactionDescription, TransactionState, TransactionSummary,
 };
 pub use client::{Client, ClientBuilder};
 pub use code::UnknownErrorCode;

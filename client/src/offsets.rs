@@ -135,6 +135,14 @@ pub(crate) async fn query_offsets(
     look_up(cluster, queries, pb::ListOffsetsRequest { linearizable, ..Default::default() }).await
 }
 
+/// Like [`query_offsets`], but each count of records comes with the timestamp of the first counted batch.
+pub(crate) async fn query_with_timestamps(
+    cluster: &Arc<Cluster>,
+    queries: &[(&str, i32, pb::offset_query::At)],
+) -> Result<Vec<OffsetInfo>> {
+    look_up(cluster, queries, pb::ListOffsetsRequest { with_first_timestamps: true, ..Default::default() }).await
+}
+
 /// Looks up the offsets for `queries` at the partitions' leaders, with retries. Each `ListOffsets` request is a copy of
 /// `call` with the queries filled in.
 #[inline(never)]

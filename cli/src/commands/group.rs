@@ -2,17 +2,16 @@
 
 use crate::command_line::args::Common;
 use crate::connect::connect;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Failure, Outcome, exit_of};
 use crate::output::stdio::{confirm, remark, say};
 use crate::output::{self, Done, Format, List, OneOrMore, Row, Shown};
 use crate::values::position::From;
 use crate::values::{moment, name_pattern, topics};
 use clap::{Args, Subcommand};
 use flowstone_client::{
-    Admin, CommittedOffset, ErrorCode, GroupDescription, GroupMember, GroupState, GroupSummary, OffsetSpec,
-    PartitionLag, Position,
+    Admin, CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, OffsetChange, PartitionLag,
+    ResetTo,
 };
-use futures::future::join_all;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,7 +44,7 @@ pub(crate) enum GroupCommand {
     List(ListArgs),
     /// Show groups: their members, the partitions that each member reads, and the committed offsets
     Describe(DescribeArgs),
-    /// Show how many records a group has still to read, by partition
+    /// Show how many records a group has still to read and how old they are, by partition
     Lag(LagArgs),
     /// Change the position of a group. It must have no members: stop them first
     Seek(SeekArgs),
@@ -56,7 +55,7 @@ pub(crate) enum GroupCommand {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  flowstone group list                             With state and number of members
+  flowstone group list                             With state, number of members and lag
   flowstone group list 'test-.*' -o name           Names that match, for a script")]
 pub(crate) struct ListArgs {
     /// Only these groups: names, or patterns such as 'test-.*'
@@ -139,21 +138,34 @@ fn state(state: GroupState) -> &'static str {
 }
 
 impl Row for GroupSummary {
-    const HEADINGS: &'static [&'static str] = &["GROUP", "STATE", "MEMBERS", "ASSIGNOR", "EPOCH"];
-    const NARROW: usize = 3;
+    const HEADINGS: &'static [&'static str] =
+        &["GROUP", "STATE", "MEMBERS", "LAG", "BEHIND", "ASSIGNOR", "EPOCH", "TOPICS"];
+    const NARROW: usize = 5;
 
     fn cells(&self) -> Vec<String> {
         vec![
             self.group.clone(),
             state(self.state).to_owned(),
             self.members.to_string(),
+            self.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
+            age(self.lag_seconds),
             self.assignor.clone(),
             self.group_epoch.to_string(),
+            or_dash(&self.topics.iter().map(|it| it.topic.as_str()).collect::<Vec<_>>().join(",")),
         ]
     }
 
     fn name(&self) -> String {
         self.group.clone()
+    }
+}
+
+/// Formats a lag in seconds.
+fn age(seconds: Option<u64>) -> String {
+    match seconds {
+        None => "-".to_owned(),
+        Some(0) => "0s".to_owned(),
+        Some(seconds) => moment::span(i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1_000)),
     }
 }
 
@@ -319,6 +331,8 @@ struct LagRow {
     committed: Option<i64>,
     end: i64,
     lag: u64,
+    /// Age of the first unread batch; `None` if it is unknown.
+    lag_seconds: Option<u64>,
     /// `Some(false)` if the group has members but none subscribes to this topic. In all other cases the field is `None`
     /// and is left out of the serialized output.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -327,14 +341,14 @@ struct LagRow {
 
 impl LagRow {
     fn new(lag: PartitionLag) -> Self {
-        let PartitionLag { topic, partition, committed, end, lag, subscribed, .. } = lag;
-        LagRow { topic, partition, committed, end, lag, subscribed: (!subscribed).then_some(false) }
+        let PartitionLag { topic, partition, committed, end, lag, lag_seconds, subscribed, .. } = lag;
+        LagRow { topic, partition, committed, end, lag, lag_seconds, subscribed: (!subscribed).then_some(false) }
     }
 }
 
 impl Row for LagRow {
-    const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"];
-    const NARROW: usize = 5;
+    const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "BEHIND"];
+    const NARROW: usize = 6;
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -343,6 +357,7 @@ impl Row for LagRow {
             self.committed.map_or_else(|| "-".to_owned(), |offset| offset.to_string()),
             self.end.to_string(),
             if self.subscribed.is_none() { self.lag.to_string() } else { "-".to_owned() },
+            age(self.lag_seconds.filter(|_| self.subscribed.is_none())),
         ]
     }
 
@@ -351,18 +366,9 @@ impl Row for LagRow {
     }
 }
 
-/// The change that `group seek` makes to a group's committed offset in one partition.
-#[derive(Debug, Serialize)]
-struct NewPosition {
-    topic: String,
-    partition: i32,
-    from: Option<i64>,
-    to: i64,
-}
-
-impl Row for NewPosition {
-    const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "FROM", "TO"];
-    const NARROW: usize = 4;
+impl Row for OffsetChange {
+    const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "FROM", "TO", "SKIPPED", "REREAD"];
+    const NARROW: usize = 6;
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -370,6 +376,8 @@ impl Row for NewPosition {
             self.partition.to_string(),
             self.from.map_or_else(|| "-".to_owned(), |offset| offset.to_string()),
             self.to.to_string(),
+            self.records.max(0).to_string(),
+            (-self.records).max(0).to_string(),
         ]
     }
 
@@ -414,7 +422,7 @@ pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
     let client = connect(common).await?;
     let admin = client.admin();
     match command {
-        GroupCommand::List(args) => output::print(common.output, &List(list(&admin, &args.groups).await?)),
+        GroupCommand::List(args) => list(&admin, &args.groups, common.output).await,
         GroupCommand::Describe(DescribeArgs { groups }) => {
             let mut all = Vec::new();
             for group in &groups {
@@ -440,9 +448,23 @@ pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
     }
 }
 
+/// Prints the groups that `arguments` select. If a coordinator does not answer, prints the other groups, and then fails.
+async fn list(admin: &Admin, arguments: &[String], format: Format) -> Outcome {
+    let (groups, missing) = match admin.list_groups().await {
+        Ok(groups) => (groups, None),
+        Err(error) if error.is_retriable() => match admin.survey_groups(None).await {
+            Ok(found) if found.missing.is_empty() => (found.items, None),
+            Ok(found) => (found.items, Some(Failure::new(exit_of(&error), found.missing.join("; ")))),
+            Err(_) => return Err(error.into()),
+        },
+        Err(error) => return Err(error.into()),
+    };
+    output::print(format, &List(selected(groups, arguments)?))?;
+    missing.map_or(Ok(()), |missing| Err(missing.context("the list is incomplete")))
+}
+
 /// Returns the groups that `arguments` name or match, or all groups if there are no arguments.
-async fn list(admin: &Admin, arguments: &[String]) -> Outcome<Vec<GroupSummary>> {
-    let mut groups = admin.list_groups().await?;
+fn selected(mut groups: Vec<GroupSummary>, arguments: &[String]) -> Outcome<Vec<GroupSummary>> {
     if arguments.is_empty() {
         return Ok(groups);
     }
@@ -457,23 +479,12 @@ async fn list(admin: &Admin, arguments: &[String]) -> Outcome<Vec<GroupSummary>>
 
 async fn describe(admin: &Admin, group: &str, common: &Common) -> Outcome<Described> {
     let described = admin.describe_group(group).await?;
-    let mut without = described.clone();
-    without.members.clear();
-    without.offsets.clear();
-    // Send one request for each partition. So a partition without a leader delays neither the group nor the other
-    // partitions.
-    let asked = described.offsets.iter().map(|offset| {
-        let mut alone = without.clone();
-        alone.offsets.push(offset.clone());
-        async move { tokio::time::timeout(ENDS_MAX.max(common.timeout / 5), admin.lag_of(&alone)).await }
-    });
-    let (mut lag, mut silent) = (Vec::new(), 0);
-    for told in join_all(asked).await {
-        match told {
-            Ok(Ok(told)) => lag.extend(told),
-            Ok(Err(_)) | Err(_) => silent += 1,
-        }
-    }
+    let lag = admin.known_lag_of(&described, ENDS_MAX.max(common.timeout / 5)).await;
+    let answered: BTreeSet<(&str, i32)> = lag.iter().map(|it| (it.topic.as_str(), it.partition)).collect();
+    // A deleted topic has no name.
+    let is_silent =
+        |it: &&CommittedOffset| !it.topic.is_empty() && !answered.contains(&(it.topic.as_str(), it.partition));
+    let silent = described.offsets.iter().filter(is_silent).count();
     if silent > 0 {
         say(format_args!(
             "group {group}: the end offsets of {silent} partitions are not known; `flowstone cluster health` shows why"
@@ -496,16 +507,19 @@ async fn watch(admin: &Admin, group: &str, common: &Common) -> Outcome {
         };
         match looked {
             Ok(lag) => {
-                if last.as_ref() != Some(&lag) {
+                // The age of unread records grows every second, which is no news.
+                let ageless = |it: &PartitionLag| LagRow { lag_seconds: None, ..LagRow::new(it.clone()) };
+                let rows: Vec<LagRow> = lag.iter().map(ageless).collect();
+                if last.as_ref() != Some(&rows) {
                     if lag.is_empty() {
                         remark_hidden(common);
                     }
-                    output::print(format, &behind(lag.clone()))?;
+                    output::print(format, &behind(lag))?;
                     if matches!(format, Format::Table | Format::Wide) {
                         output::print_line("")?;
                     }
                 }
-                last = Some(lag);
+                last = Some(rows);
             }
             // Print the error and continue: the user may be watching because the group has no coordinator.
             Err(error) if error.is_retriable() => say(format_args!("{error}")),
@@ -519,73 +533,23 @@ async fn watch(admin: &Admin, group: &str, common: &Common) -> Outcome {
 }
 
 async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format) -> Outcome {
-    let committed = match admin.describe_group(&args.group).await {
-        Ok(group) => group.offsets,
-        // A group that does not exist is created if the command names topics.
-        Err(error) if error.code() == ErrorCode::UnknownGroup && !topics.is_empty() => Vec::new(),
-        Err(error) => return Err(error.into()),
+    let to = match args.to {
+        From::Start => ResetTo::Start,
+        From::End => ResetTo::End,
+        From::Offset(offset) => ResetTo::Offset(offset),
+        From::Last(records) => ResetTo::FromEnd(records),
+        From::Time(ms) => ResetTo::Timestamp(ms),
     };
-    let mut places: BTreeSet<(String, i32)> = BTreeSet::new();
-    for topic in topics {
-        let topic = admin.describe_topic(topic).await?;
-        places.extend(topic.partitions.iter().map(|partition| (topic.name.clone(), partition.partition)));
-    }
-    if topics.is_empty() {
-        places.extend(committed.iter().map(|offset| (offset.topic.clone(), offset.partition)));
-    }
-    for partition in &args.partitions {
-        if !places.iter().any(|(_, known)| known == partition) {
-            let message =
-                format!("there is no partition {partition} to seek in; leave -p out to seek in all partitions");
-            return Err(Failure::new(Exit::NotFound, message));
-        }
-    }
-    if !args.partitions.is_empty() {
-        places.retain(|(_, partition)| args.partitions.contains(partition));
-    }
-    if places.is_empty() {
-        let message = format!("group {} has no committed offsets; name the topics with --topic", args.group);
-        return Err(Failure::new(Exit::NotFound, message));
-    }
-    let spec = match args.to {
-        From::Start | From::Offset(_) => OffsetSpec::Start,
-        From::End => OffsetSpec::End,
-        From::Last(records) => OffsetSpec::FromEnd(records),
-        From::Time(ms) => OffsetSpec::Timestamp(ms),
-    };
-    let queries: Vec<_> = places.iter().map(|(topic, partition)| (topic.as_str(), *partition, spec)).collect();
-    let mut new_positions = Vec::new();
-    for info in admin.list_offsets_linearizable(&queries).await? {
-        let to = match args.to {
-            From::Offset(offset) if (info.log_start..=info.high_watermark).contains(&offset) => offset,
-            From::Offset(offset) => {
-                return Err(Failure::failed(format!(
-                    "offset {offset} is out of range: {}/{} has {} to {}; choose one of these",
-                    info.topic, info.partition, info.log_start, info.high_watermark
-                )));
-            }
-            _ => info.offset,
-        };
-        let known = committed.iter().find(|offset| offset.topic == info.topic && offset.partition == info.partition);
-        new_positions.push(NewPosition {
-            from: known.map(|offset| offset.offset),
-            topic: info.topic,
-            partition: info.partition,
-            to,
-        });
-    }
-    let positions: Vec<_> = new_positions
-        .iter()
-        .map(|new_positions| Position::new(&new_positions.topic, new_positions.partition, new_positions.to))
-        .collect();
+    let changes = admin.plan_reset(&args.group, to, topics, &args.partitions).await?;
+    let positions: Vec<_> = changes.iter().map(OffsetChange::position).collect();
     // Do a dry run first, so that a group with members is refused before the user is asked.
     admin.reset_offsets(&args.group, &positions, true).await?;
     if !args.dry_run {
-        let question = format!("Change the position of group {} in {} partitions?", args.group, new_positions.len());
+        let question = format!("Change the position of group {} in {} partitions?", args.group, changes.len());
         confirm(&question, args.yes)?;
         admin.reset_offsets(&args.group, &positions, false).await?;
     }
-    output::print(format, &List(new_positions))?;
+    output::print(format, &List(changes))?;
     let verb = if args.dry_run { "would resume" } else { "resumes" };
     say(format_args!("group {} {verb} at the listed offsets", args.group));
     Ok(())

@@ -246,7 +246,7 @@ fn seek_to_time_changes_watched_lag() {
         let table = lines(&mut watching, 3);
         let [heading, row, end] = &table[..] else { panic!("{table:?}") };
         assert!(heading.starts_with("TOPIC") && end.is_empty(), "{table:?}");
-        assert_eq!(row.split_whitespace().last(), Some(behind), "{table:?}");
+        assert_eq!(row.split_whitespace().nth(4), Some(behind), "{table:?}");
         broker.feed(&["produce", "t"], b"one more\n").ok();
     }
     kill_process(watching.pid(), Signal::INT).expect("it runs");

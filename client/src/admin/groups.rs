@@ -1,8 +1,9 @@
 //! Administration of consumer groups: members, committed offsets and lag.
 
+mod lag;
+mod list;
 mod progress;
-
-use std::collections::{BTreeMap, HashSet};
+mod reset;
 
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::CoordinatorKind;
@@ -11,9 +12,13 @@ use serde::Serialize;
 
 use super::Admin;
 use crate::connection::CoordinatorConnection;
-use crate::coordinator::{Coordinator, ask_all_coordinators};
+use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, Result};
-use crate::offsets::{Position, check_range, known_partition, query_offsets};
+use crate::offsets::{Position, check_range, known_partition};
+
+pub use lag::PartitionLag;
+pub use list::{GroupSummary, TopicLag};
+pub use reset::{OffsetChange, ResetTo};
 
 /// State of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -26,22 +31,6 @@ pub enum GroupState {
     Stable,
     /// Partitions are moving between members of the group.
     Rebalancing,
-}
-
-/// A consumer group in the result of [`Admin::list_groups`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct GroupSummary {
-    /// Name of the group.
-    pub group: String,
-    /// State of the group.
-    pub state: GroupState,
-    /// Number of members of the group.
-    pub members: i32,
-    /// The group's epoch, which grows whenever the group's members, topics or partitions change.
-    pub group_epoch: i32,
-    /// Name of the strategy that assigns partitions to members.
-    pub assignor: String,
 }
 
 /// Full description of a consumer group.
@@ -123,26 +112,6 @@ pub struct CommittedOffset {
     pub committed_at: i64,
 }
 
-/// How far a consumer group is behind in one partition.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct PartitionLag {
-    /// Topic of the partition.
-    pub topic: String,
-    /// Number of the partition.
-    pub partition: i32,
-    /// Committed offset, which is the next offset to read; `None` if the group has committed none.
-    pub committed: Option<i64>,
-    /// End of the partition: the offset after the last readable record.
-    pub end: i64,
-    /// Number of records from the committed offset to the end of the partition, excluding control records. If no offset
-    /// is committed, all records count.
-    pub lag: u64,
-    /// Whether the group still subscribes to this topic; always `true` for a group without members. If `false`, the
-    /// committed offset is left over from an earlier subscription and will expire, so the lag is meaningless.
-    pub subscribed: bool,
-}
-
 impl GroupDescription {
     /// Returns whether members of the group subscribe to this topic. Returns true for a group without members, because
     /// its subscription is not known.
@@ -158,36 +127,6 @@ impl GroupDescription {
 }
 
 impl Admin {
-    /// Returns all consumer groups, sorted by name.
-    ///
-    /// # Errors
-    /// `TIMED_OUT` if a coordinator does not answer.
-    pub async fn list_groups(&self) -> Result<Vec<GroupSummary>> {
-        self.list_groups_boxed().await
-    }
-
-    #[inline(never)]
-    fn list_groups_boxed(&self) -> BoxFuture<'_, Result<Vec<GroupSummary>>> {
-        Box::pin(async move {
-            let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Group, |coordinator| async move {
-                coordinator.groups().list_groups(pb::ListGroupsRequest {}).await
-            })
-            .await?;
-            let mut groups = BTreeMap::new();
-            for listing in answers.into_iter().flat_map(|answer| answer.groups) {
-                let summary = GroupSummary {
-                    state: state(listing.state()),
-                    group: listing.group,
-                    members: listing.members,
-                    group_epoch: listing.group_epoch,
-                    assignor: listing.assignor,
-                };
-                groups.insert(summary.group.clone(), summary);
-            }
-            Ok(groups.into_values().collect())
-        })
-    }
-
     /// Returns a consumer group with its members and offsets.
     ///
     /// # Errors
@@ -221,65 +160,6 @@ impl Admin {
                 offsets,
                 leader: answer.leader,
             })
-        })
-    }
-
-    /// Returns how far a consumer group is behind, sorted by topic and partition. The result has the partitions with a
-    /// committed offset and the partitions assigned to members. Control records are not counted. Check
-    /// [`PartitionLag::subscribed`] before you add up lags.
-    ///
-    /// # Errors
-    /// `UNKNOWN_GROUP`; `TIMED_OUT` if a partition has no leader.
-    pub async fn group_lag(&self, group: &str) -> Result<Vec<PartitionLag>> {
-        self.lag_of(&self.describe_group(group).await?).await
-    }
-
-    /// Like [`group_lag`](Self::group_lag), but computes the lag from the committed offsets in `described` instead of
-    /// fetching them again.
-    ///
-    /// # Errors
-    /// `TIMED_OUT` if a partition has no leader.
-    pub async fn lag_of(&self, described: &GroupDescription) -> Result<Vec<PartitionLag>> {
-        self.lag_of_boxed(described).await
-    }
-
-    #[inline(never)]
-    fn lag_of_boxed<'a>(&'a self, described: &'a GroupDescription) -> BoxFuture<'a, Result<Vec<PartitionLag>>> {
-        Box::pin(async move {
-            let mut positions: BTreeMap<(String, i32), Option<i64>> = BTreeMap::new();
-            for partition in described.members.iter().flat_map(|member| &member.target) {
-                positions.insert((partition.topic.clone(), partition.partition), None);
-            }
-            for offset in &described.offsets {
-                positions.insert((offset.topic.clone(), offset.partition), Some(offset.offset));
-            }
-            // Deleted topics have no lag.
-            let mut gone: HashSet<String> = HashSet::new();
-            for (topic, _) in positions.keys() {
-                if !gone.contains(topic) && self.cluster.topic(topic).await.is_err_and(|error| error.is_not_found()) {
-                    gone.insert(topic.clone());
-                }
-            }
-            positions.retain(|(topic, _), _| !gone.contains(topic));
-            let queries: Vec<_> = positions
-                .iter()
-                .map(|((topic, partition), committed)| {
-                    let from = committed.unwrap_or(0);
-                    (topic.as_str(), *partition, pb::offset_query::At::RecordsFrom(from))
-                })
-                .collect();
-            let found = query_offsets(&self.cluster, &queries, false).await?;
-            let lag = |(((topic, partition), committed), info): ((&(String, i32), &Option<i64>), super::OffsetInfo)| {
-                PartitionLag {
-                    topic: topic.clone(),
-                    partition: *partition,
-                    committed: *committed,
-                    end: info.high_watermark,
-                    lag: info.records,
-                    subscribed: described.subscribes_to(topic),
-                }
-            };
-            Ok(positions.iter().zip(found).map(lag).collect())
         })
     }
 

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::Admin;
 use super::groups::{MemberPartition, partitions};
+use super::survey::{Gathered, answers_of};
 use crate::connection::CoordinatorConnection;
 use crate::coordinator::{Coordinator, ask_all_coordinators};
 use crate::error::{ErrorCode, Result};
@@ -86,18 +87,39 @@ impl Admin {
         open_longer_than: Option<Duration>,
     ) -> BoxFuture<'_, Result<Vec<TransactionSummary>>> {
         Box::pin(async move {
-            let open_longer_than_ms =
-                open_longer_than.map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX).max(1));
-            let request = pb::ListTransactionsRequest { states: Vec::new(), open_longer_than_ms };
+            let request = list_request(open_longer_than);
             let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Transaction, |coordinator| {
                 let request = request.clone();
                 async move { coordinator.transactions().list_transactions(request).await }
             })
             .await?;
-            let listings = answers.into_iter().flat_map(|answer| answer.transactions);
-            let by_id: BTreeMap<_, _> =
-                listings.map(|listing| (listing.transactional_id.clone(), summary(listing))).collect();
-            Ok(by_id.into_values().collect())
+            Ok(summaries(answers))
+        })
+    }
+
+    /// Like [`list_transactions`](Self::list_transactions), but asks each broker only once, and returns the ids of those
+    /// that answer within 3 s.
+    ///
+    /// # Errors
+    /// The error of a broker, if none has answered.
+    pub async fn survey_transactions(
+        &self,
+        open_longer_than: Option<Duration>,
+    ) -> Result<Gathered<TransactionSummary>> {
+        self.survey_transactions_boxed(open_longer_than).await
+    }
+
+    #[inline(never)]
+    fn survey_transactions_boxed(
+        &self,
+        open_longer_than: Option<Duration>,
+    ) -> BoxFuture<'_, Result<Gathered<TransactionSummary>>> {
+        Box::pin(async move {
+            let attempt = |broker: CoordinatorConnection| async move {
+                broker.transactions().list_transactions(list_request(open_longer_than)).await
+            };
+            let (answers, missing) = answers_of("the transactions", self.ask_each_broker(attempt).await?).await?;
+            Ok(Gathered { items: summaries(answers.into_values().collect()), missing })
         })
     }
 
@@ -161,6 +183,18 @@ impl Admin {
     fn transaction_coordinator(&self, transactional_id: &str) -> Coordinator {
         Coordinator::new(self.cluster.clone(), CoordinatorKind::Transaction, transactional_id)
     }
+}
+
+fn list_request(open_longer_than: Option<Duration>) -> pb::ListTransactionsRequest {
+    let ms = open_longer_than.map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX).max(1));
+    pb::ListTransactionsRequest { states: Vec::new(), open_longer_than_ms: ms }
+}
+
+/// Returns the transactional ids in `answers`, sorted.
+fn summaries(answers: Vec<pb::ListTransactionsResponse>) -> Vec<TransactionSummary> {
+    let listings = answers.into_iter().flat_map(|answer| answer.transactions);
+    let by_id: BTreeMap<_, _> = listings.map(|listing| (listing.transactional_id.clone(), summary(listing))).collect();
+    by_id.into_values().collect()
 }
 
 fn summary(listing: pb::TransactionListing) -> TransactionSummary {

@@ -1,0 +1,177 @@
+//! Lists the consumer groups of all coordinators, with their lag.
+
+use std::collections::{BTreeMap, HashSet};
+
+use flowstone_protocol::pb;
+use flowstone_protocol::pb::CoordinatorKind;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use serde::Serialize;
+
+use super::{CommittedOffset, GroupState, committed, state};
+use crate::admin::Admin;
+use crate::admin::survey::{Gathered, missing};
+use crate::connection::CoordinatorConnection;
+use crate::coordinator::ask_all_coordinators;
+use crate::error::Result;
+
+/// A consumer group in the result of [`Admin::list_groups`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupSummary {
+    /// Name of the group.
+    pub group: String,
+    /// State of the group.
+    pub state: GroupState,
+    /// Number of members of the group.
+    pub members: i32,
+    /// The group's epoch, which grows whenever the group's members, topics or partitions change.
+    pub group_epoch: i32,
+    /// Name of the strategy that assigns partitions to members.
+    pub assignor: String,
+    /// Number of unread records in all of `topics`. `None` if there is no such topic, or if the lag of one is unknown.
+    pub lag: Option<u64>,
+    /// Largest [`TopicLag::lag_seconds`] of `topics`. `None` if there is no such topic, or if that of one is unknown.
+    pub lag_seconds: Option<u64>,
+    /// Topics that the group reads and that this user may describe, sorted by name.
+    pub topics: Vec<TopicLag>,
+    /// The group's committed offsets in the topic that was given to [`Admin::survey_groups`]; otherwise empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub offsets: Vec<CommittedOffset>,
+}
+
+/// How far a consumer group is behind in one topic. The group's coordinator computes this every few seconds. The values
+/// are `None` until it has done so, and while it cannot reach the leader of a partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct TopicLag {
+    /// Name of the topic.
+    pub topic: String,
+    /// Number of unread records.
+    pub lag: Option<u64>,
+    /// Largest [`PartitionLag::lag_seconds`](super::PartitionLag::lag_seconds) of the topic's partitions.
+    pub lag_seconds: Option<u64>,
+}
+
+impl Admin {
+    /// Returns all consumer groups, sorted by name.
+    ///
+    /// # Errors
+    /// `TIMED_OUT` if a coordinator does not answer.
+    pub async fn list_groups(&self) -> Result<Vec<GroupSummary>> {
+        self.list_groups_boxed().await
+    }
+
+    #[inline(never)]
+    fn list_groups_boxed(&self) -> BoxFuture<'_, Result<Vec<GroupSummary>>> {
+        Box::pin(async move {
+            let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Group, |coordinator| async move {
+                coordinator.groups().list_groups(pb::ListGroupsRequest { with_lag: true, topic: String::new() }).await
+            })
+            .await?;
+            Ok(summaries(answers))
+        })
+    }
+
+    /// Like [`list_groups`](Self::list_groups), but asks each broker only once, and returns the groups of those that
+    /// answer within 3 s. With a `topic`, returns only the groups that read it, each with its
+    /// [offsets](GroupSummary::offsets) there.
+    ///
+    /// # Errors
+    /// The error of a broker, if none has answered.
+    pub async fn survey_groups(&self, topic: Option<&str>) -> Result<Gathered<GroupSummary>> {
+        self.survey_groups_boxed(topic).await
+    }
+
+    #[inline(never)]
+    fn survey_groups_boxed<'a>(&'a self, topic: Option<&'a str>) -> BoxFuture<'a, Result<Gathered<GroupSummary>>> {
+        Box::pin(async move {
+            let attempt = |broker: CoordinatorConnection| {
+                let request = pb::ListGroupsRequest { with_lag: true, topic: topic.unwrap_or_default().to_owned() };
+                async move { broker.groups().list_groups(request).await }
+            };
+            let mut calls = self.ask_each_broker(attempt).await?;
+            let (mut answers, mut failed, mut older) = (Vec::new(), Vec::new(), Vec::new());
+            let mut coverage = Coverage::default();
+            // A broker that is down need not be awaited once the others coordinate its groups.
+            while !coverage.is_complete()
+                && let Some((broker, answer)) = calls.next().await
+            {
+                match answer {
+                    Ok(answer) => {
+                        match &answer.coverage {
+                            Some(listed) => coverage.add(listed),
+                            None => older.push(broker),
+                        }
+                        answers.push(answer);
+                    }
+                    Err(error) => failed.push((broker, error)),
+                }
+            }
+            let mut missing = missing("the groups", failed, !answers.is_empty())?;
+            if coverage.is_complete() || (coverage.partitions == 0 && older.is_empty() && !answers.is_empty()) {
+                missing.clear();
+            } else if !older.is_empty() {
+                older.sort_unstable();
+                missing.extend(older.iter().map(|id| format!("broker {id} is too old to list the lag of its groups")));
+            } else if coverage.partitions > 0 {
+                missing.insert(0, coverage.gap());
+            }
+            let mut items = summaries(answers);
+            // Brokers of older releases ignore the request's topic.
+            items.retain(|group| topic.is_none() || !group.topics.is_empty());
+            Ok(Gathered { items, missing })
+        })
+    }
+}
+
+/// The partitions of `__consumer_offsets` whose groups the brokers have listed so far.
+#[derive(Default)]
+struct Coverage {
+    partitions: usize,
+    listed: HashSet<i32>,
+}
+
+impl Coverage {
+    fn add(&mut self, of_broker: &pb::GroupCoverage) {
+        self.partitions = self.partitions.max(usize::try_from(of_broker.partitions).unwrap_or(0));
+        self.listed.extend(&of_broker.listed);
+    }
+
+    fn is_complete(&self) -> bool {
+        self.partitions > 0 && self.listed.len() >= self.partitions
+    }
+
+    fn gap(&self) -> String {
+        let (lacking, all) = (self.partitions - self.listed.len(), self.partitions);
+        format!("groups may be missing: no coordinator answers for {lacking} of {all} partitions of __consumer_offsets")
+    }
+}
+
+/// Returns the groups in `answers`, sorted by name. Two brokers may list a group while its coordinator moves.
+fn summaries(answers: Vec<pb::ListGroupsResponse>) -> Vec<GroupSummary> {
+    let listings = answers.into_iter().flat_map(|answer| answer.groups);
+    let by_name: BTreeMap<_, _> = listings.map(|listing| (listing.group.clone(), summary(listing))).collect();
+    by_name.into_values().collect()
+}
+
+fn summary(listing: pb::GroupListing) -> GroupSummary {
+    let state = state(listing.state());
+    let topic =
+        |it: pb::TopicLag| TopicLag { topic: it.topic, lag: it.records, lag_seconds: it.age_ms.map(|ms| ms / 1_000) };
+    let topics: Vec<TopicLag> = listing.topics.into_iter().map(topic).collect();
+    let total = |of: fn(&TopicLag) -> Option<u64>, combine: fn(u64, u64) -> u64| {
+        topics.iter().map(of).reduce(|a, b| Some(combine(a?, b?))).flatten()
+    };
+    GroupSummary {
+        group: listing.group,
+        state,
+        members: listing.members,
+        group_epoch: listing.group_epoch,
+        assignor: listing.assignor,
+        lag: total(|topic| topic.lag, u64::saturating_add),
+        lag_seconds: total(|topic| topic.lag_seconds, u64::max),
+        offsets: listing.offsets.into_iter().filter(|offset| offset.offset >= 0).map(committed).collect(),
+        topics,
+    }
+}
