@@ -1,0 +1,33 @@
+// The tab Records of a topic.
+
+import { api } from '../../kit/api.js';
+import { button } from '../../kit/controls.js';
+import { refusal } from '../../kit/session.js';
+import { commandLine, quote } from '../../kit/shell.js';
+import { empty } from '../../kit/states.js';
+import { pollTopic, topicPage } from '../topics/heading.js';
+import { RecordBrowser } from './browser.js';
+
+/** @import { Page } from '../../kit/page.js' */
+
+/** @param {Page} page */
+export default function records(page) {
+  const [name = ''] = page.path;
+  const described = pollTopic(page, name);
+  const browser = new RecordBrowser(page, name, {
+    placeholder: 'A word, or value.total > 100',
+    empty: () => empty(
+      'No records yet',
+      'New records appear here as they are written. Use Produce, or run one of these:',
+      `echo hello | ${commandLine('produce', [name])}`,
+      `curl -d hello ${quote(api.url('/topics/{topic}/value', { path: { topic: name } }))}`,
+    ),
+  });
+  return () => topicPage(name, '', described, (topic) => browser.view(topic.partitions.length), {
+    changed: () => browser.reload(),
+    action: (topic) => !topic.internal && button('Produce', () => browser.produce(), {
+      main: true,
+      disabled: refusal(topic.allowed, { operation: 'write', topic: name }),
+    }),
+  });
+}

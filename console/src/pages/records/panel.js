@@ -1,0 +1,231 @@
+// The panel of one record: its key, headers and value, the groups that have not read it, and what can be done with it.
+
+import { href } from '../../kit/address.js';
+import { api, asError } from '../../kit/api.js';
+import { copy } from '../../kit/clipboard.js';
+import { button, menu } from '../../kit/controls.js';
+import { h, redraw } from '../../kit/dom.js';
+import { bytes, count, time } from '../../kit/format.js';
+import { facts } from '../../kit/layout.js';
+import { commandLine } from '../../kit/shell.js';
+import { failure, loading } from '../../kit/states.js';
+import { shown } from '../../kit/text.js';
+import { toast } from '../../kit/toast.js';
+import { bytesOf, hexDump } from './bytes.js';
+import { literal } from './fields.js';
+import { tokenize } from './json.js';
+import { markedJson, markedText } from './marked.js';
+import { spansIn, spansInWhole } from './matches.js';
+import { headersOf, lineOf, partOf } from './parts.js';
+import { readFirst } from './reader.js';
+import { download } from './tools.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Child } from '../../kit/dom.js' */
+/** @import { Page } from '../../kit/page.js' */
+/** @import { Row } from './listing.js' */
+/** @import { Term } from './matches.js' */
+/** @import { Part } from './parts.js' */
+
+/**
+ * @typedef {object} Around What the panel needs of the browser around it.
+ * @property {Term[]} terms
+ * @property {Schemas['GroupList'] | null | undefined} groups The groups that read the topic, if they are known.
+ * @property {(by: number) => void} step Opens a neighbour in the list.
+ * @property {() => void} close
+ * @property {(row: Row) => unknown} produce Opens the dialog that writes a copy of a whole record.
+ */
+
+/** The panel shows this much of a key and of a value. */
+export const SHOWN_BYTES = 64 << 10;
+/** Records before this one that Neighbours lists. */
+const NEIGHBOURS = 10;
+const GROUPS_SHOWN = 12;
+
+export class RecordPanel {
+  /** @type {Row | undefined} */
+  #row;
+  /** @type {Error | undefined} */
+  #error;
+  #page;
+  #topic;
+  #partition;
+  #offset;
+  #closed = new AbortController();
+  /** @type {{row?: Row, terms?: Term[], form?: string, about?: [Child, Child][], value?: Child}} */
+  #drawn = {};
+
+  /**
+   * @param {Page} page
+   * @param {string} topic
+   * @param {string} place
+   * @param {Row | undefined} row The record, if the list has it.
+   */
+  constructor(page, topic, place, row) {
+    this.#page = page;
+    this.#topic = topic;
+    this.place = place;
+    const [partition, offset] = place.split(':');
+    this.#partition = Number(partition);
+    this.#offset = Number(offset);
+    this.#row = row;
+    if (!row || row.cut?.length) {
+      this.#load(SHOWN_BYTES).then((loaded) => (this.#row = loaded), (error) => (this.#error = asError(error))).then(redraw);
+    }
+  }
+
+  end() {
+    this.#closed.abort();
+  }
+
+  /** @param {Around} around */
+  view(around) {
+    const row = this.#row;
+    return h('aside.card.record-panel', { 'aria-label': 'Record' },
+      h('div.row',
+        h('h2', `Partition ${this.#partition}, offset ${this.#offset}`),
+        button('↑', () => around.step(-1), { end: true, label: 'Previous record' }),
+        button('↓', () => around.step(1), { label: 'Next record' }),
+        button('✕', around.close, { label: 'Close the record' })),
+      h('div.record-body', { key: this.place, tabindex: 0, role: 'group', 'aria-label': 'Content of the record' },
+        this.#error && failure(this.#error),
+        row ? this.#content(row, around) : !this.#error && loading()),
+      row && h('div.row', this.#actions(row, around)));
+  }
+
+  /**
+   * @param {Row} row
+   * @param {Around} around
+   */
+  #content(row, { terms, groups }) {
+    const form = this.#page.get('as');
+    // A large value has thousands of elements, which are not described again for every draw.
+    if (this.#drawn.row !== row || this.#drawn.terms !== terms || this.#drawn.form !== form) {
+      this.#drawn = { row, terms, form, about: this.#about(row, terms), value: this.#value(partOf(row, 'value'), terms, form) };
+    }
+    return [
+      facts([['Time', time(row.timestamp)], ...(this.#drawn.about ?? []), groups && unreadBy(groups, row)]),
+      this.#drawn.value,
+    ];
+  }
+
+  /**
+   * @param {Row} row
+   * @param {Term[]} terms
+   * @returns {[Child, Child][]}
+   */
+  #about(row, terms) {
+    const key = partOf(row, 'key');
+    const keyText = typeof key.content === 'string' ? markedText(key.text, spansInWhole(terms, 'key', key.text, key.fields)) : null;
+    const headers = headersOf(row).map(({ key, value, name }) => {
+      return h('div.m', h('span.dim', shown(lineOf(key))), ' ', markedText(lineOf(value), spansIn(terms, name, lineOf(value))));
+    });
+    const sameKey = href(['topics', this.#topic], { filter: `key = ${literal(key.text)}` });
+    const isFindable = keyText && !key.isCut && key.size < 1024 && shown(key.text) === key.text;
+    return [
+      ['Key', h('div.record-key',
+        keyText ? h('span.m', keyText) : h('span.m.dim', lineOf(key.content)),
+        (key.isCut || key.isBinary) && h('span.dim', ` ${bytes(key.size)}`),
+        isFindable && [' ', h('a.link', { href: sameKey }, 'Same key')])],
+      ['Headers', headers.length === 0 ? h('span.dim', 'None') : h('div', headers,
+        row.cut?.includes('headers') && h('span.dim', `Cut short. The record has ${count(row.size?.headers)}.`))],
+    ];
+  }
+
+  /**
+   * @param {Part} value
+   * @param {Term[]} terms
+   * @param {string} asked
+   */
+  #value(value, terms, asked) {
+    if (value.content === null) {
+      return h('div.record-value', h('h3', 'Value'), h('p.dim', 'Null. In a compacted topic this tombstone deletes its key.'));
+    }
+    const tokens = value.isBinary ? null : tokenize(value.text, value.isCut);
+    const forms = [...(tokens ? ['decoded'] : []), 'text', 'hex'];
+    const fitting = value.isBinary ? 'hex' : forms[0];
+    const form = forms.includes(asked) ? asked : fitting;
+    const spans = spansInWhole(terms, 'value', value.text, value.fields);
+    return h('div.record-value',
+      h('div.row', h('h3', 'Value'), h('span.dim', bytes(value.size)), h('span.end.forms', forms.map((name) => (
+        button(name.replace(/^./, (first) => first.toUpperCase()), () => this.#page.set({ as: name !== fitting && name }), { pressed: name === form })
+      )))),
+      value.isCut && h('p.warn', `Only the first ${SHOWN_BYTES >> 10} KiB are shown. A download has all.`),
+      form === 'hex'
+        ? h('pre.hex', hexDump(bytesOf(value.content)))
+        : h('pre', tokens && form === 'decoded' ? markedJson(tokens, spans) : markedText(value.text, spans)));
+  }
+
+  /**
+   * @param {Row} row
+   * @param {Around} around
+   */
+  #actions(row, { produce }) {
+    const [topic, partition, offset] = [this.#topic, this.#partition, this.#offset];
+    const isolation = this.#page.get('isolation');
+    /** @param {(whole: Row) => unknown} use */
+    const withWhole = (use) => () => this.#whole(row).then(use, (error) => toast(shown(error.message)));
+    /** @param {(whole: Row) => string} text */
+    const copying = (text) => withWhole((whole) => copy(text(whole)));
+    /** @param {'key' | 'value'} root @returns {[string, () => unknown] | false} */
+    const copyPart = (root) => row[root] !== null && [
+      `Copy ${root}${typeof row[root] === 'string' ? '' : ' as base64'}`,
+      copying((whole) => (typeof whole[root] === 'string' ? whole[root] : /** @type {{base64: string}} */ (whole[root]).base64)),
+    ];
+    /** @param {'key' | 'value'} root @returns {[string, () => unknown] | false} */
+    const downloadPart = (root) => row[root] !== null && [
+      `Download ${root}`,
+      () => download(api.url(`/topics/{topic}/${root}`, { path: { topic }, query: { partition, offset, isolation } })),
+    ];
+    const neighbours = { partition, from: Math.max(0, offset - NEIGHBOURS), order: 'oldest', record: this.place };
+    const link = href(['topics', topic], { ...neighbours, isolation });
+    const consume = commandLine('consume', [topic], { partition, from: offset, count: 1, isolation, output: 'json' });
+    return [
+      menu('Copy', [
+        copyPart('value'),
+        copyPart('key'),
+        ['Copy record as JSON', copying((whole) => JSON.stringify({ ...whole, size: undefined, cut: undefined }))],
+        ['Copy link', () => copy(new URL(link, location.href).href)],
+        ['Copy flowstone command', () => copy(consume)],
+        downloadPart('value'),
+        downloadPart('key'),
+      ], { label: 'Copy or download' }),
+      h('a.button', { href: this.#page.href({ ...neighbours, until: null, filter: null, not_decoded: null, follow: null }) }, 'Neighbours'),
+      button('Produce again…', withWhole(produce)),
+    ];
+  }
+
+  /** Returns the record with nothing cut. @param {Row} row */
+  async #whole(row) {
+    return row.cut?.length ? this.#load(undefined) : row;
+  }
+
+  /** @param {number | undefined} cut */
+  async #load(cut) {
+    const offset = this.#offset;
+    const query = { partition: this.#partition, from: offset, until: offset + 1, isolation: this.#page.get('isolation'), cut };
+    const row = await readFirst(this.#topic, query, AbortSignal.any([this.#closed.signal, this.#page.signal]));
+    if (row?.offset === offset) return row;
+    throw new Error('There is no record at this offset. It was deleted, or its transaction was not committed.');
+  }
+}
+
+/**
+ * Names the groups that have not committed an offset beyond the record.
+ * @param {Schemas['GroupList']} groups
+ * @param {Row} row
+ * @returns {[Child, Child]}
+ */
+function unreadBy({ items, total, missing }, row) {
+  const unread = items.filter(({ offsets = [] }) => {
+    return !offsets.some(({ partition, offset }) => partition === row.partition && offset > row.offset);
+  });
+  const links = unread.slice(0, GROUPS_SHOWN).map(({ group }, at) => {
+    return [at > 0 && ', ', h('a.link', { href: href(['groups', group]) }, shown(group))];
+  });
+  const isPartial = missing.length > 0 || total > items.length;
+  return ['Unread by', [links, h('span.dim',
+    unread.length > GROUPS_SHOWN && ` and ${count(unread.length - GROUPS_SHOWN)} more`,
+    unread.length === 0 && (items.length > 0 || isPartial ? 'No group' : 'No group reads this topic'),
+    isPartial && ', as far as known')]];
+}

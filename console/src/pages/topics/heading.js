@@ -1,0 +1,107 @@
+// What all tabs of a topic share: its description, its header and the row of tabs.
+
+import { href } from '../../kit/address.js';
+import { api, ApiError } from '../../kit/api.js';
+import { menu } from '../../kit/controls.js';
+import { h } from '../../kit/dom.js';
+import { bytes, compact, duration, plural } from '../../kit/format.js';
+import { card, causes, header, tabs } from '../../kit/layout.js';
+import { refusal } from '../../kit/session.js';
+import { empty, failure, loaded } from '../../kit/states.js';
+import { sentence } from '../../kit/text.js';
+import { addPartitions, deleteTopic, trimTopic } from './changes.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Child } from '../../kit/dom.js' */
+/** @import { Page } from '../../kit/page.js' */
+/** @import { Polled } from '../../kit/poll.js' */
+
+/** @typedef {Schemas['Topic']} Topic */
+
+/** @type {[segment: string, title: string][]} */
+const TABS = [
+  ['', 'Records'],
+  ['partitions', 'Partitions'],
+  ['groups', 'Groups'],
+  ['settings', 'Settings'],
+  ['permissions', 'Permissions'],
+];
+
+/** @param {Page} page @param {string} topic */
+export function pollTopic(page, topic) {
+  return page.poll((signal) => api.get('/topics/{topic}', { path: { topic }, signal }), { key: () => '' });
+}
+
+/**
+ * @param {string} name
+ * @param {string} tab
+ * @param {Polled<Topic>} described
+ * @param {(topic: Topic) => Child} view The content of the tab.
+ * @param {{action?: (topic: Topic) => Child, changed?: () => void}} [options] The tab's main button, and what it does
+ *   after the user has changed the topic.
+ */
+export function topicPage(name, tab, described, view, { action, changed } = {}) {
+  const { data: topic, error } = described;
+  const parent = ['Topics', href(['topics'])];
+  const status = error instanceof ApiError ? error.status : 0;
+  if (error && status === 404) {
+    const list = h('a', { href: href(['topics']) }, 'Show all topics');
+    return [header(name, { parent }), card(null, empty('No such topic', [sentence(error.message), ' ', list]))];
+  }
+  if (!topic || status === 403) {
+    const need = { operation: tab ? 'describe' : 'read', topic: name };
+    return [header(name, { parent }), card(null, loaded(described, () => null, { need }))];
+  }
+  return [
+    header(name, { parent, facts: factsOf(topic) }, !topic.internal && changeMenu(topic, changed), action?.(topic)),
+    tabs('Topic', TABS.map(([segment, title]) => [title, href(['topics', name, ...(segment ? [segment] : [])]), segment === tab])),
+    // The record browser reports a lost connection itself.
+    error && tab && failure(error, 'The page shows older data.'),
+    causes(troubles(topic, tab)),
+    view(topic),
+  ];
+}
+
+/** @param {Topic} topic */
+function factsOf({ partitions, configs }) {
+  /** @param {'records' | 'log_bytes'} figure */
+  const sum = (figure) => partitions.reduce((total, partition) => total + partition[figure], 0);
+  /** @param {string} key */
+  const setting = (key) => configs.find((config) => config.key === key)?.value ?? '';
+  const isKnown = partitions.every((partition) => partition.error === null);
+  const [policy, retention, records] = [setting('cleanup.policy'), Number(setting('retention.ms')), sum('records')];
+  return [
+    plural(partitions.length, 'partition'),
+    isKnown && (records < 1000 ? plural(records, 'record') : `${compact(records)} records`),
+    isKnown && records > 0 && bytes(sum('log_bytes')),
+    policy.includes('compact') && 'compacted',
+    policy.includes('delete') && (retention < 0 ? 'no age limit' : `kept ${duration(retention)}`),
+  ].filter(Boolean).join(' · ');
+}
+
+/** @param {Topic} topic @param {() => void} [changed] */
+function changeMenu(topic, changed) {
+  /** @param {string} operation */
+  const needs = (operation) => ({ disabled: refusal(topic.allowed, { operation, topic: topic.name }) });
+  return menu('Change', [
+    ['Add partitions…', async () => (await addPartitions(topic)) && changed?.(), needs('alter')],
+    ['Trim…', async () => (await trimTopic(topic)) && changed?.(), needs('delete')],
+    ['Delete…', () => deleteTopic(topic), { ...needs('delete'), danger: true }],
+  ]);
+}
+
+/**
+ * @param {Topic} topic
+ * @param {string} tab
+ * @returns {Parameters<typeof causes>[0]}
+ */
+function troubles({ name, partitions }, tab) {
+  const failed = partitions.filter((partition) => partition.error !== null);
+  const [first] = failed;
+  return !first ? [] : [{
+    level: 'bad',
+    title: `${failed.length > 1 ? plural(failed.length, 'partition') : `Partition ${first.partition}`} cannot be read or written.`,
+    text: sentence(first.error ?? ''),
+    action: tab === 'partitions' ? undefined : ['Show partitions', href(['topics', name, 'partitions'])],
+  }];
+}

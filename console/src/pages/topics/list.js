@@ -1,0 +1,72 @@
+// The list of topics. The broker filters, sorts and pages it, so its length does not matter here.
+
+import { href } from '../../kit/address.js';
+import { api } from '../../kit/api.js';
+import { button, filterBox, select } from '../../kit/controls.js';
+import { h } from '../../kit/dom.js';
+import { bytes, compact, count, plural, rate } from '../../kit/format.js';
+import { card, flag, header, updated } from '../../kit/layout.js';
+import { empty, loaded } from '../../kit/states.js';
+import { listQuery, listTable } from '../../kit/table.js';
+import { shown } from '../../kit/text.js';
+import { lagTime } from '../groups/words.js';
+import { createTopic } from './changes.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Page } from '../../kit/page.js' */
+/** @import { Column } from '../../kit/table.js' */
+
+/** @type {Column<Schemas['TopicSummary']>[]} */
+const COLUMNS = [
+  { title: 'Topic', sort: 'name', cell: nameCell },
+  { title: 'Partitions', sort: 'partitions', right: true, wide: true, cell: (topic) => count(topic.partitions) },
+  { title: 'Replicas', right: true, wide: true, cell: (topic) => topic.replication_factor },
+  { title: 'Records', sort: 'records', right: true, wide: true, cell: (topic) => compact(topic.records) },
+  { title: 'Size', sort: 'bytes', right: true, cell: (topic) => bytes(topic.bytes) },
+  { title: 'Written', sort: 'bytes_in', right: true, cell: (topic) => rateCell(topic.rates.bytes_in) },
+  { title: 'Read', sort: 'bytes_out', right: true, wide: true, cell: (topic) => rateCell(topic.rates.bytes_out) },
+  { title: 'Groups', wide: true, cell: groupsCell },
+  { title: 'Largest lag', sort: 'lag_seconds', right: true, wide: true, cell: ({ groups: [worst] }) => worst && lagTime(worst) },
+];
+
+/** @param {Page} page */
+export function topicList(page) {
+  const list = page.poll((signal) => {
+    const query = { ...listQuery(page, 'name'), internal: page.get('internal') ? true : undefined };
+    return api.get('/topics', { query, signal });
+  });
+  const kinds = [['', 'Without internal topics'], ['true', 'With internal topics']];
+  return () => [
+    // An ACL can allow some names and not others, so the button is never disabled.
+    header('Topics', { facts: list.data && plural(list.data.total, 'topic') }, updated(list), button('Create topic', createTopic, { main: true })),
+    h('div.row',
+      filterBox(page, { placeholder: 'Part of a name' }),
+      select('Which topics', kinds, page.get('internal'), (internal) => page.set({ internal, cursor: null }))),
+    card(null, loaded(list, (data) => listTable(page, data, {
+      label: 'Topics',
+      sort: 'name',
+      columns: COLUMNS,
+      key: (topic) => topic.name,
+      href: (topic) => href(['topics', topic.name]),
+      empty: empty('No topics yet', 'Topics that you may see appear here. Use Create topic, or run:', 'flowstone topic create orders'),
+    }))),
+  ];
+}
+
+/** @param {Schemas['TopicSummary']} topic */
+function nameCell({ name, leaderless, under_replicated: behind }) {
+  const trouble = leaderless > 0 ? flag('bad', `${count(leaderless)} unavailable`) : behind > 0 && flag('warn', `${count(behind)} short of a replica`);
+  return [shown(name), trouble && h('span.dim', '\u2003', trouble)];
+}
+
+/** @param {number | null} bytesPerSecond */
+function rateCell(bytesPerSecond) {
+  return h('span', { class: !bytesPerSecond && 'dim' }, rate(bytesPerSecond));
+}
+
+/** Names the group with the largest lag. @param {Schemas['TopicSummary']} topic */
+function groupsCell({ name, groups: [worst], group_count: groups }) {
+  return worst && h('div.row', { style: { 'flex-wrap': 'nowrap', gap: '4px', 'max-width': '260px' } },
+    h('a.name', { href: href(['groups', worst.group]) }, shown(worst.group)),
+    groups > 1 && h('a.dim', { href: href(['topics', name, 'groups']) }, `and ${count(groups - 1)} more`));
+}
