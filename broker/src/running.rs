@@ -40,6 +40,8 @@ pub struct RunningBroker {
     pub admin_addr: SocketAddr,
     /// Addresses of the listeners for Kafka clients, in the order of the configuration.
     pub kafka_addrs: Vec<SocketAddr>,
+    /// Addresses of the listeners for the HTTP API and the console, in the order of the configuration.
+    pub http_addrs: Vec<SocketAddr>,
     /// Path of the Unix socket for administrators on this machine; `None` if the broker has none.
     pub local_socket: Option<PathBuf>,
     /// Id of this broker.

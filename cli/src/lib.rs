@@ -24,6 +24,7 @@ mod memory;
 mod output;
 mod signals;
 mod values;
+mod web;
 
 use command_line::args::Common;
 use command_line::{Cli, Command, similar_names};

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use flowstone_broker_config::{Config, is_off_loopback, split_address};
 use flowstone_broker_net::sockets::acceptor::Acceptor;
 use flowstone_broker_node::access::{Access, Caller, Channel, Mode, Operation, Origin, Resource};
 use flowstone_protocol::{Error, ErrorCode};
-use flowstone_security::Secret;
 use http::uri::Authority;
 use http::{HeaderMap, StatusCode, header};
+
+use crate::credentials::Credentials;
 
 /// Decides whether an HTTP request to the admin listener is allowed. Checks that the request uses TLS where required,
 /// that a browser did not send it for another website, and that its sender has the needed permission.
@@ -120,23 +119,10 @@ impl Guard {
     /// Authenticates an HTTP request by its `Authorization` header. Without that header, the caller is identified by
     /// the connection `origin`: by its client certificate, or else as an anonymous client.
     async fn caller(&self, origin: &Origin, headers: &HeaderMap) -> Result<Caller, Error> {
-        let Some(value) = headers.get(header::AUTHORIZATION) else { return self.access.caller(origin) };
-        let (scheme, credentials) = value.to_str().ok().and_then(|value| value.split_once(' ')).unwrap_or_default();
-        if scheme.eq_ignore_ascii_case("Bearer") {
-            return self.access.with_token(origin, credentials.trim()).await;
+        match Credentials::read(headers)? {
+            Some(Credentials::Token(token)) => self.access.with_token(origin, token).await,
+            Some(Credentials::Password(user, password)) => self.access.with_password(origin, &user, &password).await,
+            None => self.access.caller(origin),
         }
-        let Some((user, password)) = basic(credentials.trim()).filter(|_| scheme.eq_ignore_ascii_case("Basic")) else {
-            let why =
-                "the header `Authorization` is malformed; send `Bearer TOKEN`, or `Basic` with USER:PASSWORD in base64";
-            return Err(Error::new(ErrorCode::Unauthenticated, why));
-        };
-        self.access.with_password(origin, &user, &password).await
     }
-}
-
-/// Decodes the user and the password of HTTP's scheme `Basic`.
-fn basic(credentials: &str) -> Option<(String, Secret)> {
-    let decoded = Secret::new(String::from_utf8(STANDARD.decode(credentials).ok()?).ok()?);
-    let (user, password) = decoded.expose().split_once(':')?;
-    Some((user.to_owned(), Secret::new(password)))
 }

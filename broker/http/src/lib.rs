@@ -1,9 +1,12 @@
-//! HTTP endpoints for probes and metrics.
+//! The broker's HTTP listeners. This file and its neighbours serve probes and metrics; [`api`] is the port for the API
+//! and the console.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
+pub mod api;
 mod connections;
+mod credentials;
 mod guard;
 
 use std::sync::Arc;

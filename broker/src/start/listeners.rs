@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use flowstone_broker_config::{Config, KafkaAddress, KafkaConfig, LocalSocket, split_address};
+use flowstone_broker_http::api::Site;
 use flowstone_broker_net::sockets::listener::LocalListener;
 use flowstone_protocol::peer::Listener;
 use flowstone_storage::data_dir::LOCAL_SOCKET_NAME;
@@ -20,6 +21,8 @@ pub struct Listeners {
     pub(super) admin: TcpListener,
     /// Listeners for Kafka's protocol, with their names.
     pub(super) kafka: Vec<(Arc<str>, TcpListener)>,
+    pub(super) http: Vec<TcpListener>,
+    pub(super) site: Option<Site>,
     /// Address on which the broker listens for clients.
     pub client_addr: SocketAddr,
     /// Address on which the broker listens for other brokers.
@@ -28,6 +31,8 @@ pub struct Listeners {
     pub admin_addr: SocketAddr,
     /// Addresses on which the broker listens for Kafka clients, in the order of the configuration.
     pub kafka_addrs: Vec<SocketAddr>,
+    /// Addresses on which the broker serves the HTTP API and the console, in the order of the configuration.
+    pub http_addrs: Vec<SocketAddr>,
 }
 
 impl Listeners {
@@ -50,7 +55,31 @@ impl Listeners {
             kafka_addrs.push(local(&listener)?);
             kafka.push((Arc::from(name.as_str()), listener));
         }
-        Ok(Self { client, peer, admin, kafka, client_addr, peer_addr, admin_addr, kafka_addrs })
+        let (mut http, mut http_addrs) = (Vec::new(), Vec::new());
+        for address in &config.http.listen {
+            let listener = bind("http", address).await?;
+            http_addrs.push(local(&listener)?);
+            http.push(listener);
+        }
+        Ok(Self {
+            client,
+            peer,
+            admin,
+            kafka,
+            http,
+            site: None,
+            client_addr,
+            peer_addr,
+            admin_addr,
+            kafka_addrs,
+            http_addrs,
+        })
+    }
+
+    /// Makes `site` answer the requests on `listen.http`. Without a site, that port serves only logins.
+    #[must_use]
+    pub fn with_site(self, site: Site) -> Self {
+        Self { site: Some(site), ..self }
     }
 }
 
@@ -134,11 +163,12 @@ pub(super) fn kafka_advertised(config: &KafkaConfig, bound: &[SocketAddr]) -> Ve
 
 /// Logs a warning if other machines can connect to listeners that `security.insecure` leaves unprotected.
 pub(super) fn warn_of_open_listeners(config: &Config, listeners: &Listeners) {
-    let Listeners { client_addr, peer_addr, admin_addr, kafka_addrs, .. } = listeners;
+    let Listeners { client_addr, peer_addr, admin_addr, kafka_addrs, http_addrs, .. } = listeners;
     let listening = [("client", client_addr), ("peer", peer_addr), ("admin", admin_addr)];
     let (open, addresses): (Vec<&str>, Vec<String>) = listening
         .into_iter()
         .chain(kafka_addrs.iter().map(|address| ("kafka", address)))
+        .chain(http_addrs.iter().map(|address| ("http", address)))
         .filter(|(_, address)| !address.ip().is_loopback())
         .map(|(listener, address)| (listener, address.to_string()))
         .unzip();

@@ -22,7 +22,9 @@ mod starting;
 use std::sync::Arc;
 
 use flowstone_broker_config::{Config, ConfigError};
-use flowstone_broker_node::access::{Oidc, audit};
+use flowstone_broker_history::Recorder;
+use flowstone_broker_node::access::{Oidc, Provider, audit};
+use flowstone_broker_node::metrics::traffic;
 use flowstone_broker_node::{groups, transactions};
 use flowstone_coordination::metadata::table::FEATURE_LEVEL;
 use flowstone_storage::{Disk, RealDisk};
@@ -47,7 +49,7 @@ impl Broker {
     /// The first mistake that would stop the start.
     pub fn check(config: &Config) -> Result<(), ConfigError> {
         config.check()?;
-        Oidc::new(&config.oidc).map(drop).map_err(ConfigError::Conflict)
+        Oidc::new(&config.oidc).and_then(|_| Provider::new(config)).map(drop).map_err(ConfigError::Conflict)
     }
 
     /// Starts a broker on the current tokio runtime. Returns when the broker is ready: it has found or created its
@@ -98,8 +100,21 @@ fn start_boxed(
 
 async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Result<RunningBroker, StartError> {
     let mut starting = Starting::new(config.clone(), &listeners)?;
-    let Listeners { client, peer, admin, kafka, client_addr, peer_addr, admin_addr, kafka_addrs } = listeners;
+    let Listeners {
+        client,
+        peer,
+        admin,
+        kafka,
+        http,
+        site,
+        client_addr,
+        peer_addr,
+        admin_addr,
+        kafka_addrs,
+        http_addrs,
+    } = listeners;
     starting.serve_admin(admin);
+    let http_port = starting.serve_http(http, site)?;
     let addresses = Advertised {
         client: advertised(&config.advertise.client, &config.listen.client, client_addr),
         peer: advertised(&config.advertise.peer, &config.listen.peer, peer_addr),
@@ -114,15 +129,20 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let local_socket = starting.serve_clients(client)?;
 
     let member = starting.join(data_dir, peer, addresses, feature_level).await?;
-    let peer_service = Arc::clone(&member.peer_service);
+    let (peer_service, data_dir) = (Arc::clone(&member.peer_service), Arc::clone(&member.data_dir));
     let admin_address = advertised(&config.advertise.admin, &config.listen.admin, admin_addr);
     let node = starting.open_replicas(member, disk, admin_address).await?;
 
     starting.spawn(groups::driver::run(Arc::clone(&node)));
     starting.spawn(transactions::driver::run(Arc::clone(&node)));
     starting.spawn(audit::writer::run(Arc::clone(&node)));
+    traffic::watch(&node);
+    let history = Recorder::new(&node);
+    // A shutdown waits for this task as it does for the servers, so that the last write is completed.
+    starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
     peer_service.serve_all(&node);
-    starting.gate.open(&node);
+    starting.gate.open(&node, &history);
+    http_port.open(&node, starting.serve_relayed(&node, &peer_service));
     starting.serve_kafka(&node, kafka);
     starting.spawn(catching_up::hold(Arc::clone(&node), starting.readiness.clone()));
     starting.readiness.release("replicas");
@@ -133,6 +153,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         peer_addr,
         admin_addr,
         kafka_addrs,
+        http_addrs,
         local_socket,
         broker_id: node.id,
         cluster_id: cluster,

@@ -3,13 +3,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use flowstone_broker_http::api::{self, Port, Site};
 use flowstone_broker_kafka::fetch_sessions::FetchSessions;
 use flowstone_broker_kafka::metrics::KafkaMetrics;
 use flowstone_broker_kafka::server::Server;
 use flowstone_broker_net::peer::PeerNetwork;
 use flowstone_broker_net::sockets::connections::Connections;
 use flowstone_broker_net::sockets::listener::Listener;
+use flowstone_broker_net::sockets::pipes::Pipes;
 use flowstone_broker_node::cluster::peer_service::PeerService;
+use flowstone_broker_node::cluster::relay::Relay;
 use flowstone_broker_node::node::Node;
 use tokio::net::TcpListener;
 
@@ -30,6 +33,22 @@ impl Starting {
             self.life.stop_admin.subscribe(),
         );
         self.life.admin = Some(self.life.serve("admin", serving));
+    }
+
+    /// Starts serving the port for the HTTP API and the console. It answers 503 until it is opened.
+    pub(super) fn serve_http(
+        &mut self,
+        listeners: Vec<TcpListener>,
+        site: Option<Site>,
+    ) -> Result<Arc<Port>, StartError> {
+        let Self { life, config, metrics, admission, space, .. } = self;
+        let port = Port::new(config, admission, space.clone(), site, life.drain.subscribe())?;
+        let connections = Connections::for_http(config, &metrics.connections, admission);
+        for listener in listeners {
+            let serving = api::serve(Arc::clone(&port), listener, Arc::clone(&connections), life.cut.subscribe());
+            life.serving.push(life.serve("http", serving));
+        }
+        Ok(port)
     }
 
     /// Starts serving gRPC on `listener` and on the local socket. Returns the path of that socket, if there is one.
@@ -54,6 +73,18 @@ impl Starting {
             life.serving.push(life.serve(name, serving));
         }
         Ok(local_socket)
+    }
+
+    /// Starts serving gRPC to the HTTP users of all brokers. Returns the relay for those of this broker.
+    pub(super) fn serve_relayed(&mut self, node: &Node, peers: &PeerService) -> Relay {
+        let Self { life, config, metrics, gate, space, .. } = self;
+        let (pipes, incoming) = Pipes::new(config, &metrics.connections, life.drain.subscribe(), life.cut.subscribe());
+        let (gate, drains) = (Arc::clone(gate), life.drain.subscribe());
+        let serving =
+            flowstone_broker_grpc::server::serve_incoming(gate, config.clone(), incoming, space.clone(), drains);
+        life.serving.push(life.serve("relay", serving));
+        peers.serve_relays(pipes.clone());
+        Relay::new(node, pipes)
     }
 
     /// Starts serving Kafka clients. Their connections wait until the cluster's feature level (version of the storage

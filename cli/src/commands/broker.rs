@@ -7,9 +7,10 @@ use crate::output::stdio::say;
 use crate::output::{self, Shown};
 use crate::signals;
 pub(crate) use crate::signals::StopSignals;
+use crate::web::start_broker;
 use clap::Args;
 use flowstone_broker::telemetry::{self, LogLevel};
-use flowstone_broker::{Broker, Config, RunningBroker, StartError};
+use flowstone_broker::{Config, RunningBroker, StartError};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -99,7 +100,7 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
     }
     // A signal also stops a broker that is still waiting for the other brokers of its cluster.
     let broker = tokio::select! {
-        started = Broker::start(config) => started.map_err(start_failure)?,
+        started = start_broker(config) => started.map_err(start_failure)?,
         () = signals.next() => {
             tracing::info!(target: LOG_TARGET, "stopped before it was ready");
             return Ok(());
@@ -113,6 +114,7 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
         client = %broker.client_addr,
         admin = %broker.admin_addr,
         kafka = ?broker.kafka_addrs,
+        http = ?broker.http_addrs,
         pid = std::process::id(),
         "ready"
     );

@@ -22,23 +22,24 @@ use super::passwords::{Failures, Passwords};
 use super::policy::Policy;
 use super::quotas::ConnectionQuota;
 use super::token_keys::{KeySource, LIFETIME, TokenKeys};
+use super::user_counters::UserMetrics;
 use crate::clock::now;
 use crate::names::repeated;
 
 /// Answer to every failed password login. It does not reveal whether the user exists.
 const LOGIN_FAILED: &str = "the user is unknown or disabled, or the password is wrong";
 /// Principal in the audit log for a login that names no valid user.
-const UNKNOWN: &str = "unknown";
+pub(super) const UNKNOWN: &str = "unknown";
 
 /// Authenticates the clients of all listeners of one broker.
 #[derive(Debug)]
 pub struct Access {
-    me: BrokerId,
+    pub(super) me: BrokerId,
     policy: Arc<Policy>,
     pub audit: Arc<Audit>,
-    token_keys: TokenKeys,
+    pub(super) token_keys: TokenKeys,
     /// Verifier of JWTs from the OIDC provider. `None` if the setting `oidc.issuer` is not set.
-    oidc: Option<Arc<Oidc>>,
+    pub(super) oidc: Option<Arc<Oidc>>,
     passwords: Passwords,
     failures: Failures,
     /// Fallback key for deriving fake SCRAM salts for unknown users. The broker uses it until the cluster has its own
@@ -99,6 +100,10 @@ impl Access {
     /// Returns the users, ACLs and quotas that this broker applies.
     pub fn rules(&self) -> Arc<AccessRules> {
         Arc::clone(&self.policy.rules())
+    }
+
+    pub(crate) fn user_metrics(&self) -> &UserMetrics {
+        &self.policy.users
     }
 
     /// Returns the mode of permission checks for the client connection `origin`: ignored, only observed, or enforced.
@@ -170,8 +175,12 @@ impl Access {
             self.audit.login(UNKNOWN, origin.ip(), "token", Some("expired or forged token"));
             return Err(unauthenticated("the token has expired, or is not from a running broker; log in again"));
         };
-        let identity = Identity::user(&user, &[], Proof::Password { credential_version })?;
-        let record = |error: &Error| self.audit.login(identity.principal(), origin.ip(), "token", Some(&error.message));
+        self.resume(origin, "token", Identity::user(&user, &[], Proof::Password { credential_version })?)
+    }
+
+    /// Continues an earlier login, whose token has been verified. Writes only a failure to the audit log.
+    pub(super) fn resume(&self, origin: &Origin, method: &str, identity: Identity) -> Result<Caller, Error> {
+        let record = |error: &Error| self.audit.login(identity.principal(), origin.ip(), method, Some(&error.message));
         identity.check_valid(&self.policy.rules()).inspect_err(record)?;
         Ok(Caller::client(&self.policy, origin, identity))
     }
@@ -198,6 +207,18 @@ impl Access {
         if origin.channel == Channel::Plain {
             return Err(unauthenticated("a plain password needs TLS; connect with TLS, or log in with SCRAM"));
         }
+        self.with_protected_password(origin, "PLAIN", user, password).await
+    }
+
+    /// Like [`Self::with_password`], for a listener that decides itself whether the connection may carry a password.
+    /// `mechanism` names the login in the audit log.
+    pub async fn with_protected_password(
+        &self,
+        origin: &Origin,
+        mechanism: &str,
+        user: &str,
+        password: &Secret,
+    ) -> Result<Caller, Error> {
         let has = |hash| stored_keys(&self.policy.rules(), user, hash).is_some();
         let hash = if has(Hash::Sha512) && !has(Hash::Sha256) { Hash::Sha512 } else { Hash::Sha256 };
         let (mut keys, attempt) = self.begin(user, hash);
@@ -206,7 +227,7 @@ impl Access {
             keys = Keys::decoy(hash, &self.spare_decoy_key, user);
         }
         let is_right = self.passwords.verify(keys, password).await?;
-        self.finish(origin, "PLAIN", attempt, is_right).await
+        self.finish(origin, mechanism, attempt, is_right).await
     }
 
     /// Begins a password login. Returns the SCRAM keys to verify the password with, and the login attempt to pass to
@@ -265,7 +286,12 @@ impl Access {
     /// Completes a login by certificate or JWT. `identity` is the result of verifying the certificate or JWT, and
     /// `method` names the login method. Checks that the user may log in, and writes the success or failure to the audit
     /// log.
-    fn admit(&self, origin: &Origin, method: &str, identity: Result<Identity, Error>) -> Result<Caller, Error> {
+    pub(super) fn admit(
+        &self,
+        origin: &Origin,
+        method: &str,
+        identity: Result<Identity, Error>,
+    ) -> Result<Caller, Error> {
         let principal = identity.as_ref().map_or(UNKNOWN, Identity::principal).to_owned();
         let identity = identity.and_then(|identity| identity.check_valid(&self.policy.rules()).map(|()| identity));
         self.audit.login(&principal, origin.ip(), method, identity.as_ref().err().map(|error| error.message.as_str()));

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use flowstone_broker_net::sockets::origin::{Channel, Origin};
@@ -18,6 +18,7 @@ use super::denial::{denied, login_needed};
 use super::identity::{Identity, Proof};
 use super::policy::Policy;
 use super::quotas::{ConnectionQuota, Usage};
+use super::user_counters::UserCounters;
 
 /// Maximum length in bytes of the text with which an audit event describes a requested change.
 const DETAIL_BYTES_MAX: usize = 2 << 10;
@@ -37,6 +38,8 @@ struct Client {
     identity: Identity,
     origin: Origin,
     policy: Arc<Policy>,
+    /// Counters of the user. Set when the client first transfers records or is throttled.
+    counters: OnceLock<Arc<UserCounters>>,
 }
 
 impl Client {
@@ -84,7 +87,8 @@ impl Client {
 
 impl Caller {
     pub(super) fn client(policy: &Arc<Policy>, origin: &Origin, identity: Identity) -> Self {
-        Self(Sender::Client(Arc::new(Client { identity, origin: origin.clone(), policy: Arc::clone(policy) })))
+        let (origin, policy) = (origin.clone(), Arc::clone(policy));
+        Self(Sender::Client(Arc::new(Client { identity, origin, policy, counters: OnceLock::new() })))
     }
 
     /// Creates a `Caller` that represents the broker `id`, for requests that it sends on its own behalf, not for a
@@ -234,6 +238,20 @@ impl Caller {
         self.as_client()?.identity.expires_in()
     }
 
+    /// Returns when the caller's login expires, in milliseconds since 1970. `None` if it does not expire by itself.
+    pub fn ends_ms(&self) -> Option<i64> {
+        self.as_client()?.identity.ends_ms()
+    }
+
+    /// Returns a text that is equal for two clients only if all permissions and quotas are the same for both. With
+    /// `by_address`, clients from different addresses always differ.
+    pub fn sharing_key(&self, by_address: bool) -> String {
+        let Some(client) = self.as_client() else { return String::new() };
+        let address = client.origin.ip().filter(|_| by_address || client.policy.names_addresses());
+        // No principal has a control character.
+        format!("{address:?} {}\n{}", client.origin.is_exposed, client.identity.principals.join("\n"))
+    }
+
     /// Returns a handle that notifies a long-running streaming call when it must check the caller's permissions again.
     pub fn watch(&self) -> CallerWatch {
         let mut changes = self.as_client().map(|client| client.policy.changes());
@@ -254,9 +272,16 @@ impl Caller {
 
     /// Charges `amount` bytes or requests to the caller's quotas. Returns how long the caller has to wait afterwards.
     pub fn throttle(&self, usage: Usage, amount: usize) -> Duration {
-        let Some(client) = self.as_client().filter(|client| !client.is_local()) else { return Duration::ZERO };
-        let (policy, user) = (&client.policy, client.identity.principal());
-        policy.quotas.throttle(&policy.rules(), user, client.origin.ip(), usage, amount, Instant::now())
+        let Some(client) = self.as_client() else { return Duration::ZERO };
+        let (policy, user, now) = (&client.policy, client.identity.principal(), Instant::now());
+        let wait = match client.is_local() {
+            true => Duration::ZERO,
+            false => policy.quotas.throttle(&policy.rules(), user, client.origin.ip(), usage, amount, now),
+        };
+        if usage != Usage::Requests || !wait.is_zero() {
+            client.counters.get_or_init(|| policy.users.counters(user)).count(usage, amount, wait, now);
+        }
+        wait
     }
 
     /// Counts a connection against the quotas of the caller's user, until the returned guard is dropped.

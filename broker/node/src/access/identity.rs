@@ -5,6 +5,7 @@ use std::time::Duration;
 use flowstone_coordination::access::{ANONYMOUS, AccessRules, UNKNOWN_GROUPS};
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::jwt;
+use flowstone_security::session::Session;
 
 use crate::clock::now;
 
@@ -38,6 +39,12 @@ pub(super) enum Proof {
     Oidc {
         expires_ms: i64,
     },
+    /// The client is a browser with the console's cookie. It has logged in with a password if there is a
+    /// `credential_version`, and otherwise at the identity provider. The login ends at `ends_ms` at the latest.
+    Cookie {
+        credential_version: Option<u64>,
+        ends_ms: i64,
+    },
     /// Another broker has verified the client's identity and forwarded its call.
     Forwarded,
 }
@@ -70,8 +77,18 @@ impl Identity {
 
     /// Creates the identity that a verified JWT proves. Fails like [`Self::user`].
     pub(super) fn of_jwt(jwt: &jwt::Identity) -> Result<Self, Error> {
-        let mut identity = Self::user(&jwt.user, &jwt.groups.names, Proof::Oidc { expires_ms: jwt.expires_ms })?;
-        identity.principals.extend(jwt.groups.is_partial.then(|| UNKNOWN_GROUPS.to_owned()));
+        Self::with_groups(&jwt.user, &jwt.groups, Proof::Oidc { expires_ms: jwt.expires_ms })
+    }
+
+    /// Creates the identity that a verified cookie proves. Fails like [`Self::user`].
+    pub(super) fn of_session(session: &Session) -> Result<Self, Error> {
+        let proof = Proof::Cookie { credential_version: session.credential_version, ends_ms: session.ends_ms };
+        Self::with_groups(&session.user, &session.groups, proof)
+    }
+
+    fn with_groups(name: &str, groups: &jwt::Groups, proof: Proof) -> Result<Self, Error> {
+        let mut identity = Self::user(name, &groups.names, proof)?;
+        identity.principals.extend(groups.is_partial.then(|| UNKNOWN_GROUPS.to_owned()));
         Ok(identity)
     }
 
@@ -95,35 +112,46 @@ impl Identity {
             Proof::None => "none",
             Proof::LocalSocket => "local socket",
             Proof::Certificate => "certificate",
-            Proof::Password { .. } => "password",
-            Proof::Oidc { .. } => "OIDC",
+            Proof::Password { .. } | Proof::Cookie { credential_version: Some(_), .. } => "password",
+            Proof::Oidc { .. } | Proof::Cookie { credential_version: None, .. } => "OIDC",
             Proof::Forwarded => "forwarded",
         }
     }
 
-    /// Returns the time until the client's JWT expires. `None` if the client did not log in with a JWT.
+    /// Returns when the login ends, in milliseconds since 1970. `None` unless the client has a JWT or a cookie.
+    pub(super) fn ends_ms(&self) -> Option<i64> {
+        match self.proof {
+            Proof::Oidc { expires_ms: ends_ms } | Proof::Cookie { ends_ms, .. } => Some(ends_ms),
+            _ => None,
+        }
+    }
+
+    /// Returns the time until [`Self::ends_ms`].
     pub(super) fn expires_in(&self) -> Option<Duration> {
-        let Proof::Oidc { expires_ms } = self.proof else { return None };
-        Some(Duration::from_millis(u64::try_from(expires_ms.saturating_sub(now().get())).unwrap_or(0)))
+        Some(Duration::from_millis(u64::try_from(self.ends_ms()?.saturating_sub(now().get())).unwrap_or(0)))
     }
 
     /// Checks that the credentials with which the client logged in are still valid.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if the user is disabled, its password has changed, or its JWT has expired.
+    /// `UNAUTHENTICATED` if the user is disabled, its password has changed, or its JWT or cookie has expired.
     pub(super) fn check_valid(&self, rules: &AccessRules) -> Result<(), Error> {
         let user = self.principal();
         let stored = rules.principal(user);
         if stored.is_some_and(|stored| stored.disabled) {
             return Err(unauthenticated(format!("{user} is disabled; ask an administrator to enable it")));
         }
-        if let Proof::Password { credential_version } = self.proof
+        if let Proof::Password { credential_version }
+        | Proof::Cookie { credential_version: Some(credential_version), .. } = self.proof
             && stored.is_none_or(|stored| stored.credential_version != credential_version)
         {
             return Err(unauthenticated(format!("{user} has a new password or was deleted; log in again")));
         }
         if self.expires_in() == Some(Duration::ZERO) {
-            return Err(unauthenticated(format!("the JWT of {user} has expired; log in with a new one")));
+            return Err(unauthenticated(match self.proof {
+                Proof::Cookie { .. } => format!("the login of {user} has expired; log in again"),
+                _ => format!("the JWT of {user} has expired; log in with a new one"),
+            }));
         }
         Ok(())
     }

@@ -23,7 +23,9 @@ mod oidc;
 mod passwords;
 mod policy;
 mod quotas;
+mod sessions;
 mod token_keys;
+mod user_counters;
 
 pub use flowstone_broker_net::sockets::origin::{Channel, Origin};
 pub use flowstone_coordination::access::{Mode, Operation, Resource};
@@ -32,6 +34,7 @@ pub use self::authentication::Access;
 pub use self::caller::Caller;
 pub(crate) use self::caller::CallerWatch;
 pub use self::login::{Login, Step};
-pub use self::oidc::{Oidc, TOKEN_HEADER_BYTES};
+pub use self::oidc::{Oidc, Provider, TOKEN_HEADER_BYTES};
 pub use self::quotas::Usage;
+pub use self::sessions::is_due_for_renewal;
 pub(crate) use self::token_keys::KeySource;

@@ -2,6 +2,7 @@
 //! the provider's signing keys up to date.
 
 mod download;
+mod provider;
 mod proxy;
 mod source;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use flowstone_security::jwt::{self, Expected, JwtError, KeySet};
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 
+pub use self::provider::Provider;
 use self::source::Source;
 use super::identity::unauthenticated;
 use crate::clock::now;
@@ -96,15 +98,30 @@ impl Oidc {
     /// - `UNAUTHENTICATED` if the token is refused.
     /// - `OVERLOADED` if the token's key is unknown, but the provider may have it. Clients try again after this code.
     pub(crate) async fn verify(&self, token: &str) -> Result<jwt::Identity, Error> {
-        let refused = |error: JwtError| unauthenticated(format!("the token is refused: {error}"));
+        self.verify_as(token, &self.expected).await
+    }
+
+    /// Like [`Self::verify`], for the ID token that answers the login with `nonce` of the client `client_id`.
+    pub(super) async fn verify_id_token(
+        &self,
+        token: &str,
+        client_id: &str,
+        nonce: &str,
+    ) -> Result<jwt::Identity, Error> {
+        jwt::check_id_token(token, client_id, nonce).map_err(refused)?;
+        let (audience, audience_claim) = (client_id.to_owned(), "aud".to_owned());
+        self.verify_as(token, &Expected { audience, audience_claim, ..self.expected.clone() }).await
+    }
+
+    async fn verify_as(&self, token: &str, expected: &Expected) -> Result<jwt::Identity, Error> {
         let (keys, arrived_ms) = (self.keys.current.load_full(), now().get());
-        let issued_ms = match jwt::verify(token, &keys, &self.expected, arrived_ms) {
+        let issued_ms = match jwt::verify(token, &keys, expected, arrived_ms) {
             Err(JwtError::UnknownKey { issued_ms }) => issued_ms.unwrap_or(0).min(arrived_ms),
             result => return result.map_err(refused),
         };
         let refresh = tokio::time::timeout(LOGIN_WAIT_MAX, self.refresh_on_demand(&keys, Instant::now()));
         let loaded_ms = refresh.await.ok().flatten();
-        let why = match (jwt::verify(token, &self.keys.current.load(), &self.expected, now().get()), loaded_ms) {
+        let why = match (jwt::verify(token, &self.keys.current.load(), expected, now().get()), loaded_ms) {
             (Err(JwtError::UnknownKey { .. }), None) => "the broker cannot load them now, and its log has the cause",
             (Err(JwtError::UnknownKey { .. }), Some(loaded_ms)) if loaded_ms < issued_ms => {
                 "the broker loads them at most every 30 seconds"
@@ -149,6 +166,10 @@ impl Oidc {
             }
         })
     }
+}
+
+fn refused(error: JwtError) -> Error {
+    unauthenticated(format!("the token is refused: {error}"))
 }
 
 impl ProviderKeys {

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use super::audit::Audit;
 use super::quotas::Quotas;
+use super::user_counters::UserMetrics;
 
 /// State that all permission checks on this broker share: the access rules, the audit log and the quota usage.
 #[derive(Debug)]
@@ -25,8 +26,11 @@ pub(super) struct Policy {
     /// Whether all listeners enforce permissions as a precaution. True while the broker has not yet read the cluster
     /// setting `security.access`, which normally decides this.
     is_cautious: AtomicBool,
+    /// Whether an ACL or a quota in `rules` depends on the client's address.
+    names_addresses: AtomicBool,
     pub(super) audit: Arc<Audit>,
     pub(super) quotas: Arc<Quotas>,
+    pub(super) users: UserMetrics,
 }
 
 impl Policy {
@@ -37,14 +41,20 @@ impl Policy {
             rules: ArcSwap::default(),
             changes: watch::Sender::new(()),
             is_cautious: AtomicBool::new(is_cautious),
+            names_addresses: AtomicBool::new(false),
             audit,
             quotas: Arc::default(),
+            users: UserMetrics::default(),
         }
     }
 
     /// Returns the current access rules, such as ACLs. Do not hold the result across an `await`.
     pub(super) fn rules(&self) -> Guard<Arc<AccessRules>> {
         self.rules.load()
+    }
+
+    pub(super) fn names_addresses(&self) -> bool {
+        self.names_addresses.load(Ordering::Acquire)
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<()> {
@@ -63,7 +73,11 @@ impl Policy {
         let has_changed = table.with(|table| {
             let has_changed = !Arc::ptr_eq(&self.rules.load(), table.access());
             if has_changed {
-                self.rules.store(Arc::clone(table.access()));
+                let rules = table.access();
+                let names_addresses = rules.acls().any(|acl| acl.host.is_some())
+                    || rules.quotas().iter().any(|quota| !quota.entity.starts_with("User:"));
+                self.names_addresses.store(names_addresses, Ordering::Release);
+                self.rules.store(Arc::clone(rules));
             }
             has_changed
         });

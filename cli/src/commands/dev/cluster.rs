@@ -3,7 +3,7 @@
 
 use super::greeting::{Address, Greeting};
 use super::secure::Secure;
-use super::{DevArgs, PORT, PORTS_APART, kafka_port};
+use super::{DevArgs, PORT, PORTS_APART, http_port, kafka_port};
 use crate::commands::broker::SHUTDOWN_DEADLINE;
 use crate::connect::probe;
 use crate::failure::{Failure, Outcome};
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// Number of ports of each broker: for clients, peers, admin HTTP and Kafka clients.
+/// Number of ports of each broker, apart from the console's: for clients, peers, admin HTTP and Kafka clients.
 const PORTS_EACH: usize = 4;
 /// Position of the Kafka listener's port in each broker's list of ports, counted from 0.
 const KAFKA: u16 = 3;
@@ -37,12 +37,22 @@ struct Planned {
     listens: SocketAddr,
     /// Address to which Kafka clients connect.
     kafka: String,
+    http: Http,
     config: PathBuf,
     data_dir: PathBuf,
     /// Path of the broker's Unix socket. If the path is too long, the broker runs without this socket.
     socket: PathBuf,
     /// Whether the broker's data directory has data of an earlier run.
     has_data: bool,
+}
+
+/// Where a broker serves the HTTP API and the console.
+#[derive(Debug, Default)]
+struct Http {
+    port: u16,
+    /// `HOST:PORT` to which clients connect.
+    address: String,
+    url: String,
 }
 
 impl Planned {
@@ -82,6 +92,8 @@ impl Process {
             client: self.planned.client.clone(),
             listens: self.planned.listens.to_string(),
             kafka: self.planned.kafka.clone(),
+            http: self.planned.http.address.clone(),
+            console: self.planned.http.url.clone(),
             peer: Some(self.planned.peer()),
             admin: self.planned.admin(),
             socket: self.planned.socket.exists().then(|| self.planned.socket.display().to_string()),
@@ -217,11 +229,19 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
             client: args.address(ports[0]),
             listens: SocketAddr::new(args.listen, ports[0]),
             kafka: args.address(ports[usize::from(KAFKA)]),
+            http: Http::default(),
             config: data_dir.join(format!("broker-{id}.toml")),
             has_data: own_dir.exists(),
             socket: own_dir.join("admin.sock"),
             data_dir: own_dir,
         });
+    }
+    // These ports come last, because they give way to all others.
+    for planned in &mut planned {
+        let client_port = if first_port == 0 { 0 } else { planned.ports[0] };
+        let (listener, port) = http_port::bind(args.listen, client_port, planned.ports[usize::from(KAFKA)])?;
+        planned.http = Http { port, address: args.address(port), url: args.console(port) };
+        held.push(listener);
     }
     Ok(planned)
 }
@@ -235,16 +255,19 @@ fn write_config(planned: &Planned, seeds: &str, log: &str, secure: Option<&Secur
     }
     let text = format!(
         "# Written by `flowstone dev -n`.\n[node]\nid = {}\ndata_dir = {}\n[listen]\nclient = {:?}\npeer = {:?}\n\
-         admin = {:?}\nkafka = {:?}\n{security}[advertise]\nclient = {}\nkafka = {}\n[kafka]\nauto_create_topics = true\n\
-         [cluster]\nseeds = [{seeds}]\n[security]\ninsecure = {}\n[group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n",
+         admin = {:?}\nkafka = {:?}\nhttp = {:?}\n{security}[advertise]\nclient = {}\nkafka = {}\nhttp = {}\n\
+         [kafka]\nauto_create_topics = true\n[cluster]\nseeds = [{seeds}]\n[security]\ninsecure = {}\n\
+         [group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n",
         planned.id,
         toml_string(&data_dir),
         planned.listens.to_string(),
         planned.peer(),
         planned.admin(),
         SocketAddr::new(planned.listens.ip(), planned.ports[usize::from(KAFKA)]).to_string(),
+        SocketAddr::new(planned.listens.ip(), planned.http.port).to_string(),
         toml_string(&planned.client),
         toml_string(&planned.kafka),
+        toml_string(&planned.http.url),
         !planned.listens.ip().is_loopback() && secure.is_none(),
         toml_string(log),
     );

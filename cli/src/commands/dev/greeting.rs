@@ -22,6 +22,10 @@ pub(super) struct Address {
     pub(super) listens: String,
     /// Address to which Kafka clients connect.
     pub(super) kafka: String,
+    /// Address at which the HTTP API and the console are reached.
+    pub(super) http: String,
+    /// URL of the console.
+    pub(super) console: String,
     /// Address on which the broker listens for other brokers; `None` if there is only one broker.
     pub(super) peer: Option<String>,
     /// Address of the broker's admin HTTP listener.
@@ -48,6 +52,8 @@ struct Ready<'a> {
     server: String,
     /// The brokers' addresses for Kafka clients, as a value for `bootstrap.servers`.
     kafka: String,
+    /// URL of the first broker's console.
+    console: Option<&'a str>,
     brokers: &'a [Address],
     data_dir: String,
     temporary: bool,
@@ -82,6 +88,7 @@ impl Greeting {
         let ready = Ready {
             server,
             kafka,
+            console: brokers.first().map(|broker| broker.console.as_str()),
             security: access.as_ref(),
             brokers,
             data_dir: self.data_dir.display().to_string(),
@@ -138,6 +145,7 @@ impl Shown for Ready<'_> {
         }
         format!(
             "flowstone {VERSION} is ready after {took} ms{count}\n{table}\
+             \n  console     {consoles}\
              \n  clients     {clients}\
              \n  Kafka       {kafka}{listening}\
              \n  data        {data} ({kept}){login}\n\
@@ -149,6 +157,7 @@ impl Shown for Ready<'_> {
              \n  kcat {kcat} -C -t greetings -e\n\
              \n{last}\n",
             took = self.took_ms,
+            consoles = self.brokers.iter().map(|broker| broker.console.as_str()).collect::<Vec<_>>().join("  "),
             clients = self.server,
             kafka = self.kafka,
             data = self.data_dir,

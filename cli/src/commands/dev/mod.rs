@@ -2,6 +2,7 @@
 
 mod cluster;
 mod greeting;
+mod http_port;
 mod kafka_port;
 mod secure;
 
@@ -10,9 +11,10 @@ use crate::commands::broker::{init_log, serve, start_failure};
 use crate::failure::{Failure, Outcome, chain};
 use crate::output::stdio::waiting_for;
 use crate::signals::StopSignals;
+use crate::web::start_broker;
 use clap::Args;
 use flowstone_broker::config::{KafkaAddress, LocalSocket};
-use flowstone_broker::{Broker, Config, StartError};
+use flowstone_broker::{Config, StartError};
 use greeting::{Address, Greeting};
 use secure::Secure;
 use std::net::{AddrParseError, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -52,8 +54,8 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "DIR", env = "FLOWSTONE_DEV_DATA_DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Port for clients. The next two ports are for peers and for admin HTTP. Each further broker adds 100 to all
-    /// three. With 0, any free ports are used [env: FLOWSTONE_DEV_PORT] [default: 7070]
+    /// Port for clients. The next three ports are for peers, admin HTTP and the console. Each further broker adds 100
+    /// to all four. With 0, any free ports are used [env: FLOWSTONE_DEV_PORT] [default: 7070]
     // `port_of_variable` reads the variable, because clap would refuse the one that Kubernetes sets.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=i64::from(PORT_MAX)))]
     port: Option<u16>,
@@ -114,6 +116,12 @@ impl DevArgs {
             Some(host) => format!("{host}:{port}"),
             None => SocketAddr::new(self.listen, port).to_string(),
         }
+    }
+
+    /// Returns the URL of the console. On loopback it needs no TLS, which spares the browser's warning of the CA.
+    fn console(&self, port: u16) -> String {
+        let scheme = if self.secure && !self.listen.is_loopback() { "https" } else { "http" };
+        format!("{scheme}://{}", self.address(port))
     }
 }
 
@@ -188,6 +196,12 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         config.advertise.client = args.address(port);
         config.kafka.advertise = for_kafka(args.address(kafka_port));
     }
+    let (_, http_port) = http_port::bind(args.listen, port, kafka_port)?;
+    // If the system chooses the ports, it could give this one to another listener before the broker binds it.
+    config.http.listen = vec![SocketAddr::new(args.listen, if port == 0 { 0 } else { http_port }).to_string()];
+    if is_told {
+        config.http.advertise.extend(args.console(http_port).parse());
+    }
     let secure = args.prepare_security(&data_dir)?;
     config.security.insecure = !args.listen.is_loopback() && secure.is_none();
     if let Some(secure) = &secure {
@@ -199,7 +213,7 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
     let advertised = config.advertise.client.clone();
     config.log.level = args.log.clone();
     let level = init_log(&config)?;
-    let started = waiting_for(|| "waiting for the broker to check its data".to_owned(), Broker::start(config)).await;
+    let started = waiting_for(|| "waiting for the broker to check its data".to_owned(), start_broker(config)).await;
     let broker = started.map_err(|error| match error {
         // The error's own advice names a configuration key, but `dev` has no configuration file.
         StartError::Bind { address, source, .. } => Failure::failed(format!(
@@ -214,6 +228,8 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         client: if advertised.is_empty() { listens.clone() } else { advertised },
         listens,
         kafka: args.address(broker.kafka_addrs[0].port()),
+        http: args.address(broker.http_addrs[0].port()),
+        console: args.console(broker.http_addrs[0].port()),
         peer: None,
         admin: broker.admin_addr.to_string(),
         socket: broker.local_socket.as_ref().map(|socket| socket.display().to_string()),

@@ -1,4 +1,4 @@
-//! Downloads one document over HTTPS, directly or through a proxy.
+//! Sends one request to the identity provider, directly or through a proxy.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use flowstone_broker_net::sockets::dial;
 use flowstone_security::tls::{self, ALPN_HTTP1, Roots};
 use http::header::{ACCEPT, CONNECTION, HOST, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -29,27 +29,45 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 /// Returns the body of the answer to a GET request. Follows no redirect, so only the configured host is contacted.
 pub(super) async fn download(url: &Uri, proxy: Option<&Proxy>, roots: &Roots) -> Result<Bytes, String> {
-    let socket = match proxy {
+    let head = Request::builder().header(ACCEPT, "application/jwk-set+json, application/json");
+    match exchange(url, proxy, Some(roots), head, Bytes::new()).await? {
+        (StatusCode::OK, body) => body,
+        (status, _) if status.is_redirection() => {
+            Err(format!("the server answered {status}; set `oidc.jwks` to the URL that it redirects to"))
+        }
+        (status, _) => Err(format!("the server answered {status}")),
+    }
+}
+
+/// Sends the request with `head` and `body` to `url`. Returns the answer's status, and its body or the reason why that
+/// cannot be read. Without `roots`, the connection is direct and has no TLS.
+pub(super) async fn exchange(
+    url: &Uri,
+    proxy: Option<&Proxy>,
+    roots: Option<&Roots>,
+    head: http::request::Builder,
+    body: Bytes,
+) -> Result<(StatusCode, Result<Bytes, String>), String> {
+    let mut socket = match proxy.zip(roots) {
         None => connect(url).await?,
-        Some(proxy) => tunnel(proxy, url, roots).await.map_err(|why| {
+        Some((proxy, roots)) => tunnel(proxy, url, roots).await.map_err(|why| {
             format!("the proxy in `HTTPS_PROXY` failed: {why}; to connect directly, list the host in `NO_PROXY`")
         })?,
     };
-    let request = Request::get(url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path())))
-        .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
-        .header(ACCEPT, "application/jwk-set+json, application/json")
-        .header(CONNECTION, "close");
-    let (response, _transfer) = send(start_tls(socket, url, roots).await?, url, request).await?;
-    match response.status() {
-        StatusCode::OK => {}
-        status if status.is_redirection() => {
-            return Err(format!("the server answered {status}; set `oidc.jwks` to the URL that it redirects to"));
-        }
-        status => return Err(format!("the server answered {status}")),
+    if let Some(roots) = roots {
+        socket = start_tls(socket, url, roots).await?;
     }
-    let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
-    body.map(|body| body.to_bytes())
-        .map_err(|error| if error.is::<LengthLimitError>() { TOO_LARGE.to_owned() } else { failed(url, &*error) })
+    let head = head
+        .uri(url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path())))
+        .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
+        .header(CONNECTION, "close");
+    let (response, _transfer) = send(socket, url, head, body).await?;
+    let status = response.status();
+    let body = Limited::new(response.into_body(), MAX_BYTES).collect().await.map(|body| body.to_bytes());
+    Ok((
+        status,
+        body.map_err(|error| if error.is::<LengthLimitError>() { TOO_LARGE.to_owned() } else { failed(url, &*error) }),
+    ))
 }
 
 /// Asks `proxy` for a tunnel to the host of `url`. The proxy resolves the host's name.
@@ -62,7 +80,7 @@ async fn tunnel(proxy: &Proxy, url: &Uri, roots: &Roots) -> Result<Box<dyn Socke
     if let Some(authorization) = &proxy.authorization {
         request = request.header(PROXY_AUTHORIZATION, authorization);
     }
-    let (response, _transfer) = send(socket, &proxy.url, request).await?;
+    let (response, _transfer) = send(socket, &proxy.url, request, Bytes::new()).await?;
     match response.status() {
         status if status.is_success() => {}
         status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
@@ -92,8 +110,9 @@ async fn send(
     socket: Box<dyn Socket>,
     url: &Uri,
     request: http::request::Builder,
+    body: Bytes,
 ) -> Result<(Response<Incoming>, JoinSet<()>), String> {
-    let request = request.header(USER_AGENT, "flowstone").body(Empty::<Bytes>::new());
+    let request = request.header(USER_AGENT, "flowstone").body(Full::new(body));
     let request = request.map_err(|error| failed(url, &error))?;
     let handshake = http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(socket));
     let (mut sender, connection) = handshake.await.map_err(|error| failed(url, &error))?;

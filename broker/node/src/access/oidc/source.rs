@@ -71,7 +71,10 @@ impl Source {
     }
 }
 
-async fn read_blocking<T: Send + 'static>(path: &Path, read: fn(&Path) -> Result<T, String>) -> Result<T, String> {
+pub(super) async fn read_blocking<T: Send + 'static>(
+    path: &Path,
+    read: fn(&Path) -> Result<T, String>,
+) -> Result<T, String> {
     let path = path.to_owned();
     tokio::task::spawn_blocking(move || read(&path)).await.map_err(|error| error.to_string())?
 }
@@ -86,7 +89,7 @@ fn read_keys(path: &Path) -> Result<KeySet, String> {
     KeySet::parse(&read_file(path)?)
 }
 
-fn read_roots(ca: &Path) -> Result<Roots, String> {
+pub(super) fn read_roots(ca: &Path) -> Result<Roots, String> {
     if ca.as_os_str().is_empty() {
         return Roots::system().map_err(|why| format!("`oidc.ca` is not set, and {why}"));
     }

@@ -1,0 +1,101 @@
+//! What all connections and requests of the HTTP port share.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use axum::body::Body;
+use flowstone_broker_config::{Config, ConfigError};
+use flowstone_broker_net::sockets::acceptor::Acceptor;
+use flowstone_broker_net::sockets::admission::Admission;
+use flowstone_broker_net::sockets::buffer_space::BufferSpace;
+use flowstone_broker_net::tls::Service;
+use flowstone_broker_node::access::Provider;
+use flowstone_broker_node::cluster::relay::Relay;
+use flowstone_broker_node::node::Node;
+use flowstone_protocol::ErrorCode;
+use futures::future::BoxFuture;
+use http::{Request, Response, StatusCode};
+use tokio::sync::watch;
+
+use super::refusal::Refusal;
+use super::visitor::Visitor;
+
+/// Minimum feature level at which the port serves. An older broker would refuse the calls that are relayed to it.
+const FEATURE_LEVEL: i32 = 3;
+
+type Answer = dyn Fn(Visitor, Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
+
+/// What answers the requests of the HTTP port, once the broker has admitted and authenticated them.
+#[derive(Clone)]
+pub struct Site(pub(super) Arc<Answer>);
+
+impl Site {
+    /// Creates a site that calls `answer` for each request. The request's body is in memory. Paths below `/api/v1/`,
+    /// except `openapi.json`, need a login if the cluster requires one. All others come with an anonymous visitor.
+    pub fn new(
+        answer: impl Fn(Visitor, Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(answer))
+    }
+}
+
+impl fmt::Debug for Site {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Site")
+    }
+}
+
+/// The HTTP port of one broker, on all its addresses. It answers 503 until it is opened.
+#[derive(Debug)]
+pub struct Port {
+    pub(super) config: Config,
+    pub(super) tls: Option<Acceptor>,
+    pub(super) space: BufferSpace,
+    /// `None` if the console offers no OIDC login.
+    pub(super) provider: Option<Provider>,
+    pub(super) site: Option<Site>,
+    /// Becomes true when the broker stops taking requests.
+    pub(super) drain: watch::Receiver<bool>,
+    started: OnceLock<Started>,
+}
+
+/// The parts of a broker that exist once it has joined its cluster.
+#[derive(Debug)]
+pub(super) struct Started {
+    pub(super) node: Arc<Node>,
+    pub(super) relay: Relay,
+}
+
+impl Port {
+    /// Creates the port. Without a `site`, it serves only logins.
+    ///
+    /// # Errors
+    /// The settings for the console's OIDC login are unusable.
+    pub fn new(
+        config: &Config,
+        admission: &Admission,
+        space: BufferSpace,
+        site: Option<Site>,
+        drain: watch::Receiver<bool>,
+    ) -> Result<Arc<Self>, ConfigError> {
+        let provider = Provider::new(config).map_err(ConfigError::Conflict)?;
+        let (config, tls) = (config.clone(), admission.acceptor(Service::Http));
+        Ok(Arc::new(Self { config, tls, space, provider, site, drain, started: OnceLock::new() }))
+    }
+
+    /// Starts serving requests. Calling it again has no effect.
+    pub fn open(&self, node: &Arc<Node>, relay: Relay) {
+        self.started.get_or_init(|| Started { node: Arc::clone(node), relay });
+    }
+
+    /// Returns the started broker, or 503 if it cannot serve HTTP yet.
+    pub(super) fn started(&self) -> Result<&Started, Refusal> {
+        let starting = || Refusal::new(ErrorCode::LeaderNotReady, "the broker is starting; its `/readyz` tells more");
+        let started = self.started.get().ok_or_else(starting)?;
+        if started.node.table.with(|table| table.feature_level()) < FEATURE_LEVEL {
+            let why = "the HTTP API has to wait until all brokers of the cluster run a release that has it";
+            return Err(Refusal::new(ErrorCode::Unsupported, why).with_status(StatusCode::SERVICE_UNAVAILABLE));
+        }
+        Ok(started)
+    }
+}

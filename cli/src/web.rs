@@ -1,0 +1,79 @@
+//! Starts a broker whose HTTP port serves the API and the console. Neither crate knows the other.
+
+use flowstone_broker::{Broker, Config, Listeners, RunningBroker, StartError, http};
+use flowstone_client::security::{Operation, Resource};
+use flowstone_client::{Client, Error};
+use flowstone_web::{Limits, Sharing, Web};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// Starts a broker like `Broker::start`, with the API and the console on `listen.http`.
+pub(crate) async fn start_broker(config: Config) -> Result<RunningBroker, StartError> {
+    config.check()?;
+    let (streams, searches) = (config.http.streams, config.http.searches);
+    let web = Web::new(Limits { request_bytes: config.limits.request_bytes, streams, searches });
+    let site = http::Site::new(move |visitor, request| web.answer(Arc::new(Visitor(visitor)), request));
+    let listeners = Listeners::bind(&config).await?.with_site(site);
+    Broker::start_on(config, listeners).await
+}
+
+/// The broker's visitor, with the types of the client crate.
+struct Visitor(http::Visitor);
+
+impl flowstone_web::Visitor for Visitor {
+    fn principal(&self) -> &str {
+        self.0.principal()
+    }
+
+    fn client_key(&self, sharing: Sharing) -> String {
+        self.0.sharing_key(sharing == Sharing::Address)
+    }
+
+    fn connect(&self) -> Result<Client, Error> {
+        let visitor = self.0.clone();
+        Client::relayed(self.0.broker_id(), move |broker| visitor.open(broker)).connect_lazy()
+    }
+
+    fn check(&self, operation: Operation, resource: &Resource) -> Result<(), Error> {
+        let (operation, resource) = permission(operation, resource)?;
+        Ok(self.0.check(operation, resource)?)
+    }
+
+    fn may(&self, operation: Operation, resource: &Resource) -> bool {
+        permission(operation, resource).is_ok_and(|(operation, resource)| self.0.may(operation, resource))
+    }
+
+    fn revoked(&self, operation: Operation, resource: Resource) -> BoxFuture<'static, Error> {
+        let visitor = self.0.clone();
+        Box::pin(async move {
+            match permission(operation, &resource) {
+                Ok((operation, resource)) => visitor.revoked(operation, resource).await.into(),
+                Err(error) => error,
+            }
+        })
+    }
+}
+
+/// Converts a permission to the broker's types. Fails for one that no request needs, such as `all`.
+fn permission(operation: Operation, resource: &Resource) -> Result<(http::Operation, http::Resource<'_>), Error> {
+    let unknown = || Error::other(format!("brokers do not check {operation:?} on {resource:?}; report this bug"));
+    let operation = match operation {
+        Operation::Read => http::Operation::Read,
+        Operation::Write => http::Operation::Write,
+        Operation::Create => http::Operation::Create,
+        Operation::Delete => http::Operation::Delete,
+        Operation::Alter => http::Operation::Alter,
+        Operation::Describe => http::Operation::Describe,
+        Operation::AlterConfigs => http::Operation::AlterConfigs,
+        Operation::DescribeConfigs => http::Operation::DescribeConfigs,
+        _ => return Err(unknown()),
+    };
+    let resource = match resource {
+        Resource::Topic(name) => http::Resource::Topic(name),
+        Resource::Group(name) => http::Resource::Group(name),
+        Resource::TransactionalId(name) => http::Resource::TransactionalId(name),
+        Resource::Cluster => http::Resource::Cluster,
+        _ => return Err(unknown()),
+    };
+    Ok((operation, resource))
+}
