@@ -1,0 +1,106 @@
+// The page Brokers: the list of all brokers, or one of them.
+
+import { href } from '../../kit/address.js';
+import { api } from '../../kit/api.js';
+import { button, menu } from '../../kit/controls.js';
+import { h } from '../../kit/dom.js';
+import { bytes, count, plural } from '../../kit/format.js';
+import { pollHistory, rangePicker } from '../../kit/history.js';
+import { card, causes, facts, header, updated } from '../../kit/layout.js';
+import { empty, loaded } from '../../kit/states.js';
+import { localTable } from '../../kit/table.js';
+import { shown } from '../../kit/text.js';
+import { trafficCharts } from '../overview/charts.js';
+import { rebalanceButton } from '../replicas/dialogs.js';
+import { mapCard } from '../replicas/map.js';
+import { movesCard, pollMoves } from '../replicas/moves.js';
+import { brokerActions } from './changes.js';
+import { healthCauses } from './health.js';
+import { BROKER_ROWS, brokerColumns, brokerState, disk, versions } from './table.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Page } from '../../kit/page.js' */
+/** @import { Polled } from '../../kit/poll.js' */
+/** @typedef {Schemas['Health']} Health */
+
+const need = { operation: 'describe' };
+/** The map of one broker shows this many topics, the worst first. */
+const MAP_TOPICS = 40;
+
+/** @param {Page} page */
+export default function brokers(page) {
+  const health = page.poll((signal) => api.get('/cluster/health', { signal }), { key: () => '' });
+  const [id] = page.path;
+  return id === undefined ? listPage(page, health) : brokerPage(page, health, id);
+}
+
+/** @param {Page} page @param {Polled<Health>} health */
+function listPage(page, health) {
+  const moves = pollMoves(page);
+  return () => {
+    const all = health.data?.brokers ?? [];
+    return [
+      header('Brokers', { facts: all.length > 0 && [plural(all.length, 'broker'), versions(all)].filter(Boolean).join(' · ') }, updated(health), rebalanceButton()),
+      causesWithout(health.data, href(['brokers'])),
+      card(null, loaded(health, (data) => localTable(page, data.brokers, {
+        ...BROKER_ROWS,
+        sort: 'id',
+        columns: [
+          ...Object.values(brokerColumns(data)),
+          all.some(({ rack }) => rack) && { title: 'Rack', wide: true, sort: 'rack', by: ({ rack }) => rack, cell: ({ rack }) => shown(rack) },
+          new Set(all.map(({ version }) => version)).size > 1 && { title: 'Version', wide: true, cell: ({ version }) => shown(version) },
+          { title: '', right: true, wide: true, cell: (broker) => menu('Actions', brokerActions(broker, all), { label: `Actions for broker ${broker.id}` }) },
+        ],
+      }), { need })),
+      movesCard(page, moves),
+    ];
+  };
+}
+
+/** @param {Page} page @param {Polled<Health>} health @param {string} id */
+function brokerPage(page, health, id) {
+  const history = pollHistory(page, { brokers: true });
+  const map = page.poll((signal) => api.get('/cluster/replicas', {
+    query: { broker: Number(id), internal: true, sort: '-problems', limit: MAP_TOPICS },
+    signal,
+  }), { key: () => '' });
+  const moves = pollMoves(page);
+  const title = `Broker ${id}`;
+  const parent = ['Brokers', href(['brokers'])];
+  return () => {
+    const { data } = health;
+    const broker = data?.brokers.find((it) => String(it.id) === id);
+    if (!data || !broker) {
+      return [header(title, { parent }), card(null, loaded(health, () => empty('There is no such broker', 'It may have been decommissioned.'), { need }))];
+    }
+    return [
+      header(title, { parent, facts: brokerState(broker, data) },
+        rangePicker(page, history.data), brokerActions(broker, data.brokers).map((action) => button(...action))),
+      causesWithout(data, href(['brokers', id])),
+      loaded(history, (series) => trafficCharts(page, series, id)),
+      card('Details', loaded(health, () => details(broker, data), { need })),
+      movesCard(page, moves),
+      mapCard(map, data.brokers, h('a.link', { href: href(['replicas'], { broker: id, internal: true }) }, 'All its replicas')),
+    ];
+  };
+}
+
+/** The cluster's causes, without links to the page that shows them. @param {Health | undefined} health @param {string} here */
+function causesWithout(health, here) {
+  return health && causes(healthCauses(health).map((cause) => (cause.action?.[1] === here ? { ...cause, action: undefined } : cause)));
+}
+
+/** @param {Schemas['Broker']} broker @param {Health} health */
+function details(broker, health) {
+  const { disk_free_bytes: free, disk_total_bytes: total } = broker;
+  return facts([
+    ['State', brokerState(broker, health)],
+    broker.detail !== '' && ['Problem', shown(broker.detail)],
+    broker.replicas !== null && ['Replicas', `${count(broker.replicas)}, of which it leads ${count(broker.leaders)}`],
+    ['Disk', [disk(broker), Boolean(total) && h('span.dim', ` · ${bytes(free)} of ${bytes(total)} free`)]],
+    ['For clients', h('span.m', shown(broker.address))],
+    broker.peer_address !== '' && ['For brokers', h('span.m', shown(broker.peer_address))],
+    broker.rack !== '' && ['Rack', shown(broker.rack)],
+    ['Version', shown(broker.version)],
+  ]);
+}

@@ -1,0 +1,109 @@
+// The dialogs that reset and delete a group.
+
+import { go, href } from '../../kit/address.js';
+import { api } from '../../kit/api.js';
+import { change } from '../../kit/dialog.js';
+import { h } from '../../kit/dom.js';
+import { choice, field } from '../../kit/fields.js';
+import { count, plural, zone } from '../../kit/format.js';
+import { flag } from '../../kit/layout.js';
+import { commandLine } from '../../kit/shell.js';
+import { table } from '../../kit/table.js';
+import { shown } from '../../kit/text.js';
+import { resetCommand, resetEffect, resetRequest } from './reset.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+
+const TARGETS = [
+  ['ago', 'Some time ago'],
+  ['time', 'A date and time'],
+  ['start', 'The oldest record: read everything again'],
+  ['end', 'The end: skip everything unread'],
+  ['last', 'The last records of each partition'],
+  ['offset', 'An offset'],
+];
+/** A plan lists this many partitions, those with the largest change. */
+const LISTED_MAX = 200;
+
+/**
+ * Resets a group. The offsets of the preview are sent, so records that arrive meanwhile are not skipped.
+ * @param {Schemas['Group']} group @param {Schemas['GroupOffset']} [only] The one partition to reset.
+ */
+export function resetGroup({ group, offsets }, only) {
+  const path = { group };
+  const topics = [...new Set(offsets.map(({ topic }) => topic))];
+  const afterNext = only?.lag && only.offset !== null ? String(BigInt(only.offset) + 1n) : '';
+  const first = afterNext ? 'offset' : 'ago';
+  return change({
+    title: `Reset the offsets of ${group}`,
+    verb: 'Reset offsets',
+    danger: true,
+    fields: ({ where }) => [
+      choice('Continue at', 'where', TARGETS, { value: first }),
+      targetField(where || first, afterNext),
+      h('div.row',
+        topics.length > 0
+          ? choice('Topic', 'topic', [['', 'All that it has read'], ...topics.map((topic) => [topic, shown(topic)])], { value: only?.topic ?? '' })
+          : field('Topic', 'topic', { required: true }),
+        field('Partitions', 'partitions', { value: only ? String(only.partition) : '', placeholder: 'All' })),
+    ],
+    command: (values) => resetCommand(group, resetRequest(values)),
+    plan: async (values, signal) => api.post('/groups/{group}/reset', { path, query: { dry_run: true }, body: resetRequest(values), signal }),
+    showPlan: ({ items }) => preview(items),
+    refuse: ({ members }) => members.length > 0 && `The group still has ${plural(members.length, 'member')}. Stop its consumers, then preview again.`,
+    run: (_, { items }) => api.post('/groups/{group}/reset', {
+      path,
+      body: { offsets: items.map(({ topic, partition, to }) => ({ topic, partition, offset: to })) },
+    }),
+    done: ({ items }) => `The offsets of ${plural(items.length, 'partition')} were reset`,
+  });
+}
+
+/** @param {Schemas['Group']} group */
+export async function deleteGroup({ group, offsets }) {
+  const deleted = await change({
+    title: `Delete group ${group}`,
+    verb: 'Delete group',
+    danger: true,
+    intro: `Its offsets in ${plural(offsets.length, 'partition')} are lost for good. A consumer that joins later starts as a new group does. No record is deleted.`,
+    confirm: group,
+    command: () => commandLine('group delete', [group]),
+    run: () => api.delete('/groups/{group}', { path: { group } }),
+    done: () => `Group ${shown(group)} was deleted`,
+  });
+  if (deleted) go(href(['groups']));
+}
+
+/** @param {string} where @param {string} afterNext The offset after the first unread record, if there is one. */
+function targetField(where, afterNext) {
+  const fields = {
+    ago: () => field('How long ago', 'amount', { value: '1h', hint: 'Such as 30m, 1h or 2d.' }),
+    time: () => field(`Time, ${zone()}`, 'moment', { type: 'datetime-local', step: 1, required: true }),
+    last: () => field('Records', 'amount', { value: '100', inputmode: 'numeric' }),
+    offset: () => field('Offset', 'amount', { value: afterNext, inputmode: 'numeric', hint: afterNext && `${afterNext} skips the next record.` }),
+  };
+  const draw = new Map(Object.entries(fields)).get(where);
+  return draw && h('div', { key: where }, draw());
+}
+
+/** @param {Schemas['OffsetChange'][]} changes */
+function preview(changes) {
+  const { skips, text } = resetEffect(changes);
+  const listed = changes.length > LISTED_MAX
+    ? changes.toSorted((a, b) => Math.abs(Number(b.records)) - Math.abs(Number(a.records))).slice(0, LISTED_MAX)
+    : changes;
+  return [
+    h('p', h('b', skips ? flag('warn', text) : text)),
+    table(listed, {
+      label: 'New offsets',
+      key: ({ topic, partition }) => `${topic}/${partition}`,
+      columns: [
+        { title: 'Partition', cell: ({ topic, partition }) => `${shown(topic)} / ${partition}` },
+        { title: 'Now', right: true, wide: true, cell: ({ from }) => from ?? '–' },
+        { title: 'New', right: true, cell: ({ to }) => to },
+        { title: 'Records', right: true, cell: ({ records }) => (records ? `${count(Math.abs(Number(records)))} ${records > 0 ? 'skipped' : 'again'}` : h('span.dim', 'No change')) },
+      ],
+    }),
+    listed.length < changes.length && h('p.dim', `And ${plural(changes.length - listed.length, 'partition')} with smaller changes.`),
+  ];
+}

@@ -1,0 +1,45 @@
+// The page Groups: the list of all groups, or one of them.
+
+import { api } from '../../kit/api.js';
+import { filterBox, select } from '../../kit/controls.js';
+import { h } from '../../kit/dom.js';
+import { plural } from '../../kit/format.js';
+import { card, causes, header, updated } from '../../kit/layout.js';
+import { empty, loaded } from '../../kit/states.js';
+import { listQuery, listTable } from '../../kit/table.js';
+import { groupPage } from './group.js';
+import { judged } from './load.js';
+import { GROUP_ROWS, groupColumns } from './table.js';
+import { groupCauses } from './words.js';
+
+/** @import { Page } from '../../kit/page.js' */
+
+const ORDER = '-lag_seconds';
+
+/** @param {Page} page */
+export default function groups(page) {
+  const [name] = page.path;
+  if (name !== undefined) return groupPage(page, name);
+
+  const list = page.poll(async (signal) => {
+    const query = { ...listQuery(page, ORDER), members: page.get('members') ? true : undefined };
+    return judged(await api.get('/groups', { query, signal }), signal);
+  });
+  const nothing = () => (page.get('members')
+    ? empty('No group has members')
+    : empty('No groups yet', 'A group appears when a consumer joins it:', 'flowstone consume orders --group billing'));
+  return () => [
+    header('Groups', { facts: list.data && plural(list.data.total, 'group') }, updated(list)),
+    causes(groupCauses(list.data?.items ?? [])),
+    h('div.row',
+      filterBox(page, { placeholder: 'Part of a name' }),
+      select('Which groups', [['', 'All groups'], ['true', 'With members']], page.get('members'), (members) => page.set({ members, cursor: null }))),
+    card(null, loaded(list, (data) => listTable(page, data, {
+      ...GROUP_ROWS,
+      label: 'Groups',
+      sort: ORDER,
+      columns: Object.values(groupColumns),
+      empty: nothing(),
+    }))),
+  ];
+}

@@ -1,0 +1,127 @@
+// The page Overview: what is wrong, what flows, and which groups are behind.
+
+import { href } from '../../kit/address.js';
+import { api } from '../../kit/api.js';
+import { chart } from '../../kit/chart.js';
+import { h } from '../../kit/dom.js';
+import { clock, count, duration, plural, rate } from '../../kit/format.js';
+import { latest, points, pollHistory, rangePicker } from '../../kit/history.js';
+import { card, cardWith, causes, header, updated } from '../../kit/layout.js';
+import { session } from '../../kit/session.js';
+import { denied, empty, loaded } from '../../kit/states.js';
+import { table } from '../../kit/table.js';
+import { shown } from '../../kit/text.js';
+import { healthCauses } from '../brokers/health.js';
+import { BROKER_ROWS, brokerColumns, versions } from '../brokers/table.js';
+import { worstGroups } from '../groups/load.js';
+import { isTrouble } from '../groups/outlook.js';
+import { GROUP_ROWS, groupColumns } from '../groups/table.js';
+import { groupCauses } from '../groups/words.js';
+import { mapCard } from '../replicas/map.js';
+import { trafficCharts } from './charts.js';
+import { firstSteps } from './first-steps.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Page } from '../../kit/page.js' */
+/** @import { Polled } from '../../kit/poll.js' */
+/** @typedef {Polled<Awaited<ReturnType<typeof worstGroups>>>} Groups */
+
+const ROWS = 6;
+/** The map shows this many topics, the worst first. */
+const MAP_TOPICS = 40;
+const ONCE = { key: () => '' };
+
+/** @param {Page} page */
+export default function overview(page) {
+  const groups = page.poll(worstGroups, ONCE);
+  return session().allowed.includes('describe') ? wholeCluster(page, groups) : ownPart(page, groups);
+}
+
+/** @param {Page} page @param {Groups} groups */
+function wholeCluster(page, groups) {
+  const health = page.poll((signal) => api.get('/cluster/health', { signal }), ONCE);
+  const map = page.poll((signal) => api.get('/cluster/replicas', { query: { sort: '-problems', limit: MAP_TOPICS }, signal }), ONCE);
+  const history = pollHistory(page);
+  return () => {
+    const isNew = map.data?.total === 0 && map.data.missing.length === 0 && !map.error;
+    const facts = [health.data && plural(health.data.brokers.length, 'broker'), map.data && plural(map.data.total, 'topic'), map.data && plural(map.data.partitions, 'partition')];
+    const start = history.data?.starts.toSorted((a, b) => b.at - a.at)[0];
+    return [
+      header('Overview', { facts: facts.filter(Boolean).join(' · ') },
+        !isNew && start && h('span.dim.wide', `┊ Broker ${start.broker} started, ${clock(start.at, 'minutes')}`),
+        updated(health),
+        !isNew && rangePicker(page, history.data)),
+      causes([...(health.data ? healthCauses(health.data) : []), ...groupCauses(groups.data?.items ?? [])]),
+      isNew ? [firstSteps(), brokersCard(health)] : [
+        loaded(history, (data) => trafficCharts(page, data, 'cluster', (times) => lagChart(data, times, groups))),
+        h('div.two', groupsCard(groups), brokersCard(health)),
+        mapCard(map, health.data?.brokers ?? []),
+      ],
+    ];
+  };
+}
+
+/** The page of a user who may not describe the cluster. @param {Page} page @param {Groups} groups */
+function ownPart(page, groups) {
+  const topics = page.poll((signal) => api.get('/topics', { query: { sort: '-bytes_in', limit: ROWS }, signal }), ONCE);
+  return () => [
+    header('Overview', { facts: 'The topics and groups that you may see' }, updated(groups)),
+    causes(groupCauses(groups.data?.items ?? [])),
+    h('div.two', groupsCard(groups), cardWith('Busiest topics', allLink('topics', topics.data?.total), loaded(topics, ({ items }) => table(items, {
+      label: 'Topics',
+      key: ({ name }) => name,
+      href: ({ name }) => href(['topics', name]),
+      empty: empty('No topics that you may see'),
+      columns: [
+        { title: 'Topic', cell: ({ name }) => shown(name) },
+        { title: 'Records', right: true, cell: ({ records }) => count(records) },
+        { title: 'Written', right: true, cell: ({ rates }) => rate(rates.bytes_in) },
+      ],
+    })))),
+    card('Health and traffic', denied({ operation: 'describe' })),
+  ];
+}
+
+/** @param {Schemas['History']} history @param {{ from: number, to: number }} times @param {Groups} groups */
+function lagChart(history, times, groups) {
+  const series = points(history, 'cluster', 'lag_seconds', 1000);
+  const worst = groups.data?.items.toSorted((a, b) => Number(b.lag_seconds) - Number(a.lag_seconds))[0];
+  const seconds = worst?.lag_seconds ?? null;
+  return chart({
+    ...times,
+    title: 'Largest lag',
+    value: duration(seconds === null ? latest(series) : Number(seconds) * 1000),
+    unit: worst && Boolean(seconds) && shown(worst.group),
+    format: duration,
+    scale: 'time',
+    series: [{ points: series, tone: worst && isTrouble(worst.outlook) ? 'warn' : 'accent' }],
+  });
+}
+
+/** @param {Groups} groups */
+function groupsCard(groups) {
+  const { name, lag, records, trend, outlook } = groupColumns;
+  return cardWith('Groups by lag', allLink('groups', groups.data?.total), loaded(groups, ({ items }) => table(items.slice(0, ROWS), {
+    ...GROUP_ROWS,
+    label: 'Groups',
+    columns: [name, lag, records, trend, outlook],
+    empty: empty('No groups yet', 'A group appears when a consumer joins it:', 'flowstone consume TOPIC --group GROUP'),
+  })));
+}
+
+/** @param {Polled<Schemas['Health']>} health */
+function brokersCard(health) {
+  const all = health.data?.brokers ?? [];
+  const note = all.length > ROWS ? allLink('brokers', all.length) : h('span.dim', versions(all));
+  return cardWith('Brokers', note, loaded(health, (data) => {
+    const { name, state, leaders, written, disk } = brokerColumns(data);
+    const ails = (/** @type {Schemas['Broker']} */ { id }) => Number(data.causes.some(({ broker }) => broker === id));
+    const listed = all.length > ROWS ? all.toSorted((a, b) => ails(b) - ails(a)).slice(0, ROWS) : all;
+    return table(listed, { ...BROKER_ROWS, columns: [name, state, leaders, written, disk] });
+  }, { need: { operation: 'describe' } }));
+}
+
+/** @param {string} page @param {number | undefined} total */
+function allLink(page, total) {
+  return Boolean(total) && h('a.link', { href: href([page]), 'aria-label': `All ${count(total)} ${page}` }, `All ${count(total)}`);
+}

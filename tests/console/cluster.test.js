@@ -1,0 +1,130 @@
+// The pages Overview, Brokers and Replicas.
+
+import assert from 'node:assert/strict';
+
+import { href } from '../../console/src/kit/address.js';
+import { healthCauses } from '../../console/src/pages/brokers/health.js';
+import { partitionCell, topicCell } from '../../console/src/pages/replicas/cells.js';
+import { Cluster } from './support/cluster.js';
+import { WAYS, fill, finish, json, press } from './support/dialogs.js';
+import { audit, test, unique, unit, until, visit } from './support/harness.js';
+
+unit('a cell of the map shows the worst that holds for it', () => {
+  const partition = { leader: 1, replicas: [1, 2, 3], in_sync: [1, 2, 4], leaving: [4] };
+  assert.deepEqual([1, 2, 3, 4, 5].map((id) => partitionCell(partition, id, false)), ['leader', 'synced', 'behind', 'leaving', 'none']);
+  assert.deepEqual([3, 5].map((id) => partitionCell(partition, id, true)), ['down', 'none']);
+  assert.equal(partitionCell({ ...partition, leader: null }, 2, false), 'leaderless');
+  const brokers = [{ broker: 1, leaders: 1, behind: 0 }, { broker: 2, leaders: 1, behind: 1 }, { broker: 3, leaders: 0, behind: 0 }];
+  assert.deepEqual([1, 2, 3, 4].map((id) => topicCell({ brokers, leaderless: 0 }, id, false)), ['leader', 'behind', 'synced', 'none']);
+});
+
+unit('a cause says that partitions work only if all have a leader, and a disk warns before it is full', () => {
+  const brokers = [{ id: 1, disk_free_bytes: 5, disk_total_bytes: 100 }, { id: 3, disk_free_bytes: null, disk_total_bytes: null }];
+  const health = { controller: 1, leaderless: 0, brokers, causes: [{ what: 'broker 3 is down', remedy: 'start it', broker: 3, partitions: 18 }] };
+  const said = (of) => healthCauses(of).map(({ level, title, text }) => `${level}: ${title} ${text}`);
+  assert.equal(said(health)[0], 'warn: Broker 3 is down. 18 partitions lack a replica, but can be written and read. Start it.');
+  assert.match(said(health)[1], /^warn: The disk of broker 1 is 95 % full/);
+  assert.deepEqual(said({ ...health, leaderless: 2 }).slice(0, 2), [
+    'bad: 2 partitions have no leader. They cannot be written or read.',
+    'warn: Broker 3 is down. This affects 18 partitions. Start it.',
+  ]);
+});
+
+const placeOf = async (cluster, topic) => (await json(cluster, 'partition', 'list', topic))[0];
+
+test('a partition is moved and gets another leader, by button and by command', async ({ cluster, open }) => {
+  const page = await open('#/replicas');
+  for (const way of WAYS) {
+    const topic = unique('moved');
+    await cluster.api('POST', 'topics', { name: topic, partitions: 1, replication_factor: 1 });
+    const [from] = (await placeOf(cluster, topic)).replicas;
+    const to = (from % 3) + 1;
+    await visit(page, href(['replicas'], { topic }));
+    await press(page, `Actions for ${topic} / 0`);
+    await press(page, 'Move…');
+    await fill(page, { Brokers: `${from}, ${to}` });
+    await press(page, 'Preview');
+    await page.getByText('1 partition will move').waitFor();
+    assert.deepEqual((await placeOf(cluster, topic)).replicas, [from]);
+    await finish(page, cluster, 'Move partition', way);
+    await until(async () => (await placeOf(cluster, topic)).in_sync.length === 2);
+
+    await page.reload();
+    await page.locator('.map .cell.synced').waitFor();
+    await press(page, `Actions for ${topic} / 0`);
+    await press(page, 'Change leader…');
+    const before = (await placeOf(cluster, topic)).leader_epoch;
+    await finish(page, cluster, 'Change leader', way);
+    // The preferred leader soon takes over again, so only the epoch stays changed.
+    await until(async () => (await placeOf(cluster, topic)).leader_epoch > before);
+  }
+});
+
+test('a user who may not describe the cluster sees their own topics, and buttons say why they are disabled', async ({ cluster, open }) => {
+  const [own, group] = [unique('own'), unique('own-group')];
+  await cluster.api('POST', 'topics', { name: own, partitions: 1 });
+  await cluster.cli('group', 'seek', group, '--to', 'start', '--topic', own);
+  const user = await cluster.user(unique('ann'), ['describe', '--topic', own, '--group', group]);
+  const page = await open('#/overview', { user });
+  await page.getByRole('link', { name: own, exact: true }).waitFor();
+  await page.getByText(`flowstone acl allow ${user} describe --cluster`).waitFor();
+  await page.getByRole('link', { name: group }).click();
+  assert.equal(await page.getByRole('button', { name: 'Reset offsets…' }).getAttribute('title'), `User:${user} may not read group ${group}`);
+  assert.deepEqual((await cluster.api('GET', `denials?match=${user}`)).items, []);
+  await page.close();
+});
+
+test('a new cluster shows first steps; a broker is drained and removed; pages name what is down', async ({ open, t }) => {
+  const cluster = await Cluster.start('-n', '4');
+  t.after(() => cluster.stop());
+  const page = await open('#/overview', { cluster });
+  await page.getByRole('heading', { name: 'The cluster is ready' }).waitFor();
+  const [create, produce, curl, consume] = await page.locator('.steps pre').allTextContents();
+  assert.equal(await cluster.paste([create, produce, `${curl} -s >/dev/null`, `${consume} -n 2`].join('\n')), 'hello\nhello\n');
+
+  const broker = async (id) => (await json(cluster, 'broker-admin', 'list')).find((it) => it.id === id);
+  const step = async (view, button, verb, way) => {
+    await visit(page, view);
+    await page.reload();
+    await press(page, button);
+    if (verb === 'Rebalance') await press(page, 'Preview');
+    if (verb === 'Decommission') await page.getByLabel('to confirm').fill('4');
+    if (verb !== 'Stop draining') await page.locator('.plan').waitFor();
+    await finish(page, cluster, verb, way);
+  };
+  const isStill = async () => (await json(cluster, 'partition', 'list', '--moving')).length === 0;
+  for (const way of WAYS) {
+    await step('#/brokers/4', 'Drain…', 'Drain broker', way);
+    await until(async () => (await broker(4)).replicas === 0 && isStill());
+    await step('#/brokers/4', 'Stop draining…', 'Stop draining', way);
+    assert.equal((await broker(4)).draining, false);
+    await step('#/brokers', 'Rebalance…', 'Rebalance', way);
+    await until(async () => (await broker(4)).replicas > 0 && isStill());
+  }
+  await cluster.cli('broker-admin', 'drain', 4);
+  await step('#/brokers/4', 'Decommission…', 'Decommission');
+  assert.equal(await broker(4), undefined);
+
+  await cluster.kill(3);
+  await visit(page, '#/overview');
+  await page.locator('.cause', { hasText: 'Broker 3 is down.' }).waitFor();
+  await until(async () => await page.locator('.map .cell.down').count() === 3);
+  await page.getByRole('link', { name: 'billing' }).waitFor();
+  await audit(page);
+
+  await cluster.kill(2);
+  await page.locator('.cause', { hasText: 'The cluster has no controller.' }).waitFor();
+  await page.locator('.map').getByRole('link', { name: 'orders' }).waitFor();
+  await page.getByText('Incomplete.').first().waitFor();
+});
+
+test('above 500 partitions, a cell of the map is a topic', { long: true }, async ({ open, t }) => {
+  const cluster = await Cluster.start();
+  t.after(() => cluster.stop());
+  for (const name of ['a', 'b', 'c']) await cluster.api('POST', 'topics', { name, partitions: 167 });
+  const page = await open('#/replicas', { cluster });
+  await page.getByText('There are 501 partitions, so a cell stands for a whole topic.').waitFor();
+  assert.equal(await page.locator('.map .stack').count(), 3);
+  await page.locator('.map .stack').first().click();
+  await until(async () => await page.locator('.map .stack').count() === 167);
+});
