@@ -41,6 +41,9 @@ pub use quotas::Quota;
 
 pub use crate::quota_kind::QuotaKind;
 
+/// The roles that have permissions without any ACL.
+pub const BUILT_IN_ROLES: [&str; 2] = ["admin", "viewer"];
+
 /// Administers the users, roles, ACLs and quotas of a cluster; made by [`Client::security`](crate::Client::security).
 ///
 /// A call that makes a change returns once all reachable brokers have applied it. Every call fails with

@@ -8,12 +8,9 @@ use crate::output::stdio::say;
 use crate::output::{self, Done, List, Row};
 use crate::values::principal;
 use clap::{Args, Subcommand};
-use flowstone_client::security::{PrincipalChange, Security};
+use flowstone_client::security::{BUILT_IN_ROLES, PrincipalChange, Security};
 use serde::Serialize;
 use std::collections::BTreeMap;
-
-/// Roles that have permissions without any ACL.
-const BUILT_IN: [&str; 2] = ["admin", "viewer"];
 
 const EXAMPLES: &str = "\
 Examples:
@@ -107,25 +104,26 @@ pub(crate) async fn run(command: RoleCommand, common: &Common) -> Outcome {
 
 /// Prints a note if `role` is not built in and no ACL names it. Prints nothing if the ACLs cannot be listed.
 async fn note_if_unused(security: &Security, role: &str) {
-    if BUILT_IN.contains(&role) {
+    if BUILT_IN_ROLES.contains(&role) {
         return;
     }
     let principal = format!("Role:{role}");
     if security.list_acls().await.is_ok_and(|acls| acls.iter().all(|acl| acl.principal != principal)) {
         let typed = role.to_ascii_lowercase();
-        let near = BUILT_IN.into_iter().find(|name| distance(typed.as_bytes(), name.as_bytes()) <= 2);
+        let near = BUILT_IN_ROLES.into_iter().find(|name| distance(typed.as_bytes(), name.as_bytes()) <= 2);
         let hint = near.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
         say(format_args!("note: role {role} is not built in and no ACL names it, so it allows nothing yet{hint}"));
     }
 }
 
 async fn list(security: &Security, common: &Common) -> Outcome {
-    let mut roles: BTreeMap<String, Vec<String>> = BUILT_IN.map(|role| (role.to_owned(), Vec::new())).into();
+    let mut roles: BTreeMap<String, Vec<String>> = BUILT_IN_ROLES.map(|role| (role.to_owned(), Vec::new())).into();
     for described in security.list_principals().await? {
         for role in described.roles {
             roles.entry(role).or_default().push(described.principal.clone());
         }
     }
-    let listed = |(role, members): (String, _)| Listed { built_in: BUILT_IN.contains(&role.as_str()), role, members };
+    let listed =
+        |(role, members): (String, _)| Listed { built_in: BUILT_IN_ROLES.contains(&role.as_str()), role, members };
     output::print(common.output, &List(roles.into_iter().map(listed).collect()))
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use flowstone_protocol::pb;
+use flowstone_protocol::{TopicName, pb};
 use futures::future::BoxFuture;
 use serde::{Serialize, Serializer};
 
@@ -62,6 +62,17 @@ impl Operation {
     /// Returns the operation whose [`as_str`](Self::as_str) is `name`, ignoring case; `None` if there is none.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|operation| operation.as_str().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns whether the operation exists for this kind of resource. For example, a consumer group has no `Write`.
+    pub fn applies_to(self, resource: &Resource) -> bool {
+        match resource {
+            _ if matches!(self, Self::All | Self::Describe) => true,
+            Resource::Topic(_) => !matches!(self, Self::ClusterAction | Self::IdempotentWrite),
+            Resource::Group(_) => matches!(self, Self::Read | Self::Delete),
+            Resource::TransactionalId(_) => self == Self::Write,
+            Resource::Cluster => !matches!(self, Self::Read | Self::Write | Self::Delete),
+        }
     }
 
     const fn name_and_pb(self) -> (&'static str, pb::AclOperation) {
@@ -211,6 +222,30 @@ impl Acl {
     /// Returns an ACL that forbids the principal `to` to perform `operation` on `resource`, from any host.
     pub fn deny(to: impl AsRef<str>, operation: Operation, resource: Resource) -> Self {
         Self { denies: true, ..Self::allow(to, operation, resource) }
+    }
+
+    /// Like [`allow`](Self::allow), for names that a client has chosen, such as those of a denied request. Returns `None`
+    /// if no ACL can allow this and nothing else, for example because a name reads as a wildcard.
+    pub fn allow_exactly(to: impl AsRef<str>, operation: Operation, resource: Resource) -> Option<Self> {
+        // A control character could hide a part of the ACL from whoever approves it.
+        let is_exact = |name: &str| !name.is_empty() && !name.ends_with('*') && !name.contains(char::is_control);
+        let fits = match &resource {
+            Resource::Cluster => true,
+            // No ACL opens the metadata log.
+            Resource::Topic(name) => name != "__cluster_metadata" && TopicName::new(name.as_str()).is_ok(),
+            named => is_exact(named.name()),
+        };
+        let acl = Self::allow(to, operation, resource);
+        (fits && acl.principal.split_once(':').is_some_and(|(_, name)| is_exact(name))).then_some(acl)
+    }
+
+    /// Returns whether the ACL applies to `resource`. A wildcard or prefix applies to an internal topic only if it denies.
+    pub fn covers(&self, resource: &Resource) -> bool {
+        let (own, name) = (self.resource.name(), resource.name());
+        let is_internal = matches!(resource, Resource::Topic(_)) && TopicName::is_reserved(name);
+        let is_named = !self.is_prefix && own == name;
+        let is_matched = if self.is_prefix { name.starts_with(own) } else { own == "*" };
+        self.resource.kind() == resource.kind() && (is_named || is_matched && (self.denies || !is_internal))
     }
 
     /// Extends the ACL to all resources whose name begins with the name of its resource.

@@ -49,6 +49,18 @@ impl Security {
         self.alter_quotas(kinds.into_iter().map(|kind| change(entity.as_ref(), kind, None)).collect())
     }
 
+    /// Sets and removes limits of `entity`, a user or an IP address, atomically. `None` removes a limit.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` for an invalid entity or value.
+    pub fn change_quotas(
+        &self,
+        entity: impl AsRef<str>,
+        limits: impl IntoIterator<Item = (QuotaKind, Option<u64>)>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        self.alter_quotas(limits.into_iter().map(|(kind, value)| change(entity.as_ref(), kind, value)).collect())
+    }
+
     #[inline(never)]
     fn alter_quotas(&self, quotas: Vec<pb::Quota>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {

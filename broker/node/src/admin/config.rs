@@ -1,8 +1,6 @@
 //! Reads and changes the settings of the cluster and of topics.
 
-use flowstone_coordination::config::cluster::{
-    ClusterConfig, NUM_PARTITIONS, REPLICATION_FACTOR, SECURITY_ACCESS, TOPIC, check_key,
-};
+use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, TOPIC, check_key};
 use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{TopicOverrides, topic_key};
 use flowstone_coordination::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataReply};
@@ -143,12 +141,9 @@ fn show(config: &ClusterConfig) -> Vec<pb::ConfigValue> {
     configs.collect()
 }
 
-/// Returns the default and the description of a setting of the cluster.
+/// Returns the default and the description of a setting that is listed even while it is not set.
 fn about(key: &str) -> (&'static str, &'static str) {
     match key {
-        SECURITY_ACCESS => ("open", "`open` ignores permissions, `observe` records denials, `enforce` refuses."),
-        NUM_PARTITIONS => ("1", "Number of partitions of a topic that is created without one."),
-        REPLICATION_FACTOR => ("", "Number of replicas of a topic that is created without one. If unset: up to 3."),
         "log.level" => ("", "Log level of all brokers. If unset, each broker uses its own setting."),
         _ => key.strip_prefix(TOPIC).and_then(topic_key).map_or(("", ""), |key| (key.default, key.doc)),
     }

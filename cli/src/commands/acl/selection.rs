@@ -87,13 +87,8 @@ impl Action {
     /// Returns whether this action applies to the type of `resource`. For example, `Write` does not apply to a consumer
     /// group.
     fn fits(self, resource: &Resource) -> bool {
-        use Operation::{All, ClusterAction, Delete, Describe, IdempotentWrite, Read, Write};
-        match (self, resource) {
-            (Action::One(All | Describe), _) => true,
-            (Action::One(operation), Resource::Topic(_)) => !matches!(operation, ClusterAction | IdempotentWrite),
-            (Action::One(operation), Resource::Group(_)) => matches!(operation, Read | Delete),
-            (Action::One(operation), Resource::TransactionalId(_)) => operation == Write,
-            (Action::One(operation), _) => !matches!(operation, Read | Write | Delete),
+        match self {
+            Action::One(operation) => operation.applies_to(resource),
             _ => !self.operations(resource, false).is_empty(),
         }
     }
@@ -121,7 +116,7 @@ impl TypedValueParser for ActionParser {
 }
 
 /// Parses the name of a topic, or a prefix that ends in `*`.
-pub(super) fn topic(text: &str) -> Result<String, String> {
+fn topic(text: &str) -> Result<String, String> {
     let name = text.strip_suffix('*').unwrap_or(text);
     if text.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
         return Err("write one topic, or a prefix followed by `*`, as in 'orders-*'".to_owned());

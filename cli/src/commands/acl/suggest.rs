@@ -4,7 +4,7 @@
 //! The names in denied requests are chosen by clients, and an administrator may run the output in a shell. So every
 //! name is quoted, and no command is printed for a name that an ACL would treat as a wildcard pattern.
 
-use super::selection::{flag, topic};
+use super::selection::flag;
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::Outcome;
@@ -13,7 +13,7 @@ use crate::output::{self, Shown, shell};
 use crate::values::moment;
 use crate::values::principal::bare;
 use flowstone_client::ErrorCode;
-use flowstone_client::security::{AccessTest, Denial, Operation, Resource, Security};
+use flowstone_client::security::{AccessTest, Acl, Denial, Operation, Resource, Security};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,19 +122,15 @@ async fn lacking_permission(security: &Security, denial: Denial) -> Outcome<Opti
 /// Returns the `flowstone acl allow` command that grants `principal` exactly `operations` on `resource`. Returns `None`
 /// if no command can do that, for example because a name would be treated as a wildcard.
 fn command(principal: &str, operations: &[Operation], resource: &Resource) -> Option<String> {
-    // A control character could hide a part of the command on a terminal.
-    let is_exact = |name: &str| !name.is_empty() && !name.ends_with('*') && !name.contains(char::is_control);
+    Acl::allow_exactly(principal, *operations.first()?, resource.clone())?;
     let named = match resource {
         Resource::Cluster => "--cluster".to_owned(),
-        // No ACL opens the metadata log.
-        Resource::Topic(name) if name == "__cluster_metadata" || topic(name).is_err() => return None,
-        _ if is_exact(resource.name()) => shell::flag(flag(resource), resource.name()),
-        _ => return None,
+        _ => shell::flag(flag(resource), resource.name()),
     };
     let user = bare(principal);
     let who = if user.starts_with('-') || user.contains(':') { principal } else { user };
     let operations: Vec<&str> = operations.iter().map(|operation| operation.as_str()).collect();
-    is_exact(user).then(|| format!("flowstone acl allow {} {} {named}", shell::quoted(who), operations.join(" ")))
+    Some(format!("flowstone acl allow {} {} {named}", shell::quoted(who), operations.join(" ")))
 }
 
 #[cfg(test)]

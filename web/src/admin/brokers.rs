@@ -1,0 +1,59 @@
+//! Drains, replaces and removes brokers.
+
+use flowstone_client::security::{Operation, Resource};
+use flowstone_client::{Admin, ErrorCode};
+use http::StatusCode;
+use serde::Deserialize;
+
+use super::answers::{done, plan};
+use super::asking::{Id, read};
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::route::Answer;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Replacement {
+    with: Id,
+}
+
+/// Returns the broker that the path names, if the cluster has it.
+async fn named(call: &Call) -> Result<(Admin, i32), Failure> {
+    let (admin, Id(broker)) = (call.admin()?, call.parsed("broker")?);
+    call.needs(Operation::Alter, &Resource::Cluster)?;
+    if read(admin.describe_cluster()).await?.brokers.iter().all(|known| known.id != broker) {
+        let message = format!("the cluster has no broker {broker}; `flowstone broker list` shows its brokers");
+        return Err(Failure::new(ErrorCode::InvalidRequest, message).with_status(StatusCode::NOT_FOUND));
+    }
+    Ok((admin, broker))
+}
+
+pub(super) async fn drain(call: Call) -> Answer {
+    call.has_no_body().await?;
+    let dry_run = call.is_dry_run()?;
+    let (admin, broker) = named(&call).await?;
+    let moves = if dry_run { admin.plan_drain(broker).await } else { admin.drain_broker(broker).await };
+    plan(&moves?, 0, dry_run)
+}
+
+pub(super) async fn undo_drain(call: Call) -> Answer {
+    call.has_no_body().await?;
+    let (admin, broker) = named(&call).await?;
+    admin.undo_drain(broker).await?;
+    done(&broker.to_string(), "undrained", false)
+}
+
+pub(super) async fn replace(call: Call) -> Answer {
+    let (dry_run, Replacement { with: Id(new) }) = (call.is_dry_run()?, call.json().await?);
+    let (admin, old) = named(&call).await?;
+    let moves = if dry_run { admin.plan_replace(old, new).await } else { admin.replace_broker(old, new).await };
+    plan(&moves?, 0, dry_run)
+}
+
+pub(super) async fn decommission(call: Call) -> Answer {
+    call.has_no_body().await?;
+    let dry_run = call.is_dry_run()?;
+    let (admin, broker) = named(&call).await?;
+    if dry_run { admin.plan_decommission(broker).await } else { admin.decommission_broker(broker).await }?;
+    done(&broker.to_string(), "decommissioned", dry_run)
+}

@@ -1,0 +1,88 @@
+//! The routes of administration: one for each method of the client's `Admin` and `Security`.
+//!
+//! A list costs one call per broker, whatever its length. A read answers within [`READ_MAX`](asking::READ_MAX), with
+//! what it has, and names the rest in `missing`.
+
+mod acls;
+mod answers;
+mod asking;
+mod brokers;
+mod cluster;
+mod groups;
+mod history;
+mod list;
+mod moves;
+mod quotas;
+mod replicas;
+mod reset;
+mod topic_list;
+mod topics;
+mod transactions;
+mod trim;
+mod users;
+
+use http::Method;
+
+pub(crate) use self::groups::naming_members;
+use crate::route::Route;
+
+const NONE: &[&str] = &[];
+const DRY_RUN: &[&str] = &["dry_run"];
+
+/// The parameters of every list, and those of one route.
+macro_rules! list {
+    ($($own:literal),*) => {
+        &["match", "sort", "limit", "cursor", $($own),*]
+    };
+}
+
+pub(crate) fn routes() -> Vec<Route> {
+    const TEST: &[&str] = &["principal", "operation", "resource", "name", "host", "member_of"];
+    vec![
+        Route::new(Method::GET, "topics", list!["internal"], topic_list::list),
+        Route::new(Method::POST, "topics", DRY_RUN, topics::create),
+        Route::new(Method::GET, "topics/{topic}", NONE, topics::describe),
+        Route::new(Method::PATCH, "topics/{topic}", DRY_RUN, topics::alter),
+        Route::new(Method::DELETE, "topics/{topic}", DRY_RUN, topics::delete),
+        Route::new(Method::POST, "topics/{topic}/trim", DRY_RUN, trim::trim),
+        Route::new(Method::GET, "groups", list!["topic", "members"], groups::list),
+        Route::new(Method::GET, "groups/{group}", NONE, groups::describe),
+        Route::new(Method::DELETE, "groups/{group}", DRY_RUN, groups::delete),
+        Route::new(Method::POST, "groups/{group}/reset", DRY_RUN, reset::reset),
+        Route::new(Method::GET, "transactions", list!["open", "hanging"], transactions::list),
+        Route::new(Method::GET, "transactions/{transaction}", NONE, transactions::describe),
+        Route::new(Method::POST, "transactions/{transaction}/abort", DRY_RUN, transactions::abort),
+        Route::new(Method::GET, "brokers", list![], cluster::brokers),
+        Route::new(Method::DELETE, "brokers/{broker}", DRY_RUN, brokers::decommission),
+        Route::new(Method::POST, "brokers/{broker}/drain", DRY_RUN, brokers::drain),
+        Route::new(Method::DELETE, "brokers/{broker}/drain", NONE, brokers::undo_drain),
+        Route::new(Method::POST, "brokers/{broker}/replace", DRY_RUN, brokers::replace),
+        Route::new(Method::GET, "moves", list![], moves::list),
+        Route::new(Method::POST, "moves", DRY_RUN, moves::start),
+        Route::new(Method::DELETE, "moves/{topic}/{partition}", NONE, moves::cancel),
+        Route::new(Method::POST, "leaders", NONE, moves::transfer_leader),
+        Route::new(Method::GET, "cluster", NONE, cluster::describe),
+        Route::new(Method::GET, "cluster/health", NONE, cluster::health),
+        Route::new(Method::GET, "cluster/replicas", list!["internal", "topic", "broker"], replicas::map),
+        Route::new(Method::POST, "cluster/rebalance", &["dry_run", "leaders_only"], moves::rebalance),
+        Route::new(Method::GET, "cluster/config", NONE, cluster::config),
+        Route::new(Method::PATCH, "cluster/config", DRY_RUN, cluster::alter_config),
+        Route::new(Method::GET, "history", &["span", "brokers", "topic", "group"], history::read),
+        Route::new(Method::GET, "users", list![], users::list),
+        Route::new(Method::POST, "users", NONE, users::create),
+        Route::new(Method::PATCH, "users/{user}", NONE, users::alter),
+        Route::new(Method::DELETE, "users/{user}", NONE, users::delete),
+        Route::new(Method::POST, "users/{user}/password", NONE, users::set_password),
+        Route::new(Method::GET, "roles", list![], users::roles),
+        Route::new(Method::POST, "roles/{role}/grant", NONE, users::grant),
+        Route::new(Method::POST, "roles/{role}/revoke", NONE, users::revoke),
+        Route::new(Method::GET, "acls", list!["principal", "topic", "group"], acls::list),
+        Route::new(Method::POST, "acls", NONE, acls::add),
+        Route::new(Method::POST, "acls/remove", NONE, acls::remove),
+        Route::new(Method::GET, "acls/test", TEST, acls::test),
+        Route::new(Method::GET, "denials", list!["lacking"], acls::denials),
+        Route::new(Method::GET, "quotas", list![], quotas::list),
+        Route::new(Method::PATCH, "quotas/{entity}", NONE, quotas::alter),
+        Route::new(Method::DELETE, "quotas/{entity}", NONE, quotas::delete),
+    ]
+}

@@ -1,0 +1,123 @@
+//! Moves the committed offsets of a group: to a position, or to the exact offsets that a dry run has shown.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use flowstone_client::security::{Operation, Resource};
+use flowstone_client::{CommittedOffset, ErrorCode, Position, ResetTo};
+use flowstone_notation::position::From;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::answers::ok;
+use super::asking::{Id, given, not_empty, read};
+use super::groups::naming_members;
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::route::Answer;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Reset {
+    #[serde(deserialize_with = "given")]
+    to: Option<String>,
+    #[serde(deserialize_with = "given")]
+    topics: Option<Vec<String>>,
+    #[serde(deserialize_with = "given")]
+    partitions: Option<Vec<Id>>,
+    #[serde(deserialize_with = "given")]
+    offsets: Option<Vec<Exact>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Exact {
+    topic: String,
+    partition: Id,
+    offset: u64,
+}
+
+#[derive(Serialize)]
+struct Change {
+    topic: String,
+    partition: i32,
+    from: Option<i64>,
+    to: i64,
+    records: Option<i64>,
+}
+
+pub(super) async fn reset(call: Call) -> Answer {
+    // 410 would say that the offset has existed, which one beyond the end has not.
+    plan_and_reset(&call).await.map_err(|failure| match failure.code() {
+        ErrorCode::OffsetOutOfRange => failure.with_status(StatusCode::CONFLICT),
+        _ => failure,
+    })
+}
+
+async fn plan_and_reset(call: &Call) -> Answer {
+    let (admin, group, dry_run) = (call.admin()?, call.name("group"), call.is_dry_run()?);
+    let reset: Reset = call.json().await?;
+    call.needs(Operation::Read, &Resource::group(group))?;
+    let exact_topics = reset.offsets.iter().flatten().map(|exact| &exact.topic);
+    for topic in BTreeSet::from_iter(reset.topics.iter().flatten().chain(exact_topics)) {
+        call.needs(Operation::Read, &Resource::topic(topic))?;
+    }
+    let (committed, members) = match read(admin.describe_group(group)).await {
+        Ok(described) => (described.offsets, described.members),
+        // A reset creates the group.
+        Err(failure) if failure.code() == ErrorCode::UnknownGroup => (Vec::new(), Vec::new()),
+        Err(failure) => return Err(failure),
+    };
+    let items = match reset {
+        Reset { to: None, topics: None, partitions: None, offsets: Some(offsets) } => exactly(&offsets, &committed)?,
+        Reset { to: Some(to), topics, partitions, offsets: None } => {
+            let partitions: Vec<_> = partitions.into_iter().flatten().map(|partition| partition.0).collect();
+            let planned = read(admin.plan_reset(group, target(&to)?, &topics.unwrap_or_default(), &partitions)).await?;
+            let mut items = Vec::new();
+            for it in planned {
+                let records = Some(it.records);
+                items.push(Change { topic: it.topic, partition: it.partition, from: it.from, to: it.to, records });
+            }
+            items
+        }
+        _ => {
+            return Err(Failure::invalid("give either `to`, perhaps with `topics` and `partitions`, or `offsets`"));
+        }
+    };
+    let positions: Vec<_> = items.iter().map(|it| Position::new(&it.topic, it.partition, it.to)).collect();
+    let members: Vec<_> = match admin.reset_offsets(group, &positions, dry_run).await {
+        Ok(()) => Vec::new(),
+        // People look at the plan before they decide to stop the members.
+        Err(error) if dry_run && error.code() == ErrorCode::GroupNotEmpty => members,
+        Err(error) => return Err(naming_members(&admin, group, error).await),
+    };
+    let members: Vec<_> = members.into_iter().map(|member| member.member_id).collect();
+    ok(&json!({ "items": items, "members": members, "dry_run": dry_run }))
+}
+
+fn target(text: &str) -> Result<ResetTo, Failure> {
+    Ok(match text.parse().map_err(|why| Failure::invalid(format!("`to` is not valid: {why}")))? {
+        From::Start => ResetTo::Start,
+        From::End => ResetTo::End,
+        From::Offset(offset) => ResetTo::Offset(offset),
+        From::Last(records) => ResetTo::FromEnd(records),
+        From::Time(ms) => ResetTo::Timestamp(ms),
+    })
+}
+
+fn exactly(offsets: &[Exact], committed: &[CommittedOffset]) -> Result<Vec<Change>, Failure> {
+    not_empty("offsets", offsets)?;
+    let wanted: BTreeMap<_, _> = offsets.iter().map(|it| ((it.topic.as_str(), it.partition.0), it.offset)).collect();
+    if wanted.len() < offsets.len() {
+        return Err(Failure::invalid("`offsets` has a partition twice; give each once"));
+    }
+    let before: HashMap<_, _> = committed.iter().map(|it| ((it.topic.as_str(), it.partition), it.offset)).collect();
+    let change = |((topic, partition), to): ((&str, i32), u64)| Change {
+        topic: topic.to_owned(),
+        partition,
+        from: before.get(&(topic, partition)).copied(),
+        to: to.try_into().unwrap_or(i64::MAX),
+        records: None,
+    };
+    Ok(wanted.into_iter().map(change).collect())
+}

@@ -1,0 +1,95 @@
+//! Creates, describes, alters and deletes one topic.
+
+use std::collections::BTreeMap;
+
+use flowstone_client::security::{Operation, Resource};
+use flowstone_client::{AlterTopic, NewTopic, PartitionDescription, TopicDescription};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::answers::{Setting, Totals, ok, settings};
+use super::asking::{given, read};
+use crate::call::{Call, json};
+use crate::route::Answer;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Creation {
+    name: String,
+    #[serde(default, deserialize_with = "given")]
+    partitions: Option<i32>,
+    #[serde(default, deserialize_with = "given")]
+    replication_factor: Option<i32>,
+    #[serde(default)]
+    configs: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Change {
+    #[serde(default, deserialize_with = "given")]
+    partitions: Option<i32>,
+    #[serde(default)]
+    set: BTreeMap<String, String>,
+    #[serde(default)]
+    unset: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Topic {
+    name: String,
+    topic_id: String,
+    replication_factor: i32,
+    internal: bool,
+    configs: Vec<Setting>,
+    partitions: Vec<PartitionDescription>,
+    allowed: Vec<Operation>,
+}
+
+impl Topic {
+    fn new(call: &Call, topic: TopicDescription) -> Self {
+        let TopicDescription { name, topic_id, replication_factor, internal, configs, partitions, .. } = topic;
+        let allowed = call.allowed(&Resource::topic(&name));
+        Self { name, topic_id, replication_factor, internal, configs: settings(configs), partitions, allowed }
+    }
+}
+
+pub(super) async fn create(call: Call) -> Answer {
+    let dry_run = call.is_dry_run()?;
+    let Creation { name, partitions, replication_factor, configs } = call.json().await?;
+    call.needs(Operation::Create, &Resource::topic(&name))?;
+    let topic = NewTopic::new(name).validate_only(dry_run);
+    let topic = partitions.into_iter().fold(topic, NewTopic::partitions);
+    let topic = replication_factor.into_iter().fold(topic, NewTopic::replicas);
+    let topic = configs.into_iter().fold(topic, |topic, (key, value)| topic.config(key, value));
+    let created = call.admin()?.create_topic(topic).await?;
+    Ok(json(if dry_run { StatusCode::OK } else { StatusCode::CREATED }, &Topic::new(&call, created)))
+}
+
+pub(super) async fn describe(call: Call) -> Answer {
+    let topic = read(call.admin()?.describe_topic(call.name("topic"))).await?;
+    ok(&Topic::new(&call, topic))
+}
+
+pub(super) async fn alter(call: Call) -> Answer {
+    let change = AlterTopic::new(call.name("topic")).validate_only(call.is_dry_run()?);
+    let Change { partitions, set, unset } = call.json().await?;
+    let change = partitions.into_iter().fold(change, AlterTopic::partitions);
+    let change = set.into_iter().fold(change, |change, (key, value)| change.set(key, value));
+    let change = unset.into_iter().fold(change, AlterTopic::unset);
+    let altered = call.admin()?.alter_topic(change).await?;
+    ok(&Topic::new(&call, altered))
+}
+
+pub(super) async fn delete(call: Call) -> Answer {
+    call.has_no_body().await?;
+    let (admin, name, dry_run) = (call.admin()?, call.name("topic"), call.is_dry_run()?);
+    call.needs(Operation::Delete, &Resource::topic(name))?;
+    let partitions = read(admin.describe_topic(name)).await?.partitions;
+    if !dry_run {
+        admin.delete_topic(name).await?;
+    }
+    let records = Totals::of(&partitions).records;
+    ok(&json!({ "name": name, "partitions": partitions.len(), "records": records, "dry_run": dry_run }))
+}
