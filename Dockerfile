@@ -1,7 +1,7 @@
 # Flowstone in a small image: the program, its configuration, a user of its own.
 #
 #   docker build -t flowstone .
-#   docker run -p 127.0.0.1:7070:7070 -p 127.0.0.1:9092:9092 flowstone dev    # for trying out, without a login
+#   docker run -p 127.0.0.1:7070:7070 -p 127.0.0.1:7073:7073 -p 127.0.0.1:9092:9092 flowstone dev    # without a login
 #
 # docs/install.md shows a broker that keeps its data, with TLS and logins. docker-compose.yml runs three as a cluster.
 
@@ -25,8 +25,8 @@ USER 10001
 VOLUME /var/lib/flowstone
 # `dev` listens on every interface of the container, and tells clients to connect to localhost.
 ENV FLOWSTONE_DEV_LISTEN=0.0.0.0
-# Clients, peers, admin HTTP, Kafka clients.
-EXPOSE 7070 7071 7072 9092
+# Clients, peers, admin HTTP, the console and the HTTP API, Kafka clients.
+EXPOSE 7070 7071 7072 7073 9092
 STOPSIGNAL SIGTERM
 # The broker's own program asks it whether it is ready.
 HEALTHCHECK --interval=5s --timeout=6s --start-period=30s --retries=3 \

@@ -2,6 +2,7 @@
 #
 #   flowstone topic create greetings --server localhost:7070,localhost:7170,localhost:7270
 #
+# The console and the HTTP API are at http://localhost:7073, and at the ports 7173 and 7273.
 # Kafka clients connect to localhost:9092 from the host, and to flowstone-1:19092 from other containers.
 #
 # What configures a broker is its environment, FLOWSTONE_SECTION__KEY. Clients are told the addresses under which the
@@ -33,6 +34,7 @@ services:
       FLOWSTONE_LISTEN__CLIENT: "0.0.0.0:7070"
       FLOWSTONE_LISTEN__PEER: "0.0.0.0:7071"
       FLOWSTONE_LISTEN__ADMIN: "0.0.0.0:7072"
+      FLOWSTONE_LISTEN__HTTP: "0.0.0.0:7073"
       FLOWSTONE_LISTEN__KAFKA: "host=0.0.0.0:9092,containers=0.0.0.0:19092"
       FLOWSTONE_ADVERTISE__KAFKA: "host=localhost:9092,containers=flowstone-1:19092"
       FLOWSTONE_ADVERTISE__CLIENT: "localhost:7070"
@@ -43,6 +45,7 @@ services:
       - "127.0.0.1:7070:7070"
       - "127.0.0.1:9092:9092"
       - "127.0.0.1:7072:7072"
+      - "127.0.0.1:7073:7073"
     volumes:
       - data-1:/var/lib/flowstone
 
@@ -54,6 +57,7 @@ services:
       FLOWSTONE_LISTEN__CLIENT: "0.0.0.0:7170"
       FLOWSTONE_LISTEN__PEER: "0.0.0.0:7071"
       FLOWSTONE_LISTEN__ADMIN: "0.0.0.0:7072"
+      FLOWSTONE_LISTEN__HTTP: "0.0.0.0:7073"
       FLOWSTONE_LISTEN__KAFKA: "host=0.0.0.0:9192,containers=0.0.0.0:19092"
       FLOWSTONE_ADVERTISE__KAFKA: "host=localhost:9192,containers=flowstone-2:19092"
       FLOWSTONE_ADVERTISE__CLIENT: "localhost:7170"
@@ -64,6 +68,7 @@ services:
       - "127.0.0.1:7170:7170"
       - "127.0.0.1:9192:9192"
       - "127.0.0.1:7172:7072"
+      - "127.0.0.1:7173:7073"
     volumes:
       - data-2:/var/lib/flowstone
 
@@ -75,6 +80,7 @@ services:
       FLOWSTONE_LISTEN__CLIENT: "0.0.0.0:7270"
       FLOWSTONE_LISTEN__PEER: "0.0.0.0:7071"
       FLOWSTONE_LISTEN__ADMIN: "0.0.0.0:7072"
+      FLOWSTONE_LISTEN__HTTP: "0.0.0.0:7073"
       FLOWSTONE_LISTEN__KAFKA: "host=0.0.0.0:9292,containers=0.0.0.0:19092"
       FLOWSTONE_ADVERTISE__KAFKA: "host=localhost:9292,containers=flowstone-3:19092"
       FLOWSTONE_ADVERTISE__CLIENT: "localhost:7270"
@@ -85,6 +91,7 @@ services:
       - "127.0.0.1:7270:7270"
       - "127.0.0.1:9292:9292"
       - "127.0.0.1:7272:7072"
+      - "127.0.0.1:7273:7073"
     volumes:
       - data-3:/var/lib/flowstone
 
