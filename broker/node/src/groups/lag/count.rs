@@ -15,6 +15,8 @@ use crate::records::first_batch::first_timestamp;
 
 /// Maximum number of (consumer group, partition) pairs whose unread records are counted in one call to another broker.
 const COUNTS_PER_CALL: usize = 500;
+/// The same for a call that also asks for timestamps, each of which may need a read from the disk.
+const TIMESTAMPS_PER_CALL: usize = 100;
 /// Timeout of a request that asks another broker to count a consumer group's unread records.
 const COUNT_MAX: Duration = Duration::from_secs(10);
 
@@ -107,7 +109,7 @@ pub(super) async fn count_at(
 ) -> Vec<(usize, Option<Counted>)> {
     let (undated, dated): (Vec<_>, Vec<_>) = places.into_iter().partition(|place| place.reusable().is_none());
     let mut counts: Vec<_> = dated.iter().chain(&undated).map(|place| (place.at, None)).collect();
-    let calls: Vec<&[Uncounted]> = dated.chunks(COUNTS_PER_CALL).chain(undated.chunks(COUNTS_PER_CALL)).collect();
+    let calls: Vec<&[Uncounted]> = dated.chunks(COUNTS_PER_CALL).chain(undated.chunks(TIMESTAMPS_PER_CALL)).collect();
     let mut done = 0;
     for places in calls {
         let queries = places.iter().map(|place| query(place.tp, place.from.get())).collect();
