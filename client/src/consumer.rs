@@ -85,6 +85,8 @@ pub struct Consumer {
     turn: usize,
     /// The batch that is being returned record by record, as (partition index, batch, index of the next record).
     current: Option<(usize, RecordBatch, usize)>,
+    /// The part of a fetch response that is left to decode. It comes before any further response.
+    undecoded: Option<(pb::FetchResponse, Aborted)>,
     /// Queued errors, which the application receives before any further records.
     errors: VecDeque<Error>,
     lookups: FuturesUnordered<BoxFuture<'static, Lookup>>,
@@ -240,6 +242,7 @@ impl Consumer {
             streams: Vec::new(),
             turn: 0,
             current: None,
+            undecoded: None,
             errors: VecDeque::new(),
             lookups: FuturesUnordered::new(),
             wake_at: None,
@@ -447,6 +450,12 @@ impl Consumer {
             if !self.errors.is_empty() {
                 continue;
             }
+            if let Some((response, aborted)) = self.undecoded.take() {
+                match self.handle_response(response, aborted) {
+                    Some(fetched) => return Poll::Ready(Some(Ok(fetched))),
+                    None => continue,
+                }
+            }
             let ended =
                 |partition: &Partition| matches!(partition.state, Fetching::Done | Fetching::Stopped | Fetching::Gone);
             let Poll::Ready((at, event)) = self.poll_streams(context) else {
@@ -491,7 +500,8 @@ impl Consumer {
                     if let Some(address) = self.streams[at].address().filter(|_| response.throttled_ms > 0) {
                         self.settings.cluster.waits().throttled(address, QuotaKind::BytesOut, response.throttled_ms);
                     }
-                    if let Some(fetched) = self.handle_response(response) {
+                    let aborted = Aborted::new(&response.aborted);
+                    if let Some(fetched) = self.handle_response(response, aborted) {
                         return Poll::Ready(Some(Ok(fetched)));
                     }
                 }
@@ -623,7 +633,7 @@ impl Consumer {
 
     /// Handles a fetch response. Returns the partition's index in `self.partitions` and the records to deliver; `None`
     /// if there are no such records.
-    fn handle_response(&mut self, response: pb::FetchResponse) -> Option<(usize, RecordBatch)> {
+    fn handle_response(&mut self, response: pb::FetchResponse, aborted: Aborted) -> Option<(usize, RecordBatch)> {
         let index = response.fetch_id as usize;
         let partition = self.partitions.get_mut(index)?;
         if partition.session != response.session || !matches!(partition.state, Fetching::Set(_)) {
@@ -650,8 +660,9 @@ impl Consumer {
             response.batches,
             response.high_watermark,
             wanted,
-            Aborted::new(&response.aborted),
+            aborted,
         );
+        self.undecoded = decoded.rest.map(|(batches, aborted)| (pb::FetchResponse { batches, ..response }, aborted));
         partition.fetch_position = decoded.batch.next_offset();
         if decoded.last_epoch >= 0 {
             partition.last_epoch = decoded.last_epoch;

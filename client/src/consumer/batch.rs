@@ -10,6 +10,10 @@ use flowstone_protocol::{BatchHeader, pb};
 use crate::error::{Error, ErrorCode};
 use crate::group::Member;
 
+/// Size of decoded records at which decoding pauses. A small response can hold many batches that each decompress to a
+/// large size.
+const DECODED_BYTES_MAX: usize = 16 << 20;
+
 /// A record that can outlive its batch. It shares the batch's memory without copying.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -325,6 +329,8 @@ pub(crate) struct Decoded {
     pub(crate) last_epoch: i32,
     /// Error that ended the decoding early. Records before the error are still valid.
     pub(crate) failure: Option<Error>,
+    /// Batches that are left to decode because `batch` is large enough, with the transactions that span them.
+    pub(crate) rest: Option<(Bytes, Aborted)>,
 }
 
 /// Decodes `bytes`, the batches of a fetch response, into one `RecordBatch` that has the records in the `wanted` offset
@@ -350,9 +356,14 @@ pub(crate) fn decode(
     };
     let mut last_epoch = -1;
     let mut failure = None;
-    for item in split_batches(bytes) {
+    let (mut taken_bytes, mut decoded_bytes) = (0, 0);
+    for item in split_batches(bytes.clone()) {
+        if decoded_bytes >= DECODED_BYTES_MAX {
+            return Decoded { batch, last_epoch, failure, rest: Some((bytes.slice(taken_bytes..), aborted)) };
+        }
         let mut behind = None;
         match item.and_then(|(header, bytes)| {
+            taken_bytes += bytes.len();
             behind = Some(header.next_offset().get());
             if header.next_offset().get() <= batch.next_offset || batch.next_offset >= wanted.until {
                 return Ok(());
@@ -365,6 +376,7 @@ pub(crate) fn decode(
                 }
             } else if !is_aborted {
                 add_records(&mut batch, bytes, wanted)?;
+                decoded_bytes += batch.chunks.last().map_or(0, Bytes::len);
             }
             last_epoch = header.leader_epoch.get();
             batch.next_offset = header.next_offset().get();
@@ -377,7 +389,7 @@ pub(crate) fn decode(
             }
         }
     }
-    Decoded { batch, last_epoch, failure }
+    Decoded { batch, last_epoch, failure, rest: None }
 }
 
 fn add_records(into: &mut RecordBatch, bytes: Bytes, wanted: WantedOffsets) -> std::result::Result<(), BatchError> {
