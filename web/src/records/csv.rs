@@ -1,0 +1,82 @@
+//! Records as rows of CSV (RFC 4180), for spreadsheets.
+
+use std::io::Write as _;
+
+use flowstone_notation::{RecordView, moment, record_json};
+
+/// The byte order mark makes spreadsheets read the file as UTF-8.
+pub(super) const HEADING: &str = "\u{feff}partition,offset,timestamp,key,value,headers\r\n";
+
+/// Appends one row. Null is an empty cell. Headers, and bytes that are not UTF-8, look as they do in JSON.
+pub(super) fn write(record: &RecordView<'_>, out: &mut Vec<u8>) {
+    // Writing to memory cannot fail.
+    let _ = write!(out, "{},{},{},", record.partition, record.offset, moment::rfc3339(record.timestamp));
+    for bytes in [record.key, record.value] {
+        match bytes {
+            None => {}
+            Some(text) if std::str::from_utf8(text).is_ok() => cell(text, out),
+            binary => json_cell(|json| record_json::nullable(binary, json), out),
+        }
+        out.push(b',');
+    }
+    if !record.headers.is_empty() {
+        json_cell(|json| record_json::write_headers(&record.headers, json), out);
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
+fn json_cell(write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) {
+    let mut json = Vec::new();
+    write(&mut json);
+    cell(&json, out);
+}
+
+/// Appends a text in quotes. An apostrophe keeps a spreadsheet from running the text as a formula.
+fn cell(text: &[u8], out: &mut Vec<u8>) {
+    out.push(b'"');
+    if let [b'=' | b'+' | b'-' | b'@' | b'\t' | b'\r' | b'\n', ..] = text {
+        out.push(b'\'');
+    }
+    let mut written = 0;
+    for quote in memchr::memchr_iter(b'"', text) {
+        // The quote ends this piece and begins the next, which doubles it.
+        out.extend_from_slice(&text[written..=quote]);
+        written = quote;
+    }
+    out.extend_from_slice(&text[written..]);
+    out.push(b'"');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cells_are_quoted_and_formulas_become_text() {
+        for (text, expected) in [
+            ("", r#""""#),
+            ("a,b\nc", "\"a,b\nc\""),
+            (r#""a""b""#, r#""""a""""b""""#),
+            ("1=1", r#""1=1""#),
+            ("=1", r#""'=1""#),
+            ("+1", r#""'+1""#),
+            ("-1", r#""'-1""#),
+            ("@a", r#""'@a""#),
+            ("\t=1", "\"'\t=1\""),
+            ("\r=1", "\"'\r=1\""),
+        ] {
+            let mut out = Vec::new();
+            cell(text.as_bytes(), &mut out);
+            assert_eq!(String::from_utf8_lossy(&out), expected);
+        }
+    }
+
+    #[test]
+    fn null_is_empty_and_binary_is_base64() {
+        let (value, headers) = (Some(&b"\xff"[..]), vec![(&b"h"[..], None)]);
+        let mut out = Vec::new();
+        write(&RecordView { topic: "t", partition: 1, offset: 2, timestamp: 3, key: None, value, headers }, &mut out);
+        let row = r#"1,2,1970-01-01T00:00:00.003Z,,"{""base64"":""/w==""}","[{""key"":""h"",""value"":null}]""#;
+        assert_eq!(String::from_utf8_lossy(&out), format!("{row}\r\n"));
+    }
+}

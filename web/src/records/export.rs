@@ -1,0 +1,62 @@
+//! Answers a read with all records of its range, as JSON, lines of JSON, or CSV.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{Response, StatusCode};
+use tokio::time::Instant;
+
+use super::csv;
+use super::download::attach;
+use super::reading::{Reading, Taken};
+use super::scan::Form;
+use super::slots::Slot;
+use super::tasks::{CHUNK_BYTES, Chunks, Runner};
+use crate::call::response;
+use crate::failure::Failure;
+
+/// Longest time for which found records wait for more.
+const CHUNK_TIME: Duration = Duration::from_secs(1);
+
+/// `file` is the name of an attachment, without its extension.
+pub(super) fn answer(reading: Reading, form: Form, file: Option<&str>, runner: Runner, slot: Slot) -> Response<Body> {
+    let (media_type, extension) = match form {
+        Form::Json => ("application/json", "json"),
+        Form::Lines => ("application/x-ndjson", "jsonl"),
+        Form::Csv => ("text/csv; charset=utf-8", "csv"),
+    };
+    // These formats have no place for an error. A broken connection keeps a part from passing for the whole.
+    let break_off = |failure: Failure| Err(std::io::Error::other(failure.message()));
+    let body = runner.stream(|chunks| send(reading, form, chunks, slot), break_off);
+    let mut response = response(StatusCode::OK, media_type, body);
+    if let Some(file) = file {
+        attach(&mut response, &format!("{file}.{extension}"));
+    }
+    response
+}
+
+async fn send(mut reading: Reading, form: Form, chunks: Chunks, _slot: Slot) -> Result<(), Failure> {
+    match form {
+        Form::Json => chunks.send(b"[".into()).await?,
+        Form::Lines => {}
+        Form::Csv => chunks.send(csv::HEADING.into()).await?,
+    }
+    let (mut taken, mut due) = (Taken::default(), Instant::now() + CHUNK_TIME);
+    let mut drops_comma = form == Form::Json;
+    loop {
+        let is_full = reading.take(&mut taken, u64::MAX, CHUNK_BYTES);
+        let has_ended = reading.ending().is_some();
+        if is_full || has_ended || Instant::now() >= due {
+            let mut text = std::mem::take(&mut taken).text;
+            if !text.is_empty() {
+                text.drain(..usize::from(std::mem::take(&mut drops_comma)));
+                chunks.send(text).await?;
+            }
+            due = Instant::now() + CHUNK_TIME;
+        }
+        if has_ended {
+            return if form == Form::Json { chunks.send(b"]\n".into()).await } else { Ok(()) };
+        }
+        reading.advance(due).await?;
+    }
+}

@@ -1,0 +1,263 @@
+//! Merges partitions by time, forwards or backwards, in bounded memory. It decides which offsets to read next;
+//! `windows.rs` reads them.
+//!
+//! A log can only be read forwards. So a partition is read in windows, which move in the direction of the merge:
+//!
+//! ```text
+//! backwards:  | unread                    [ window )| found | taken
+//! forwards:     taken | found |[ window )                    unread |
+//! ```
+//!
+//! Each partition has a time: that of its next found record, or else the time that reading has reached. The partition
+//! with the first time is next. If it has no found record, the merge waits for its window. Within a partition, records
+//! keep the order of their offsets, whatever their timestamps are.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+
+use super::range::Span;
+use super::scan::{Scanned, Tally};
+
+/// Maximum number of windows that are read at once.
+const OPEN_MAX: usize = 8;
+/// Size of the records in a window at which it stops growing. Then little is fetched in vain behind its end.
+const WINDOW_BYTES: u64 = 32 << 20;
+/// Largest factor by which a window is wider than the one before.
+const GROWTH: u64 = 8;
+
+pub(super) struct Merge {
+    is_backwards: bool,
+    lanes: Vec<Lane>,
+    /// The rank and the index of each lane that has records left. The first is next.
+    queue: BTreeSet<(Option<i64>, usize)>,
+    open: usize,
+    /// Memory of the found records of all lanes. It exceeds `held_bytes_max` by one record for each open window at most.
+    held_bytes: usize,
+    held_bytes_max: usize,
+}
+
+/// The state of one partition.
+struct Lane {
+    partition: i32,
+    unread: Range<i64>,
+    /// Wanted records, in the order in which they are taken.
+    found: VecDeque<Scanned>,
+    /// Timestamp at the near end of `unread`; `None` before the first record.
+    time: Option<i64>,
+    /// Whether the next record has exceeded the lane's share of the memory. It is read again when it is its turn.
+    is_next_too_large: bool,
+    /// Number of offsets in the next window.
+    width: u64,
+    window: Option<Window>,
+}
+
+/// Offsets that are being read.
+#[derive(Default)]
+struct Window {
+    offsets: Range<i64>,
+    /// Whether one record is kept, however large it is.
+    keeps_one: bool,
+    /// Wanted records in the order of the log.
+    found: VecDeque<Scanned>,
+    found_bytes: usize,
+    tally: Tally,
+    /// Timestamp of the scanned record that is farthest in the direction of the merge.
+    time: Option<i64>,
+    /// The nearest wanted record for which there was no memory, without its text. The window ends before it.
+    left_out: Option<Scanned>,
+}
+
+impl Merge {
+    /// `spans` are in ascending order of partitions. `width` is the number of offsets in each first window.
+    pub(super) fn new(spans: Vec<Span>, is_backwards: bool, width: u64, held_bytes_max: usize) -> Self {
+        let lane = |Span { partition, offsets: unread }| Lane {
+            partition,
+            unread,
+            found: VecDeque::new(),
+            time: None,
+            is_next_too_large: false,
+            width,
+            window: None,
+        };
+        let lanes: Vec<_> = spans.into_iter().map(lane).collect();
+        let queue =
+            lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank(is_backwards)?, index))).collect();
+        Self { is_backwards, lanes, queue, open: 0, held_bytes: 0, held_bytes_max }
+    }
+
+    /// Returns the next record; `None` if a window must be read first, or at the end.
+    pub(super) fn peek(&self) -> Option<&Scanned> {
+        self.lanes[self.queue.first()?.1].found.front()
+    }
+
+    /// Removes the record that [`Self::peek`] returns.
+    pub(super) fn pop(&mut self) {
+        let Some(&(_, index)) = self.queue.first() else { return };
+        let taken = self.change(index, |lane| lane.found.pop_front());
+        self.held_bytes -= taken.as_ref().map_or(0, memory);
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Returns the timestamp up to which all partitions are read.
+    pub(super) fn time(&self) -> Option<i64> {
+        self.queue.first()?.0.map(|rank| if self.is_backwards { !rank } else { rank })
+    }
+
+    /// Returns each partition with the offset that divides the taken records from the others.
+    pub(super) fn positions(&self) -> impl Iterator<Item = (i32, i64)> {
+        self.lanes.iter().map(|lane| match (lane.found.front(), self.is_backwards) {
+            (Some(next), false) => (lane.partition, next.offset),
+            (Some(next), true) => (lane.partition, next.offset + 1),
+            (None, false) => (lane.partition, lane.unread.start),
+            (None, true) => (lane.partition, lane.unread.end),
+        })
+    }
+
+    /// Opens the window that is needed soonest, and returns its partition and its first offset.
+    pub(super) fn open_window(&mut self) -> Option<(i32, i64)> {
+        if self.open >= OPEN_MAX {
+            return None;
+        }
+        let has_room = self.held_bytes <= self.held_bytes_max;
+        let (place, &(_, index)) = self.queue.iter().enumerate().find(|&(place, &(_, index))| {
+            let lane = &self.lanes[index];
+            lane.found.is_empty() && lane.window.is_none() && (place == 0 || has_room && !lane.is_next_too_large)
+        })?;
+        let lane = &mut self.lanes[index];
+        let Range { start, end } = lane.unread;
+        let width = lane.width.min(end.abs_diff(start)) as i64;
+        let offsets = if self.is_backwards { end - width..end } else { start..start + width };
+        let first = offsets.start;
+        lane.window = Some(Window { offsets, keeps_one: place == 0 && lane.is_next_too_large, ..Window::default() });
+        self.open += 1;
+        Some((lane.partition, first))
+    }
+
+    /// Adds the next records of a partition's window. `records` are offsets with a function that scans the record
+    /// there. `next_offset` is where further records would begin. If that ends the window, returns its tally.
+    pub(super) fn add<Scan: FnOnce() -> Scanned>(
+        &mut self,
+        partition: i32,
+        records: impl Iterator<Item = (i64, Scan)>,
+        next_offset: i64,
+    ) -> Option<Tally> {
+        let (index, is_backwards) = (self.index(partition), self.is_backwards);
+        let share = self.held_bytes_max / self.lanes.len();
+        let window = self.lanes[index].window.as_mut()?;
+        let is_full = |window: &Window| !is_backwards && window.left_out.is_some();
+        for (offset, scan) in records {
+            if offset >= window.offsets.end || is_full(window) {
+                break;
+            }
+            window.add(scan(), is_backwards, share);
+        }
+        if next_offset < window.offsets.end && !is_full(window) {
+            return None;
+        }
+        self.open -= 1;
+        self.held_bytes += window.found_bytes;
+        self.change(index, |lane| lane.close_window(is_backwards, share))
+    }
+
+    /// Gives up the window of a backward merge if it begins below `log_start`, where records were deleted. Returns
+    /// whether it has.
+    pub(super) fn forget_below(&mut self, partition: i32, log_start: i64) -> bool {
+        let index = self.index(partition);
+        if !self.is_backwards || self.lanes[index].window.take_if(|window| window.offsets.start < log_start).is_none() {
+            return false;
+        }
+        self.open -= 1;
+        self.change(index, |lane| lane.unread.start = log_start.min(lane.unread.end));
+        true
+    }
+
+    fn index(&self, partition: i32) -> usize {
+        self.lanes.partition_point(|lane| lane.partition < partition)
+    }
+
+    /// Changes a lane, and moves it to its new place in the queue.
+    fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut Lane) -> T) -> T {
+        let lane = &mut self.lanes[index];
+        let before = lane.rank(self.is_backwards);
+        let result = change(lane);
+        let after = lane.rank(self.is_backwards);
+        if before != after {
+            if let Some(rank) = before {
+                self.queue.remove(&(rank, index));
+            }
+            self.queue.extend(after.map(|rank| (rank, index)));
+        }
+        result
+    }
+}
+
+impl Lane {
+    /// Returns a number that is lowest for the lane that is next, and `None` if nothing is left. An unknown time comes
+    /// before all others.
+    fn rank(&self, is_backwards: bool) -> Option<Option<i64>> {
+        let time = match self.found.front() {
+            Some(next) => Some(next.timestamp),
+            None if self.unread.is_empty() => return None,
+            None => self.time,
+        };
+        Some(time.map(|time| if is_backwards { !time } else { time }))
+    }
+
+    fn close_window(&mut self, is_backwards: bool, share: usize) -> Option<Tally> {
+        let Window { mut offsets, found, found_bytes, mut tally, time, left_out, .. } = self.window.take()?;
+        match &left_out {
+            Some(record) if is_backwards => (offsets.start, tally) = (record.offset + 1, tally - record.tally),
+            Some(record) => (offsets.end, tally) = (record.offset, record.tally),
+            None => {}
+        }
+        self.time = left_out.as_ref().map(|record| record.timestamp).or(time).or(self.time);
+        self.is_next_too_large = left_out.is_some() && found.is_empty();
+        self.found = found;
+        if is_backwards {
+            self.found.make_contiguous().reverse();
+            self.unread.end = offsets.start;
+        } else {
+            self.unread.start = offsets.end;
+        }
+        // The next window is as wide as the memory and `WINDOW_BYTES` allow, if its records are like these.
+        let width = offsets.end.abs_diff(offsets.start);
+        let scaled = |room: u64, used: u64| width.saturating_mul(room).checked_div(used).unwrap_or(u64::MAX);
+        let fitting = scaled(WINDOW_BYTES, tally.bytes).min(scaled(share as u64 * 7 / 8, found_bytes as u64));
+        self.width = if self.is_next_too_large { 1 } else { fitting.min(width.saturating_mul(GROWTH)).max(1) };
+        Some(tally)
+    }
+}
+
+impl Window {
+    fn add(&mut self, mut record: Scanned, is_backwards: bool, bytes_max: usize) {
+        let before = self.tally;
+        self.tally += record.tally;
+        if self.time.is_none() || !is_backwards {
+            self.time = Some(record.timestamp);
+        }
+        if record.text.is_empty() {
+            return;
+        }
+        // From here on, it is the tally of the offsets below the cut, should this record be left out.
+        record.tally = if is_backwards { self.tally } else { before };
+        self.found_bytes += memory(&record);
+        self.found.push_back(record);
+        while self.found_bytes > bytes_max && self.found.len() > usize::from(self.keeps_one) {
+            let Some(farthest) = (if is_backwards { self.found.pop_front() } else { self.found.pop_back() }) else {
+                break;
+            };
+            self.found_bytes -= memory(&farthest);
+            self.left_out = Some(Scanned { text: Vec::new(), ..farthest });
+        }
+    }
+}
+
+fn memory(record: &Scanned) -> usize {
+    size_of::<Scanned>() + record.text.capacity()
+}

@@ -1,0 +1,215 @@
+//! One read in progress: its records, its cursor and how far it has come. It merges up to the end of the range if an
+//! order is wanted, and then follows if that is wanted.
+
+use flowstone_client::Isolation;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::cursor::Cursor;
+use super::feed::Feed;
+use super::flow::{self, Flow};
+use super::merge::Merge;
+use super::range::Span;
+use super::request::{Order, ReadRequest};
+use super::scan::{Scanned, Scanner, Tally};
+use super::slots::Slot;
+use super::topic::Topic;
+use super::windows;
+use crate::failure::Failure;
+
+/// Memory for the records that wait in a merge.
+const MERGED_BYTES_MAX: usize = 16 << 20;
+/// Largest number of offsets in the first window of a partition.
+const FIRST_WIDTH_MAX: u64 = 256;
+
+pub(super) struct Reading {
+    source: Source,
+    feed: Feed,
+    scanner: Scanner,
+    isolation: Isolation,
+    limit: u64,
+    follows: bool,
+    is_whole: bool,
+    progress: Progress,
+    /// Held until the range is read. Following with a filter does not count as a search.
+    search: Option<Slot>,
+}
+
+enum Source {
+    Merge(Merge),
+    Flow(Flow),
+}
+
+/// `ReadProgress` of the contract.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(super) struct Progress {
+    #[serde(flatten)]
+    tally: Tally,
+    total: u64,
+    matches: u64,
+    skipped: u64,
+    time: Option<i64>,
+    caught_up: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) start: Option<String>,
+}
+
+/// Why an answer has no more records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Reason {
+    End,
+    Limit,
+    Size,
+    Time,
+}
+
+/// The texts of taken records, one after the other.
+#[derive(Default)]
+pub(super) struct Taken {
+    pub(super) text: Vec<u8>,
+    pub(super) records: u64,
+}
+
+impl Reading {
+    pub(super) async fn start(
+        topic: Topic,
+        spans: Vec<Span>,
+        request: ReadRequest,
+        search: Option<Slot>,
+    ) -> Result<Self, Failure> {
+        let follows = request.follows();
+        let ReadRequest { partitions, order, cursor, isolation, limit, scanner, .. } = request;
+        let is_whole = partitions.is_empty() && cursor.is_none_or(|cursor| cursor.is_whole);
+        let total = spans.iter().map(|span| span.offsets.end.abs_diff(span.offsets.start)).sum();
+        let filled = spans.iter().filter(|span| !span.offsets.is_empty()).count() as u64;
+        let mut feed = Feed::new(topic, isolation)?;
+        let source = if order == Order::Newest || order == Order::Oldest && filled > 1 {
+            // Without a filter, twice a partition's share of the limit is mostly enough.
+            let width = if scanner.filter.is_some() { u64::MAX } else { (limit / filled.max(1)).saturating_add(4) };
+            let width = width.saturating_mul(2).min(FIRST_WIDTH_MAX);
+            Source::Merge(Merge::new(spans, order == Order::Newest, width, MERGED_BYTES_MAX))
+        } else {
+            Source::Flow(Flow::start(&mut feed, spans, follows, is_whole).await?)
+        };
+        let progress = Progress { total, ..Progress::default() };
+        let mut reading = Self { source, feed, scanner, isolation, limit, follows, is_whole, progress, search };
+        reading.note_progress();
+        Ok(reading)
+    }
+
+    /// Moves ready records to `taken`, until it has `records_max`. Returns true if it stopped because the next record
+    /// would make the text longer than `bytes_max`. The first record is always taken.
+    pub(super) fn take(&mut self, taken: &mut Taken, records_max: u64, bytes_max: usize) -> bool {
+        let mut is_full = false;
+        while taken.records < records_max && self.progress.matches < self.limit {
+            let Some(record) = self.peek() else { break };
+            is_full = taken.records > 0 && taken.text.len() + record.text.len() > bytes_max;
+            if is_full {
+                break;
+            }
+            taken.text.extend_from_slice(&record.text);
+            taken.records += 1;
+            self.progress.matches += 1;
+            match &mut self.source {
+                Source::Merge(merge) => merge.pop(),
+                Source::Flow(flow) => flow.pop(),
+            }
+        }
+        self.note_progress();
+        is_full
+    }
+
+    /// Reads a little further, unless a record is ready. Waits for the brokers until `deadline` at the latest.
+    pub(super) async fn advance(&mut self, deadline: Instant) -> Result<(), Failure> {
+        if self.peek().is_some() {
+            return Ok(());
+        }
+        match &mut self.source {
+            Source::Merge(merge) if merge.is_finished() => {
+                let spans =
+                    merge.positions().map(|(partition, offset)| Span { partition, offsets: offset..offset }).collect();
+                self.source = Source::Flow(Flow::start(&mut self.feed, spans, self.follows, self.is_whole).await?);
+            }
+            Source::Merge(merge) => {
+                self.progress.tally += windows::advance(merge, &mut self.feed, &self.scanner, deadline).await?
+            }
+            Source::Flow(flow) => self.progress.tally += flow.advance(&mut self.feed, &self.scanner, deadline).await?,
+        }
+        Ok(())
+    }
+
+    /// Passes over all but the newest `kept` records, and follows from there.
+    pub(super) async fn skip_ahead(&mut self, kept: u64) -> Result<(), Failure> {
+        let positions = self.positions();
+        let (spans, skipped) = flow::skip_ahead(&mut self.feed, &positions, self.isolation, kept).await?;
+        self.source = Source::Flow(Flow::start(&mut self.feed, spans, self.follows, self.is_whole).await?);
+        self.progress.skipped += skipped;
+        Ok(())
+    }
+
+    /// Returns why no further record will come; `None` if one may.
+    pub(super) fn ending(&self) -> Option<Reason> {
+        if self.progress.caught_up && !self.follows {
+            return Some(Reason::End);
+        }
+        (self.progress.matches == self.limit).then_some(Reason::Limit)
+    }
+
+    /// Returns whether the range is read, as it was at the start.
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.progress.caught_up
+    }
+
+    /// Returns the progress as of the last [`Self::take`].
+    pub(super) fn progress(&self) -> Progress {
+        self.progress.clone()
+    }
+
+    /// Returns the cursor behind the records that were taken.
+    pub(super) fn cursor(&self) -> String {
+        let Topic { name, id, .. } = &self.feed.topic;
+        Cursor { topic: name.clone(), topic_id: id.clone(), is_whole: self.is_whole, positions: self.positions() }
+            .to_string()
+    }
+
+    fn positions(&self) -> Vec<(i32, i64)> {
+        match &self.source {
+            Source::Merge(merge) => merge.positions().collect(),
+            Source::Flow(flow) => flow.positions().collect(),
+        }
+    }
+
+    fn peek(&self) -> Option<&Scanned> {
+        match &self.source {
+            Source::Merge(merge) => merge.peek(),
+            Source::Flow(flow) => flow.peek(),
+        }
+    }
+
+    fn note_progress(&mut self) {
+        let (time, caught_up) = match &self.source {
+            Source::Merge(merge) => (merge.time(), merge.is_finished()),
+            Source::Flow(flow) => (flow.time(), self.progress.caught_up || flow.is_caught_up()),
+        };
+        (self.progress.time, self.progress.caught_up) = (time.or(self.progress.time), caught_up);
+        self.search.take_if(|_| caught_up);
+    }
+}
+
+impl Taken {
+    /// Starts a text in which a JSON array of records follows `before`.
+    pub(super) fn after(before: &str) -> Self {
+        Self { text: before.into(), records: 0 }
+    }
+
+    /// Ends the array that follows `before`, and returns the text.
+    pub(super) fn into_array_after(mut self, before: &str) -> Vec<u8> {
+        match self.text.get_mut(before.len()) {
+            Some(comma) => *comma = b'[',
+            None => self.text.push(b'['),
+        }
+        self.text.push(b']');
+        self.text
+    }
+}

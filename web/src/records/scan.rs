@@ -1,0 +1,102 @@
+//! Tests one record against the filter, and writes it as text if the reader wants it.
+
+use std::ops::{AddAssign, Sub};
+
+use flowstone_client::RecordRef;
+use flowstone_notation::record_json::{self, Shown};
+use flowstone_notation::{Filter, RecordView, Verdict};
+use serde::Serialize;
+
+use super::csv;
+
+/// The text of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// An element of a JSON array, with a comma before it.
+    Json,
+    /// A line of JSON.
+    Lines,
+    Csv,
+}
+
+/// What has been read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Tally {
+    pub(super) searched: u64,
+    /// Size of keys, values and headers.
+    pub(super) bytes: u64,
+    pub(super) not_decoded: u64,
+}
+
+/// A record that has been tested.
+#[derive(Debug)]
+pub(super) struct Scanned {
+    pub(super) offset: i64,
+    pub(super) timestamp: i64,
+    pub(super) tally: Tally,
+    /// Empty if the reader does not want the record.
+    pub(super) text: Vec<u8>,
+}
+
+pub(super) struct Scanner {
+    pub(super) filter: Option<Filter>,
+    /// The verdict of the records that the reader wants.
+    pub(super) wanted: Verdict,
+    pub(super) form: Form,
+    pub(super) shown: Shown,
+}
+
+impl Scanner {
+    pub(super) fn scan(&self, record: RecordRef<'_>) -> Scanned {
+        let (bytes, record) = (size(record), RecordView::from(record));
+        let verdict = self.filter.as_ref().map_or(Verdict::Match, |filter| filter.test(&record));
+        let tally = Tally { searched: 1, bytes: bytes as u64, not_decoded: (verdict == Verdict::NotDecoded).into() };
+        let text = if verdict == self.wanted { self.text(&record, bytes) } else { Vec::new() };
+        Scanned { offset: record.offset, timestamp: record.timestamp, tally, text }
+    }
+
+    fn text(&self, record: &RecordView<'_>, bytes: usize) -> Vec<u8> {
+        let bytes = bytes.min(self.shown.cut_bytes.unwrap_or(usize::MAX));
+        // This has room for the names of the members and for some escapes, so that most texts are never moved.
+        let mut text = Vec::with_capacity(bytes + bytes / 4 + record.topic.len() + 192);
+        match self.form {
+            Form::Json => {
+                text.push(b',');
+                record_json::write_shown(record, self.shown, &mut text);
+            }
+            Form::Lines => {
+                record_json::write_shown(record, self.shown, &mut text);
+                text.push(b'\n');
+            }
+            Form::Csv => csv::write(record, &mut text),
+        }
+        text
+    }
+}
+
+/// Returns the size of a record's key, value and headers.
+pub(super) fn size(record: RecordRef<'_>) -> usize {
+    let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let headers: usize = record.headers().map(|(key, value)| key.len() + length(value)).sum();
+    length(record.key_bytes()) + length(record.value_bytes()) + headers
+}
+
+impl AddAssign for Tally {
+    fn add_assign(&mut self, more: Self) {
+        self.searched += more.searched;
+        self.bytes += more.bytes;
+        self.not_decoded += more.not_decoded;
+    }
+}
+
+impl Sub for Tally {
+    type Output = Self;
+
+    fn sub(self, part: Self) -> Self {
+        Self {
+            searched: self.searched - part.searched,
+            bytes: self.bytes - part.bytes,
+            not_decoded: self.not_decoded - part.not_decoded,
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Reads the windows that a merge asks for.
+
+use flowstone_client::{ErrorCode, OffsetSpec};
+use tokio::time::Instant;
+
+use super::feed::Feed;
+use super::merge::Merge;
+use super::scan::{Scanner, Tally};
+use crate::failure::Failure;
+
+/// Scans the next slice of a window, or waits for one until `deadline` at the latest.
+pub(super) async fn advance(
+    merge: &mut Merge,
+    feed: &mut Feed,
+    scanner: &Scanner,
+    deadline: Instant,
+) -> Result<Tally, Failure> {
+    while let Some((partition, offset)) = merge.open_window() {
+        feed.start(partition, offset).await?;
+    }
+    let error = match feed.next(deadline).await {
+        Ok(None) => return Ok(Tally::default()),
+        Ok(Some(slice)) => {
+            let partition = slice.partition();
+            let records = slice.records().map(|record| (record.offset(), move || scanner.scan(record)));
+            let closed = merge.add(partition, records, slice.next_offset());
+            return Ok(closed.inspect(|_| feed.stop(partition)).unwrap_or_default());
+        }
+        Err(error) => error,
+    };
+    // Retention deletes the oldest records while a long search is on its way back to them.
+    if let (ErrorCode::OffsetOutOfRange, Some(partition)) = (error.code(), error.partition()) {
+        let logs = feed.topic.look_up(&[partition], OffsetSpec::Start).await?;
+        if logs.iter().any(|log| merge.forget_below(partition, log.log_start)) {
+            feed.stop(partition);
+            return Ok(Tally::default());
+        }
+    }
+    Err(error.into())
+}
