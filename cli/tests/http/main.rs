@@ -1,3 +1,10 @@
 //! Tests the HTTP API of the program `flowstone`, against real brokers.
 
+mod admin;
+mod contract;
+mod history;
+mod permissions;
+mod port;
+mod records;
+mod relay;
 mod support;

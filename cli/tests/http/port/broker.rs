@@ -1,0 +1,107 @@
+//! One process of `flowstone broker`, with settings that `flowstone dev` does not offer.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+
+use flowstone_client::{Client, Secret, Security};
+use flowstone_test_support::until;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::Api;
+use crate::support::running::{Running, program};
+
+pub(super) const PASSWORD: &str = "grün: a long password";
+
+pub(super) struct Broker {
+    pub(super) process: Child,
+    /// The APIs at the addresses of `listen.http`.
+    pub(super) apis: Vec<Api>,
+    settings: Vec<String>,
+    folder: TempDir,
+}
+
+impl Broker {
+    /// Starts a broker with these values of `--set`.
+    pub(super) async fn start(settings: &[&str]) -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let ports = ["client", "peer", "admin", "http"].map(|name| format!("{name} = \"127.0.0.1:0\"\n")).concat();
+        std::fs::write(folder.path().join("broker.toml"), format!("[listen]\n{ports}")).expect("written");
+        let settings: Vec<String> = settings.iter().map(|setting| (*setting).to_owned()).collect();
+        let mut broker = Self { process: spawn(folder.path(), &settings), apis: Vec::new(), settings, folder };
+        broker.wait_until_ready().await;
+        broker
+    }
+
+    /// Starts a broker that enforces permissions. Its administrator is `ann`.
+    pub(super) async fn enforcing(settings: &[&str]) -> Self {
+        let broker = Self::start(settings).await;
+        let security = broker.security().await;
+        security.create_user("ann", &Secret::new(PASSWORD)).await.expect("created");
+        security.grant_role("admin", "ann").await.expect("granted");
+        Running::start(&["cluster", "config", "set", "security.access=enforce", "--server", &broker.socket()])
+            .end()
+            .ok();
+        broker
+    }
+
+    pub(super) async fn restart(&mut self) {
+        self.kill();
+        self.process = spawn(self.folder.path(), &self.settings);
+        self.wait_until_ready().await;
+    }
+
+    pub(super) fn api(&self) -> &Api {
+        &self.apis[0]
+    }
+
+    /// Returns the administration of users and ACLs, through the broker's socket.
+    pub(super) async fn security(&self) -> Security {
+        Client::connect(self.socket()).await.expect("it connects").security()
+    }
+
+    pub(super) fn log(&self) -> String {
+        std::fs::read_to_string(log_in(self.folder.path())).expect("the log")
+    }
+
+    fn socket(&self) -> String {
+        format!("unix:{}", self.folder.path().join("data/admin.sock").display())
+    }
+
+    async fn wait_until_ready(&mut self) {
+        let addresses = until("the broker to be ready", async || {
+            assert!(self.process.try_wait().expect("our child").is_none(), "the broker has ended");
+            let log = self.log();
+            let mut events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            events.find_map(|event| Some(event.get("fields").unwrap_or(&event)["http"].as_str()?.to_owned()))
+        });
+        self.apis = addresses.await.trim_matches(['[', ']']).split(", ").map(Api::at).collect();
+    }
+
+    fn kill(&mut self) {
+        // These calls have no effect if the process has ended.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+impl Drop for Broker {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("the broker logged:\n{}", self.log());
+        }
+        self.kill();
+    }
+}
+
+fn spawn(folder: &Path, settings: &[String]) -> Child {
+    let mut command = program();
+    command.current_dir(folder).env("NO_PROXY", "*").args(["broker", "--config", "broker.toml"]);
+    command.args(settings.iter().flat_map(|setting| ["--set", setting]));
+    let log = std::fs::File::create(log_in(folder)).expect("a file");
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("it starts")
+}
+
+fn log_in(folder: &Path) -> PathBuf {
+    folder.join("log")
+}
