@@ -7,7 +7,7 @@ use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::node::Node;
 use flowstone_protocol::{Error, ErrorCode, pb};
-use flowstone_storage::{DataDir, feature_level};
+use flowstone_storage::{DataDir, DataDirError, feature_level};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
@@ -78,7 +78,12 @@ impl Recorder {
 
     fn load(&self, data_dir: &DataDir) {
         let bytes_max = self.node.config.history.bytes;
-        let loaded = data_dir.history().map_err(|error| error.to_string()).and_then(|body| match body {
+        let stored = data_dir.history().map_err(|error| match error {
+            // The whole message advises a restore, which charts are not worth.
+            DataDirError::Damaged { detail, .. } => detail.to_owned(),
+            error => error.to_string(),
+        });
+        let loaded = stored.and_then(|body| match body {
             Some(body) => file::decode(&body, bytes_max).ok_or_else(|| "its content is malformed".to_owned()),
             None => Ok(Store::new(bytes_max)),
         });

@@ -10,6 +10,7 @@ mod bad_input;
 mod compaction;
 mod damage;
 mod groups;
+mod history;
 mod hostile;
 mod http;
 mod http2;

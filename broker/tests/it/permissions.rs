@@ -103,6 +103,11 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
             &[(Describe, Group), (Describe, Topic)],
         ),
         filtered("Groups/ListGroups", (), &[(Describe, Group)]),
+        filtered(
+            "Groups/ListGroups",
+            message!(ListGroupsRequest, topic: NAME),
+            &[(Describe, Group), (Describe, Topic)],
+        ),
         case("Groups/DescribeGroup", message!(DescribeGroupRequest, group: NAME), &[(Describe, Group)]),
         case("Groups/DeleteGroup", message!(DeleteGroupRequest, group: "missing"), &[(Delete, Group)]),
         case(
@@ -143,10 +148,14 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
 fn admin_cases() -> Vec<Case> {
     let set = vec![message!(ConfigEntry, key: "retention.ms", value: "1d")];
     let described = || message!(DescribeTopicRequest, name: NAME);
+    let history = |scope: pb::HistoryScope| message!(ReadHistoryRequest, scope: scope, names: [NAME.to_owned()]);
     let mut cases = vec![
         case("Auth/WhoAmI", (), &[]),
         case("Admin/CreateTopic", message!(CreateTopicRequest, name: "new", validate_only: true), &[(Create, Topic)]),
         filtered("Admin/ListTopics", (), &[(Describe, Topic)]),
+        filtered("Admin/ListPartitions", (), &[(Describe, Topic)]),
+        case("Admin/ReadHistory", history(pb::HistoryScope::Topics), &[(Describe, Topic)]),
+        case("Admin/ReadHistory", history(pb::HistoryScope::Groups), &[(Describe, Group)]),
         case("Admin/DescribeTopic", described(), &[(Describe, Topic)]),
         Case {
             hides: Some("retention.ms"),
@@ -173,6 +182,7 @@ fn admin_cases() -> Vec<Case> {
                 "Admin/DescribeCluster",
                 "Admin/ClusterHealth",
                 "Admin/ListMoves",
+                "Admin/ReadHistory",
                 "Security/ListPrincipals",
                 "Security/ListAcls",
                 "Security/TestAccess",

@@ -112,6 +112,10 @@ async fn traffic_and_errors_are_counted_in_the_metrics_of_both_protocols() {
         &format!(r#"flowstone_received_bytes_total{{api="Produce"}} {}"#, batch.len()),
         &format!(r#"flowstone_sent_bytes_total{{api="Fetch"}} {}"#, batch.len()),
         r#"flowstone_request_errors_total{api="Fetch",code="OFFSET_OUT_OF_RANGE"} 1"#,
+        r#"flowstone_topic_records_in_total{topic="orders"} 1.0"#,
+        r#"flowstone_topic_records_out_total{topic="orders"} 1.0"#,
+        &format!(r#"flowstone_topic_in_bytes_total{{topic="orders"}} {}.0"#, batch.len()),
+        &format!(r#"flowstone_user_out_bytes_total{{user="User:ANONYMOUS"}} {}.0"#, batch.len()),
     ] {
         assert!(metrics.lines().any(|found| found == line), "{line} is not in\n{metrics}");
     }

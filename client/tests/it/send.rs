@@ -168,6 +168,12 @@ fn groups_and_transactions(admin: Admin) {
         let described = admin.describe_group(&name).await?;
         admin.group_lag(&name).await?;
         admin.lag_of(&described).await?;
+        admin.known_lag_of(&described, Duration::ZERO).await;
+        admin.survey_groups(Some(&name)).await?;
+        admin.survey_topics(true).await?;
+        admin.survey_transactions(None).await?;
+        admin.read_history(flowstone_client::HistoryOf::Cluster, flowstone_client::HistorySpan::Hour).await?;
+        admin.plan_reset(&name, flowstone_client::ResetTo::End, &[], &[]).await?;
         admin.reset_offsets(&name, &[Position::new("t", 0, 1)], true).await?;
         admin.delete_group(&name).await?;
         admin.list_transactions(None).await?;
