@@ -43,7 +43,7 @@ impl Sampler {
         Sample { broker: [total(0), total(1), total(2), total(3), p99, lag_seconds], topics, groups }
     }
 
-    /// Returns the rates of the topics that this broker has served, and zeros for the others in which it leads a partition.
+    /// Returns the rates of the topics that this broker has served, and zeros for the other topics that it leads.
     fn topics(&mut self, node: &Node, seconds: f32) -> Vec<(Arc<str>, Values)> {
         let led = node.replicas.open().into_iter().filter(|partition| partition.replica.status().is_ready());
         let mut rates: HashMap<Arc<str>, Values> = led.map(|it| (Arc::clone(&it.topic), Values::default())).collect();

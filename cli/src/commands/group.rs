@@ -448,7 +448,7 @@ pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
     }
 }
 
-/// Prints the groups that `arguments` select. If a coordinator does not answer, prints the other groups, and then fails.
+/// Prints the groups that `arguments` select. If a coordinator does not answer, prints the others, and then fails.
 async fn list(admin: &Admin, arguments: &[String], format: Format) -> Outcome {
     let (groups, missing) = match admin.list_groups().await {
         Ok(groups) => (groups, None),

@@ -80,8 +80,8 @@ pub struct BrokerStart {
 }
 
 impl Admin {
-    /// Returns figures that the brokers have measured. Asks each broker once, and combines the answers that arrive within
-    /// 3 s: rates are added up, and of other series the largest value counts.
+    /// Returns figures that the brokers have measured. Asks each broker once, and combines the answers that arrive
+    /// within 3 s: rates are added up, and of other series the largest value counts.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` without `describe` on the cluster, or on a named topic or group; `INVALID_REQUEST` for too

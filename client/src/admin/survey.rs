@@ -31,9 +31,9 @@ pub struct Gathered<T> {
 type Calls<'a, T> = FuturesUnordered<BoxFuture<'a, (i32, Result<T>)>>;
 
 impl Admin {
-    /// Returns all topics with their partitions, sorted by name, but without their [configs](TopicDescription::configs).
-    /// One broker collects the figures from the others, so the call works without a controller. A partition whose leader
-    /// does not answer has an [error](super::PartitionDescription::error).
+    /// Returns all topics with their partitions, sorted by name, without their [configs](TopicDescription::configs).
+    /// One broker collects the figures from the others, so the call works without a controller. A partition whose
+    /// leader does not answer has an [error](super::PartitionDescription::error).
     ///
     /// # Errors
     /// `UNSUPPORTED` from a broker of a release without this call.

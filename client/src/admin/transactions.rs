@@ -97,8 +97,8 @@ impl Admin {
         })
     }
 
-    /// Like [`list_transactions`](Self::list_transactions), but asks each broker only once, and returns the ids of those
-    /// that answer within 3 s.
+    /// Like [`list_transactions`](Self::list_transactions), but asks each broker only once, and returns the ids of
+    /// those that answer within 3 s.
     ///
     /// # Errors
     /// The error of a broker, if none has answered.

@@ -80,7 +80,7 @@ impl UserMetrics {
         Arc::clone(users.get(principal).map_or(&self.others, |user| &user.counters))
     }
 
-    /// Returns the users with counters of their own, sorted by principal, and the sum of all others. Removes idle users.
+    /// Returns the users with counters of their own, sorted by principal, and the sum of the rest. Drops idle users.
     pub(crate) fn series(&self, now: Instant) -> (Vec<(Arc<str>, UserTraffic)>, UserTraffic) {
         let mut series = Vec::new();
         self.users.lock().retain(|principal, user| {

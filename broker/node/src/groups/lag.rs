@@ -48,8 +48,8 @@ const AGAIN: Duration = Duration::from_secs(10);
 /// Pause before end offsets are requested again from a broker whose release does not support the call.
 const AGAIN_UNSUPPORTED: Duration = Duration::from_secs(600);
 
-/// Value at which [`LagEntry::offsets_read`] begins again at 0. Clients may commit any offset, and the sum of all entries
-/// must not overflow.
+/// Value at which [`LagEntry::offsets_read`] begins again at 0. Clients may commit any offset, and the sum of all
+/// entries must not overflow.
 const OFFSETS_READ_END: u64 = u64::MAX / PLACES_MAX as u64;
 
 /// A partition that a consumer group reads, with the group's position and its lag.

@@ -40,8 +40,8 @@ impl ShownLag {
         found.ok().map(|at| &self.topics[at])
     }
 
-    /// Returns the age of the first unread batch of `row`: zero if nothing is unread, `None` if it is unknown. The age is
-    /// that at the time of the computation, because the group may have read the batch since.
+    /// Returns the age of the first unread batch of `row`: zero if nothing is unread, `None` if it is unknown. The age
+    /// is that at the time of the computation, because the group may have read the batch since.
     pub fn age(&self, row: &TopicLag) -> Option<Duration> {
         if row.records? == 0 {
             return Some(Duration::ZERO);

@@ -14,8 +14,8 @@ const BATCHES_MAX: usize = 32;
 /// many aborted batches, returns the timestamp of the last one. Returns `None` if the batch has no timestamp, or cannot
 /// be read.
 ///
-/// The segment's index would need no read, but has only the newest timestamp up to each batch. One record from the future
-/// would then hide the lag in the rest of the segment.
+/// The segment's index would need no read, but has only the newest timestamp up to each batch. One record from the
+/// future would then hide the lag in the rest of the segment.
 pub(crate) async fn first_timestamp(node: &Node, partition: &OpenPartition, mut from: Offset) -> Option<Timestamp> {
     let _turn = node.groups.batch_reads.0.acquire().await;
     let mut found = None;

@@ -28,7 +28,7 @@ pub struct PartitionLag {
     /// Number of records from the committed offset to the end of the partition, excluding control records. If no offset
     /// is committed, all records count.
     pub lag: u64,
-    /// Age of the first unread batch in whole seconds, by its timestamp and this machine's clock; 0 if nothing is unread.
+    /// Age of the first unread batch in seconds, by its timestamp and this machine's clock; 0 if nothing is unread.
     /// `None` if the batch has no timestamp or cannot be read, or if the leader is too old to report it.
     pub lag_seconds: Option<u64>,
     /// Whether the group still subscribes to this topic; always `true` for a group without members. If `false`, the
@@ -83,7 +83,7 @@ impl Admin {
         })
     }
 
-    /// Returns the partitions that have a committed offset or are assigned to a member, sorted. Leaves out deleted topics.
+    /// Returns the partitions that have a committed offset or a member, sorted. Leaves out deleted topics.
     async fn read_partitions<'a>(&self, described: &'a GroupDescription) -> Vec<Committed<'a>> {
         let targets = described.members.iter().flat_map(|member| &member.target);
         let mut positions: BTreeMap<_, _> = targets.map(|it| ((it.topic.as_str(), it.partition), None)).collect();

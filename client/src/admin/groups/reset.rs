@@ -117,8 +117,8 @@ impl Admin {
 
     /// Sets the field `records` of each change.
     async fn count_records(&self, changes: &mut [OffsetChange]) -> Result<()> {
-        // A leader counts from an offset to the end, which may move between two counts. With the later offset first, the
-        // difference is never too small. It is also at most the difference of the offsets, which is usually exact.
+        // A leader counts from an offset to the end, which may move between two counts. With the later offset first,
+        // the difference is never too small. It is also at most that of the offsets, which is usually exact.
         let mut queries = Vec::new();
         for change in &*changes {
             let from = change.from.unwrap_or(0);

@@ -21,8 +21,8 @@ pub struct Progress {
     pub offsets: Vec<Fetched>,
 }
 
-/// Returns the progress of each group, by name. With a `topic`, returns only the groups that read it. The lag is that of
-/// the last computation, so no other broker is asked.
+/// Returns the progress of each group, by name. With a `topic`, returns only the groups that read it. The lag is that
+/// of the last computation, so no other broker is asked.
 pub fn progress(node: &Node, caller: &Caller, topic: Option<&str>) -> HashMap<Arc<str>, Progress> {
     let lag = node.groups.lag();
     let visible_name = |id: TopicId| {
