@@ -19,7 +19,7 @@ impl Cookie {
         Self { name: format!("__Host-flowstone-{cluster}"), same_site: "Strict" }
     }
 
-    /// Returns the cookie that holds an unfinished OIDC login. The browser must send it when it comes from the provider.
+    /// Returns the cookie of an unfinished OIDC login. The browser must send it when it comes from the provider.
     pub(super) fn oidc(cluster: ClusterId) -> Self {
         Self { name: format!("__Host-flowstone-oidc-{cluster}"), same_site: "Lax" }
     }

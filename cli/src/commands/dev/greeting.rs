@@ -145,9 +145,9 @@ impl Shown for Ready<'_> {
         }
         format!(
             "flowstone {VERSION} is ready after {took} ms{count}\n{table}\
-             \n  console     {consoles}\
              \n  clients     {clients}\
              \n  Kafka       {kafka}{listening}\
+             \n  console     {consoles}\
              \n  data        {data} ({kept}){login}\n\
              \nTry, in another terminal:\n\
              \n  {binary} topic create greetings{server}\

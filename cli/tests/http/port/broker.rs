@@ -73,7 +73,7 @@ impl Broker {
             assert!(self.process.try_wait().expect("our child").is_none(), "the broker has ended");
             let log = self.log();
             let mut events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-            events.find_map(|event| Some(event.get("fields").unwrap_or(&event)["http"].as_str()?.to_owned()))
+            events.find_map(|event| Some(event["http"].as_str()?.to_owned()))
         });
         self.apis = addresses.await.trim_matches(['[', ']']).split(", ").map(Api::at).collect();
     }
