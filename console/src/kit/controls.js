@@ -84,7 +84,7 @@ function place(panel) {
   Object.assign(panel.style, { left: `${Math.max(8, left)}px`, top: `${Math.max(8, top)}px` });
 }
 
-/** @type {number | undefined} */
+/** @type {{ page: Page, name: string, text: string, timer: number } | undefined} What is typed, but not yet in the query. */
 let typing;
 
 /**
@@ -96,16 +96,19 @@ let typing;
 export function filterBox(page, { name = 'match', label = 'Filter', placeholder, onEnter = false } = {}) {
   /** @param {Event} event @param {number} delay */
   const apply = (event, delay) => {
-    const input = /** @type {HTMLInputElement} */ (event.target);
-    const set = () => page.set({ [name]: input.value, [`${name.replace(/match$/, '')}cursor`]: null }, { push: onEnter });
-    clearTimeout(typing);
-    if (delay) typing = setTimeout(set, delay);
+    const text = valueOf(event);
+    const set = () => {
+      typing = undefined;
+      page.set({ [name]: text, [`${name.replace(/match$/, '')}cursor`]: null }, { push: onEnter });
+    };
+    clearTimeout(typing?.timer);
+    if (delay) typing = { page, name, text, timer: setTimeout(set, delay) };
     else set();
   };
   return h('label.field', h('span.dim', label), h('input', {
     'data-filter': true,
     'aria-label': label,
-    value: page.get(name),
+    value: typing?.page === page && typing.name === name ? typing.text : page.get(name),
     placeholder,
     spellcheck: false,
     autocomplete: 'off',

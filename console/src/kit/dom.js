@@ -168,7 +168,8 @@ function update(drawn, view) {
   }
   drawChildren(drawn, view.children);
   // After the children, because a select takes only the value of one of its options.
-  if (isField && old.props.value !== props.value) element.value = String(props.value ?? '');
+  const text = String(props.value ?? '');
+  if (isField && old.props.value !== props.value && element.value !== text) element.value = text;
   if (old.props.checked !== props.checked) element.checked = Boolean(props.checked);
 }
 

@@ -38,7 +38,8 @@ export class Page {
 
   /** Changes the query. With `push`, the browser's Back undoes the change. @param {Changes} changes */
   set(changes, { push = false } = {}) {
-    if (this.signal.aborted) return;
+    // After Back or a link, the address changes before `hashchange` ends this page. It must not be overwritten.
+    if (this.signal.aborted || !this.follow(location.hash)) return;
     const link = this.href(changes);
     history[push ? 'pushState' : 'replaceState'](null, '', link);
     this.follow(link);

@@ -22,11 +22,12 @@ import { sentence } from './text.js';
 export function loaded({ data, error, at }, view, { need } = {}) {
   if (error instanceof ApiError && error.status === 403) return denied(need, error);
   if (data === undefined) return error ? failure(error) : loading();
-  const missing = /** @type {{ missing?: string[] } | null} */ (data)?.missing ?? [];
+  const { missing = [], items } = /** @type {{ missing?: string[], items?: unknown[] } | null} */ (data) ?? {};
   return [
     error && failure(error, `These data were loaded ${ago(at)}.`),
     missing.length > 0 && h('p.notice.is-warn', flag('warn'), h('span', h('b', 'Incomplete. '), missing.map(sentence).join(' '))),
-    view(data),
+    // An empty list would claim that nothing exists.
+    !(missing.length > 0 && items?.length === 0) && view(data),
   ];
 }
 
