@@ -92,6 +92,7 @@ impl Listed for Acl {
 }
 
 pub(super) async fn list(call: Call) -> Answer {
+    call.has_no_empty(&["principal", "topic", "group"])?;
     let (listing, query) = (Listing::of::<Acl>(&call.query)?, &call.query);
     let only = query.text("principal")?.map(principal);
     let named = [query.text("topic")?.map(Resource::topic), query.text("group")?.map(Resource::group)];
@@ -127,6 +128,7 @@ pub(super) async fn remove(call: Call) -> Answer {
 }
 
 pub(super) async fn test(call: Call) -> Answer {
+    call.has_no_empty(&["principal", "member_of"])?;
     let query = &call.query;
     let needed = |name| query.text(name)?.ok_or_else(|| Failure::invalid(format!("give the parameter `{name}`")));
     let operation = operation(needed("operation")?)?;

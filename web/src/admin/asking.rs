@@ -27,6 +27,14 @@ impl Call {
         self.query.flag("dry_run")
     }
 
+    /// Refuses an empty value of these parameters, such as a script's variable that was not set.
+    pub(super) fn has_no_empty(&self, parameters: &[&str]) -> Result<(), Failure> {
+        match parameters.iter().find(|name| self.query.all(name).any(str::is_empty)) {
+            Some(name) => Err(Failure::invalid(format!("the parameter `{name}` is empty; give a name"))),
+            None => Ok(()),
+        }
+    }
+
     /// Refuses a body other than `{}`. Whoever writes `dry_run` there must not get the change.
     pub(super) async fn has_no_body(&self) -> Result<(), Failure> {
         match self.json::<Map<String, Value>>().await?.keys().next() {
@@ -50,7 +58,7 @@ impl Call {
     }
 }
 
-/// Waits for a call that changes nothing, for [`READ_MAX`] at most. A timeout invites the caller to repeat it.
+/// Waits for a call of a `GET` route, for [`READ_MAX`] at most. A timeout invites the caller to repeat it.
 pub(super) async fn read<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
     let failure = match tokio::time::timeout(READ_MAX, call).await {
         Ok(Err(error)) if error.code() == ErrorCode::TimedOut => error.into(),

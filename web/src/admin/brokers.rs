@@ -6,7 +6,7 @@ use http::StatusCode;
 use serde::Deserialize;
 
 use super::answers::{done, plan};
-use super::asking::{Id, read};
+use super::asking::Id;
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Answer;
@@ -21,7 +21,7 @@ struct Replacement {
 async fn named(call: &Call) -> Result<(Admin, i32), Failure> {
     let (admin, Id(broker)) = (call.admin()?, call.parsed("broker")?);
     call.needs(Operation::Alter, &Resource::Cluster)?;
-    if read(admin.describe_cluster()).await?.brokers.iter().all(|known| known.id != broker) {
+    if admin.describe_cluster().await?.brokers.iter().all(|known| known.id != broker) {
         let message = format!("the cluster has no broker {broker}; `flowstone broker list` shows its brokers");
         return Err(Failure::new(ErrorCode::InvalidRequest, message).with_status(StatusCode::NOT_FOUND));
     }

@@ -45,9 +45,7 @@ impl Listed for GroupSummary {
 
 pub(super) async fn list(call: Call) -> Answer {
     let (listing, topic) = (Listing::of::<GroupSummary>(&call.query)?, call.query.text("topic")?);
-    if topic == Some("") {
-        return Err(Failure::invalid("`topic` is empty; name a topic, or leave it out"));
-    }
+    call.has_no_empty(&["topic"])?;
     let has_members: Option<bool> = call.query.get("members")?;
     let mut groups = read(call.admin()?.survey_groups(topic)).await?;
     groups.items.retain(|group| has_members.is_none_or(|wanted| wanted == (group.members > 0)));
@@ -112,7 +110,7 @@ pub(super) async fn delete(call: Call) -> Answer {
     let (admin, group, dry_run) = (call.admin()?, call.name("group"), call.is_dry_run()?);
     call.needs(Operation::Delete, &Resource::group(group))?;
     if dry_run {
-        let members = read(admin.describe_group(group)).await?.members;
+        let members = admin.describe_group(group).await?.members;
         if !members.is_empty() {
             return Err(has_members(group, &members));
         }

@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use crate::route::Answer;
 
 pub(super) async fn read(call: Call) -> Answer {
+    call.has_no_empty(&["topic", "group"])?;
     let span = match call.query.text("span")? {
         Some("latest") => HistorySpan::Latest,
         Some("hour") | None => HistorySpan::Hour,

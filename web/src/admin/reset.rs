@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::answers::ok;
-use super::asking::{Id, given, not_empty, read};
+use super::asking::{Id, given, not_empty};
 use super::groups::naming_members;
 use crate::call::Call;
 use crate::failure::Failure;
@@ -62,17 +62,17 @@ async fn plan_and_reset(call: &Call) -> Answer {
     for topic in BTreeSet::from_iter(reset.topics.iter().flatten().chain(exact_topics)) {
         call.needs(Operation::Read, &Resource::topic(topic))?;
     }
-    let (committed, members) = match read(admin.describe_group(group)).await {
+    let (committed, members) = match admin.describe_group(group).await {
         Ok(described) => (described.offsets, described.members),
         // A reset creates the group.
-        Err(failure) if failure.code() == ErrorCode::UnknownGroup => (Vec::new(), Vec::new()),
-        Err(failure) => return Err(failure),
+        Err(error) if error.code() == ErrorCode::UnknownGroup => (Vec::new(), Vec::new()),
+        Err(error) => return Err(error.into()),
     };
     let items = match reset {
         Reset { to: None, topics: None, partitions: None, offsets: Some(offsets) } => exactly(&offsets, &committed)?,
         Reset { to: Some(to), topics, partitions, offsets: None } => {
             let partitions: Vec<_> = partitions.into_iter().flatten().map(|partition| partition.0).collect();
-            let planned = read(admin.plan_reset(group, target(&to)?, &topics.unwrap_or_default(), &partitions)).await?;
+            let planned = admin.plan_reset(group, target(&to)?, &topics.unwrap_or_default(), &partitions).await?;
             let mut items = Vec::new();
             for it in planned {
                 let records = Some(it.records);

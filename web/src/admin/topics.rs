@@ -86,7 +86,7 @@ pub(super) async fn delete(call: Call) -> Answer {
     call.has_no_body().await?;
     let (admin, name, dry_run) = (call.admin()?, call.name("topic"), call.is_dry_run()?);
     call.needs(Operation::Delete, &Resource::topic(name))?;
-    let partitions = read(admin.describe_topic(name)).await?.partitions;
+    let partitions = admin.describe_topic(name).await?.partitions;
     if !dry_run {
         admin.delete_topic(name).await?;
     }

@@ -50,7 +50,7 @@ pub(super) async fn abort(call: Call) -> Answer {
     let (admin, id, dry_run) = (call.admin()?, call.name("transaction"), call.is_dry_run()?);
     call.needs(Operation::Alter, &Resource::Cluster)?;
     if dry_run {
-        let state = read(admin.describe_transaction(id)).await?.summary.state;
+        let state = admin.describe_transaction(id).await?.summary.state;
         if !matches!(state, TransactionState::Ongoing | TransactionState::PrepareAbort) {
             let message = format!("no transaction of `{id}` is open, so there is nothing to abort");
             return Err(Failure::new(ErrorCode::InvalidTransactionState, message));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::answers::ok;
-use super::asking::{Id, given, not_empty, read};
+use super::asking::{Id, given, not_empty};
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Answer;
@@ -58,7 +58,7 @@ pub(super) async fn trim(call: Call) -> Answer {
 
     // Every partition is checked before the first loses a record.
     let mut items = Vec::new();
-    for (found, until) in read(admin.list_offsets(&queries)).await?.into_iter().zip(ends.values()) {
+    for (found, until) in admin.list_offsets(&queries).await?.into_iter().zip(ends.values()) {
         let (partition, from, end) = (found.partition, found.log_start, found.high_watermark);
         let to = if let Until::Offset(offset) = until { *offset } else { found.offset };
         if to > end {
@@ -94,7 +94,7 @@ async fn ends_by_partition(call: &Call, trim: Trim) -> Result<BTreeMap<i32, Unti
                 Some(partitions) => partitions,
                 // The client's cache may not have partitions that were just added.
                 None => {
-                    let topic = read(call.admin()?.describe_topic(call.name("topic"))).await?;
+                    let topic = call.admin()?.describe_topic(call.name("topic")).await?;
                     topic.partitions.iter().map(|it| Id(it.partition)).collect()
                 }
             };

@@ -58,7 +58,11 @@ impl Api {
         let (head, body) = self.begin(method, path, body.into()).await.into_parts();
         let body = soon("the body", body.collect()).await.expect("a whole body").to_bytes();
         let (method, path) = (method.to_owned(), path.to_owned());
-        Answer { method, path, status: head.status.as_u16(), headers: head.headers, body }
+        let answer = Answer { method, path, status: head.status.as_u16(), headers: head.headers, body };
+        if let Err(why) = super::contract::check(&answer) {
+            panic!("the answer does not fit web/openapi.json: {why}\n{answer:?}");
+        }
+        answer
     }
 
     /// Opens a stream of server-sent events, and checks that it begins.

@@ -1,0 +1,128 @@
+//! Brokers, moves, the cluster's settings, and reads while brokers are down.
+
+use std::time::Duration;
+
+use flowstone_test_support::within;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::{column, filled_topic, once};
+use crate::support::{Api, Cluster};
+
+async fn move_to(api: &Api, topic: &str, brokers: &[u32]) {
+    let is_there = |topic: &Value| {
+        topic["partitions"][0]["in_sync"] == json!(brokers) && topic["partitions"][0]["leaving"] == json!([])
+    };
+    let path = format!("topics/{topic}");
+    if api.get(&path).await.ok()["partitions"][0]["replicas"] != json!(brokers) {
+        let started = api.post("moves", json!({"topic": topic, "partition": 0, "brokers": brokers})).await.ok();
+        assert_eq!(started["moves"][0]["to"], json!(brokers));
+    }
+    once(api, &path, is_there).await;
+}
+
+#[tokio::test]
+async fn leader_and_replicas_move() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let topic = filled_topic(&api, 1, 1).await;
+    let map = format!("cluster/replicas?match={topic}&topic={topic}");
+    let before = once(&api, &map, |map| map["items"][0]["under_replicated"] == 0).await;
+    assert_eq!((&before["by"], &before["brokers"]), (&json!("partition"), &json!([1, 2, 3])));
+    let to = before["items"][0]["cells"][0]["leader"].as_u64().expect("a leader") % 3 + 1;
+    assert_eq!(api.post("leaders", json!({"topic": topic, "partition": 0, "to": to})).await.ok()["leader"], to);
+
+    let planned = api.post("moves?dry_run=true", json!({"topic": topic, "partition": 0, "brokers": [2]})).await.ok();
+    assert_eq!(planned["moves"][0]["from"], before["items"][0]["cells"][0]["replicas"]);
+    api.delete(&format!("moves/{topic}/0")).await.fails(400, "move");
+    move_to(&api, &topic, &[2]).await;
+    let shares = json!([{"broker": 2, "replicas": 1, "leaders": 1, "behind": 0}]);
+    assert_eq!(api.get(&map).await.ok()["items"][0]["brokers"], shares);
+    assert_eq!(api.get(&format!("{map}&broker=3")).await.ok()["total"], 0);
+}
+
+#[tokio::test]
+async fn setting_of_the_cluster_reaches_topics_and_a_large_map_is_by_topic() {
+    let cluster = Cluster::start(&[]);
+    let api = cluster.api(1);
+    let change = json!({"set": {"topic.retention.ms": "1h", "num.partitions": "500"}});
+    let changed =
+        |of: &Value| of["configs"].as_array().expect("a list").iter().filter(|it| it["source"] == "cluster").count();
+    assert_eq!(changed(&api.send_json("PATCH", "cluster/config?dry_run=true", change.clone()).await.ok()), 2);
+    let unchanged = api.get("cluster/config").await.ok();
+    assert!(changed(&unchanged) == 0 && unchanged.to_string().contains("num.partitions"), "{unchanged}");
+    api.send_json("PATCH", "cluster/config", change).await.ok();
+    assert_eq!(changed(&api.post("topics", json!({"name": "wide"})).await.ok()), 1);
+    assert_eq!(api.get("cluster/replicas").await.ok()["by"], "partition");
+
+    api.post("topics", json!({"name": "one", "partitions": 1})).await.ok();
+    let map = api.get("cluster/replicas").await.ok();
+    assert_eq!((&map["by"], &map["partitions"]), (&json!("topic"), &json!(501)));
+    assert_eq!(column(&map["items"], "cells"), json!([null, null]));
+    assert_eq!(api.get("cluster/replicas?match=one").await.ok()["by"], "partition");
+}
+
+/// One cluster serves all of this, because each step waits for seconds.
+#[tokio::test]
+async fn broker_is_drained_and_replaced_and_reads_outlive_the_controller() {
+    let cluster = Cluster::start(&["-n", "4"]);
+    let api = cluster.api(1);
+    let topic = filled_topic(&api, 1, 2).await;
+    api.post("groups/behind/reset", json!({"to": "1", "topics": [topic]})).await.ok();
+    move_to(&api, &topic, &[2, 3, 4]).await;
+    drain_and_undo(&api).await;
+    move_to(&api, &topic, &[2, 3, 1]).await;
+
+    cluster.signal(3, Signal::KILL);
+    let health = once(&api, "cluster/health", |health| health["brokers"][2]["state"] == "dead").await;
+    assert_eq!((&health["healthy"], &health["causes"][0]["broker"]), (&json!(false), &json!(3)));
+    api.post("topics", json!({"name": "a-healthy", "replication_factor": 1})).await.ok();
+    let map = api.get("cluster/replicas?sort=-problems").await.ok();
+    assert_eq!(column(&map["items"], "under_replicated"), json!([1, 0]));
+    assert_eq!(column(&map["items"][0]["brokers"], "behind"), json!([0, 0, 1]));
+    assert!(api.get("history").await.ok()["missing"].to_string().contains("broker 3"));
+
+    let planned = api.post("brokers/3/replace?dry_run=true", json!({"with": 4})).await.ok();
+    api.delete("brokers/3").await.fails(400, "replicas");
+    assert_eq!(
+        column(&api.post("brokers/3/replace", json!({"with": 4})).await.ok()["moves"], "to"),
+        column(&planned["moves"], "to")
+    );
+    once(&api, "moves", |moves| moves["total"] == 0 && moves["missing"] == json!([])).await;
+    api.delete("brokers/3?dry_run=true").await.ok();
+    api.delete("brokers/3").await.ok();
+    once(&api, "brokers", |brokers| column(&brokers["items"], "id") == json!([1, 2, 4])).await;
+
+    cluster.signal(2, Signal::KILL);
+    cluster.signal(4, Signal::KILL);
+    read_without_a_controller(&api).await;
+}
+
+async fn drain_and_undo(api: &Api) {
+    let planned = api.post("brokers/4/drain?dry_run=true", json!({})).await.ok();
+    assert!(planned["moves"].as_array().is_some_and(|moves| !moves.is_empty()), "{planned}");
+    assert_eq!(api.get("brokers").await.ok()["items"][3]["draining"], false);
+    api.post("brokers/4/drain", json!({})).await.ok();
+    once(api, "brokers", |brokers| brokers["items"][3]["draining"] == true && brokers["items"][3]["replicas"] == 0)
+        .await;
+    api.delete("brokers/4/drain").await.ok();
+    assert_eq!(api.get("brokers").await.ok()["items"][3]["draining"], false);
+    let spread = api.post("cluster/rebalance?dry_run=true", json!({})).await.ok();
+    assert!(spread["moves"].as_array().is_some_and(|moves| !moves.is_empty()), "{spread}");
+    assert_eq!(api.post("cluster/rebalance?dry_run=true&leaders_only=true", json!({})).await.ok()["moves"], json!([]));
+}
+
+async fn read_without_a_controller(api: &Api) {
+    once(api, "cluster", |cluster| cluster["controller"].is_null()).await;
+    let get = async |path| within(Duration::from_secs(10), path, api.get(path)).await.ok();
+    for path in ["topics", "groups", "brokers", "moves", "cluster/health", "cluster/replicas", "history", "denials"] {
+        assert_ne!(get(path).await["missing"], json!([]), "{path}");
+    }
+    for path in ["users", "roles", "acls", "quotas", "cluster/config", "transactions"] {
+        get(path).await;
+    }
+    assert_eq!(get("topics?match=managed").await["items"][0]["leaderless"], 1);
+    let health = get("cluster/health").await;
+    assert_eq!(column(&health["brokers"], "state"), json!(["unknown", "unknown", "unknown"]));
+    assert!(health["causes"][0]["what"].as_str().is_some_and(|what| what.contains("no controller")), "{health}");
+}

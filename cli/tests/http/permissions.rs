@@ -1,0 +1,194 @@
+//! Tests every route with every kind of principal: anonymous, without permissions, with exactly the needed ones, with
+//! all but one of those, and the administrator.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_web::Web;
+use serde_json::{Value, json};
+
+use crate::support::contract::path_of;
+use crate::support::{Answer, Api, Cluster, encoded};
+
+/// Name of the topic, group, transactional id and user that the requests are about.
+const NAME: &str = "guarded";
+
+/// Method, path, body, the permissions needed, and the status with them. No request changes what a later one finds.
+/// `&` joins permissions. A `*` marks a list that leaves out what a user may not see, instead of refusing.
+const REQUESTS: &str = r#"
+GET    topics/guarded/records           | | topic read | 200
+POST   topics/guarded/records           | {"records":[{"value":"v"}]} | topic write | 200
+POST   topics/guarded/value             | v | topic write | 200
+GET    topics/guarded/value?partition=0&offset=0 | | topic read | 200
+GET    topics/guarded/key?partition=0&offset=0   | | topic read | 200
+GET    topics/guarded/offsets?at=end    | | topic describe | 200
+POST   groups/guarded/commit            | {"cursor":"CURSOR"} | group read & topic read | 200
+GET    topics?match=guarded             | | topic describe | *
+POST   topics                           | {"name":"guarded"} | topic create | 409
+GET    topics/guarded                   | | topic describe | 200
+PATCH  topics/guarded?dry_run=true      | {"partitions":2} | topic alter | 200
+PATCH  topics/guarded                   | {"set":{"retention.ms":"1d"}} | topic alter-configs | 200
+DELETE topics/guarded?dry_run=true      | | topic delete | 200
+POST   topics/guarded/trim              | {"to":"0"} | topic delete | 200
+POST   topics/guarded/trim?dry_run=true | {"to":"end"} | topic delete | 200
+GET    groups?match=guarded             | | group describe | *
+GET    groups/guarded                   | | group describe | 200
+DELETE groups/guarded?dry_run=true      | | group delete | 200
+POST   groups/guarded/reset             | {"to":"0","topics":["guarded"]} | group read & topic read | 200
+POST   groups/guarded/reset?dry_run=true | {"to":"0"} | group read & topic read | 200
+GET    transactions?match=guarded       | | transactional-id describe | *
+GET    transactions/guarded             | | transactional-id describe | 200
+POST   transactions/guarded/abort       | | cluster alter & transactional-id describe | 409
+GET    brokers                          | | cluster describe | 200
+DELETE brokers/1?dry_run=true           | | cluster alter | 400
+POST   brokers/9/drain                  | | cluster alter | 404
+DELETE brokers/1/drain                  | | cluster alter | 200
+POST   brokers/1/replace                | {"with":2} | cluster alter | 400
+GET    moves                            | | cluster describe | 200
+POST   moves?dry_run=true               | {"topic":"guarded","partition":0,"brokers":[1]} | cluster alter | 200
+DELETE moves/guarded/0                  | | cluster alter | 400
+POST   leaders                          | {"topic":"guarded","partition":0,"to":1} | cluster alter | 200
+GET    cluster                          | | cluster describe | 200
+GET    cluster/health                   | | cluster describe | 200
+GET    cluster/replicas                 | | cluster describe | 200
+POST   cluster/rebalance?dry_run=true   | | cluster alter | 200
+GET    cluster/config                   | | cluster describe-configs | 200
+PATCH  cluster/config?dry_run=true      | {"set":{"num.partitions":"2"}} | cluster alter-configs | 200
+GET    history?span=latest              | | cluster describe | 200
+GET    history?span=latest&brokers=true | | cluster describe | 200
+GET    history?topic=guarded            | | topic describe | 200
+GET    history?group=guarded            | | group describe | 200
+GET    users                            | | cluster describe | 200
+POST   users                            | {"user":"guarded","no_password":true} | cluster alter | 409
+PATCH  users/guarded                    | {"disabled":false} | cluster alter | 200
+DELETE users/unknown                    | | cluster alter | 404
+POST   users/guarded/password           | {"no_password":true} | cluster alter | 200
+GET    roles                            | | cluster describe | 200
+POST   roles/guarded/grant              | {"principals":["guarded"]} | cluster alter | 200
+POST   roles/other/revoke               | {"principals":["unknown"]} | cluster alter | 404
+GET    acls                             | | cluster describe | 200
+POST   acls                             | {"acls":[{"principal":"guarded","operation":"create","resource":"cluster"}]} | cluster alter | 200
+POST   acls/remove                      | {"acls":[{"principal":"guarded","operation":"alter","resource":"cluster"}]} | cluster alter | 200
+GET    acls/test?principal=guarded&operation=alter&resource=cluster | | cluster describe | 200
+GET    denials                          | | cluster describe | 200
+GET    quotas                           | | cluster describe-configs | 200
+PATCH  quotas/guarded                   | {"requests":5} | cluster alter-configs | 200
+DELETE quotas/guarded                   | | cluster alter-configs | 200
+"#;
+
+struct Request {
+    method: &'static str,
+    path: &'static str,
+    body: &'static str,
+    needs: Vec<&'static str>,
+    /// `None` for a list that leaves things out.
+    status: Option<u16>,
+}
+
+fn requests() -> impl Iterator<Item = Request> {
+    REQUESTS.trim().lines().map(|line| {
+        let cells: Vec<_> = line.split('|').map(str::trim).collect();
+        let (method, path) = cells[0].split_once(' ').expect("a method and a path");
+        Request {
+            method,
+            path: path.trim(),
+            body: cells[1],
+            needs: cells[2].split(" & ").collect(),
+            status: cells[3].parse().ok(),
+        }
+    })
+}
+
+impl Request {
+    async fn send(&self, api: &Api, cursor: &str) -> Answer {
+        api.send(self.method, self.path, self.body.replace("CURSOR", cursor)).await
+    }
+
+    #[track_caller]
+    fn passes(&self, who: &str, answer: &Answer) {
+        assert_eq!(answer.status, self.status.unwrap_or(200), "{who}: {answer:?}");
+        assert!(self.status.is_some() || answer.json()["total"] == 1, "{who}: {answer:?}");
+    }
+
+    #[track_caller]
+    fn is_refused(&self, who: &str, answer: &Answer) {
+        match self.status {
+            Some(_) => assert_eq!(answer.status, 403, "{who}: {answer:?}"),
+            None => assert_eq!(answer.ok()["total"], 0, "{who}: {answer:?}"),
+        }
+    }
+}
+
+/// Creates a user for each set of permissions, when it is first needed.
+struct Users {
+    admin: Api,
+    anonymous: Api,
+    known: BTreeMap<String, Api>,
+}
+
+impl Users {
+    async fn with(&mut self, allowed: &[&str], denied: &[&str]) -> Api {
+        let user = format!("may {allowed:?} but not {denied:?}");
+        if !self.known.contains_key(&user) {
+            let created = self.admin.post("users", json!({"user": user})).await.ok();
+            let acl = |permission: &str, text: &str| {
+                let (resource, operation) = text.split_once(' ').expect("a resource and an operation");
+                let name = if resource == "cluster" { "" } else { NAME };
+                json!({"principal": user, "permission": permission, "operation": operation, "resource": resource, "name": name})
+            };
+            let acls = allowed.iter().map(|text| acl("allow", text)).chain(denied.iter().map(|text| acl("deny", text)));
+            let acls: Vec<Value> = acls.collect();
+            if !acls.is_empty() {
+                self.admin.post("acls", json!({"acls": acls})).await.ok();
+            }
+            self.known.insert(user.clone(), self.anonymous.basic(&user, created["password"].as_str().expect("text")));
+        }
+        self.known[&user].clone()
+    }
+}
+
+#[test]
+fn every_route_has_a_request() {
+    let tested: BTreeSet<_> = requests().map(|it| (it.method.to_owned(), path_of(it.path).expect("a route"))).collect();
+    assert_eq!(tested, Web::routes().into_iter().map(|route| (route.method.to_string(), route.path)).collect());
+}
+
+#[tokio::test]
+async fn every_route_needs_exactly_its_permissions() {
+    const EVERYTHING: &[&str] = &["topic all", "group all", "transactional-id all", "cluster all"];
+    let cluster = Cluster::secure();
+    let (admin, anonymous) = (cluster.api(2), cluster.anonymous(2));
+    admin.post("topics", json!({"name": NAME, "partitions": 1})).await.ok();
+    admin.post("users", json!({"user": NAME, "no_password": true})).await.ok();
+    admin.post("topics/guarded/records", json!({"records": [{"key": "k", "value": "v"}]})).await.ok();
+    let _producer = cluster.client().await.producer().transactional_id(NAME).build().await.expect("an id");
+    let page = admin.get("topics/guarded/records").await.ok();
+    let cursor = page["cursor"].as_str().expect("a cursor");
+
+    let mut users = Users { admin: admin.clone(), anonymous: anonymous.clone(), known: BTreeMap::new() };
+    for request in requests() {
+        request.send(&anonymous, cursor).await.fails(401, "UNAUTHENTICATED");
+        request.is_refused("no permission", &request.send(&users.with(&[], &[]).await, cursor).await);
+        for need in &request.needs {
+            request.is_refused(need, &request.send(&users.with(EVERYTHING, &[need]).await, cursor).await);
+        }
+        request.passes("exact", &request.send(&users.with(&request.needs, &[]).await, cursor).await);
+        request.passes("admin", &request.send(&admin, cursor).await);
+    }
+
+    let reader = users.with(&["topic read"], &[]).await;
+    let topic = reader.get("topics/guarded").await.ok();
+    assert_eq!((&topic["allowed"], &topic["configs"]), (&json!(["read", "describe"]), &json!([])));
+    let topics = reader.get("topics?internal=true").await.ok();
+    assert_eq!((&topics["total"], &topics["allowed"]), (&json!(1), &json!([])));
+    assert_eq!(topics["items"][0]["groups"], json!([]), "the user may not see the group");
+    let groups = users.with(&["group describe"], &[]).await;
+    assert_eq!(groups.get("groups/guarded").await.ok()["offsets"], json!([]), "the user may not see the topic");
+    assert_eq!(groups.get("groups").await.ok()["items"][0]["topics"], json!([]));
+    assert_eq!(admin.get("topics/__audit").await.ok()["allowed"], json!(["read", "describe", "describe-configs"]));
+
+    let operator = users.with(&["cluster alter"], &[]).await;
+    let myself = format!("may {:?} but not []", ["cluster alter"]);
+    operator.post("roles/admin/grant", json!({"principals": [myself]})).await.fails(403, "PERMISSION_DENIED");
+    operator.post("users/admin/password", json!({})).await.fails(403, "PERMISSION_DENIED");
+    assert_eq!(admin.get(&format!("users?match={}", encoded(&myself))).await.ok()["items"][0]["roles"], json!([]));
+}
