@@ -45,7 +45,7 @@ DELETE brokers/1/drain                  | | cluster alter | 200
 POST   brokers/1/replace                | {"with":2} | cluster alter | 400
 GET    moves                            | | cluster describe | 200
 POST   moves?dry_run=true               | {"topic":"guarded","partition":0,"brokers":[1]} | cluster alter | 200
-DELETE moves/guarded/0                  | | cluster alter | 400
+DELETE moves/guarded/0                  | | cluster alter & topic describe | 400
 POST   leaders                          | {"topic":"guarded","partition":0,"to":1} | cluster alter | 200
 GET    cluster                          | | cluster describe | 200
 GET    cluster/health                   | | cluster describe | 200

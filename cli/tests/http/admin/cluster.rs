@@ -108,8 +108,9 @@ async fn drain_and_undo(api: &Api) {
     api.delete("brokers/4/drain").await.ok();
     assert_eq!(api.get("brokers").await.ok()["items"][3]["draining"], false);
     let spread = api.post("cluster/rebalance?dry_run=true", json!({})).await.ok();
-    assert!(spread["moves"].as_array().is_some_and(|moves| !moves.is_empty()), "{spread}");
-    assert_eq!(api.post("cluster/rebalance?dry_run=true&leaders_only=true", json!({})).await.ok()["moves"], json!([]));
+    let leaders = api.post("cluster/rebalance?dry_run=true&leaders_only=true", json!({})).await.ok();
+    let fills_it = |plan: &Value| column(&plan["moves"], "to").to_string().contains('4');
+    assert!(fills_it(&spread) && !fills_it(&leaders), "{spread} {leaders}");
 }
 
 async fn read_without_a_controller(api: &Api) {
