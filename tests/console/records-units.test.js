@@ -97,6 +97,7 @@ unit('highlights are the words and texts that the filter asks for', () => {
     ['value.status != failed key = failed', []],
     ["value.note ~ '^N.t'", ['Not']],
     ["value.note ~ '(.*)*x'", []],
+    [`value${'."a"'.repeat(60)}`, []],
   ];
   for (const [filter, expected] of rows) assert.deepEqual(marked(filter), expected, filter);
   for (const filter of mutations(rows.map(([filter]) => filter).join(' '), '()[]\'".*~=\\ ', 2, 2000)) {

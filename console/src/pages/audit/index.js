@@ -10,7 +10,7 @@ import { RecordBrowser } from '../records/browser.js';
 /** @import { Page } from '../../kit/page.js' */
 
 const TOPIC = '__audit';
-const FIELDS = ['principal', 'result', 'operation', 'resource', 'address', 'count', 'reason', 'detail'];
+const FIELDS = ['Principal', 'Result', 'Operation', 'Resource', 'Address', 'Count', 'Reason', 'Detail'];
 /** @type {Record<string, string>} */
 const TONES = { denied: 'bad', observed: 'warn' };
 /** @type {[string, string][]} */
@@ -43,7 +43,7 @@ export default function audit(page) {
       placeholder: `A word, or value.principal = User:${userName()}`,
       empty: nothing,
       preset: {
-        names: FIELDS.map((field) => `value.${field}`),
+        titles: new Map(FIELDS.map((title) => [`value.${title.toLowerCase()}`, title])),
         tone: (name, text) => (name === 'value.result' && Object.hasOwn(TONES, text) ? TONES[text] : undefined),
       },
     });

@@ -19,7 +19,7 @@ import { headersOf, lineOf, partOf } from './parts.js';
  */
 /**
  * @typedef {object} Preset The columns of a topic whose records are known.
- * @property {string[]} names
+ * @property {Map<string, string>} titles The title of each field. Their cells leave out null.
  * @property {(name: string, text: string) => string | undefined} tone Returns a class for a cell.
  */
 
@@ -62,9 +62,9 @@ export function cellsOf(row) {
 export function columnsOf(sample, chosen, filtered, preset) {
   const records = sample.map(cellsOf);
   const asked = Array.from(chosen.matchAll(new RegExp(SYNTAX.field, 'g')), ([name]) => normalized(name));
-  const names = [...new Set(chosen ? asked : (preset?.names ?? fitting(records, filtered)))].slice(0, COLUMNS_MAX);
+  const names = [...new Set(chosen ? asked : (preset?.titles.keys() ?? fitting(records, filtered)))].slice(0, COLUMNS_MAX);
   const columns = names.map((name) => {
-    const title = titleOf(name);
+    const title = preset?.titles.get(name) ?? titleOf(name);
     const cells = records.flatMap((record) => record.cells.get(name) ?? []);
     const width = Math.min(WIDTH_MAX, Math.max(4, title.length, ...cells.map((cell) => cell.text.length)));
     const kinds = new Set(cells.map((cell) => cell.kind));

@@ -16,7 +16,8 @@ import { tokenize, unquote } from './json.js';
 /** A filter's paths are not longer either. */
 const DEPTH_MAX = 32;
 const QUOTED = String.raw`"(?:[^"]|"")*"|'(?:[^']|'')*'`;
-const STEP = String.raw`\.(${QUOTED}|[^\s().[=<>!~,]+)|\[(${QUOTED}|[^\s\]]*)\]`;
+/** A bare name must not begin with a quote. Otherwise each quoted step could match in two ways, in exponential time. */
+const STEP = String.raw`\.(${QUOTED}|(?!["'])[^\s().[=<>!~,]+)|\[(${QUOTED}|(?!["'])[^\s\]]*)\]`;
 const HEADER = String.raw`headers?\.(?:${QUOTED}|[^\s()=<>!~,]+)`;
 /** Sources of regular expressions for the parts of a filter. */
 export const SYNTAX = { quoted: QUOTED, field: `${HEADER}|(?:key|value)(?:${STEP})*` };

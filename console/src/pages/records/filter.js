@@ -54,7 +54,8 @@ export function mistakeView(filter, position, message) {
     const input = /** @type {HTMLInputElement | null} */ (document.querySelector('input[data-filter]'));
     input?.setSelectionRange(before.length, before.length);
   };
-  return h('div.filter-mistake', { key: filter, role: 'alert', ref: pointAt },
+  const reason = sentence(message.replace(/^.*?at character \d+: /, ''));
+  return h('div.notice.is-bad.filter-mistake', { key: filter, role: 'alert', ref: pointAt }, flag('bad'), h('div',
     h('pre', shown(before), h('u', shown(wrong) || ' '), shown(after)),
-    h('p', flag('bad'), sentence(message.replace(/^.*?at character \d+: /, ''))));
+    h('p', reason)));
 }

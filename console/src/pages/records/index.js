@@ -3,10 +3,11 @@
 import { api } from '../../kit/api.js';
 import { button } from '../../kit/controls.js';
 import { refusal } from '../../kit/session.js';
-import { commandLine, quote } from '../../kit/shell.js';
+import { commandLine } from '../../kit/shell.js';
 import { empty } from '../../kit/states.js';
 import { pollTopic, topicPage } from '../topics/heading.js';
 import { RecordBrowser } from './browser.js';
+import { curl } from './tools.js';
 
 /** @import { Page } from '../../kit/page.js' */
 
@@ -20,7 +21,7 @@ export default function records(page) {
       'No records yet',
       'New records appear here as they are written. Use Produce, or run one of these:',
       `echo hello | ${commandLine('produce', [name])}`,
-      `curl -d hello ${quote(api.url('/topics/{topic}/value', { path: { topic: name } }))}`,
+      curl('-d', 'hello', api.url('/topics/{topic}/value', { path: { topic: name } })),
     ),
   });
   return () => topicPage(name, '', described, (topic) => browser.view(topic.partitions.length), {

@@ -177,7 +177,7 @@ function widths({ columns, hasDays }, rows) {
   const offsets = Math.max(6, ...rows.map((row) => `${row.offset}`.length));
   const fields = columns.map(({ width, isNumber }, at) => {
     if (isNumber) return fixed(width);
-    return `minmax(${fixed(Math.min(width, 14))}, ${at === columns.length - 1 ? '1fr' : fixed(width)})`;
+    return at === columns.length - 1 ? `minmax(${fixed(6)}, 1fr)` : `minmax(${fixed(Math.min(width, 16))}, ${fixed(width)})`;
   });
   const time = fixed(hasDays ? 23 : Math.max(12, zone().length + 5));
   return { '--columns': [time, fixed(4), fixed(offsets), ...fields].join(' '), '--offset-width': `${offsets + 7}ch` };
@@ -210,7 +210,8 @@ function cellsView(row, { columns, terms, hasDays, preset }) {
     h('div.r.dim', { role: 'gridcell', 'data-name': 'offset' }, row.offset),
     ...drawn.map(({ name, width, isNumber }) => {
       const cell = cells.get(name);
-      if (!cell) return h('div.dim', { role: 'gridcell', class: isNumber && 'r' }, parts.value.isCut && '…');
+      const isLeftOut = preset?.titles.has(name) && cell?.kind === 'other' && cell.text === 'null';
+      if (!cell || isLeftOut) return h('div.dim', { role: 'gridcell', class: isNumber && 'r' }, parts.value.isCut && '…');
       const root = name === 'key' || name === 'value' ? name : null;
       const whole = root && parts[root];
       const spans = whole && !whole.isBinary

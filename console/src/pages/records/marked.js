@@ -51,7 +51,8 @@ export function markedJson(tokens, spans) {
     while ((spans[next]?.[1] ?? Infinity) <= at) next += 1;
     const isMarked = (spans[next]?.[0] ?? Infinity) < at + text.length;
     if (isMarked || kind === 'string' || kind === 'number') {
-      drawn.push(plain, h(`span.json-${kind}`, isMarked ? marked(text, at, spans.slice(next), false) : shown(text)));
+      const content = isMarked ? marked(text, at, spans.slice(next, next + text.length), false) : shown(text);
+      drawn.push(plain, h(`span.json-${kind}`, content));
       plain = '';
     } else {
       plain += shown(text, { lines: true });

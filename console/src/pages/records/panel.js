@@ -41,6 +41,8 @@ export const SHOWN_BYTES = 64 << 10;
 /** Records before this one that Neighbours lists. */
 const NEIGHBOURS = 10;
 const GROUPS_SHOWN = 12;
+/** The same as in records.css. */
+const COVERS_LIST = matchMedia('(width < 1280px)');
 
 export class RecordPanel {
   /** @type {Row | undefined} */
@@ -87,7 +89,7 @@ export class RecordPanel {
         button('↑', () => around.step(-1), { end: true, label: 'Previous record' }),
         button('↓', () => around.step(1), { label: 'Next record' }),
         button('✕', around.close, { label: 'Close the record' })),
-      h('div.record-body', { key: this.place, tabindex: 0, role: 'group', 'aria-label': 'Content of the record' },
+      h('div.record-body', { key: this.place, tabindex: 0, role: 'group', 'aria-label': 'Content of the record', ref: takeFocus },
         this.#error && failure(this.#error),
         row ? this.#content(row, around) : !this.#error && loading()),
       row && h('div.row', this.#actions(row, around)));
@@ -125,8 +127,8 @@ export class RecordPanel {
     return [
       ['Key', h('div.record-key',
         keyText ? h('span.m', keyText) : h('span.m.dim', lineOf(key.content)),
-        (key.isCut || key.isBinary) && h('span.dim', ` ${bytes(key.size)}`),
-        isFindable && [' ', h('a.link', { href: sameKey }, 'Same key')])],
+        (key.isCut || key.isBinary) && h('span.dim', bytes(key.size)),
+        isFindable && h('a.link', { href: sameKey }, 'Same key'))],
       ['Headers', headers.length === 0 ? h('span.dim', 'None') : h('div', headers,
         row.cut?.includes('headers') && h('span.dim', `Cut short. The record has ${count(row.size?.headers)}.`))],
     ];
@@ -208,6 +210,11 @@ export class RecordPanel {
     if (row?.offset === offset) return row;
     throw new Error('There is no record at this offset. It was deleted, or its transaction was not committed.');
   }
+}
+
+/** A list that is covered cannot keep the focus. @param {HTMLElement} body */
+function takeFocus(body) {
+  if (COVERS_LIST.matches && !body.parentElement?.contains(document.activeElement)) body.focus({ preventScroll: true });
 }
 
 /**

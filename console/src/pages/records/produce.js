@@ -31,15 +31,16 @@ export function produce(topic, original) {
     verb: 'Produce',
     fields: (values) => [
       original && field('Topic', 'topic', { value: topic, required: true }),
-      field('Key', 'key', { value: draft.key, class: 'm', placeholder: 'null' }),
+      h('div.row',
+        field('Key', 'key', { value: draft.key, class: 'm', placeholder: 'null' }),
+        field('Partition', 'partition', { type: 'number', min: 0, placeholder: 'Chosen by the key' })),
       draft.form === 'large'
         ? h('p.dim', `The value has ${bytes(draft.size)}, too much to edit here. It is sent unchanged.`)
         : [
-          area('Value', 'value', { value: draft.value, rows: 8, class: 'm', hidden: values.form === 'null', hint: hintOn(values) }),
+          area('Value', 'value', { value: draft.value, rows: 6, class: 'm', hidden: values.form === 'null', hint: hintOn(values) }),
           choice('Store the value as', 'form', FORMS, { value: draft.form }),
         ],
       area('Headers', 'headers', { value: draft.headers, rows: 2, class: 'm', placeholder: 'name=value, one on each line' }),
-      field('Partition', 'partition', { type: 'number', min: 0, placeholder: 'Chosen by the key' }),
     ],
     command: (values) => {
       const line = JSON.stringify(recordOf(values, draft, original));

@@ -35,7 +35,7 @@ const JUMP = { until: null, order: 'oldest', follow: null };
  */
 export function seekMenu(page, topic, partitions, selection) {
   /** @type {MenuItem[]} */
-  const ranges = RANGES.map(([from, text]) => [text, page.href({ from, until: null, record: null })]);
+  const ranges = RANGES.map(([from, text]) => [text, page.href({ from, until: null, order: null, record: null })]);
   return menu(h('span.range', rangeText(selection)), [
     ...ranges,
     ['Between two times…', () => byTime(page, selection)],

@@ -16,7 +16,9 @@ import { partitionsOf, positionAt, timeOf } from './selection.js';
 const BINS_MAX = 80;
 /** The API's limit on positions times partitions. */
 const LOOKUPS_MAX = 20_000;
-const LABELS = 5;
+const TICKS_MAX = 8;
+/** This share of the axis is left to the label at each end. */
+const TICK_MARGIN = 0.14;
 
 /**
  * Counts the selected records by time, whatever the filter. Returns null if there are none.
@@ -153,13 +155,16 @@ function readBins(bins, { isComplete, reached, selection }) {
   return (bin) => (selection.order === 'newest' ? bin >= last : bin <= last);
 }
 
-/** @param {Bins} bins */
+/** Labels both ends of the axis, and round times between them. @param {Bins} bins */
 function labels(bins) {
-  const edges = Array.from({ length: LABELS }, (_, at) => Math.round((at * bins.length) / (LABELS - 1)));
-  return edges.map((edge, at) => h('span', {
-    class: at > 0 && at < LABELS - 1 && 'wide',
-    style: { '--at': `${(edge / bins.length) * 100}%` },
-  }, label(bins, edge), at === LABELS - 1 && ` ${zone()}`));
+  const end = edgeOf(bins, bins.length);
+  const round = binsOf(bins.first, end, TICKS_MAX);
+  const ticks = Array.from({ length: round.length }, (_, at) => {
+    const share = (edgeOf(round, at) - bins.first) / (end - bins.first);
+    const isClear = share > TICK_MARGIN && share < 1 - TICK_MARGIN;
+    return isClear && h('span.tick.wide', { style: { '--at': `${share * 100}%` } }, label(round, at));
+  });
+  return [h('span', label(bins, 0)), ticks, h('span', `${label(bins, bins.length)} ${zone()}`)];
 }
 
 /**

@@ -4,6 +4,7 @@ import { api } from '../../kit/api.js';
 import { copy } from '../../kit/clipboard.js';
 import { button, menu, select } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
+import { session, userName } from '../../kit/session.js';
 import { commandLine, quote } from '../../kit/shell.js';
 import { shown } from '../../kit/text.js';
 import { isFollowing, partitionsOf } from './selection.js';
@@ -85,8 +86,19 @@ export function exportMenu(topic, selection) {
     ['All as CSV', () => download(url({ format: 'csv', download: true }))],
     ['All as JSON lines', () => download(url({ format: 'jsonl', download: true }))],
     hasCommand && ['Copy flowstone command', () => copy(commandLine('consume', [topic], flags))],
-    ['Copy curl command', () => copy(`curl ${quote(url({ format: 'jsonl' }))}`)],
+    ['Copy curl command', () => copy(curl(url({ format: 'jsonl' })))],
   ]);
+}
+
+/** Returns a curl command that logs in as the user does. @param {...string} words */
+export function curl(...words) {
+  const logins = {
+    none: [],
+    password: ['-u', quote(userName())],
+    OIDC: ['--oauth2-bearer "$TOKEN"'],
+    certificate: ['--cert client.crt --key client.key'],
+  };
+  return ['curl', ...logins[session().method], ...words.map(quote)].join(' ');
 }
 
 /** Saves an attachment. If the request fails, the console stays, which a plain link would leave. @param {string} url */

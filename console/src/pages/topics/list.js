@@ -3,7 +3,7 @@
 import { href } from '../../kit/address.js';
 import { api } from '../../kit/api.js';
 import { button, filterBox, select } from '../../kit/controls.js';
-import { h } from '../../kit/dom.js';
+import { h, styles } from '../../kit/dom.js';
 import { bytes, compact, count, plural, rate } from '../../kit/format.js';
 import { card, flag, header, updated } from '../../kit/layout.js';
 import { empty, loaded } from '../../kit/states.js';
@@ -15,6 +15,8 @@ import { createTopic } from './changes.js';
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Page } from '../../kit/page.js' */
 /** @import { Column } from '../../kit/table.js' */
+
+await styles(new URL('topics.css', import.meta.url));
 
 /** @type {Column<Schemas['TopicSummary']>[]} */
 const COLUMNS = [
@@ -56,7 +58,7 @@ export function topicList(page) {
 /** @param {Schemas['TopicSummary']} topic */
 function nameCell({ name, leaderless, under_replicated: behind }) {
   const trouble = leaderless > 0 ? flag('bad', `${count(leaderless)} unavailable`) : behind > 0 && flag('warn', `${count(behind)} short of a replica`);
-  return [shown(name), trouble && h('span.dim', '\u2003', trouble)];
+  return [shown(name), trouble && h('span.topic-trouble', trouble)];
 }
 
 /** @param {number | null} bytesPerSecond */
@@ -66,7 +68,7 @@ function rateCell(bytesPerSecond) {
 
 /** Names the group with the largest lag. @param {Schemas['TopicSummary']} topic */
 function groupsCell({ name, groups: [worst], group_count: groups }) {
-  return worst && h('div.row', { style: { 'flex-wrap': 'nowrap', gap: '4px', 'max-width': '260px' } },
+  return worst && h('div.topic-groups',
     h('a.name', { href: href(['groups', worst.group]) }, shown(worst.group)),
     groups > 1 && h('a.dim', { href: href(['topics', name, 'groups']) }, `and ${count(groups - 1)} more`));
 }

@@ -1,0 +1,21 @@
+// The page Audit log.
+
+import assert from 'node:assert/strict';
+
+import { choose, rows, search } from './records-support.js';
+import { test, unique, until } from './support/harness.js';
+
+test('the audit log shows a denial in its columns, and only to those who may read it', async ({ cluster, open }) => {
+  const user = await cluster.user(unique('eve'));
+  const denied = await open('#/audit', { user });
+  await denied.getByText(`flowstone acl allow ${user} read --topic __audit`).waitFor();
+  await denied.close();
+
+  const page = await open('#/audit?follow=true');
+  await search(page, `value.principal = User:${user} and value.operation != Login`);
+  const [first] = await until(async () => (await rows(page))[0]?.[2] === `User:${user}` && rows(page), 'the denial');
+  assert.deepEqual(first.slice(3, 7), ['denied', 'Describe', 'topic __audit', '127.0.0.1']);
+
+  await choose(page, 'Filtered events', 'Logins');
+  await until(async () => new Set((await rows(page)).map((cells) => cells[4])).size === 1 && (await rows(page))[0][4] === 'Login', 'logins');
+});
