@@ -5,7 +5,7 @@ use std::num::NonZero;
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{HeaderValue, Response, StatusCode};
+use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
@@ -29,10 +29,7 @@ pub(super) fn answer(reading: Reading, rate: Option<NonZero<u64>>, runner: Runne
         // Without an id, the reader keeps that of the event before.
         |failure| Ok(format!("event: error\ndata: {}\n\n", json!({"error": failure.to_json()})).into()),
     );
-    let mut response = response(StatusCode::OK, "text/event-stream", body);
-    // nginx would otherwise hold events back until its buffer is full.
-    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-    response
+    response(StatusCode::OK, "text/event-stream", body)
 }
 
 async fn send(mut reading: Reading, rate: u64, chunks: Chunks, _slot: Slot) -> Result<(), Failure> {

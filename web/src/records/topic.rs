@@ -1,7 +1,7 @@
 //! The topic that a request reads: its identity, its partitions and their offsets.
 
 use flowstone_client::security::{Operation, Resource};
-use flowstone_client::{Client, ErrorCode, OffsetInfo, OffsetSpec};
+use flowstone_client::{Client, Error, ErrorCode, OffsetInfo, OffsetSpec};
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -48,10 +48,11 @@ impl Topic {
         let lookup = Task::spawn(&self.home, async move {
             let queries: Vec<_> = partitions.iter().map(|partition| (name.as_str(), *partition, at)).collect();
             // The end covers every acknowledged record, so that a caller reads what it has just written.
-            Ok(match at {
-                OffsetSpec::End => admin.list_offsets_linearizable(&queries).await?,
-                _ => admin.list_offsets(&queries).await?,
-            })
+            let found = match at {
+                OffsetSpec::End => admin.list_offsets_linearizable(&queries).await,
+                _ => admin.list_offsets(&queries).await,
+            };
+            found.map_err(lookup_failure)
         });
         lookup.result().await
     }
@@ -67,6 +68,16 @@ impl Topic {
             .with_status(StatusCode::CONFLICT)
             .with("ranges", ranges(&logs)))
     }
+}
+
+/// Converts the error of a lookup. The advice to ask another broker is not for a caller over HTTP.
+pub(super) fn lookup_failure(error: Error) -> Failure {
+    let (ErrorCode::NotLeader, Some(topic), Some(partition)) = (error.code(), error.topic(), error.partition()) else {
+        return error.into();
+    };
+    let message =
+        format!("partition {partition} of {topic} has no leader; try again, or choose others with `partition`");
+    Failure::new(ErrorCode::NoLeader, message)
 }
 
 /// Fails if an offset lies outside its log: with 410 if its record was deleted, with 409 if it is beyond the end.
