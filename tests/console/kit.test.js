@@ -110,6 +110,8 @@ unit('a refusal names user and resource, and its command grants to that user', (
   assert.equal(refusal(['read'], { operation: 'read', topic: 'a' }), undefined);
   assert.equal(refusal(['read'], { operation: 'write', topic: 'a' }), 'User:ann may not write to topic a');
   assert.equal(aclCommand({ operation: 'describe' }), 'flowstone acl allow ann describe --cluster');
+  assert.equal(aclCommand({ operation: 'read', group: 'b*' }), undefined);
+  assert.equal(aclCommand({ operation: 'read', group: 'b' }, '*'), undefined);
   setSession({ principal: 'User:Role:admin' });
   assert.equal(aclCommand({ operation: 'read', group: 'a b' }), "flowstone acl allow User:Role:admin read --group 'a b'");
 });

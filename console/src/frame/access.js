@@ -11,6 +11,7 @@ import { toast } from '../kit/toast.js';
 /** Asking for the session renews its cookie, and notices a login or logout in another tab. */
 const RENEW_MS = 60_000;
 const RETRY_MS = 2000;
+const LOGIN_ERROR_MAX = 300;
 
 export class Access {
   /** Whether the broker has answered once. */
@@ -114,5 +115,6 @@ function takeLoginError() {
   const text = new URLSearchParams(location.search).get('login_error');
   if (text === null) return '';
   history.replaceState(null, '', location.pathname + location.hash);
-  return text;
+  // Anyone can put a text into a link, so it is marked as a report and kept short.
+  return `Single sign-on reported: ${text.slice(0, LOGIN_ERROR_MAX)}`;
 }

@@ -53,9 +53,15 @@ export function refusal(allowed, { operation, topic, group, transactionalId }) {
   return shown(`${session().principal} may not ${action}`);
 }
 
-/** Returns the command with which an administrator allows `need`. @param {Need} need */
+/**
+ * Returns the command with which an administrator allows exactly `need`. Returns undefined if an ACL would take a name
+ * for a pattern, and so allow more.
+ * @param {Need} need
+ */
 export function aclCommand({ operation, topic, group, transactionalId }, user = userName()) {
-  const cluster = (topic ?? group ?? transactionalId) === undefined;
+  const name = topic ?? group ?? transactionalId;
+  if (name?.endsWith('*') || user === '*') return undefined;
+  const cluster = name === undefined;
   // Without `User:`, a name such as `Role:admin` would be taken for that role.
   const principal = user === userName() && user.includes(':') ? `User:${user}` : user;
   return commandLine('acl allow', [principal, operation], { topic, group, 'transactional-id': transactionalId, cluster });

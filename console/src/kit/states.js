@@ -47,10 +47,11 @@ export function empty(title, text, ...commands) {
 
 /** Says what the user may not do, and shows the command that allows it. @param {Need | undefined} need @param {Error} [error] */
 export function denied(need, error) {
+  const line = need && aclCommand(need);
   return h('div.state',
     h('h2', need ? refusal([], need) : 'Permission denied'),
-    need
-      ? [h('p.dim', 'An administrator can allow it with this command:'), command(aclCommand(need))]
+    line
+      ? [h('p.dim', 'An administrator can allow it with this command:'), command(line)]
       : error && h('p.dim', sentence(error.message)),
     error instanceof ApiError && h('code.dim', error.code));
 }
