@@ -14,13 +14,14 @@ unit('a cell of the map shows the worst that holds for it', () => {
   assert.deepEqual([1, 2, 3, 4, 5].map((id) => partitionCell(partition, id, false)), ['leader', 'synced', 'behind', 'leaving', 'none']);
   assert.deepEqual([3, 5].map((id) => partitionCell(partition, id, true)), ['down', 'none']);
   assert.equal(partitionCell({ ...partition, leader: null }, 2, false), 'leaderless');
+  assert.equal(partitionCell({ ...partition, error: 'no answer' }, 3, false), 'unavailable');
   const brokers = [{ broker: 1, leaders: 1, behind: 0 }, { broker: 2, leaders: 1, behind: 1 }, { broker: 3, leaders: 0, behind: 0 }];
   assert.deepEqual([1, 2, 3, 4].map((id) => topicCell({ brokers, leaderless: 0 }, id, false)), ['leader', 'behind', 'synced', 'none']);
 });
 
 unit('a cause says that partitions work only if all have a leader, and a disk warns before it is full', () => {
   const brokers = [{ id: 1, disk_free_bytes: 5, disk_total_bytes: 100 }, { id: 3, disk_free_bytes: null, disk_total_bytes: null }];
-  const health = { controller: 1, leaderless: 0, brokers, causes: [{ what: 'broker 3 is down', remedy: 'start it', broker: 3, partitions: 18 }] };
+  const health = { controller: 1, leaderless: 0, brokers, partitions: [], causes: [{ what: 'broker 3 is down', remedy: 'start it', broker: 3, partitions: 18 }] };
   const said = (of) => healthCauses(of).map(({ level, title, text }) => `${level}: ${title} ${text}`);
   assert.equal(said(health)[0], 'warn: Broker 3 is down. 18 partitions lack a replica, but can be written and read. Start it.');
   assert.match(said(health)[1], /^warn: The disk of broker 1 is 95 % full/);
@@ -74,45 +75,78 @@ test('a user who may not describe the cluster sees their own topics, and buttons
   await page.close();
 });
 
-test('a new cluster shows first steps; a broker is drained and removed; pages name what is down', async ({ open, t }) => {
-  const cluster = await Cluster.start('-n', '4');
+test('a new cluster shows first steps that work', async ({ open, t }) => {
+  const cluster = await Cluster.start();
   t.after(() => cluster.stop());
   const page = await open('#/overview', { cluster });
   await page.getByRole('heading', { name: 'The cluster is ready' }).waitFor();
+  await audit(page);
+  assert.equal(await page.locator('.notice').count(), 0);
   const [create, produce, curl, consume] = await page.locator('.steps pre').allTextContents();
   assert.equal(await cluster.paste([create, produce, `${curl} -s >/dev/null`, `${consume} -n 2`].join('\n')), 'hello\nhello\n');
+  await page.reload();
+  await page.getByRole('link', { name: 'billing' }).waitFor();
+  await page.close();
+});
 
+test('brokers are drained, replaced and removed, and pages name what is down', { long: true, timeout: 400_000 }, async ({ open, t }) => {
+  const cluster = await Cluster.start('-n', '4');
+  t.after(() => cluster.stop());
+  await cluster.api('POST', 'topics', { name: 'orders', partitions: 8, replication_factor: 3 });
+  const page = await open('#/brokers', { cluster });
   const broker = async (id) => (await json(cluster, 'broker-admin', 'list')).find((it) => it.id === id);
-  const step = async (view, button, verb, way) => {
+  const isStill = async () => (await json(cluster, 'partition', 'list', '--moving')).length === 0;
+  const begin = async (view, button) => {
     await visit(page, view);
     await page.reload();
     await press(page, button);
-    if (verb === 'Rebalance') await press(page, 'Preview');
-    if (verb === 'Decommission') await page.getByLabel('to confirm').fill('4');
-    if (verb !== 'Stop draining') await page.locator('.plan').waitFor();
-    await finish(page, cluster, verb, way);
   };
-  const isStill = async () => (await json(cluster, 'partition', 'list', '--moving')).length === 0;
+  const carryOut = async (verb, way) => {
+    await page.locator('.plan').waitFor();
+    await finish(page, cluster, verb, way);
+    await until(isStill);
+  };
+
   for (const way of WAYS) {
-    await step('#/brokers/4', 'Drain…', 'Drain broker', way);
-    await until(async () => (await broker(4)).replicas === 0 && isStill());
-    await step('#/brokers/4', 'Stop draining…', 'Stop draining', way);
-    assert.equal((await broker(4)).draining, false);
-    await step('#/brokers', 'Rebalance…', 'Rebalance', way);
-    await until(async () => (await broker(4)).replicas > 0 && isStill());
+    await begin('#/brokers/4', 'Drain…');
+    await carryOut('Drain broker', way);
+    await until(async () => (await broker(4)).replicas === 0);
+    await begin('#/brokers/4', 'Stop draining…');
+    await finish(page, cluster, 'Stop draining', way);
+    await until(async () => !(await broker(4)).draining);
+    await begin('#/brokers', 'Rebalance…');
+    await press(page, 'Preview');
+    await carryOut('Rebalance', way);
+    await until(async () => (await broker(4)).replicas > 0);
   }
   await cluster.cli('broker-admin', 'drain', 4);
-  await step('#/brokers/4', 'Decommission…', 'Decommission');
-  assert.equal(await broker(4), undefined);
+  await cluster.cli('broker-admin', 'drain', 4, '--undo');
+
+  // A move to a broker that has just died stays in progress.
+  await cluster.kill(4);
+  await cluster.cli('partition', 'move', 'orders', 0, '--to', '1,2,4', '--no-wait');
+  await begin('#/replicas', 'Cancel the move of orders / 0');
+  await finish(page, cluster, 'Cancel the move');
+  await cluster.restart(4);
+  await until(isStill);
+  assert.deepEqual((await placeOf(cluster, 'orders')).replicas.sort(), [1, 2, 3]);
 
   await cluster.kill(3);
   await visit(page, '#/overview');
   await page.locator('.cause', { hasText: 'Broker 3 is down.' }).waitFor();
-  await until(async () => await page.locator('.map .cell.down').count() === 3);
-  await page.getByRole('link', { name: 'billing' }).waitFor();
+  await until(async () => await page.locator('.map .cell.down').count() === 8);
   await audit(page);
+  await begin('#/brokers/3', 'Replace…');
+  await press(page, 'Preview');
+  await carryOut('Replace broker');
+  await until(async () => (await broker(3)).replicas === 0);
+  await begin('#/brokers/3', 'Decommission…');
+  await page.getByLabel('to confirm').fill('3');
+  await carryOut('Decommission');
+  await until(async () => await broker(3) === undefined);
 
-  await cluster.kill(2);
+  await Promise.all([cluster.kill(2), cluster.kill(4)]);
+  await visit(page, '#/overview');
   await page.locator('.cause', { hasText: 'The cluster has no controller.' }).waitFor();
   await page.locator('.map').getByRole('link', { name: 'orders' }).waitFor();
   await page.getByText('Incomplete.').first().waitFor();

@@ -4,8 +4,9 @@ import assert from 'node:assert/strict';
 
 import { href } from '../../console/src/kit/address.js';
 import { shown } from '../../console/src/kit/text.js';
+import { Cluster } from './support/cluster.js';
 import { WAYS, fill, finish, json, press } from './support/dialogs.js';
-import { HOSTILE, audit, test, unique, until, visit } from './support/harness.js';
+import { HOSTILE_NAME, audit, settled, test, unique, until, visit } from './support/harness.js';
 
 const lines = (count) => ({ input: 'record\n'.repeat(count) });
 
@@ -70,7 +71,7 @@ test('a group with members is previewed, and reset only once they have left', as
 test('groups with hostile names are reset and deleted, by button and by command', async ({ cluster, open }) => {
   const page = await open('#/groups');
   for (const way of WAYS) {
-    const group = `-${way}/../${HOSTILE}`;
+    const group = `-${way}/../${HOSTILE_NAME}`;
     await lagging(cluster, group);
     await visit(page, href(['groups', group]));
     await press(page, 'Reset offsets…');
@@ -92,7 +93,7 @@ test('an open transaction is shown with its partitions and aborted, by button an
   await cluster.api('POST', 'topics', { name: topic, partitions: 1 });
   const page = await open('#/transactions');
   for (const way of WAYS) {
-    const id = `-${way} ${HOSTILE}`;
+    const id = `-${way} ${HOSTILE_NAME}`;
     const producer = cluster.piped('produce', topic, `--transactional-id=${id}`);
     t.after(() => producer.kill('SIGKILL'));
     producer.stdin.write('record\n');
@@ -124,4 +125,23 @@ test('a group that reads slower than is written appears among the causes', { lon
   await cause.waitFor({ timeout: 300_000 });
   await cause.getByRole('link', { name: 'Show group' }).click();
   await page.getByText('make them faster, or add partitions').waitFor();
+});
+
+test('the list of 10 000 groups shows one page, and finds any of them', { long: true, timeout: 600_000 }, async ({ open, t }) => {
+  const cluster = await Cluster.start();
+  t.after(() => cluster.stop());
+  const [topic, offset] = await lagging(cluster, 'group-0');
+  let made = 1;
+  await Promise.all(Array.from({ length: 32 }, async () => {
+    while (made < 10_000) await cluster.api('POST', `groups/group-${made++}/reset`, { offsets: [{ topic, partition: 0, offset }] });
+  }));
+  const page = await open('#/settings', { cluster });
+  await settled(page);
+  const began = Date.now();
+  await visit(page, '#/groups');
+  await page.getByText('50 of 10,000').waitFor();
+  t.diagnostic(`first rows after ${Date.now() - began} ms`);
+  await page.getByLabel('Filter').fill('group-9999');
+  await page.getByRole('link', { name: 'group-9999' }).waitFor();
+  await until(async () => await page.locator('tbody tr').count() === 1);
 });

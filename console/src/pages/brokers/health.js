@@ -28,16 +28,19 @@ export function healthCauses(health) {
       action: ['Show brokers', href(['brokers'])],
     });
   }
+  // The controller has this cause for missing leaders that no broker explains.
+  const election = health.causes.find(({ broker, partitions }) => broker === null && partitions > 0);
   if (health.leaderless) {
     found.push({
       level: 'bad',
       title: `${plural(health.leaderless, 'partition has', 'partitions have')} no leader.`,
-      text: `${health.leaderless === 1 ? 'It' : 'They'} cannot be written or read.`,
-      action: ['Show replicas', href(['replicas'])],
+      text: `${health.leaderless === 1 ? 'It' : 'They'} cannot be written or read.${election ? ` ${advice(election)}` : ''}`,
+      action: showReplicas(health, null),
     });
   }
   // Without a controller, the only cause is the one that is named above.
-  if (health.controller !== null) found.push(...health.causes.map((cause) => explained(cause, health)));
+  const others = health.controller === null ? [] : health.causes.filter((cause) => cause !== election || !health.leaderless);
+  found.push(...others.map((cause) => explained(cause, health)));
   for (const broker of health.brokers) {
     const use = diskUse(broker) ?? 0;
     if (use < DISK_WARNING || health.causes.some((cause) => cause.broker === broker.id)) continue;
@@ -52,7 +55,8 @@ export function healthCauses(health) {
 }
 
 /** @param {Schemas['HealthCause']} cause @param {Health} health @returns {Cause} */
-function explained({ what, remedy, broker, partitions }, health) {
+function explained(cause, health) {
+  const { what, remedy, broker, partitions } = cause;
   const isKnown = health.brokers.some(({ id }) => id === broker);
   const mendsItself = remedy.startsWith('wait');
   const reach = partitions > 0 && (health.leaderless === 0 && !/\bdisk\b|\blost\b/.test(what)
@@ -61,9 +65,22 @@ function explained({ what, remedy, broker, partitions }, health) {
   return {
     level: /\bis full\b|\bare lost\b/.test(what) ? 'bad' : 'warn',
     title: sentence(what),
-    text: [reach, sentence(remedy.replace(/^wait: /, '').replace(/^[a-z]/, (first) => first.toUpperCase()))].filter(Boolean).join(' '),
-    action: broker !== null && isKnown && !mendsItself
-      ? ['Show broker', href(['brokers', broker])]
-      : ['Show replicas', href(['replicas'], { broker })],
+    text: [reach, advice(cause)].filter(Boolean).join(' '),
+    action: broker !== null && isKnown && !mendsItself ? ['Show broker', href(['brokers', broker])] : showReplicas(health, broker),
   };
+}
+
+/** @param {Schemas['HealthCause']} cause */
+function advice({ remedy }) {
+  return sentence(remedy.replace(/^wait: /, '').replace(/^[a-z]/, (first) => first.toUpperCase()));
+}
+
+/** The map leaves out the cluster's own topics, unless only they have a problem. @param {Health} health @param {number | null} broker */
+function showReplicas({ partitions }, broker) {
+  return ['Show replicas', href(['replicas'], { broker, internal: partitions.every(({ topic }) => topic.startsWith('__')) })];
+}
+
+/** Returns the cluster's causes, without links to the view that shows them. @param {Health | undefined} health @param {string} here */
+export function causesAt(health, here) {
+  return (health ? healthCauses(health) : []).map((cause) => (cause.action?.[1] === here ? { ...cause, action: undefined } : cause));
 }

@@ -12,10 +12,10 @@ import { localTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
 import { trafficCharts } from '../overview/charts.js';
 import { rebalanceButton } from '../replicas/dialogs.js';
-import { mapCard } from '../replicas/map.js';
+import { mapCard, pollSmallMap } from '../replicas/map.js';
 import { movesCard, pollMoves } from '../replicas/moves.js';
 import { brokerActions } from './changes.js';
-import { healthCauses } from './health.js';
+import { causesAt } from './health.js';
 import { BROKER_ROWS, brokerColumns, brokerState, disk, versions } from './table.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -24,8 +24,6 @@ import { BROKER_ROWS, brokerColumns, brokerState, disk, versions } from './table
 /** @typedef {Schemas['Health']} Health */
 
 const need = { operation: 'describe' };
-/** The map of one broker shows this many topics, the worst first. */
-const MAP_TOPICS = 40;
 
 /** @param {Page} page */
 export default function brokers(page) {
@@ -37,11 +35,12 @@ export default function brokers(page) {
 /** @param {Page} page @param {Polled<Health>} health */
 function listPage(page, health) {
   const moves = pollMoves(page);
+  const map = pollSmallMap(page);
   return () => {
     const all = health.data?.brokers ?? [];
     return [
       header('Brokers', { facts: all.length > 0 && [plural(all.length, 'broker'), versions(all)].filter(Boolean).join(' · ') }, updated(health), rebalanceButton()),
-      causesWithout(health.data, href(['brokers'])),
+      causes(causesAt(health.data, href(['brokers']))),
       card(null, loaded(health, (data) => localTable(page, data.brokers, {
         ...BROKER_ROWS,
         sort: 'id',
@@ -53,6 +52,7 @@ function listPage(page, health) {
         ],
       }), { need })),
       movesCard(page, moves),
+      health.data && mapCard(map, all),
     ];
   };
 }
@@ -60,10 +60,7 @@ function listPage(page, health) {
 /** @param {Page} page @param {Polled<Health>} health @param {string} id */
 function brokerPage(page, health, id) {
   const history = pollHistory(page, { brokers: true });
-  const map = page.poll((signal) => api.get('/cluster/replicas', {
-    query: { broker: Number(id), internal: true, sort: '-problems', limit: MAP_TOPICS },
-    signal,
-  }), { key: () => '' });
+  const map = pollSmallMap(page, Number(id));
   const moves = pollMoves(page);
   const title = `Broker ${id}`;
   const parent = ['Brokers', href(['brokers'])];
@@ -76,18 +73,13 @@ function brokerPage(page, health, id) {
     return [
       header(title, { parent, facts: brokerState(broker, data) },
         rangePicker(page, history.data), brokerActions(broker, data.brokers).map((action) => button(...action))),
-      causesWithout(data, href(['brokers', id])),
+      causes(causesAt(data, href(['brokers', id]))),
       loaded(history, (series) => trafficCharts(page, series, id)),
       card('Details', loaded(health, () => details(broker, data), { need })),
       movesCard(page, moves),
-      mapCard(map, data.brokers, h('a.link', { href: href(['replicas'], { broker: id, internal: true }) }, 'All its replicas')),
+      mapCard(map, data.brokers, h('a.link', { href: href(['replicas'], { broker: id, internal: true }) }, 'With internal topics')),
     ];
   };
-}
-
-/** The cluster's causes, without links to the page that shows them. @param {Health | undefined} health @param {string} here */
-function causesWithout(health, here) {
-  return health && causes(healthCauses(health).map((cause) => (cause.action?.[1] === here ? { ...cause, action: undefined } : cause)));
 }
 
 /** @param {Schemas['Broker']} broker @param {Health} health */

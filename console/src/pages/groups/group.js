@@ -78,7 +78,7 @@ function charts(page, history, group, ahead) {
   const tone = isTrouble(ahead) ? 'warn' : 'accent';
   const series = (/** @type {string} */ name, factor = 1) => points(history, group.group, name, factor);
   return h('div.charts',
-    chart({ ...times, title: 'Lag in time', value: lagTime(now), unit: outlookMark(ahead), format: duration, scale: 'time', series: [{ points: series('lag_seconds', 1000), tone }] }),
+    chart({ ...times, title: 'Lag in time', value: lagTime(now), unit: ['\u2002', outlookMark(ahead)], format: duration, scale: 'time', series: [{ points: series('lag_seconds', 1000), tone }] }),
     chart({ ...times, title: 'Lag in records', value: count(now.lag), unit: 'unread', format: compact, series: [{ points: series('lag'), tone }] }),
     chart({
       ...times,

@@ -9,7 +9,7 @@ import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
 import { groupPage } from './group.js';
 import { judged } from './load.js';
-import { GROUP_ROWS, groupColumns } from './table.js';
+import { GROUP_ROWS, groupColumns, noGroups } from './table.js';
 import { groupCauses } from './words.js';
 
 /** @import { Page } from '../../kit/page.js' */
@@ -25,9 +25,6 @@ export default function groups(page) {
     const query = { ...listQuery(page, ORDER), members: page.get('members') ? true : undefined };
     return judged(await api.get('/groups', { query, signal }), signal);
   });
-  const nothing = () => (page.get('members')
-    ? empty('No group has members')
-    : empty('No groups yet', 'A group appears when a consumer joins it:', 'flowstone consume orders --group billing'));
   return () => [
     header('Groups', { facts: list.data && plural(list.data.total, 'group') }, updated(list)),
     causes(groupCauses(list.data?.items ?? [])),
@@ -39,7 +36,7 @@ export default function groups(page) {
       label: 'Groups',
       sort: ORDER,
       columns: Object.values(groupColumns),
-      empty: nothing(),
+      empty: data.missing.length > 0 || page.get('members') ? empty('No groups to show') : noGroups(),
     }))),
   ];
 }

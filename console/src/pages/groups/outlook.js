@@ -75,7 +75,8 @@ export function outlook(group, course = { lag: [], lagSeconds: [], read: [] }) {
   if (!hasTrend) return { kind: isLate ? 'unknown' : 'steady' };
 
   const growth = slope(lags);
-  const read = isStill ? 0 : median(reads);
+  // The mean, because a slow reader commits in bursts.
+  const read = isStill ? 0 : reads.reduce((sum, value) => sum + value) / reads.length;
   const rates = { read, written: Math.max(0, read + growth) };
   if (!isLate) return { kind: 'steady', ...rates };
   if (isStill) return { kind: 'stuck', ...rates, since };

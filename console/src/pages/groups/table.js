@@ -5,6 +5,7 @@ import { sparkline } from '../../kit/chart.js';
 import { h } from '../../kit/dom.js';
 import { count } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
+import { empty } from '../../kit/states.js';
 import { shown } from '../../kit/text.js';
 import { NORMAL_SECONDS, isTrouble } from './outlook.js';
 import { lagTime, outlookText } from './words.js';
@@ -34,6 +35,10 @@ export const groupColumns = {
   trend: { title: 'Trend', wide: true, cell: trend },
   outlook: { title: 'Outlook', cell: ({ outlook }) => outlookMark(outlook) },
 };
+
+export function noGroups() {
+  return empty('No groups yet', 'A group appears when a consumer joins it:', 'flowstone consume TOPIC --group GROUP');
+}
 
 /** @param {Outlook} outlook */
 export function outlookMark(outlook) {

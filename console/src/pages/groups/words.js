@@ -28,7 +28,7 @@ export function roughly(milliseconds) {
 /** The outlook in two or three words. @param {Outlook} outlook */
 export function outlookText({ kind, left = 0 }) {
   return {
-    unknown: 'Not known yet',
+    unknown: 'Not known',
     steady: 'Steady',
     idle: 'No members',
     stopped: 'Stopped',

@@ -25,9 +25,10 @@ export function trafficCharts(page, history, item, fourth) {
   };
   const latency = points(history, item, 'write_p99_seconds', 1000);
   const [value, ...unit] = duration(latest(latency)).split(' ');
+  const isIdle = latest(points(history, item, 'records_in')) === 0;
   return h('div.charts',
     flow('Written', 'in'),
     flow('Read', 'out'),
-    chart({ ...times, title: 'Write latency, p99', value, unit: unit.join(' ') || 'no writes', format: duration, scale: 'time', series: [{ points: latency }] }),
+    chart({ ...times, title: 'Write latency, p99', value, unit: unit.join(' ') || (isIdle && 'no writes'), format: duration, scale: 'time', series: [{ points: latency }] }),
     fourth?.(times));
 }

@@ -5,7 +5,7 @@ import { api } from '../../kit/api.js';
 import { chart } from '../../kit/chart.js';
 import { h } from '../../kit/dom.js';
 import { clock, count, duration, plural, rate } from '../../kit/format.js';
-import { latest, points, pollHistory, rangePicker } from '../../kit/history.js';
+import { axis, latest, points, pollHistory, rangePicker } from '../../kit/history.js';
 import { card, cardWith, causes, header, updated } from '../../kit/layout.js';
 import { session } from '../../kit/session.js';
 import { denied, empty, loaded } from '../../kit/states.js';
@@ -15,9 +15,10 @@ import { healthCauses } from '../brokers/health.js';
 import { BROKER_ROWS, brokerColumns, versions } from '../brokers/table.js';
 import { worstGroups } from '../groups/load.js';
 import { isTrouble } from '../groups/outlook.js';
-import { GROUP_ROWS, groupColumns } from '../groups/table.js';
+import { GROUP_ROWS, groupColumns, noGroups } from '../groups/table.js';
 import { groupCauses } from '../groups/words.js';
-import { mapCard } from '../replicas/map.js';
+import { mapCard, pollSmallMap } from '../replicas/map.js';
+import { longTransactions, transactionCauses } from '../transactions/long.js';
 import { trafficCharts } from './charts.js';
 import { firstSteps } from './first-steps.js';
 
@@ -27,8 +28,6 @@ import { firstSteps } from './first-steps.js';
 /** @typedef {Polled<Awaited<ReturnType<typeof worstGroups>>>} Groups */
 
 const ROWS = 6;
-/** The map shows this many topics, the worst first. */
-const MAP_TOPICS = 40;
 const ONCE = { key: () => '' };
 
 /** @param {Page} page */
@@ -40,18 +39,22 @@ export default function overview(page) {
 /** @param {Page} page @param {Groups} groups */
 function wholeCluster(page, groups) {
   const health = page.poll((signal) => api.get('/cluster/health', { signal }), ONCE);
-  const map = page.poll((signal) => api.get('/cluster/replicas', { query: { sort: '-problems', limit: MAP_TOPICS }, signal }), ONCE);
+  const map = pollSmallMap(page);
   const history = pollHistory(page);
+  const transactions = page.poll(longTransactions, ONCE);
   return () => {
     const isNew = map.data?.total === 0 && map.data.missing.length === 0 && !map.error;
     const facts = [health.data && plural(health.data.brokers.length, 'broker'), map.data && plural(map.data.total, 'topic'), map.data && plural(map.data.partitions, 'partition')];
-    const start = history.data?.starts.toSorted((a, b) => b.at - a.at)[0];
     return [
       header('Overview', { facts: facts.filter(Boolean).join(' · ') },
-        !isNew && start && h('span.dim.wide', `┊ Broker ${start.broker} started, ${clock(start.at, 'minutes')}`),
+        !isNew && history.data && lastStart(page, history.data),
         updated(health),
         !isNew && rangePicker(page, history.data)),
-      causes([...(health.data ? healthCauses(health.data) : []), ...groupCauses(groups.data?.items ?? [])]),
+      causes([
+        ...(health.data ? healthCauses(health.data) : []),
+        ...groupCauses(groups.data?.items ?? []),
+        ...transactionCauses(transactions.error ? [] : transactions.data?.items ?? []),
+      ]),
       isNew ? [firstSteps(), brokersCard(health)] : [
         loaded(history, (data) => trafficCharts(page, data, 'cluster', (times) => lagChart(data, times, groups))),
         h('div.two', groupsCard(groups), brokersCard(health)),
@@ -82,6 +85,13 @@ function ownPart(page, groups) {
   ];
 }
 
+/** Explains the latest mark in the charts. @param {Page} page @param {Schemas['History']} history */
+function lastStart(page, history) {
+  const { from, marks } = axis(page, history);
+  const [last] = marks.filter(({ time }) => time >= from).sort((a, b) => b.time - a.time);
+  return last && h('span.dim.wide', `┊ ${last.text}, ${clock(last.time, 'minutes')}\u2003`);
+}
+
 /** @param {Schemas['History']} history @param {{ from: number, to: number }} times @param {Groups} groups */
 function lagChart(history, times, groups) {
   const series = points(history, 'cluster', 'lag_seconds', 1000);
@@ -101,11 +111,11 @@ function lagChart(history, times, groups) {
 /** @param {Groups} groups */
 function groupsCard(groups) {
   const { name, lag, records, trend, outlook } = groupColumns;
-  return cardWith('Groups by lag', allLink('groups', groups.data?.total), loaded(groups, ({ items }) => table(items.slice(0, ROWS), {
+  return cardWith('Groups by lag', allLink('groups', groups.data?.total), loaded(groups, ({ items, missing }) => table(items.slice(0, ROWS), {
     ...GROUP_ROWS,
     label: 'Groups',
     columns: [name, lag, records, trend, outlook],
-    empty: empty('No groups yet', 'A group appears when a consumer joins it:', 'flowstone consume TOPIC --group GROUP'),
+    empty: missing.length > 0 ? empty('No groups to show') : noGroups(),
   })));
 }
 

@@ -5,19 +5,22 @@ import { session } from '../../kit/session.js';
 import { healthCauses } from '../brokers/health.js';
 import { worstGroups } from '../groups/load.js';
 import { isTrouble } from '../groups/outlook.js';
+import { longTransactions } from '../transactions/long.js';
 
 /** @import { Problems } from '../../frame/navigation.js' */
 
 /** A request that fails counts nothing: the pages show its error. @param {AbortSignal} signal @returns {Promise<Problems>} */
 export default async function problems(signal) {
-  const [health, groups] = await Promise.all([
+  const [health, groups, transactions] = await Promise.all([
     // A denied request would appear among the denials and in the audit log.
     session().allowed.includes('describe') ? api.get('/cluster/health', { signal }).catch(() => undefined) : undefined,
     worstGroups(signal).catch(() => undefined),
+    longTransactions(signal).catch(() => undefined),
   ]);
   const found = health ? healthCauses(health) : [];
   return {
     brokers: { level: found.some(({ level }) => level === 'bad') ? 'bad' : 'warn', count: found.length },
     groups: { level: 'warn', count: groups?.items.filter(({ outlook }) => isTrouble(outlook)).length ?? 0 },
+    transactions: { level: 'warn', count: transactions?.total ?? 0 },
   };
 }

@@ -1,13 +1,15 @@
 // Decides what each cell of the map of replicas shows.
 
 /** @import { Schemas } from '../../kit/api.js' */
-/** @typedef {'leader' | 'synced' | 'behind' | 'leaving' | 'down' | 'leaderless' | 'none'} Cell */
+/** @typedef {'leader' | 'synced' | 'behind' | 'leaving' | 'down' | 'unavailable' | 'leaderless' | 'none'} Cell */
 
 /** @param {Schemas['Partition']} partition @param {number} broker @param {boolean} isDown @returns {Cell} */
-export function partitionCell({ leader, replicas, in_sync: inSync, leaving }, broker, isDown) {
+export function partitionCell({ leader, replicas, in_sync: inSync, leaving, error }, broker, isDown) {
   if (!replicas.includes(broker) && !leaving.includes(broker)) return 'none';
   if (isDown) return 'down';
   if (leader === null) return 'leaderless';
+  // Who is in sync is not known then.
+  if (error) return 'unavailable';
   if (leader === broker) return 'leader';
   if (leaving.includes(broker)) return 'leaving';
   return inSync.includes(broker) ? 'synced' : 'behind';

@@ -8,7 +8,7 @@ import { bytes, count, plural } from '../../kit/format.js';
 import { cardWith, causes, flag, header, updated } from '../../kit/layout.js';
 import { localTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
-import { healthCauses } from '../brokers/health.js';
+import { causesAt } from '../brokers/health.js';
 import { lagging } from './cells.js';
 import { partitionActions, rebalanceButton } from './dialogs.js';
 import { mapCard, topicProblems } from './map.js';
@@ -42,10 +42,9 @@ export default function replicas(page) {
     const { data } = map;
     const facts = data && plural(data.partitions, 'partition');
     const brokers = (data?.brokers ?? []).map((id) => [String(id), `On broker ${id}`]);
-    const found = health.data ? healthCauses(health.data) : [];
     return [
       header(topic || 'Replicas', { facts, parent: topic ? ['Replicas', href(['replicas'])] : undefined }, updated(map), rebalanceButton()),
-      causes(found.map((cause) => (cause.action?.[1]?.startsWith(href(['replicas'])) ? { ...cause, action: undefined } : cause))),
+      causes(causesAt(health.data, page.href({}))),
       !topic && h('div.row',
         filterBox(page, { placeholder: 'Part of a topic’s name' }),
         select('Broker', [['', 'On all brokers'], ...brokers], page.get('broker'), (broker) => page.set({ broker })),
@@ -81,8 +80,8 @@ function partitionsCard(page, map) {
 
 /** @param {Placed} row */
 function partitionState(row) {
-  const why = row.error && h('span.dim.wide', ` · ${shown(row.error)}`);
-  if (row.leader === null) return h('div.wrap', flag('bad', 'No leader'), why);
+  const why = row.error && h('span.dim.wide', { title: shown(row.error) }, ` · ${shown(row.error.split(/[:;] /)[0] ?? '')}`);
+  if (row.leader === null) return flag('bad', 'No leader');
   if (row.error) return h('div.wrap', flag('warn', 'Not available'), why);
   const behind = lagging(row);
   return behind.length > 0 ? flag('warn', `Behind on ${behind.join(', ')}`) : h('span.dim', 'In sync');

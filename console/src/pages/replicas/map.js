@@ -1,6 +1,7 @@
 // The map of replicas: a row for each broker, and a cell for each partition or, in a large cluster, each topic.
 
 import { go, href } from '../../kit/address.js';
+import { api } from '../../kit/api.js';
 import { h, styles } from '../../kit/dom.js';
 import { count, plural } from '../../kit/format.js';
 import { cardWith } from '../../kit/layout.js';
@@ -10,12 +11,15 @@ import { lagging, partitionCell, topicCell } from './cells.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Child } from '../../kit/dom.js' */
+/** @import { Page } from '../../kit/page.js' */
 /** @import { Polled } from '../../kit/poll.js' */
 /** @import { Cell } from './cells.js' */
 /** @typedef {{ cells: Cell[], title: string, link: string }} Stack The cells of one partition or topic. */
 
 await styles(new URL('map.css', import.meta.url));
 
+/** A map that shares its page shows this many topics, the worst first. */
+const SMALL_MAP_TOPICS = 40;
 /** Stacks are drawn in blocks of this many, and a line of the map breaks between blocks. */
 const BLOCK = 16;
 /** @type {[Cell, string][]} The first three are always in the legend. */
@@ -25,11 +29,17 @@ const LEGEND = [
   ['behind', 'Behind'],
   ['leaving', 'Leaving'],
   ['down', 'Broker down'],
+  ['unavailable', 'Not available'],
   ['leaderless', 'No leader'],
 ];
 
 /** @type {WeakMap<Schemas['ReplicaMap'], { down: string, legend: Child, view: Child }>} Thousands of cells are described once for each answer. */
 const drawn = new WeakMap();
+
+/** @param {Page} page @param {number} [broker] Only partitions with a replica on this broker. */
+export function pollSmallMap(page, broker) {
+  return page.poll((signal) => api.get('/cluster/replicas', { query: { broker, sort: '-problems', limit: SMALL_MAP_TOPICS }, signal }), { key: () => '' });
+}
 
 /** @param {Polled<Schemas['ReplicaMap']>} polled @param {Schemas['Broker'][]} brokers @param {Child} [link] */
 export function mapCard(polled, brokers, link) {
@@ -82,14 +92,14 @@ function blocks(stacks) {
 
 /** @param {Schemas['TopicReplicas'] | undefined} topic @param {Stack[]} block */
 function summary(topic, block) {
-  const ailing = block.filter(({ cells }) => cells.some((cell) => cell === 'behind' || cell === 'down' || cell === 'leaderless'));
+  const ailing = block.filter(({ cells }) => cells.some((cell) => ['behind', 'down', 'unavailable', 'leaderless'].includes(cell)));
   return `${plural(block.length, topic ? 'partition' : 'topic')}, ${count(ailing.length)} with a problem`;
 }
 
 /** @param {string} topic @param {Schemas['Partition']} partition @param {{ id: number, isDown: boolean }[]} rows @returns {Stack} */
 function partitionStack(topic, partition, rows) {
   const behind = lagging(partition);
-  const state = partition.leader === null ? 'no leader' : `led by broker ${partition.leader}${behind.length > 0 ? `, behind on ${behind.join(', ')}` : ''}`;
+  const state = partition.leader === null ? 'no leader' : partition.error ? 'not available' : `led by broker ${partition.leader}${behind.length > 0 ? `, behind on ${behind.join(', ')}` : ''}`;
   return {
     cells: rows.map(({ id, isDown }) => partitionCell(partition, id, isDown)),
     title: `${shown(topic)} / ${partition.partition}: ${state}`,

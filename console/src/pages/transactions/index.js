@@ -13,15 +13,12 @@ import { commandLine } from '../../kit/shell.js';
 import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
+import { isLong, openFor, transactionCauses } from './long.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
-/** @import { Cause } from '../../kit/layout.js' */
 /** @import { Page } from '../../kit/page.js' */
 /** @typedef {Schemas['TransactionSummary']} Summary */
 
-/** Readers notice a transaction that is open for this long. */
-const LONG_MS = 60_000;
-const NAMED_MAX = 3;
 const STATES = {
   empty: 'None yet',
   ongoing: 'Open',
@@ -42,10 +39,7 @@ function listPage(page) {
   const list = page.poll((signal) => api.get('/transactions', { query: { ...listQuery(page, 'started_at'), open: page.get('open') ? true : undefined }, signal }));
   return () => [
     header('Transactions', { facts: list.data && plural(list.data.total, 'transactional id') }, updated(list)),
-    causes((list.data?.items ?? []).filter(isLong).slice(0, NAMED_MAX).map((summary) => ({
-      ...holdsUp(summary),
-      action: ['Show transaction', href(['transactions', summary.transactional_id])],
-    }))),
+    causes(transactionCauses(list.data?.items ?? [])),
     h('div.row',
       filterBox(page, { placeholder: 'Part of an id' }),
       select('Which transactions', [['', 'All ids'], ['true', 'Open now']], page.get('open'), (open) => page.set({ open, cursor: null }))),
@@ -54,8 +48,8 @@ function listPage(page) {
       sort: 'started_at',
       key: (row) => row.transactional_id,
       href: (row) => href(['transactions', row.transactional_id]),
-      empty: page.get('open')
-        ? empty('No transaction is open')
+      empty: data.missing.length > 0 || page.get('open')
+        ? empty('No transactions to show')
         : empty('No transactions yet', 'A producer with a transactional id writes records that readers see all or not at all:', 'echo hello | flowstone produce TOPIC --transactional-id ID'),
       columns: [
         { title: 'Transactional id', sort: 'transactional_id', cell: (row) => shown(row.transactional_id) },
@@ -74,7 +68,7 @@ function transactionPage(page, id) {
   const described = page.poll((signal) => api.get('/transactions/{transaction}', { path: { transaction: id }, signal }));
   return () => [
     header(id, { parent: ['Transactions', href(['transactions'])] }, updated(described), described.data && abortButton(described.data)),
-    described.data && isLong(described.data) && causes([holdsUp(described.data)]),
+    described.data && causes(transactionCauses([described.data]).map((cause) => ({ ...cause, action: undefined }))),
     card('Latest transaction', loaded(described, (data) => facts([
       ['State', state(data)],
       data.started_at !== null && ['Open for', [duration(openFor(data)), h('span.dim', ` · since ${time(data.started_at)}`)]],
@@ -89,30 +83,9 @@ function transactionPage(page, id) {
 }
 
 /** @param {Summary} summary */
-function openFor({ started_at: started }) {
-  return started === null ? null : Math.max(0, Math.floor((Date.now() - started) / 1000) * 1000);
-}
-
-/** @param {Summary} summary */
-function isLong(summary) {
-  return (openFor(summary) ?? 0) >= LONG_MS;
-}
-
-/** @param {Summary} summary */
 function state(summary) {
   const text = STATES[summary.state];
   return isLong(summary) ? flag('warn', text) : h('span', { class: summary.started_at === null && 'dim' }, text);
-}
-
-/** @param {Summary} summary @returns {Cause} */
-function holdsUp(summary) {
-  const left = Math.max(0, summary.timeout_ms - (openFor(summary) ?? 0));
-  const end = summary.state === 'ongoing' ? `The cluster aborts it in ${duration(left)}.` : 'It ends once these have a leader.';
-  return {
-    level: 'warn',
-    title: `Transaction ${shown(summary.transactional_id)} has been open for ${duration(openFor(summary))}.`,
-    text: `Readers of committed records wait for it in ${plural(summary.partitions, 'partition')}. ${end}`,
-  };
 }
 
 /** @param {Schemas['TopicPartition'][]} partitions */
