@@ -70,6 +70,13 @@ export class Cluster {
     return this.#spawn(words.map(String), 'ignore');
   }
 
+  /** Like `begin`, with pipes as the command's standard input and output. */
+  piped(...words) {
+    const child = this.#spawn(words.map(String), 'pipe');
+    child.stdin.on('error', () => {});
+    return child;
+  }
+
   /** Calls the API, as in `api('POST', 'topics', { name })`. Returns the answer's JSON, or throws. */
   async api(method, path, body, broker = 1) {
     const login = this.password('admin') && { authorization: `Basic ${btoa(`admin:${this.password('admin')}`)}` };
@@ -117,8 +124,8 @@ export class Cluster {
     return Promise.all(running.map((child) => once(child, 'exit'))).then(remove);
   }
 
-  #spawn(words, stdout, env = this.#env) {
-    const child = spawn(PROGRAM, words, { env, stdio: ['ignore', stdout, this.#log] });
+  #spawn(words, io, env = this.#env) {
+    const child = spawn(PROGRAM, words, { env, stdio: [io, io, this.#log] });
     this.#children.push(child);
     return child;
   }

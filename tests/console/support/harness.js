@@ -16,7 +16,9 @@ export const LONG = Boolean(process.env.CONSOLE_LONG);
 
 /** A name with HTML, quotes, a command substitution, a slash, a direction override and control characters. */
 export const HOSTILE = '<img src=x onerror=alert(1)>\'"$(id) a/b?#%\u202egnp\u001b[2J';
-/** How the console must show it. */
+/** The same without control characters, which the names of groups, transactions and ACLs may not have. */
+export const HOSTILE_NAME = HOSTILE.replace('\u001b', '');
+/** How the console must show `HOSTILE`. */
 export const HOSTILE_SHOWN = '<img src=x onerror=alert(1)>\'"$(id) a/b?#%\\u202egnp\\u001b[2J';
 
 const FAILURES = fileURLToPath(new URL('../../../target/console/failures/', import.meta.url));

@@ -1,0 +1,71 @@
+// The console while a broker is killed and started again, and the login at an identity provider.
+
+import assert from 'node:assert/strict';
+
+import { LONG, audit, settled, test, until, visit } from './support/harness.js';
+import { LONG_TOPIC, fillWithHostileNames } from './support/hostile.js';
+import { startProvider } from './support/provider.js';
+import { tour } from './support/tour.js';
+
+const healthy = (cluster) => until(async () => (await cluster.api('GET', 'cluster/health')).healthy, 'a healthy cluster');
+
+test('with a broker killed the pages name it, and its own console leads through the login to the same view', async ({ cluster, open }) => {
+  const more = await fillWithHostileNames(cluster);
+  const view = '#/topics?match=www';
+  const [other, own] = [await open('#/overview'), await open(view, { broker: 3 })];
+  const row = own.getByRole('link', { name: LONG_TOPIC });
+  await row.waitFor();
+  await cluster.kill(3);
+  try {
+    await own.getByText(/does not answer.*These data were loaded .* ago/).waitFor();
+    assert(await row.isVisible());
+    await other.locator('.causes').getByText(/broker 3/i).first().waitFor();
+    await other.locator('nav').getByRole('link', { name: /^Brokers (Warning|Problem) ?1$/ }).waitFor();
+    await tour(other, more, () => LONG && audit(other));
+    await visit(other, view);
+    await other.getByRole('link', { name: LONG_TOPIC }).waitFor();
+  } finally {
+    await cluster.restart(3);
+  }
+
+  await own.getByLabel('User').fill('admin');
+  await own.getByLabel('Password').fill(cluster.password('admin'));
+  await own.keyboard.press('Enter');
+  await row.waitFor();
+  assert.equal(new URL(own.url()).hash, view);
+  await Promise.all([own.close(), other.close(), healthy(cluster)]);
+});
+
+test('a login at the identity provider returns to the same view, with the permissions of its groups', async ({ cluster, open, t }) => {
+  await fillWithHostileNames(cluster);
+  const provider = await startProvider(t, cluster.url(3), cluster.home);
+  await cluster.cli('role', 'grant', 'viewer', 'Group:support');
+  await cluster.kill(3);
+  await cluster.restart(3, provider.env);
+
+  const view = '#/topics?match=www';
+  const page = await open(view, { user: null, broker: 3, origins: [provider.url] });
+  const singleSignOn = page.getByRole('button', { name: 'single sign-on' });
+  await singleSignOn.click();
+  await page.getByRole('link', { name: 'Refuse' }).click();
+  await page.getByRole('alert').getByText('access_denied').waitFor();
+  assert.equal(page.url(), `${cluster.url(3)}/ui/${view}`);
+  await audit(page);
+
+  await singleSignOn.click();
+  await page.getByRole('link', { name: 'Allow' }).click();
+  await page.getByRole('link', { name: LONG_TOPIC }).waitFor();
+  assert.equal(page.url(), `${cluster.url(3)}/ui/${view}`);
+  assert.match(await page.locator('.who').textContent(), /olga.*Group:support/);
+  await visit(page, `#/topics/${LONG_TOPIC}`);
+  await page.getByRole('button', { name: 'Produce', exact: true, disabled: true }).press('Enter');
+  await page.getByRole('status').getByText('User:olga may not write to topic').waitFor();
+
+  // Another broker accepts the same cookie, although it knows no provider.
+  await page.close();
+  const second = await page.context().newPage();
+  await second.goto(`${cluster.url(1)}/ui/${view}`);
+  await settled(second);
+  await second.getByRole('link', { name: LONG_TOPIC }).waitFor();
+  await healthy(cluster);
+});
