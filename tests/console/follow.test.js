@@ -95,7 +95,14 @@ test('a tab that follows a busy topic does not grow', { long: true, timeout: (FO
       await Promise.all([cluster.api('POST', `topics/${topic}/records`, { records }), sleep(100)]);
     }
   };
+  /** Waits for a last record first: rows that are replaced during the measurement would count twice. */
   const measure = async () => {
+    const key = `last-${written}`;
+    await until(async () => {
+      await cluster.api('POST', `topics/${topic}/records`, { records: [{ key, value: { id: 0, note: '' } }] });
+      await sleep(1500);
+      return (await rows(page))[0][2] === key;
+    }, 'the last record');
     await tab.send('HeapProfiler.collectGarbage');
     const [{ usedSize: heap }, { nodes, jsEventListeners: listeners }] = await Promise.all([tab.send('Runtime.getHeapUsage'), tab.send('Memory.getDOMCounters')]);
     return { heap, nodes, listeners };
@@ -104,9 +111,8 @@ test('a tab that follows a busy topic does not grow', { long: true, timeout: (FO
 
   await load(async () => await listed() === '5001');
   const before = await measure();
-  const [end, writtenBefore] = [Date.now() + FOLLOW_SECONDS * 1000, written];
+  const end = Date.now() + FOLLOW_SECONDS * 1000;
   await load(() => Date.now() > end);
-  await until(async () => Number((await rows(page))[0][3]) > (writtenBefore + written) / 2, 'recent records');
   const after = await measure();
   t.diagnostic(`${written} records; with a full list ${JSON.stringify(before)}; ${FOLLOW_SECONDS} s later ${JSON.stringify(after)}`);
   assert.equal(await listed(), '5001');

@@ -70,11 +70,11 @@ test('a search marks its matches, counts what it cannot decode, and shows a mist
   assert.deepEqual(await page.locator('.record-rows mark').allTextContents(), ['failed', 'failed', 'failed']);
   await becomes(() => page.locator('.bins .matched').count(), 3);
 
-  const lines = (await downloaded(page, 'Export', 'All as JSON lines')).toString().trim().split('\n');
-  assert.deepEqual(lines.map((line) => JSON.parse(line).key), ['o-417', 'o-217', 'o-17']);
+  const lines = (await downloaded(page, 'Export', 'All as JSON lines, oldest first')).toString().trim().split('\n');
+  assert.deepEqual(lines.map((line) => JSON.parse(line).key), ['o-17', 'o-217', 'o-417']);
   assert.equal((await downloaded(page, 'Export', 'All as CSV')).toString().trim().split('\n').length, 4);
   const printed = await cluster.paste(await copied(page, 'Export', 'Copy flowstone command'));
-  assert.deepEqual(printed.trim().split('\n'), lines.toReversed());
+  assert.deepEqual(printed.trim().split('\n'), lines);
 
   await page.getByRole('link', { name: '1 not decoded' }).click();
   await becomes(() => rows(page), [['0', '50', 'o-100', '{"id":']]);
@@ -180,7 +180,7 @@ test('an empty topic shows a produced record, and producing it again keeps what 
   const [topic, other] = await Promise.all([topicWith(cluster, []), topicWith(cluster, [])]);
   const page = await open(`#/topics/${topic}`);
   await page.getByText('No records yet').waitFor();
-  await page.getByRole('button', { name: 'Produce', exact: true }).click();
+  await page.getByRole('button', { name: 'Produce…' }).click();
   const dialog = page.getByRole('dialog');
   await dialog.getByLabel('Value', { exact: true }).fill('{"n": 9007199254740993}');
   await dialog.getByLabel('Headers').fill('no value');

@@ -99,7 +99,7 @@ export class RecordBrowser {
     const { selection } = listing;
     if (error instanceof ApiError && error.status === 403) {
       const group = selection.from?.match(/^group:(.*)$/s)?.[1];
-      const isGroupDenied = group !== undefined && /\bgroup\b/.test(error.message);
+      const isGroupDenied = group !== undefined && error.message.includes(' group `');
       const need = isGroupDenied ? { operation: 'describe', group } : { operation: 'read', topic: this.#topic };
       return [card(null, denied(need, error)), h('div.row', button('Try again', () => this.reload(), { end: true }))];
     }

@@ -26,7 +26,7 @@ export default function records(page) {
   });
   return () => topicPage(name, '', described, (topic) => browser.view(topic.partitions.length), {
     changed: () => browser.reload(),
-    action: (topic) => !topic.internal && button('Produce', () => browser.produce(), {
+    action: (topic) => !topic.internal && button('Produce…', () => browser.produce(), {
       main: true,
       disabled: refusal(topic.allowed, { operation: 'write', topic: name }),
     }),

@@ -78,15 +78,17 @@ export function exportMenu(topic, selection) {
   const query = { ...selection, until: selection.until ?? 'end' };
   /** @param {Record<string, unknown>} more */
   const url = (more) => api.url('/topics/{topic}/records', { path: { topic }, query: { ...query, ...more } });
+  // `produce --input json` reads these lines, and must write each key's records in their original order.
+  const lines = { format: 'jsonl', order: 'oldest' };
   const { filter, from, isolation } = selection;
   const flags = { partition: partitionsOf(selection), from, until: query.until, filter, isolation, output: 'json' };
   // `consume` has no way to ask for these.
   const hasCommand = !from?.startsWith('group:') && !selection.not_decoded;
   return menu('Export', [
     ['All as CSV', () => download(url({ format: 'csv', download: true }))],
-    ['All as JSON lines', () => download(url({ format: 'jsonl', download: true }))],
+    ['All as JSON lines, oldest first', () => download(url({ ...lines, download: true }))],
     hasCommand && ['Copy flowstone command', () => copy(commandLine('consume', [topic], flags))],
-    ['Copy curl command', () => copy(curl(url({ format: 'jsonl' })))],
+    ['Copy curl command', () => copy(curl(url(lines)))],
   ]);
 }
 

@@ -40,7 +40,7 @@ export function topicList(page) {
   const kinds = [['', 'Without internal topics'], ['true', 'With internal topics']];
   return () => [
     // An ACL can allow some names and not others, so the button is never disabled.
-    header('Topics', { facts: list.data && plural(list.data.total, 'topic') }, updated(list), button('Create topic', createTopic, { main: true })),
+    header('Topics', { facts: list.data && plural(list.data.total, 'topic') }, updated(list), button('Create topic…', createTopic, { main: true })),
     h('div.row',
       filterBox(page, { placeholder: 'Part of a name' }),
       select('Which topics', kinds, page.get('internal'), (internal) => page.set({ internal, cursor: null }))),
