@@ -147,7 +147,7 @@ test('brokers are drained, replaced and removed, and pages name what is down', {
 
   await Promise.all([cluster.kill(2), cluster.kill(4)]);
   await visit(page, '#/overview');
-  await page.locator('.cause', { hasText: 'The cluster has no controller.' }).waitFor();
+  await page.locator('.cause', { hasText: 'No controller answers.' }).waitFor();
   await page.locator('.map').getByRole('link', { name: 'orders' }).waitFor();
   await page.getByText('Incomplete.').first().waitFor();
 });

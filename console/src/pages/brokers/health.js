@@ -23,8 +23,8 @@ export function healthCauses(health) {
   if (health.controller === null) {
     found.push({
       level: 'bad',
-      title: 'The cluster has no controller.',
-      text: 'Topics, users and settings cannot be changed until most brokers run and reach each other.',
+      title: 'No controller answers.',
+      text: 'Until one does, topics, users and settings cannot be changed. Check that most brokers run, reach each other, and are not overloaded.',
       action: ['Show brokers', href(['brokers'])],
     });
   }

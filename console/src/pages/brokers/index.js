@@ -88,7 +88,7 @@ function details(broker, health) {
   return facts([
     ['State', brokerState(broker, health)],
     broker.detail !== '' && ['Problem', shown(broker.detail)],
-    broker.replicas !== null && ['Replicas', `${count(broker.replicas)}, of which it leads ${count(broker.leaders)}`],
+    broker.replicas !== null && ['Replicas', `${count(broker.replicas)} with those of internal topics; it leads ${count(broker.leaders)}`],
     ['Disk', [disk(broker), Boolean(total) && h('span.dim', ` · ${bytes(free)} of ${bytes(total)} free`)]],
     ['For clients', h('span.m', shown(broker.address))],
     broker.peer_address !== '' && ['For brokers', h('span.m', shown(broker.peer_address))],

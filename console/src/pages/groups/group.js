@@ -78,13 +78,13 @@ function charts(page, history, group, ahead) {
   const tone = isTrouble(ahead) ? 'warn' : 'accent';
   const series = (/** @type {string} */ name, factor = 1) => points(history, group.group, name, factor);
   return h('div.charts',
-    chart({ ...times, title: 'Lag in time', value: lagTime(now), unit: ['\u2002', outlookMark(ahead)], format: duration, scale: 'time', series: [{ points: series('lag_seconds', 1000), tone }] }),
+    chart({ ...times, title: 'Lag in time', value: lagTime(now), unit: h('span', { class: isTrouble(ahead) && 'wide' }, '\u2002', outlookMark(ahead)), format: duration, scale: 'time', series: [{ points: series('lag_seconds', 1000), tone }] }),
     chart({ ...times, title: 'Lag in records', value: count(now.lag), unit: 'unread', format: compact, series: [{ points: series('lag'), tone }] }),
     chart({
       ...times,
       title: 'Read',
       value: compact(ahead.read),
-      unit: ahead.written === undefined ? 'records/s' : `records/s, of ${compact(ahead.written)} written`,
+      unit: ['records/s', ahead.written !== undefined && h('span.wide', `, of ${compact(ahead.written)} written`)],
       format: compact,
       series: [{ points: series('records_read') }],
     }));

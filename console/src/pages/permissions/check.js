@@ -59,8 +59,8 @@ function form(page) {
       }),
       resource !== 'cluster' && field('Name', 'name', { value: page.get('name'), required: true, placeholder: 'orders' })),
     h('div.row',
-      field('From the IP address', 'host', { value: page.get('host'), placeholder: 'Any' }),
-      field('With these groups in an OIDC token', 'groups', { value: page.get('groups'), placeholder: 'None' }),
+      field('From IP address', 'host', { value: page.get('host'), placeholder: 'Any' }),
+      field('With OIDC groups', 'groups', { value: page.get('groups'), placeholder: 'None' }),
       h('button.main', { type: 'submit' }, 'Check')));
 }
 

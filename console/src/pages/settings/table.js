@@ -40,7 +40,7 @@ export function settingsTable(page, settings, owner) {
     key: ({ key }) => key,
     text: ({ key, help }) => `${key} ${help}`,
     columns: [
-      { title: 'Setting', cell: ({ key, help }) => h('div.wrap', h('code', key), h('small.dim.wide', withCode(help))) },
+      { title: 'Setting', cell: ({ key, help }) => h('div.wrap', h('code', key.split(/(?<=\.)/).map((part) => [part, h('wbr')])), h('small.dim.wide', withCode(help))) },
       { title: 'Value', cell: (setting) => h(setting.source === owner.source ? 'b' : 'span', { title: setting.value }, readable(setting)) },
       { title: 'Set by', wide: true, cell: ({ source }) => h('span', { class: source !== owner.source && 'dim' }, SOURCES[source]) },
       {

@@ -37,7 +37,6 @@ export function quotaSpec() {
       ...LIMITS.map(({ name, title, isBytes }) => ({
         title: title.replace(' per second', isBytes ? '' : '/s'),
         right: true,
-        wide: !isBytes,
         cell: (/** @type {Quota} */ quota) => (quota[name] === null ? h('span.dim', '–') : (isBytes ? rate : count)(quota[name])),
       })),
       {
