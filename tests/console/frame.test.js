@@ -173,6 +173,39 @@ test('a redraw gives what a first draw gives, and keeps elements, focus and type
   await page.close();
 });
 
+test('a change runs once, with the plan of the present values, and only after its name is typed', async ({ open }) => {
+  const page = await open('#/nowhere');
+  await settled(page);
+  await page.evaluate(async () => {
+    const [{ change }, { field }] = await Promise.all(['dialog', 'fields'].map((name) => import(new URL(`kit/${name}.js`, document.baseURI))));
+    window.ran = [];
+    change({
+      title: 'Trim',
+      verb: 'Trim now',
+      confirm: 'orders',
+      fields: () => field('Offset', 'offset', { value: '1' }),
+      command: ({ offset }) => `trim ${offset}`,
+      plan: async ({ offset }) => `up to ${offset}`,
+      showPlan: (plan) => plan,
+      run: (_, plan) => new Promise((resolve) => (window.ran.push(plan), (window.finish = resolve))),
+    });
+  });
+  const submitTwice = () => page.locator('dialog form').evaluate((form) => [form.requestSubmit(), form.requestSubmit(), window.ran][2]);
+  await page.getByText('trim 1').waitFor();
+  await page.getByRole('button', { name: 'Preview' }).click();
+  await page.getByText('up to 1').waitFor();
+  await page.getByLabel('to confirm').fill('order');
+  assert.deepEqual(await submitTwice(), []);
+  await page.getByLabel('to confirm').fill('orders');
+  await page.getByLabel('Offset').fill('2');
+  await page.getByRole('button', { name: 'Preview' }).click();
+  await page.getByText('up to 2').waitFor();
+  assert.deepEqual(await submitTwice(), ['up to 2']);
+  await page.evaluate(() => window.finish());
+  await page.getByRole('dialog').waitFor({ state: 'detached' });
+  await page.close();
+});
+
 test('a violation of the policy, a script error and an inaccessible element fail a test', async ({ open }) => {
   const page = await open('#/nowhere');
   await settled(page);

@@ -101,17 +101,15 @@ class Steps {
     }
     // A field that this draw adds brings its default value.
     queueMicrotask(() => this.#read());
-    const refusal = this.#planned && spec.refuse?.(this.#planned.plan);
-    const needsPlan = spec.plan && (!this.#planned || refusal);
-    const unconfirmed = spec.confirm !== undefined && this.#values[CONFIRMATION] !== shown(spec.confirm);
-    const blocked = Boolean(this.#busy || (!needsPlan && unconfirmed));
+    const [refusal, needsPlan] = [this.#refusal(), this.#needsPlan()];
+    const blocked = Boolean(this.#busy || (!needsPlan && !this.#isConfirmed()));
     const line = this.#command();
     return h('form.form', {
       ref: (form) => (this.#form = /** @type {HTMLFormElement} */ (form)),
       oninput: (event) => this.#edited(event),
       onsubmit: (event) => {
         event.preventDefault();
-        return blocked || (needsPlan ? this.preview() : this.#run(close));
+        return this.#submit(close);
       },
     },
     spec.intro && h('div', spec.intro),
@@ -121,11 +119,12 @@ class Steps {
     refusal && h('p.warn', refusal),
     spec.confirm !== undefined && field(['Type ', h('b.m', shown(spec.confirm)), ' to confirm'], CONFIRMATION),
     line && h('div.entry', h('span.dim', 'On the command line'), command(line)),
-    this.#error && failure(this.#error),
-    h('div.row.buttons',
-      button('Cancel', close),
-      h('button.main', { type: 'submit', class: spec.danger && !needsPlan && 'danger', 'aria-disabled': blocked, 'aria-busy': Boolean(this.#busy) },
-        needsPlan && (spec.fields || refusal || this.#error) ? 'Preview' : spec.verb)));
+    h('div.form.foot',
+      this.#error && failure(this.#error),
+      h('div.row.buttons',
+        button('Cancel', close),
+        h('button.main', { type: 'submit', class: spec.danger && !needsPlan && 'danger', 'aria-disabled': blocked, 'aria-busy': Boolean(this.#busy) },
+          needsPlan && (spec.fields || refusal || this.#error) ? 'Preview' : spec.verb))));
   }
 
   async preview() {
@@ -151,11 +150,28 @@ class Steps {
     if (this.#busy === 'planning') this.#busy = undefined;
   }
 
+  /** Decides by the present state, not by the last draw: keys can arrive faster than frames. @param {() => void} close */
+  async #submit(close) {
+    if (this.#busy) return;
+    if (this.#needsPlan()) await this.preview();
+    else if (this.#isConfirmed()) await this.#run(close);
+  }
+
+  #refusal() {
+    return this.#planned && this.#spec.refuse?.(this.#planned.plan);
+  }
+
+  #needsPlan() {
+    return Boolean(this.#spec.plan && (!this.#planned || this.#refusal()));
+  }
+
+  #isConfirmed() {
+    return this.#spec.confirm === undefined || this.#values[CONFIRMATION] === shown(this.#spec.confirm);
+  }
+
   /** @param {() => void} close */
   async #run(close) {
     const values = this.#values;
-    // A second Enter can arrive before the draw that disables the button.
-    if (this.#busy || (this.#spec.plan && !this.#planned)) return;
     [this.#busy, this.#error] = ['running', undefined];
     try {
       const result = (this.result = await this.#spec.run(values, /** @type {Plan} */ (this.#planned?.plan)));
