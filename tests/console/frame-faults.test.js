@@ -58,7 +58,7 @@ test('a login at the identity provider returns to the same view, with the permis
   assert.equal(page.url(), `${cluster.url(3)}/ui/${view}`);
   assert.match(await page.locator('.who').textContent(), /olga.*Group:support/);
   await visit(page, `#/topics/${LONG_TOPIC}`);
-  await page.getByRole('button', { name: 'Produce', exact: true, disabled: true }).press('Enter');
+  await page.getByRole('button', { name: 'Produce…', disabled: true }).press('Enter');
   await page.getByRole('status').getByText('User:olga may not write to topic').waitFor();
 
   // Another broker accepts the same cookie, although it knows no provider.
