@@ -101,6 +101,7 @@ pub struct BrokerLoad {
 pub struct Topic {
     pub id: TopicId,
     pub name: String,
+    /// Number of replicas with which the topic was created. See [`Topic::replicas`].
     pub replication_factor: u32,
     pub internal: bool,
     /// Topic-level configuration overrides, in canonical form.
@@ -113,6 +114,14 @@ pub struct Topic {
 }
 
 impl Topic {
+    /// Returns the topic's present replication factor. It is the factor at the topic's creation until moves have given
+    /// every partition another number of replicas, and then the lowest of these numbers.
+    pub fn replicas(&self) -> u32 {
+        let counts = || self.partitions.iter().map(|entry| entry.replicas().len() as u32);
+        let created = self.replication_factor;
+        counts().find(|count| *count == created).or_else(|| counts().min()).unwrap_or(created)
+    }
+
     pub fn partition(&self, partition: PartitionId) -> Option<&PartitionEntry> {
         self.partitions.get(usize::try_from(partition.get()).ok()?)
     }

@@ -198,7 +198,7 @@ pub(super) fn alter(table: &MetadataTable, alter: AlterTopic) -> Result<Decided,
         let before = topic.partitions.len() as u32;
         let wanted = check_partitions(table, alter.partitions, before).map_err(in_topic)?;
         if wanted > before {
-            let added = place_more(table, topic, wanted - before, topic.replication_factor, alter.seed);
+            let added = place_more(table, topic, wanted - before, topic.replicas(), alter.seed);
             records.push(extend(&mut altered, added.map_err(in_topic)?));
         }
     }
