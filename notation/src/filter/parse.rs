@@ -127,7 +127,7 @@ impl<'a> Parser<'a> {
             return Err(start.mistake(format!("a text or a number is missing after `{operator}`; quote this one")));
         }
         let right = self.text(|_| false, "a text or a number")?;
-        let comparison = compare_with(&field, operator, right).map_err(|message| start.mistake(message))?;
+        let comparison = compare_with(&field, operator, right, self.whole).map_err(|message| start.mistake(message))?;
         let condition = Condition::Compare(field, comparison);
         Ok(if matches!(operator, "!=" | "<>" | "!~") { Condition::Not(Box::new(condition)) } else { condition })
     }
@@ -244,9 +244,9 @@ fn is_separator(letter: char) -> bool {
 }
 
 /// For `!=` and `!~`, returns the comparison of which they are the opposite.
-fn compare_with(field: &Field, operator: &str, right: String) -> Result<Comparison, String> {
+fn compare_with(field: &Field, operator: &str, right: String, filter: &str) -> Result<Comparison, String> {
     let right = match (field, operator) {
-        (_, "~" | "=~" | "!~") => return text::pattern(&right).map(Comparison::Matches),
+        (_, "~" | "=~" | "!~") => return text::pattern(&right, filter).map(Comparison::Matches),
         (_, "contains") => return text::word(&right).map(Comparison::Matches),
         (Field::Timestamp, _) => moment::parse_moment(right.trim_start_matches('@'), moment::now_ms())?.to_string(),
         (Field::Partition | Field::Offset, _) if Decimal::parse(right.as_bytes()).is_none() => {
