@@ -19,6 +19,8 @@ use super::store::Store;
 
 /// Number of ticks between two writes of the file: a minute.
 const SAVE_EVERY: Tick = 60_000 / TICK_MS;
+/// The same while no record is written or read, so that the disk of an idle broker rests.
+const SAVE_IDLE_EVERY: Tick = 30 * SAVE_EVERY;
 /// Maximum number of topics or groups that one request may name.
 const NAMES_MAX: usize = 100;
 
@@ -58,7 +60,9 @@ impl Recorder {
                 let sampled = self.off_runtime(&data_dir, move |recorder, _| recorder.sample(sampler, tick)).await;
                 let Some(sampled) = sampled else { return };
                 sampler = sampled;
-                if tick / SAVE_EVERY != previous / SAVE_EVERY {
+                let every = if sampler.has_seen_traffic { SAVE_EVERY } else { SAVE_IDLE_EVERY };
+                if tick / every != previous / every {
+                    sampler.has_seen_traffic = false;
                     self.off_runtime(&data_dir, Self::save).await;
                 }
             }
@@ -133,7 +137,15 @@ impl Recorder {
             return Err(Error::new(ErrorCode::Unsupported, message));
         }
         let mut response = self.store.lock().read(scope, span, &request.names, last_tick(now().get()));
-        response.items.retain(|item| caller.may(Operation::Describe, resource(scope, &item.name)));
+        let lag = self.node.groups.lag();
+        // A group's figures are sums over its topics, so they would tell of a topic that is hidden from the caller.
+        let may_see_topics = |group: &str| {
+            lag.of_group(group).iter().all(|it| caller.may(Operation::Describe, Resource::Topic(&it.topic)))
+        };
+        response.items.retain(|item| {
+            caller.may(Operation::Describe, resource(scope, &item.name))
+                && (scope != pb::HistoryScope::Groups || may_see_topics(&item.name))
+        });
         Ok(response)
     }
 }

@@ -16,6 +16,8 @@ use super::store::Sample;
 #[derive(Debug)]
 pub(crate) struct Sampler {
     pub(crate) tick: Tick,
+    /// Set by a sample in which records were written or read. The recorder clears it.
+    pub(crate) has_seen_traffic: bool,
     topics: HashMap<TopicId, Traffic>,
     /// Number of offsets that each group had read.
     groups: HashMap<Arc<str>, u64>,
@@ -25,7 +27,8 @@ pub(crate) struct Sampler {
 impl Sampler {
     /// Creates the sampler of a broker that has served nothing up to the end of `tick`.
     pub(crate) fn new(tick: Tick) -> Self {
-        Self { tick, topics: HashMap::new(), groups: HashMap::new(), latencies: LatencyCounts::default() }
+        let latencies = LatencyCounts::default();
+        Self { tick, has_seen_traffic: false, topics: HashMap::new(), groups: HashMap::new(), latencies }
     }
 
     /// Returns the sample of `tick`. Its rates are the means since the previous sample.
@@ -51,6 +54,7 @@ impl Sampler {
         for topic in node.metrics.topics.all(&node.table) {
             let (now, before) = (topic.traffic, before.get(&topic.id).copied().unwrap_or_default());
             if now != before {
+                self.has_seen_traffic = true;
                 let rate = |of: fn(&Traffic) -> u64| of(&now).saturating_sub(of(&before)) as f32 / seconds;
                 let (bytes_in, records_in) = (rate(|it| it.bytes_in), rate(|it| it.records_in));
                 let (bytes_out, records_out) = (rate(|it| it.bytes_out), rate(|it| it.records_out));

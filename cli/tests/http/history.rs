@@ -192,6 +192,12 @@ async fn latest_values_and_lag_leave_out_topics_that_the_user_may_not_describe()
     until("the user's topic alone", async || latest(&ann).await == Some(vec![shown.clone()])).await;
     let groups = ann.survey_groups(None).await.expect("a list");
     assert_eq!(groups.items[0].topics.iter().map(|it| &it.topic).collect::<Vec<_>>(), [&shown]);
+    let has_group = async |admin: &Admin| {
+        let history = admin.read_history(HistoryOf::Groups(vec![group.clone()]), HistorySpan::Hour).await;
+        !history.expect("a history").items.is_empty()
+    };
+    until("a sample of the group", async || has_group(&client.admin()).await).await;
+    assert!(!has_group(&ann).await, "its sums include the hidden topic");
     for of in [HistoryOf::Cluster, HistoryOf::Topics(vec![shown, hidden])] {
         let denied = ann.read_history(of, HistorySpan::Hour).await.expect_err("no permission");
         assert_eq!(denied.code(), ErrorCode::PermissionDenied);

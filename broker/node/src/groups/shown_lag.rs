@@ -40,6 +40,12 @@ impl ShownLag {
         found.ok().map(|at| &self.topics[at])
     }
 
+    /// Returns the lag of `group` in each of its topics.
+    pub fn of_group(&self, group: &str) -> &[TopicLag] {
+        let rest = &self.topics[self.topics.partition_point(|row| &*row.group < group)..];
+        &rest[..rest.partition_point(|row| &*row.group == group)]
+    }
+
     /// Returns the age of the first unread batch of `row`: zero if nothing is unread, `None` if it is unknown. The age
     /// is that at the time of the computation, because the group may have read the batch since.
     pub fn age(&self, row: &TopicLag) -> Option<Duration> {
