@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_broker_net::sockets::dial;
 use flowstone_security::tls::{self, ALPN_HTTP1, Roots};
+use futures::future::BoxFuture;
 use http::header::{ACCEPT, CONNECTION, HOST, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -31,7 +32,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 pub(super) async fn download(url: &Uri, proxy: Option<&Proxy>, roots: &Roots) -> Result<Bytes, String> {
     let head = Request::builder().header(ACCEPT, "application/jwk-set+json, application/json");
     match exchange(url, proxy, Some(roots), head, Bytes::new()).await? {
-        (StatusCode::OK, body) => body,
+        (StatusCode::OK, body) => body.await,
         (status, _) if status.is_redirection() => {
             Err(format!("the server answered {status}; set `oidc.jwks` to the URL that it redirects to"))
         }
@@ -39,15 +40,15 @@ pub(super) async fn download(url: &Uri, proxy: Option<&Proxy>, roots: &Roots) ->
     }
 }
 
-/// Sends the request with `head` and `body` to `url`. Returns the answer's status, and its body or the reason why that
-/// cannot be read. Without `roots`, the connection is direct and has no TLS.
+/// Sends the request with `head` and `body` to `url`. Returns the answer's status, and a future that reads its body.
+/// Without `roots`, the connection is direct and has no TLS.
 pub(super) async fn exchange(
     url: &Uri,
     proxy: Option<&Proxy>,
     roots: Option<&Roots>,
     head: http::request::Builder,
     body: Bytes,
-) -> Result<(StatusCode, Result<Bytes, String>), String> {
+) -> Result<(StatusCode, BoxFuture<'static, Result<Bytes, String>>), String> {
     let mut socket = match proxy.zip(roots) {
         None => connect(url).await?,
         Some((proxy, roots)) => tunnel(proxy, url, roots).await.map_err(|why| {
@@ -61,13 +62,15 @@ pub(super) async fn exchange(
         .uri(url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path())))
         .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
         .header(CONNECTION, "close");
-    let (response, _transfer) = send(socket, url, head, body).await?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), MAX_BYTES).collect().await.map(|body| body.to_bytes());
-    Ok((
-        status,
-        body.map_err(|error| if error.is::<LengthLimitError>() { TOO_LARGE.to_owned() } else { failed(url, &*error) }),
-    ))
+    let (response, transfer) = send(socket, url, head, body).await?;
+    let (status, url) = (response.status(), url.clone());
+    let reading = async move {
+        let _transfer = transfer;
+        let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
+        body.map(|body| body.to_bytes())
+            .map_err(|error| if error.is::<LengthLimitError>() { TOO_LARGE.to_owned() } else { failed(&url, &*error) })
+    };
+    Ok((status, Box::pin(reading)))
 }
 
 /// Asks `proxy` for a tunnel to the host of `url`. The proxy resolves the host's name.

@@ -172,7 +172,7 @@ impl Provider {
             };
             let head = head.header(ACCEPT, "application/json");
             let (status, answer) = exchange(url, proxy.as_ref(), roots.as_ref(), head, body).await?;
-            Ok((status, serde_json::from_slice(&answer?).unwrap_or_default()))
+            Ok((status, serde_json::from_slice(&answer.await?).unwrap_or_default()))
         };
         let late = |_| format!("the identity provider has not answered within {} s", REQUEST_TIMEOUT.as_secs());
         tokio::time::timeout(REQUEST_TIMEOUT, asking).await.map_err(late)?
