@@ -37,7 +37,8 @@ export default function audit(page) {
     const heading = header('Audit log', { facts: 'Logins, denied requests and changes' }, data && kinds);
     if (!data) {
       const isMissing = error instanceof ApiError && error.status === 404;
-      return [heading, card(null, isMissing ? nothing() : loaded(described, () => null, { need: { operation: 'read', topic: TOPIC } }))];
+      const need = { operation: 'read', topic: TOPIC };
+      return [heading, card(null, isMissing ? nothing() : loaded(described, () => null, { need }))];
     }
     browser ??= new RecordBrowser(page, TOPIC, {
       placeholder: `A word, or value.principal = User:${userName()}`,

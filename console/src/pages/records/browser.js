@@ -210,7 +210,8 @@ export class RecordBrowser {
     return this.#page.poll(async (signal) => {
       const { listing, following } = this.#reader;
       if (last?.key !== key() || last.listing !== listing || following === 'on') {
-        last = { key: key(), listing, counted: await countRecords(this.#topic, listing.selection, following !== 'off', signal) };
+        const counting = countRecords(this.#topic, listing.selection, following !== 'off', signal);
+        last = { key: key(), listing, counted: await counting };
       }
       return last.counted;
     }, { key: () => key() + this.#page.get('filter') });

@@ -31,7 +31,10 @@ const OFFERED_MAX = 200;
 const OFFERED_DEPTH_MAX = 3;
 const WIDTH_MAX = 40;
 
-/** Returns the key, the value and all fields of a record, by name. Of fields with one name, the first counts. @param {Row} row */
+/**
+ * Returns the key, the value and all fields of a record, by name. Of fields with one name, the first counts.
+ * @param {Row} row
+ */
 export function cellsOf(row) {
   /** @type {Map<string, Cell>} */
   const cells = new Map();

@@ -89,7 +89,9 @@ export class RecordPanel {
         button('↑', () => around.step(-1), { end: true, label: 'Previous record' }),
         button('↓', () => around.step(1), { label: 'Next record' }),
         button('✕', around.close, { label: 'Close the record' })),
-      h('div.record-body', { key: this.place, tabindex: 0, role: 'group', 'aria-label': 'Content of the record', ref: takeFocus },
+      h('div.record-body', {
+        key: this.place, tabindex: 0, role: 'group', 'aria-label': 'Content of the record', ref: takeFocus,
+      },
         this.#error && failure(this.#error),
         row ? this.#content(row, around) : !this.#error && loading()),
       row && h('div.row', this.#actions(row, around)));
@@ -103,7 +105,9 @@ export class RecordPanel {
     const form = this.#page.get('as');
     // A large value has thousands of elements, which are not described again for every draw.
     if (this.#drawn.row !== row || this.#drawn.terms !== terms || this.#drawn.form !== form) {
-      this.#drawn = { row, terms, form, about: this.#about(row, terms), value: this.#value(partOf(row, 'value'), terms, form) };
+      this.#drawn = {
+        row, terms, form, about: this.#about(row, terms), value: this.#value(partOf(row, 'value'), terms, form),
+      };
     }
     return [
       facts([['Time', time(row.timestamp)], ...(this.#drawn.about ?? []), groups && unreadBy(groups, row)]),
@@ -118,9 +122,12 @@ export class RecordPanel {
    */
   #about(row, terms) {
     const key = partOf(row, 'key');
-    const keyText = typeof key.content === 'string' ? markedText(key.text, spansInWhole(terms, 'key', key.text, key.fields)) : null;
+    const keyText = typeof key.content === 'string'
+      ? markedText(key.text, spansInWhole(terms, 'key', key.text, key.fields))
+      : null;
     const headers = headersOf(row).map(({ key, value, name }) => {
-      return h('div.m', h('span.dim', shown(lineOf(key))), ' ', markedText(lineOf(value), spansIn(terms, name, lineOf(value))));
+      return h('div.m', h('span.dim', shown(lineOf(key))), ' ',
+        markedText(lineOf(value), spansIn(terms, name, lineOf(value))));
     });
     const sameKey = href(['topics', this.#topic], { filter: `key = ${literal(key.text)}` });
     const isFindable = keyText && !key.isCut && key.size < 1024 && shown(key.text) === key.text;
@@ -141,7 +148,8 @@ export class RecordPanel {
    */
   #value(value, terms, asked) {
     if (value.content === null) {
-      return h('div.record-value', h('h3', 'Value'), h('p.dim', 'Null. In a compacted topic this tombstone deletes its key.'));
+      return h('div.record-value', h('h3', 'Value'),
+        h('p.dim', 'Null. In a compacted topic this tombstone deletes its key.'));
     }
     const tokens = value.isBinary ? null : tokenize(value.text, value.isCut);
     const forms = [...(tokens ? ['decoded'] : []), 'text', 'hex'];
@@ -150,7 +158,8 @@ export class RecordPanel {
     const spans = spansInWhole(terms, 'value', value.text, value.fields);
     return h('div.record-value',
       h('div.row', h('h3', 'Value'), h('span.dim', bytes(value.size)), h('span.end.forms', forms.map((name) => (
-        button(name.replace(/^./, (first) => first.toUpperCase()), () => this.#page.set({ as: name !== fitting && name }), { pressed: name === form })
+        button(name.replace(/^./, (first) => first.toUpperCase()),
+          () => this.#page.set({ as: name !== fitting && name }), { pressed: name === form })
       )))),
       value.isCut && h('p.warn', `Only the first ${SHOWN_BYTES >> 10} KiB are shown. A download has all.`),
       form === 'hex'
@@ -180,6 +189,7 @@ export class RecordPanel {
       () => download(api.url(`/topics/{topic}/${root}`, { path: { topic }, query: { partition, offset, isolation } })),
     ];
     const neighbours = { partition, from: Math.max(0, offset - NEIGHBOURS), order: 'oldest', record: this.place };
+    const unfiltered = { until: null, filter: null, not_decoded: null, follow: null };
     const link = href(['topics', topic], { ...neighbours, isolation });
     const consume = commandLine('consume', [topic], { partition, from: offset, count: 1, isolation, output: 'json' });
     return [
@@ -192,7 +202,7 @@ export class RecordPanel {
         downloadPart('value'),
         downloadPart('key'),
       ], { label: 'Copy or download' }),
-      h('a.button', { href: this.#page.href({ ...neighbours, until: null, filter: null, not_decoded: null, follow: null }) }, 'Neighbours'),
+      h('a.button', { href: this.#page.href({ ...unfiltered, ...neighbours }) }, 'Neighbours'),
       button('Produce again…', withWhole(produce)),
     ];
   }
@@ -205,7 +215,9 @@ export class RecordPanel {
   /** @param {number | undefined} cut */
   async #load(cut) {
     const offset = this.#offset;
-    const query = { partition: this.#partition, from: offset, until: offset + 1, isolation: this.#page.get('isolation'), cut };
+    const query = {
+      partition: this.#partition, from: offset, until: offset + 1, isolation: this.#page.get('isolation'), cut,
+    };
     const row = await readFirst(this.#topic, query, AbortSignal.any([this.#closed.signal, this.#page.signal]));
     if (row?.offset === offset) return row;
     throw new Error('There is no record at this offset. It was deleted, or its transaction was not committed.');

@@ -37,7 +37,9 @@ export function produce(topic, original) {
       draft.form === 'large'
         ? h('p.dim', `The value has ${bytes(draft.size)}, too much to edit here. It is sent unchanged.`)
         : [
-          area('Value', 'value', { value: draft.value, rows: 6, class: 'm', hidden: values.form === 'null', hint: hintOn(values) }),
+          area('Value', 'value', {
+            value: draft.value, rows: 6, class: 'm', hidden: values.form === 'null', hint: hintOn(values),
+          }),
           choice('Store the value as', 'form', FORMS, { value: draft.form }),
         ],
       area('Headers', 'headers', { value: draft.headers, rows: 2, class: 'm', placeholder: 'name=value, one on each line' }),
@@ -50,7 +52,8 @@ export function produce(topic, original) {
     },
     run: async (values) => {
       const record = { ...recordOf(values, draft, original), partition: values.partition ? Number(values.partition) : null };
-      const { results } = await api.post('/topics/{topic}/records', { path: { topic: target(values) }, body: { records: [record] } });
+      const { results } = await api.post('/topics/{topic}/records',
+        { path: { topic: target(values) }, body: { records: [record] } });
       return { topic: target(values), ...results[0] };
     },
     done: (stored) => `Stored in ${shown(stored.topic)}, partition ${stored.partition}, at offset ${stored.offset}`,

@@ -168,7 +168,8 @@ export class Reader {
  * @returns {Promise<Row | undefined>}
  */
 export async function readFirst(topic, query, signal) {
-  const response = await api.raw('GET', '/topics/{topic}/records', { path: { topic }, query: { ...query, limit: 1 }, signal });
+  const response = await api.raw('GET', '/topics/{topic}/records',
+    { path: { topic }, query: { ...query, limit: 1 }, signal });
   return (await response.json()).records[0];
 }
 

@@ -91,8 +91,11 @@ function byTime(page, selection) {
 function byOffset(page, partitions, selection) {
   const choices = Array.from({ length: partitions }, (_, partition) => [`${partition}`, `${partition}`]);
   const fields = [
-    field('Offset', 'offset', { required: true, inputmode: 'numeric', pattern: String.raw`\s*\d+\s*`, title: 'Digits only' }),
-    partitions > 1 && choice('Partition', 'partition', [...choices, ['', 'Each']], { value: selection.partition?.split(',')[0] ?? '0' }),
+    field('Offset', 'offset', {
+      required: true, inputmode: 'numeric', pattern: String.raw`\s*\d+\s*`, title: 'Digits only',
+    }),
+    partitions > 1 && choice('Partition', 'partition', [...choices, ['', 'Each']],
+      { value: selection.partition?.split(',')[0] ?? '0' }),
   ];
   return ask(page, 'Records from an offset', () => fields, (value) => {
     return { ...JUMP, from: value('offset').trim(), partition: value('partition') };

@@ -56,7 +56,9 @@ function pagesText({ listing, direction, speed }) {
   const { paged, remaining, reached, selection } = listing;
   const total = paged.searched + remaining;
   const dropped = listing.droppedFirst > 0 && ` · The list keeps the last ${count(ROWS_MAX)}`;
-  if (!selection.filter) return [!listing.isComplete && total > 0 && ['of ', h('span.wide', 'about '), compact(total)], dropped];
+  if (!selection.filter) {
+    return [!listing.isComplete && total > 0 && ['of ', h('span.wide', 'about '), compact(total)], dropped];
+  }
   if (listing.isComplete) return [`Searched ${plural(paged.searched, 'record')}`, dropped];
   if (reached === null) return direction ? 'Searching…' : 'Stopped';
   const left = direction && speed.milliseconds > ESTIMATE_AFTER_MS && speed.records > 0

@@ -103,8 +103,9 @@ export class Timeline {
         onblur: leave,
         onkeydown: (event) => this.#press(event, bins),
       }, counts.map((count, at) => h('i', {
-        class: [count > 0 && 'filled', isRead(at) && 'read', matched.has(at) && 'matched', at >= low && at <= high && 'chosen']
-          .filter(Boolean).join(' '),
+        class: [
+          count > 0 && 'filled', isRead(at) && 'read', matched.has(at) && 'matched', at >= low && at <= high && 'chosen',
+        ].filter(Boolean).join(' '),
         style: { '--height': count / top },
       }))),
       h('div.axis', { 'aria-hidden': true }, low >= 0 ? h('span.readout', readout) : labels(bins)),

@@ -28,8 +28,9 @@ export function partitionMenu(page, partitions, selection) {
   const title = chosen.size === 1 ? `Partition ${[...chosen]}` : `${chosen.size || 'All'} partitions`;
   const isUncommitted = selection.isolation === 'read_uncommitted';
   return menu(title, h('div.choices',
-    h('div.partition-choices', { role: 'group', 'aria-label': 'Partitions' }, Array.from({ length: partitions }, (_, partition) => (
-      checkbox(partition, chosen.has(partition), () => toggle(partition))))),
+    h('div.partition-choices', { role: 'group', 'aria-label': 'Partitions' },
+      Array.from({ length: partitions }, (_, partition) => (
+        checkbox(partition, chosen.has(partition), () => toggle(partition))))),
     checkbox('Open and aborted transactions too', isUncommitted, () => {
       page.set({ isolation: !isUncommitted && 'read_uncommitted' }, { push: true });
     }),

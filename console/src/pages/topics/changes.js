@@ -32,7 +32,8 @@ export async function createTopic() {
     fields: () => [
       field('Name', 'name', { required: true, hint: 'Letters, digits, dots, underscores and hyphens.' }),
       h('div.row', field('Partitions', 'partitions', number), field('Replicas', 'replicas', number)),
-      h('div.row', choice('Cleanup', 'policy', POLICIES), field('Keep records for', 'retention', { placeholder: 'Default, or such as 7d' })),
+      h('div.row', choice('Cleanup', 'policy', POLICIES),
+        field('Keep records for', 'retention', { placeholder: 'Default, or such as 7d' })),
       area('More settings', 'settings', { rows: 2, placeholder: 'key=value, one on each line' }),
     ],
     command: (values) => commandLine('topic create', [values.name?.trim() || 'NAME'], {
@@ -60,9 +61,11 @@ export function addPartitions({ name, partitions: { length } }) {
     verb: 'Add partitions',
     intro: `It has ${plural(length, 'partition')}. Partitions cannot be removed again. New records of a key may go to another `
       + 'partition than its old ones, so readers can get them out of order.',
-    fields: () => field('Partitions in total', 'partitions', { type: 'number', min: length + 1, value: length + 1, required: true }),
+    fields: () => field('Partitions in total', 'partitions',
+      { type: 'number', min: length + 1, value: length + 1, required: true }),
     command: ({ partitions }) => commandLine('topic alter', [name], { partitions }),
-    run: ({ partitions }) => api.patch('/topics/{topic}', { path: { topic: name }, body: { partitions: Number(partitions) } }),
+    run: ({ partitions }) => api.patch('/topics/{topic}',
+      { path: { topic: name }, body: { partitions: Number(partitions) } }),
     done: (_, { partitions }) => `${shown(name)} has ${plural(Number(partitions), 'partition')}`,
   });
 }
@@ -72,7 +75,10 @@ export function trimTopic({ name, partitions }) {
   const path = { topic: name };
   const choices = [['all', 'All partitions'], ...partitions.map(({ partition }) => [`${partition}`, `${partition}`])];
   /** @param {Values} values */
-  const position = ({ kind, time = '', offset = '' }) => (kind === 'time' ? positionAt(fromInput(time)) : kind === 'offset' ? offset.trim() : 'end');
+  const position = ({ kind, time = '', offset = '' }) => {
+    if (kind === 'time') return positionAt(fromInput(time));
+    return kind === 'offset' ? offset.trim() : 'end';
+  };
   /** @param {Schemas['Trimmed']} trimmed */
   const changed = (trimmed) => trimmed.items.filter((item) => item.to > item.from);
   /** @param {Schemas['Trimmed']} trimmed */

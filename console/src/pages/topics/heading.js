@@ -54,7 +54,8 @@ export function topicPage(name, tab, described, view, { action, changed } = {}) 
   }
   return [
     header(name, { parent, facts: factsOf(topic) }, !topic.internal && changeMenu(topic, changed), action?.(topic)),
-    tabs('Topic', TABS.map(([segment, title]) => [title, href(['topics', name, ...(segment ? [segment] : [])]), segment === tab])),
+    tabs('Topic', TABS.map(([segment, title]) => (
+      [title, href(['topics', name, ...(segment ? [segment] : [])]), segment === tab]))),
     // The record browser reports a lost connection itself.
     error && tab && failure(error, 'The page shows older data.'),
     causes(troubles(topic, tab)),

@@ -28,7 +28,10 @@ const COLUMNS = [
   { title: 'Written', sort: 'bytes_in', right: true, cell: (topic) => rateCell(topic.rates.bytes_in) },
   { title: 'Read', sort: 'bytes_out', right: true, wide: true, cell: (topic) => rateCell(topic.rates.bytes_out) },
   { title: 'Groups', wide: true, cell: groupsCell },
-  { title: 'Largest lag', sort: 'lag_seconds', right: true, wide: true, cell: ({ groups: [worst] }) => worst && lagTime(worst) },
+  {
+    title: 'Largest lag', sort: 'lag_seconds', right: true, wide: true,
+    cell: ({ groups: [worst] }) => worst && lagTime(worst),
+  },
 ];
 
 /** @param {Page} page */
@@ -40,7 +43,8 @@ export function topicList(page) {
   const kinds = [['', 'Without internal topics'], ['true', 'With internal topics']];
   return () => [
     // An ACL can allow some names and not others, so the button is never disabled.
-    header('Topics', { facts: list.data && plural(list.data.total, 'topic') }, updated(list), button('Create topic…', createTopic, { main: true })),
+    header('Topics', { facts: list.data && plural(list.data.total, 'topic') }, updated(list),
+      button('Create topic…', createTopic, { main: true })),
     h('div.row',
       filterBox(page, { placeholder: 'Part of a name' }),
       select('Which topics', kinds, page.get('internal'), (internal) => page.set({ internal, cursor: null }))),
@@ -50,14 +54,17 @@ export function topicList(page) {
       columns: COLUMNS,
       key: (topic) => topic.name,
       href: (topic) => href(['topics', topic.name]),
-      empty: empty('No topics yet', 'Topics that you may see appear here. Use Create topic, or run:', 'flowstone topic create orders'),
+      empty: empty('No topics yet', 'Topics that you may see appear here. Use Create topic, or run:',
+        'flowstone topic create orders'),
     }))),
   ];
 }
 
 /** @param {Schemas['TopicSummary']} topic */
 function nameCell({ name, leaderless, under_replicated: behind }) {
-  const trouble = leaderless > 0 ? flag('bad', `${count(leaderless)} unavailable`) : behind > 0 && flag('warn', `${count(behind)} short of a replica`);
+  const trouble = leaderless > 0
+    ? flag('bad', `${count(leaderless)} unavailable`)
+    : behind > 0 && flag('warn', `${count(behind)} short of a replica`);
   return [shown(name), trouble && h('span.topic-trouble', trouble)];
 }
 

@@ -34,7 +34,8 @@ export function partitionsTab(page, name) {
   return (topic) => [
     h('div.row', h('h2', 'Traffic'), h('span.end', rangePicker(page, history.data))),
     loaded(history, (data) => charts(page, name, data), { need: { operation: 'describe', topic: name } }),
-    cardWith('Partitions', h('a.link', { href: href(['replicas'], { topic: name }) }, 'Move replicas or leaders'), partitionTable(page, topic)),
+    cardWith('Partitions', h('a.link', { href: href(['replicas'], { topic: name }) }, 'Move replicas or leaders'),
+      partitionTable(page, topic)),
   ];
 }
 
@@ -43,7 +44,9 @@ function charts(page, name, history) {
   return h('div.charts', CHARTS.map(({ title, series, format }) => {
     const values = points(history, name, series);
     const scale = format === rate ? 'bytes' : undefined;
-    return chart({ title, value: format(latest(values)), series: [{ points: values }], format, scale, ...axis(page, history) });
+    return chart({
+      title, value: format(latest(values)), series: [{ points: values }], format, scale, ...axis(page, history),
+    });
   }));
 }
 
@@ -63,8 +66,14 @@ function partitionTable(page, { name, partitions }) {
       { title: 'Replicas', wide: true, cell: replicasCell },
       { title: 'First offset', right: true, wide: true, cell: known((partition) => partition.log_start) },
       { title: 'Next offset', right: true, wide: true, cell: known((partition) => partition.high_watermark) },
-      { title: 'Records', right: true, sort: 'records', by: ({ records }) => records, cell: known(({ records }) => count(records)) },
-      { title: 'Size', right: true, sort: 'size', by: (partition) => partition.log_bytes, cell: known((partition) => bytes(partition.log_bytes)) },
+      {
+        title: 'Records', right: true, sort: 'records', by: ({ records }) => records,
+        cell: known(({ records }) => count(records)),
+      },
+      {
+        title: 'Size', right: true, sort: 'size', by: (partition) => partition.log_bytes,
+        cell: known((partition) => bytes(partition.log_bytes)),
+      },
       { title: 'Of the largest', wide: true, cell: known((partition) => bar(partition.log_bytes / largest)) },
     ],
   });

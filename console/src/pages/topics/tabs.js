@@ -36,10 +36,12 @@ export function groupsTab(page, topic) {
         title: '',
         right: true,
         wide: true,
-        cell: ({ group }) => h('a.link', { href: href(['topics', topic], { from: `group:${group}`, order: 'oldest' }) }, 'Unread records'),
+        cell: ({ group }) => h('a.link', { href: href(['topics', topic], { from: `group:${group}`, order: 'oldest' }) },
+          'Unread records'),
       },
     ],
-    empty: empty('No group reads this topic', 'A group appears when a consumer joins it:', commandLine('consume', [topic], { group: 'billing' })),
+    empty: empty('No group reads this topic', 'A group appears when a consumer joins it:',
+      commandLine('consume', [topic], { group: 'billing' })),
   })));
 }
 
@@ -53,7 +55,8 @@ export function settingsTab(page, topic) {
       refusal: internal ? 'The cluster sets up its own topics.' : refusal(allowed, { operation: 'alter-configs', topic }),
       save: (body, dryRun) => api.patch('/topics/{topic}', { path: { topic }, query: { dry_run: dryRun }, body }),
       command: ({ set = {}, unset }) => {
-        return commandLine('topic alter', [topic], { config: Object.entries(set).map((setting) => setting.join('=')), unset });
+        return commandLine('topic alter', [topic],
+          { config: Object.entries(set).map((setting) => setting.join('=')), unset });
       },
     })),
   ]);
