@@ -109,6 +109,11 @@ impl RecordBatch {
         self.places.is_empty()
     }
 
+    /// Returns about how much memory the batch keeps allocated, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.chunks.iter().map(Bytes::len).sum::<usize>() + size_of_val(self.places.as_slice())
+    }
+
     /// Returns the partition's high watermark at the time the broker sent this batch.
     pub fn high_watermark(&self) -> i64 {
         self.high_watermark

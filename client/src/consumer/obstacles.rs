@@ -105,7 +105,7 @@ impl Consumer {
 
     /// Returns what keeps the consumer from reading this partition, and the underlying error, if any. Returns `None` if
     /// nothing does.
-    fn obstacle(&self, partition: &Partition) -> Option<(WaitFor, Option<Error>)> {
+    pub(super) fn obstacle(&self, partition: &Partition) -> Option<(WaitFor, Option<Error>)> {
         let place = || (partition.topic.to_string(), partition.partition);
         match partition.state {
             _ if partition.paused => None,

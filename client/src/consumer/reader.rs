@@ -6,8 +6,9 @@ use flowstone_protocol::pb;
 
 use super::partition::Fetching;
 use super::{Consumer, ConsumerBuilder, RecordBatch};
-use crate::error::Result;
+use crate::error::{Error, ErrorCode, Result};
 use crate::offsets::known_partition;
+use crate::waiting::WaitFor;
 
 /// The next offset to read, and the leader epoch of the record before it.
 ///
@@ -97,6 +98,26 @@ impl Reader {
             }
             self.consumer.dirty = true;
         }
+    }
+
+    /// Returns the number of brokers from which the reader has fetched. Each may send the
+    /// [prefetch](ConsumerBuilder::prefetch_bytes).
+    pub fn brokers(&self) -> usize {
+        self.consumer.streams.len()
+    }
+
+    /// Returns why a partition is not being fetched now; `None` if all are. The reader retries without a limit, so a
+    /// program that wants one asks this from time to time.
+    pub fn obstacle(&self) -> Option<Error> {
+        self.consumer.partitions.iter().find_map(|partition| {
+            let error = match self.consumer.obstacle(partition)? {
+                (_, Some(error)) => error,
+                (WaitFor::Leader { .. }, None) => Error::new(ErrorCode::NoLeader, "the partition has no leader"),
+                (WaitFor::Broker { address }, None) => Error::unreachable(format!("not connected to {address} yet")),
+                _ => return None,
+            };
+            Some(error.at(&partition.topic, partition.partition))
+        })
     }
 
     /// Waits for the next answer for any partition. Dropping the future loses no records.

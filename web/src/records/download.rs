@@ -1,24 +1,24 @@
 //! The routes that give the key or the value of one record as a file.
 
-use std::time::Duration;
-
 use axum::body::Body;
 use bytes::Bytes;
-use flowstone_client::security::Operation;
+use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{ConsumerRecord, ErrorCode, Isolation, OffsetSpec};
 use http::{HeaderValue, Response, StatusCode, header};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::feed::Feed;
-use super::page::Counted;
+use super::feed::{CHECK_INTERVAL, Feed};
+use super::memory::Memory;
 use super::range::readable_end;
+use super::slots::Counted;
+use super::tasks::Runner;
 use super::topic::{Topic, check_within};
 use crate::call::{Call, response};
 use crate::failure::Failure;
 use crate::route::Answer;
 
 pub(super) const PARAMETERS: &[&str] = &["partition", "offset", "isolation"];
-const FETCH_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub(super) async fn key(call: Call) -> Answer {
     download(&call, "key", |record| record.key).await
@@ -44,35 +44,46 @@ async fn download(call: &Call, part: &str, choose: fn(ConsumerRecord) -> Option<
     let isolation = call.query.get("isolation")?.unwrap_or_default();
     let name = call.name("topic");
     let topic = Topic::open(call, name, Operation::Read).await?;
-    let slot = call.shared.records.streams.take(call.visitor.principal())?;
-    let record = fetch(topic, partition, offset, isolation).await?.ok_or_else(|| {
-        let message = format!("partition {partition} of {name} has no readable record at offset {offset}");
-        Failure::new(ErrorCode::OffsetOutOfRange, message).with_status(StatusCode::NOT_FOUND)
-    })?;
+    let (state, principal) = (&call.shared.records, call.visitor.principal());
+    let (slot, memory) = (state.streams.take(principal, 1)?, Memory(state.memory.take(principal, 0)?));
+    let runner =
+        Runner { threads: Handle::current(), revoked: call.visitor.revoked(Operation::Read, Resource::topic(name)) };
+    let (record, memory) =
+        runner.run(fetch(topic, partition, offset, isolation, memory)).result().await?.ok_or_else(|| {
+            let message = format!("partition {partition} of {name} has no readable record at offset {offset}");
+            Failure::new(ErrorCode::OffsetOutOfRange, message).with_status(StatusCode::NOT_FOUND)
+        })?;
     let Some(bytes) = choose(record) else {
         let mut null = Response::new(Body::empty());
         *null.status_mut() = StatusCode::NO_CONTENT;
         return Ok(null);
     };
-    let body = Bytes::from_owner(Counted { bytes, _slot: slot }).into();
+    let body = Bytes::from_owner(Counted(memory.keep_with(bytes), slot)).into();
     let mut response = response(StatusCode::OK, "application/octet-stream", body);
     attach(&mut response, &format!("{name}-{partition}-{offset}.{part}"));
     Ok(response)
 }
 
+/// Returns the record with the memory of its batch, which the record keeps allocated.
 async fn fetch(
     topic: Topic,
     partition: i32,
     offset: i64,
     isolation: Isolation,
-) -> Result<Option<ConsumerRecord>, Failure> {
+    mut memory: Memory,
+) -> Result<Option<(ConsumerRecord, Memory)>, Failure> {
     let logs = topic.look_up(&[partition], OffsetSpec::End).await?;
     let Some(log) = logs.iter().find(|log| offset < readable_end(log, isolation)) else { return Ok(None) };
     check_within([(offset, log)], "choose one of these")?;
+    memory.admit().await?;
     let mut feed = Feed::new(topic, isolation)?;
     feed.start(partition, offset).await?;
-    let Some(slice) = feed.next(Instant::now() + FETCH_TIME_MAX).await? else {
-        return Err(Failure::new(ErrorCode::TimedOut, format!("the leader of partition {partition} does not answer")));
+    let record = loop {
+        feed.check()?;
+        if let Some(slice) = feed.next(Instant::now() + CHECK_INTERVAL).await? {
+            break slice.records().next().filter(|record| record.offset() == offset).map(|record| record.to_record());
+        }
     };
-    Ok(slice.records().next().filter(|record| record.offset() == offset).map(|record| record.to_record()))
+    memory.resize(feed.memory_bytes())?;
+    Ok(record.map(|record| (record, memory)))
 }

@@ -25,6 +25,7 @@ const RECORDS_BEGINNING: &str = "event: records\ndata: {\"records\":";
 
 pub(super) fn answer(reading: Reading, rate: Option<NonZero<u64>>, runner: Runner, slot: Slot) -> Response<Body> {
     let body = runner.stream(
+        reading.memory.another(),
         |chunks| send(reading, rate.map_or(u64::MAX, NonZero::get), chunks, slot),
         // Without an id, the reader keeps that of the event before.
         |failure| Ok(format!("event: error\ndata: {}\n\n", json!({"error": failure.to_json()})).into()),
@@ -51,7 +52,7 @@ async fn send(mut reading: Reading, rate: u64, chunks: Chunks, _slot: Slot) -> R
         let (ending, is_spent) = (reading.ending(), taken.records == allowance);
         if taken.records > 0 {
             if !(is_full || is_spent || ending.is_some() || now >= records_due) {
-                reading.advance(records_due).await?;
+                reading.advance(records_due, &taken).await?;
                 continue;
             }
             allowance -= taken.records;
@@ -82,7 +83,7 @@ async fn send(mut reading: Reading, rate: u64, chunks: Chunks, _slot: Slot) -> R
             sleep_until(period_end).await;
             reading.skip_ahead(rate).await?;
         } else {
-            reading.advance(if progress == reported { comment_due } else { progress_due }).await?;
+            reading.advance(if progress == reported { comment_due } else { progress_due }, &taken).await?;
         }
     }
 }

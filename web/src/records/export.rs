@@ -27,7 +27,7 @@ pub(super) fn answer(reading: Reading, form: Form, file: Option<&str>, runner: R
     };
     // These formats have no place for an error. A broken connection keeps a part from passing for the whole.
     let break_off = |failure: Failure| Err(std::io::Error::other(failure.message()));
-    let body = runner.stream(|chunks| send(reading, form, chunks, slot), break_off);
+    let body = runner.stream(reading.memory.another(), |chunks| send(reading, form, chunks, slot), break_off);
     let mut response = response(StatusCode::OK, media_type, body);
     if let Some(file) = file {
         attach(&mut response, &format!("{file}.{extension}"));
@@ -57,6 +57,6 @@ async fn send(mut reading: Reading, form: Form, chunks: Chunks, _slot: Slot) -> 
         if has_ended {
             return if form == Form::Json { chunks.send(b"]\n".into()).await } else { Ok(()) };
         }
-        reading.advance(due).await?;
+        reading.advance(due, &taken).await?;
     }
 }

@@ -49,6 +49,10 @@ impl Flow {
         self.found.pop_front();
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.found.iter().map(Scanned::memory_bytes).sum()
+    }
+
     pub(super) fn time(&self) -> Option<i64> {
         self.time
     }
@@ -81,7 +85,6 @@ impl Flow {
             }
         }
         let mut tally = Tally::default();
-        let deadline = self.look_at.map_or(deadline, |at| at.min(deadline));
         let Some(slice) = feed.next(deadline).await? else { return Ok(tally) };
         self.current = self.spans.partition_point(|span| span.partition < slice.partition());
         let span = &mut self.spans[self.current];

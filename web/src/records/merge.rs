@@ -97,7 +97,12 @@ impl Merge {
     pub(super) fn pop(&mut self) {
         let Some(&(_, index)) = self.queue.first() else { return };
         let taken = self.change(index, |lane| lane.found.pop_front());
-        self.held_bytes -= taken.as_ref().map_or(0, memory);
+        self.held_bytes -= taken.as_ref().map_or(0, Scanned::memory_bytes);
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.held_bytes
+            + self.lanes.iter().flat_map(|lane| &lane.window).map(|window| window.found_bytes).sum::<usize>()
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -246,18 +251,14 @@ impl Window {
         }
         // From here on, it is the tally of the offsets below the cut, should this record be left out.
         record.tally = if is_backwards { self.tally } else { before };
-        self.found_bytes += memory(&record);
+        self.found_bytes += record.memory_bytes();
         self.found.push_back(record);
         while self.found_bytes > bytes_max && self.found.len() > usize::from(self.keeps_one) {
             let Some(farthest) = (if is_backwards { self.found.pop_front() } else { self.found.pop_back() }) else {
                 break;
             };
-            self.found_bytes -= memory(&farthest);
+            self.found_bytes -= farthest.memory_bytes();
             self.left_out = Some(Scanned { text: Vec::new(), ..farthest });
         }
     }
-}
-
-fn memory(record: &Scanned) -> usize {
-    size_of::<Scanned>() + record.text.capacity()
 }

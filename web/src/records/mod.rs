@@ -16,6 +16,7 @@ mod events;
 mod export;
 mod feed;
 mod flow;
+mod memory;
 mod merge;
 mod offsets;
 mod page;
@@ -42,14 +43,16 @@ use crate::route::Route;
 pub(crate) struct State {
     streams: Slots,
     searches: Slots,
+    memory: Slots,
     search_threads: SearchThreads,
 }
 
 impl State {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
-            streams: Slots::new("reads", "limits.http_streams", limits.streams),
-            searches: Slots::new("searches", "limits.http_searches", limits.searches),
+            streams: Slots::new("reads (limits.http_streams)", limits.streams),
+            searches: Slots::new("searches (limits.http_searches)", limits.searches),
+            memory: memory::budget(),
             search_threads: SearchThreads::default(),
         }
     }

@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::request::{items, partitions};
-use super::topic::{Topic, lookup_failure};
+use super::topic::{Topic, read_failure};
 use crate::call::{Call, json};
 use crate::failure::Failure;
 use crate::route::Answer;
@@ -37,7 +37,7 @@ pub(super) async fn find(call: Call) -> Answer {
     let (name, partitions) = (topic.name.as_str(), partitions.as_slice());
     let queries: Vec<_> =
         positions.iter().flat_map(|at| partitions.iter().map(move |partition| (name, *partition, *at))).collect();
-    let found = topic.client.admin().list_offsets(&queries).await.map_err(lookup_failure)?;
+    let found = topic.client.admin().list_offsets(&queries).await.map_err(read_failure)?;
     let items = texts.iter().zip(found.chunks(partitions.len().max(1))).map(|(at, found)| {
         let offsets: Vec<_> = found.iter().map(|found| found.offset).collect();
         let timestamp = found.iter().filter_map(|found| found.timestamp).min();

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::reading::{Reading, Reason, Taken};
-use super::slots::Slot;
+use super::slots::{Counted, Slot};
 use super::tasks::Runner;
 use crate::call::response;
 use crate::failure::Failure;
@@ -20,24 +20,12 @@ const PAGE_BYTES_MAX: usize = 8 << 20;
 const PAGE_TIME: Duration = Duration::from_secs(30);
 const BEGINNING: &str = "{\"records\":";
 
-/// The body of an answer. It counts as a read until the connection has sent it.
-pub(super) struct Counted<T> {
-    pub(super) bytes: T,
-    pub(super) _slot: Slot,
-}
-
-impl<T: AsRef<[u8]>> AsRef<[u8]> for Counted<T> {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes.as_ref()
-    }
-}
-
 pub(super) async fn answer(reading: Reading, wait: Duration, runner: Runner, slot: Slot) -> Answer {
     let bytes = runner.run(fill(reading, wait)).result().await?;
-    Ok(response(StatusCode::OK, "application/json", Bytes::from_owner(Counted { bytes, _slot: slot }).into()))
+    Ok(response(StatusCode::OK, "application/json", Bytes::from_owner(Counted(bytes, slot)).into()))
 }
 
-async fn fill(mut reading: Reading, wait: Duration) -> Result<Vec<u8>, Failure> {
+async fn fill(mut reading: Reading, wait: Duration) -> Result<Counted<Vec<u8>>, Failure> {
     let (began, start) = (Instant::now(), reading.cursor());
     let mut taken = Taken::after(BEGINNING);
     let reason = loop {
@@ -55,7 +43,7 @@ async fn fill(mut reading: Reading, wait: Duration) -> Result<Vec<u8>, Failure> 
         if Instant::now() >= deadline {
             break reason;
         }
-        reading.advance(deadline).await?;
+        reading.advance(deadline, &taken).await?;
     };
     let mut text = taken.into_array_after(BEGINNING);
     let mut progress = reading.progress();
@@ -68,5 +56,6 @@ async fn fill(mut reading: Reading, wait: Duration) -> Result<Vec<u8>, Failure> 
         json!(reason),
         json!(progress)
     );
-    Ok(text)
+    reading.memory.resize(text.len())?;
+    Ok(reading.memory.keep_with(text))
 }

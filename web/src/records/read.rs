@@ -3,26 +3,35 @@
 use flowstone_client::security::{Operation, Resource};
 use tokio::runtime::Handle;
 
+use super::memory::Memory;
 use super::reading::Reading;
-use super::request::{Output, ReadRequest};
-use super::tasks::Runner;
+use super::request::{Output, ReadRequest, compile_filter};
+use super::tasks::{Runner, Task};
 use super::topic::Topic;
 use super::{events, export, page, range};
 use crate::call::Call;
 use crate::route::Answer;
 
 pub(super) async fn records(call: Call) -> Answer {
-    let request = ReadRequest::parse(&call.query, &call.headers)?;
+    let mut request = ReadRequest::parse(&call.query, &call.headers)?;
     let (name, state, principal) = (call.name("topic"), &call.shared.records, call.visitor.principal());
     let topic = Topic::open(&call, name, Operation::Read).await?;
-    let slot = state.streams.take(principal)?;
-    let (search, threads) = match request.scanner.filter {
-        Some(_) => (Some(state.searches.take(principal)?), state.search_threads.handle()?),
+    let slot = state.streams.take(principal, 1)?;
+    let (search, threads) = match request.filter.take() {
+        Some(text) => {
+            let (search, threads) = (state.searches.take(principal, 1)?, state.search_threads.handle()?);
+            // Compiling cannot be cancelled, so the slot goes with it.
+            let compiled = Task::spawn(&threads, async move { Ok((compile_filter(&text)?, search)) });
+            let (filter, search) = compiled.result().await?;
+            request.scanner.filter = Some(filter);
+            (Some(search), threads)
+        }
         None => (None, Handle::current()),
     };
     let spans = range::find(&call, &topic, &request).await?;
     let (output, form) = (request.output, request.scanner.form);
-    let reading = Reading::start(topic, spans, request, search).await?;
+    let memory = Memory(state.memory.take(principal, 0)?);
+    let reading = Reading::start(topic, spans, request, search, memory).await?;
     let runner = Runner { threads, revoked: call.visitor.revoked(Operation::Read, Resource::topic(name)) };
     match output {
         Output::Page { wait } => page::answer(reading, wait, runner, slot).await,

@@ -6,8 +6,9 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::cursor::Cursor;
-use super::feed::Feed;
+use super::feed::{CHECK_INTERVAL, Feed};
 use super::flow::{self, Flow};
+use super::memory::{Memory, READ_BYTES_MIN};
 use super::merge::Merge;
 use super::range::Span;
 use super::request::{Order, ReadRequest};
@@ -33,6 +34,7 @@ pub(super) struct Reading {
     progress: Progress,
     /// Held until the range is read. Following with a filter does not count as a search.
     search: Option<Slot>,
+    pub(super) memory: Memory,
 }
 
 enum Source {
@@ -77,12 +79,16 @@ impl Reading {
         spans: Vec<Span>,
         request: ReadRequest,
         search: Option<Slot>,
+        mut memory: Memory,
     ) -> Result<Self, Failure> {
         let follows = request.follows();
         let ReadRequest { partitions, order, cursor, isolation, limit, scanner, .. } = request;
         let is_whole = partitions.is_empty() && cursor.is_none_or(|cursor| cursor.is_whole);
         let total = spans.iter().map(|span| span.offsets.end.abs_diff(span.offsets.start)).sum();
         let filled = spans.iter().filter(|span| !span.offsets.is_empty()).count() as u64;
+        if filled > 0 {
+            memory.admit().await?;
+        }
         let mut feed = Feed::new(topic, isolation)?;
         let source = if order == Order::Newest || order == Order::Oldest && filled > 1 {
             // Without a filter, twice a partition's share of the limit is mostly enough.
@@ -93,7 +99,7 @@ impl Reading {
             Source::Flow(Flow::start(&mut feed, spans, follows, is_whole).await?)
         };
         let progress = Progress { total, ..Progress::default() };
-        let mut reading = Self { source, feed, scanner, isolation, limit, follows, is_whole, progress, search };
+        let mut reading = Self { source, feed, scanner, isolation, limit, follows, is_whole, progress, search, memory };
         reading.note_progress();
         Ok(reading)
     }
@@ -121,10 +127,13 @@ impl Reading {
     }
 
     /// Reads a little further, unless a record is ready. Waits for the brokers until `deadline` at the latest.
-    pub(super) async fn advance(&mut self, deadline: Instant) -> Result<(), Failure> {
+    /// `taken` is what the caller still holds.
+    pub(super) async fn advance(&mut self, deadline: Instant, taken: &Taken) -> Result<(), Failure> {
         if self.peek().is_some() {
             return Ok(());
         }
+        self.feed.check()?;
+        let deadline = deadline.min(Instant::now() + CHECK_INTERVAL);
         match &mut self.source {
             Source::Merge(merge) if merge.is_finished() => {
                 let spans =
@@ -136,7 +145,12 @@ impl Reading {
             }
             Source::Flow(flow) => self.progress.tally += flow.advance(&mut self.feed, &self.scanner, deadline).await?,
         }
-        Ok(())
+        let found = match &self.source {
+            Source::Merge(merge) => merge.memory_bytes(),
+            Source::Flow(flow) => flow.memory_bytes(),
+        };
+        let least = if self.progress.caught_up { 0 } else { READ_BYTES_MIN };
+        self.memory.resize(least.max(self.feed.memory_bytes() + found + taken.text.len()))
     }
 
     /// Passes over all but the newest `kept` records, and follows from there.

@@ -71,6 +71,8 @@ pub(super) struct ReadRequest {
     pub(super) cursor: Option<Cursor>,
     pub(super) isolation: Isolation,
     pub(super) limit: u64,
+    /// The text of the filter. Compiling it may take long, so that waits until the read is allowed.
+    pub(super) filter: Option<String>,
     pub(super) scanner: Scanner,
     pub(super) output: Output,
 }
@@ -111,6 +113,7 @@ impl ReadRequest {
             cursor,
             isolation: query.get("isolation")?.unwrap_or_default(),
             limit,
+            filter: query.text("filter")?.filter(|text| !text.trim().is_empty()).map(str::to_owned),
             scanner,
             output,
         };
@@ -131,12 +134,15 @@ impl ReadRequest {
     }
 }
 
-fn scanner(query: &Query) -> Result<Scanner, Failure> {
-    let filter = query.text("filter")?.filter(|text| !text.trim().is_empty()).map(Filter::parse).transpose();
-    let filter = filter.map_err(|error| {
+pub(super) fn compile_filter(text: &str) -> Result<Filter, Failure> {
+    Filter::parse(text).map_err(|error| {
         let message = format!("the filter is not valid at character {}: {}", error.position + 1, error.message);
         Failure::invalid(message).with("position", error.position)
-    })?;
+    })
+}
+
+/// Returns a scanner without the filter.
+fn scanner(query: &Query) -> Result<Scanner, Failure> {
     let shown = Shown {
         decodes_json: one_of(query, "decode", &[("json", ())])?.is_some(),
         cut_bytes: query.get("cut")?.map(NonZero::get),
@@ -146,7 +152,7 @@ fn scanner(query: &Query) -> Result<Scanner, Failure> {
         return Err(Failure::invalid("`decode` and `cut` do not apply to `format=csv`; leave them out"));
     }
     let wanted = if query.flag("not_decoded")? { Verdict::NotDecoded } else { Verdict::Match };
-    Ok(Scanner { filter, wanted, form: form.unwrap_or(Form::Json), shown })
+    Ok(Scanner { filter: None, wanted, form: form.unwrap_or(Form::Json), shown })
 }
 
 fn output(query: &Query, headers: &HeaderMap, form: Form) -> Result<Output, Failure> {

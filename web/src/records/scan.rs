@@ -46,6 +46,12 @@ pub(super) struct Scanner {
     pub(super) shown: Shown,
 }
 
+impl Scanned {
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.text.capacity()
+    }
+}
+
 impl Scanner {
     pub(super) fn scan(&self, record: RecordRef<'_>) -> Scanned {
         let (bytes, record) = (size(record), RecordView::from(record));

@@ -1,4 +1,4 @@
-//! Counts what runs at once on a broker, in all and for each user.
+//! Shares out what a broker has a limited amount of: reads, searches, memory. One user gets half.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,51 +8,80 @@ use parking_lot::Mutex;
 
 use crate::failure::Failure;
 
-/// Taken slots by principal. A principal without slots has no entry. Nothing awaits under the lock.
-type Taken = Arc<Mutex<HashMap<String, usize>>>;
-
-/// A limited number of slots, of which one user gets half.
+/// A limited number of units.
+#[derive(Clone)]
 pub(super) struct Slots {
+    /// The units in a refusal, such as `searches (limits.http_searches)`.
     what: &'static str,
-    setting: &'static str,
     max: usize,
-    taken: Taken,
+    /// Taken units by principal. A principal without any has no entry. Nothing awaits under the lock.
+    taken: Arc<Mutex<HashMap<Arc<str>, usize>>>,
 }
 
-/// One slot. Dropping it frees it.
+/// Units that one user has taken. Dropping it frees them.
 pub(super) struct Slot {
-    principal: String,
-    taken: Taken,
+    slots: Slots,
+    principal: Arc<str>,
+    units: usize,
 }
 
 impl Slots {
-    pub(super) fn new(what: &'static str, setting: &'static str, max: usize) -> Self {
-        Self { what, setting, max, taken: Taken::default() }
+    pub(super) fn new(what: &'static str, max: usize) -> Self {
+        Self { what, max, taken: Arc::default() }
     }
 
-    pub(super) fn take(&self, principal: &str) -> Result<Slot, Failure> {
-        let Self { what, setting, max, .. } = *self;
-        let mut taken = self.taken.lock();
-        let own = taken.get(principal).copied().unwrap_or(0);
-        let refusal = if taken.values().sum::<usize>() >= max {
-            format!("this broker runs {max} {what} at once ({setting}); try again later, or use another broker")
-        } else if own >= max.div_ceil(2) {
-            format!("{principal} runs {own} {what} on this broker, which is half of {setting}; end one, or try later")
-        } else {
-            taken.insert(principal.to_owned(), own + 1);
-            return Ok(Slot { principal: principal.to_owned(), taken: Arc::clone(&self.taken) });
+    pub(super) fn take(&self, principal: &str, units: usize) -> Result<Slot, Failure> {
+        let mut slot = Slot { slots: self.clone(), principal: principal.into(), units: 0 };
+        slot.resize(units).map(|()| slot)
+    }
+}
+
+impl Slot {
+    /// Returns a slot of the same user, without units.
+    pub(super) fn another(&self) -> Self {
+        Self { slots: self.slots.clone(), principal: Arc::clone(&self.principal), units: 0 }
+    }
+
+    /// Takes or frees units, so that the slot has `units`. A refusal changes nothing.
+    pub(super) fn resize(&mut self, units: usize) -> Result<(), Failure> {
+        if units == self.units {
+            return Ok(());
+        }
+        let (Slots { what, max, taken }, principal) = (&self.slots, &self.principal);
+        let mut taken = taken.lock();
+        let own = taken.get(principal).copied().unwrap_or(0) - self.units + units;
+        let refuse = |message| Err(Failure::new(ErrorCode::Overloaded, message));
+        if units > self.units && taken.values().sum::<usize>() - self.units + units > *max {
+            return refuse(format!("this broker is at its limit of {max} {what}; try again later, or use another"));
+        }
+        let half = max.div_ceil(2);
+        if own > half {
+            return refuse(format!(
+                "{principal} may have {half} of this broker's {max} {what}; end a read, or try later"
+            ));
+        }
+        match own {
+            0 => taken.remove(principal),
+            _ => taken.insert(Arc::clone(principal), own),
         };
-        Err(Failure::new(ErrorCode::Overloaded, refusal))
+        self.units = units;
+        Ok(())
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut taken = self.taken.lock();
-        match taken.get_mut(&self.principal) {
-            Some(own @ 2..) => *own -= 1,
-            _ => _ = taken.remove(&self.principal),
-        }
+        // Freeing is never refused.
+        let _ = self.resize(0);
+    }
+}
+
+/// The body of an answer, or a part of it. Its slot is taken until the connection has sent it.
+pub(super) struct Counted<T>(pub(super) T, #[expect(dead_code, reason = "it is only dropped")] pub(super) Slot);
+
+impl<T: AsRef<[u8]>> AsRef<[u8]> for Counted<T> {
+    fn as_ref(&self) -> &[u8] {
+        self.0.as_ref()
     }
 }
 
@@ -62,15 +91,15 @@ mod tests {
 
     #[test]
     fn one_user_gets_half_and_dropped_slots_are_free() {
-        let slots = Slots::new("searches", "limits.http_searches", 3);
-        let refusal = |user| slots.take(user).err().map(|failure| failure.message().to_owned()).unwrap_or_default();
-        let mut held = vec![slots.take("ann").expect("first"), slots.take("ann").expect("second")];
-        assert!(refusal("ann").starts_with("ann runs 2 searches"));
-        held.push(slots.take("bob").expect("the last"));
-        assert!(refusal("cy").starts_with("this broker runs 3 searches"));
-        held.remove(0);
+        let slots = Slots::new("searches", 5);
+        let refusal = |user| slots.take(user, 1).err().map(|failure| failure.message().to_owned()).unwrap_or_default();
+        let (mut first, second) = (slots.take("ann", 2).expect("first"), slots.take("ann", 1).expect("second"));
+        assert!(refusal("ann").starts_with("ann may have 3 of this broker's 5 searches") && first.resize(3).is_err());
+        let last = slots.take("bob", 2).expect("the last");
+        assert!(refusal("cy").starts_with("this broker is at its limit of 5 searches"));
+        first.resize(1).expect("freed");
         assert_eq!(refusal("ann"), "");
-        held.clear();
+        drop((first, second, last));
         assert!(slots.taken.lock().is_empty());
     }
 }

@@ -12,11 +12,15 @@ use parking_lot::Mutex;
 use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
+use super::memory::{Memory, READ_BYTES_MIN};
 use crate::failure::Failure;
 
 /// Size of the pieces of a streamed answer. One is being filled, one is queued, and the connection holds about two.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
+/// Time after which a reader counts as slow. What the brokers send ahead then piles up, and counts as its memory.
+const SLOW: Duration = Duration::from_millis(100);
 /// Time after which a reader that takes nothing is given up.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// Added to the nice value. A search then gets a tenth of a core that the broker wants too. With less, it would hold
@@ -103,11 +107,12 @@ impl Runner {
     /// breaks the connection.
     pub(super) fn stream<F: Future<Output = Result<(), Failure>> + Send + 'static>(
         self,
+        memory: Memory,
         work: impl FnOnce(Chunks) -> F,
         last_words: fn(Failure) -> std::io::Result<Bytes>,
     ) -> Body {
         let (sender, mut receiver) = mpsc::channel(1);
-        let task = self.run(work(Chunks(sender)));
+        let task = self.run(work(Chunks { sender, memory }));
         let chunks = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
         let end =
             stream::once(task.result()).filter_map(move |result| std::future::ready(result.err().map(last_words)));
@@ -116,12 +121,20 @@ impl Runner {
 }
 
 /// The writing end of a streamed answer.
-pub(super) struct Chunks(mpsc::Sender<Bytes>);
+pub(super) struct Chunks {
+    sender: mpsc::Sender<Bytes>,
+    memory: Memory,
+}
 
 impl Chunks {
     /// Waits until the reader has taken the chunk before this one.
     pub(super) async fn send(&self, chunk: Vec<u8>) -> Result<(), Failure> {
-        self.0.send_timeout(chunk.into(), STALL_MAX).await.map_err(|_| {
+        let (mut memory, mut piled_up) = (self.memory.another(), self.memory.another());
+        memory.resize(chunk.len())?;
+        if timeout(SLOW, self.sender.reserve()).await.is_err() {
+            piled_up.resize(READ_BYTES_MIN)?;
+        }
+        self.sender.send_timeout(Bytes::from_owner(memory.keep_with(chunk)), STALL_MAX).await.map_err(|_| {
             let message = format!("the reader took nothing for {STALL_MAX:?}; read again from the last cursor");
             Failure::new(ErrorCode::TimedOut, message)
         })

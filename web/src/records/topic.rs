@@ -52,7 +52,7 @@ impl Topic {
                 OffsetSpec::End => admin.list_offsets_linearizable(&queries).await,
                 _ => admin.list_offsets(&queries).await,
             };
-            found.map_err(lookup_failure)
+            found.map_err(read_failure)
         });
         lookup.result().await
     }
@@ -70,8 +70,8 @@ impl Topic {
     }
 }
 
-/// Converts the error of a lookup. The advice to ask another broker is not for a caller over HTTP.
-pub(super) fn lookup_failure(error: Error) -> Failure {
+/// Converts the error of a lookup or a fetch. The advice to ask another broker is not for a caller over HTTP.
+pub(super) fn read_failure(error: Error) -> Failure {
     let (ErrorCode::NotLeader, Some(topic), Some(partition)) = (error.code(), error.topic(), error.partition()) else {
         return error.into();
     };

@@ -6,7 +6,7 @@ use flowstone_test_support::until;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::{numbers, read, take, topic, write_numbers};
+use super::{next, numbers, read, take, topic, write_numbers};
 use crate::support::{Api, Cluster};
 
 async fn leader(api: &Api, topic: &str) -> usize {
@@ -64,4 +64,16 @@ async fn write_without_a_majority_gives_504_and_may_be_stored() {
     answer.fails(504, "be stored");
     assert_eq!(answer.json()["results"][0]["error"]["code"], "TIMED_OUT");
     api.get(&format!("{topic}/records")).await.fails(503, "partition 0");
+}
+
+#[tokio::test]
+#[ignore = "long: waits for the 15 s after which fetching is given up"]
+async fn read_that_cannot_fetch_ends_with_the_reason() {
+    let cluster = Cluster::start(&["-n", "3"]);
+    cluster.api(1).post("topics", json!({"name": "single", "partitions": 1, "replication_factor": 1})).await.ok();
+    let leader = leader(&cluster.api(1), "topics/single").await;
+    let mut events = cluster.api(leader % 3 + 1).events("topics/single/records").await;
+    cluster.signal(leader, Signal::KILL);
+    let error = next(&mut events).await.data["error"].take();
+    assert!(error["kind"] == "retriable" && error["message"].to_string().contains("partition 0"), "{error}");
 }

@@ -1,8 +1,9 @@
-//! Tests what ends a read from outside: permissions, the limit of searches, a cancel, and a reader that stalls.
+//! Tests what ends a read from outside: permissions, the limits of searches and memory, a cancel, and a reader that stalls.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_client::{Compression, Record};
 use flowstone_test_support::{soon, until, until_within};
 use http_body_util::BodyExt;
 use serde_json::json;
@@ -42,8 +43,10 @@ async fn user_gets_half_of_the_searches_and_a_cancel_frees_one() {
     let (first, _second) = (api.events(&search).await, api.events(&search).await);
     let small = format!("{search}&from=end");
     let refusal = api.get(&small).await;
-    refusal.fails(503, &format!("User:{user} runs 2 searches"));
+    refusal.fails(503, &format!("User:{user} may have 2 of this broker's 4 searches"));
     assert!(refusal.header("retry-after").is_some());
+    // A filter costs nothing before it has a slot.
+    api.get(&format!("{topic}/records?filter=(")).await.fails(503, "searches");
     cluster.api(2).get(&small).await.ok();
     read(&api, &topic, "from=end").await;
 
@@ -66,9 +69,31 @@ async fn routes_need_their_permission_and_open_reads_end_without_it() {
     cluster.run(&["acl", "delete", &user, "--all"]).ok();
     assert_eq!(next(&mut events).await.data["error"]["code"], "PERMISSION_DENIED");
     assert!(soon("the export", export.into_body().collect()).await.is_err(), "a part passes for the whole");
-    for path in ["records", "offsets", "value?partition=0&offset=1", "key?partition=0&offset=1"] {
+    for path in ["records", "records?filter=(", "offsets", "value?partition=0&offset=1", "key?partition=0&offset=1"] {
         api.get(&format!("{topic}/{path}")).await.fails(403, "PERMISSION_DENIED");
     }
+}
+
+#[tokio::test]
+async fn user_gets_half_of_the_memory_and_a_closed_connection_frees_it() {
+    let cluster = Cluster::secure();
+    let topic = topic(&cluster.api(2), 1).await;
+    let producer = cluster.client().await.producer().compression(Compression::Zstd).record_bytes_max(51 << 20);
+    let producer = producer.build().await.expect("a producer");
+    let ack = producer.send(Record::to(name(&topic)).value(vec![0; 50 << 20])).await.expect("sent");
+    let download = format!("{topic}/value?partition=0&offset={}", ack.await.expect("stored").offset);
+    let (_, api) = reader(&cluster, &topic).await;
+
+    let mut unread = Vec::new();
+    for _ in 0..4 {
+        unread.push(api.begin("GET", &download, Bytes::new()).await);
+    }
+    assert!(unread.iter().all(|answer| answer.status() == 200));
+    let small = format!("{topic}/records?cut=1");
+    api.get(&small).await.fails(503, "256 of this broker's 512 MiB");
+    cluster.api(2).get(&small).await.ok();
+    unread.pop();
+    api.get(&small).await.ok();
 }
 
 #[tokio::test]

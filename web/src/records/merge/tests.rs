@@ -64,7 +64,7 @@ fn run(logs: &Logs, is_backwards: bool, limit: usize, random: &mut StdRng) -> (V
             searched += tally.searched;
             fetching.remove(&partition);
         }
-        let held: usize = merge.lanes.iter().flat_map(|lane| &lane.found).map(memory).sum();
+        let held: usize = merge.lanes.iter().flat_map(|lane| &lane.found).map(Scanned::memory_bytes).sum();
         assert_eq!(held, merge.held_bytes);
         assert!(held <= HELD_BYTES_MAX + OPEN_MAX * (TEXT_BYTES_MAX + size_of::<Scanned>()), "{held}");
     }
