@@ -30,8 +30,8 @@ use command_line::args::Common;
 use command_line::{Cli, Command, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
-    acl, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor, group, partition,
-    produce, profile, quota, role, topic, txn, user, verify, whoami,
+    acl, apply, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor, export,
+    group, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};
@@ -91,6 +91,8 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Role(command) => ask(role::run(command, common)),
         Command::Acl(command) => ask(acl::run(command, common)),
         Command::Quota(command) => ask(quota::run(command, common)),
+        Command::Apply(args) => ask(apply::run(args, common)),
+        Command::Export(args) => ask(export::run(args, common)),
         Command::Whoami(args) => ask(whoami::run(args, common)),
         Command::Cert(command) => cert::run(command, common),
         Command::Produce(args) => ask(produce::run(args, common)),

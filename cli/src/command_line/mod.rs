@@ -9,8 +9,8 @@ pub(crate) mod tips;
 
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
-    acl, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor, group, partition,
-    produce, profile, quota, role, topic, txn, user, verify, whoami,
+    acl, apply, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor, export,
+    group, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -72,6 +72,8 @@ pub(crate) enum Command {
     Acl(acl::AclCommand),
     #[command(subcommand, alias = "quotas")]
     Quota(quota::QuotaCommand),
+    Apply(apply::ApplyArgs),
+    Export(export::ExportArgs),
     #[command(subcommand, alias = "certs")]
     Cert(cert::CertCommand),
     Whoami(whoami::WhoamiArgs),

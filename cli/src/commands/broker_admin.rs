@@ -65,6 +65,9 @@ pub(crate) struct DrainArgs {
 pub(crate) struct DecommissionArgs {
     /// Id of the broker
     broker: i32,
+    /// Do not spread the leaders evenly over the remaining brokers afterwards
+    #[arg(long)]
+    keep_leaders: bool,
     /// Only check whether it can be removed
     #[arg(long)]
     dry_run: bool,
@@ -148,7 +151,30 @@ async fn decommission(admin: &Admin, args: &DecommissionArgs, format: Format) ->
     confirm(&format!("Remove broker {id} at {} from the cluster permanently?", broker.address), args.yes)?;
     admin.decommission_broker(id).await?;
     say(format_args!("broker {id} was removed from the cluster; you can now stop its process"));
+    if !args.keep_leaders {
+        even_leaders(admin).await;
+    }
+    say(format_args!(
+        "note: if `cluster.seeds` names {}, put a remaining broker in its place in each broker's file; no restart is \
+         needed",
+        broker.peer_address
+    ));
     output::print_done(format, &List(vec![broker]))
+}
+
+/// Spreads the leaders evenly over the brokers. A drain cannot: it gives a leadership to the broker that gets the
+/// replica, and only brokers without a replica of that partition can. A failure only prints a warning, because the
+/// broker is removed nevertheless.
+async fn even_leaders(admin: &Admin) {
+    match admin.rebalance(true).await {
+        Ok(plan) if plan.leader_transfers == 0 => {}
+        Ok(plan) => {
+            say(format_args!("{} got another leader, to even them out", moves::counted(plan.leader_transfers as usize)))
+        }
+        Err(error) => say(format_args!(
+            "warning: leaders may be uneven ({error}); run `flowstone partition rebalance --leaders-only`"
+        )),
+    }
 }
 
 async fn replace(admin: &Admin, args: &ReplaceArgs, format: Format) -> Outcome {

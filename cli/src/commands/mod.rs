@@ -1,6 +1,7 @@
 //! The commands of the program, with one file or folder each. `command_line` lists them, and `dispatch` runs them.
 
 pub(crate) mod acl;
+pub(crate) mod apply;
 pub(crate) mod bench;
 pub(crate) mod broker;
 pub(crate) mod broker_admin;
@@ -12,6 +13,7 @@ pub(crate) mod consume;
 pub(crate) mod debug;
 pub(crate) mod dev;
 pub(crate) mod doctor;
+pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod partition;
 pub(crate) mod produce;

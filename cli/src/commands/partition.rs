@@ -48,7 +48,7 @@ Examples:
     TransferLeader(TransferArgs),
     /// Spread replicas and leaders evenly over the brokers
     #[command(after_help = "\
-Rebalancing adds no replicas; use `flowstone partition move` for that.
+Rebalancing adds no replicas; use `flowstone topic alter -r` for that.
 
 Examples:
   flowstone partition rebalance --dry-run    # what would move
@@ -339,10 +339,10 @@ async fn rebalance(admin: &Admin, args: &RebalanceArgs, format: Format) -> Outco
 async fn tell_single_copies(admin: &Admin) {
     let Ok((brokers, single)) = single_copies(admin).await else { return };
     let Some(first) = single.first() else { return };
-    let to = output::numbers(&brokers[..brokers.len().min(3)]);
+    let count = brokers.len().min(3);
     say(format_args!(
-        "note: topics with one copy of their records, which rebalancing does not change: {}; give each partition more, as in \
-         `flowstone partition move {first} 0 --to {to}`",
+        "note: topics with one copy of their records, which rebalancing does not change: {}; give them more, as in \
+         `flowstone topic alter {first} -r {count}`",
         single.join(", ")
     ));
 }

@@ -92,7 +92,7 @@ const KINDS: [QuotaKind; 5] =
     [QuotaKind::BytesIn, QuotaKind::BytesOut, QuotaKind::Requests, QuotaKind::Connections, QuotaKind::ConnectionRate];
 
 /// Parses a user or an IP address, and returns `User:NAME` or `Ip:ADDRESS`.
-fn entity(text: &str) -> Result<String, String> {
+pub(crate) fn entity(text: &str) -> Result<String, String> {
     let address = text.strip_prefix("Ip:");
     match (address.unwrap_or(text).parse::<IpAddr>(), address) {
         (Ok(address), _) => Ok(format!("Ip:{}", address.to_canonical())),
@@ -103,7 +103,7 @@ fn entity(text: &str) -> Result<String, String> {
 }
 
 /// Parses bytes per second, such as `1000`, `1.5MB` or `10MiB/s`.
-fn byte_rate(text: &str) -> Result<u64, String> {
+pub(crate) fn byte_rate(text: &str) -> Result<u64, String> {
     match crate::values::size::parse(text.strip_suffix("/s").unwrap_or(text)) {
         Some(bytes @ 1..) => Ok(bytes),
         _ => Err("write bytes per second, above 0, as in 500kB, 10MB or 1GiB".to_owned()),
@@ -138,7 +138,7 @@ impl Row for Limits {
 }
 
 /// Formats a number of bytes exactly, in the largest unit that divides it.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [(u64, &str); 6] =
         [(1 << 30, "GiB"), (1_000_000_000, "GB"), (1 << 20, "MiB"), (1_000_000, "MB"), (1 << 10, "KiB"), (1_000, "kB")];
     let (factor, unit) = UNITS.into_iter().find(|(factor, _)| bytes.is_multiple_of(*factor)).unwrap_or((1, "B"));

@@ -1,5 +1,6 @@
 //! Tests the program `flowstone` as users run it: with real processes, files and signals.
 
+mod apply;
 mod bad_input;
 mod benchmarks;
 mod bundle;
@@ -14,6 +15,7 @@ mod dev_addresses;
 mod dev_cluster;
 mod doctor;
 mod ending;
+mod filter;
 mod from_kafka;
 mod groups;
 mod hangup;
@@ -23,7 +25,9 @@ mod input;
 mod operations;
 mod packaging;
 mod profiles;
+mod replicas;
 mod resources;
+mod retention;
 mod round_trip;
 mod running;
 mod security;

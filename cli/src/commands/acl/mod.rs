@@ -1,6 +1,6 @@
 //! `flowstone acl`: allows and denies operations, lists the ACLs, and explains their effect.
 
-mod selection;
+pub(crate) mod selection;
 mod suggest;
 
 use crate::command_line::args::Common;

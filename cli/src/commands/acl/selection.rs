@@ -38,7 +38,7 @@ pub(crate) struct Selection {
 
 /// An ACL operation as given on the command line, or the shortcut `produce` or `consume` for several operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Action {
+pub(crate) enum Action {
     One(Operation),
     Produce,
     Consume,
@@ -59,7 +59,7 @@ impl Action {
 
     /// Parses the name of an ACL operation or shortcut. Kafka's spellings, such as `DescribeConfigs` and
     /// `DESCRIBE_CONFIGS`, work too.
-    fn parse(text: &str) -> Result<Action, String> {
+    pub(crate) fn parse(text: &str) -> Result<Action, String> {
         let letters = |name: &str| name.to_ascii_lowercase().replace(['-', '_'], "").into_bytes();
         let typed = letters(text);
         match Action::all().map(|action| (distance(&typed, &letters(action.name())), action)).min_by_key(|near| near.0)
@@ -73,7 +73,7 @@ impl Action {
     /// Expands a command-line operation or shortcut (`produce`, `consume`) to the ACL operations on `resource`. For a
     /// deny ACL (`denies`), the shortcuts leave out `describe`: a user who must not produce still needs `describe` to
     /// consume.
-    fn operations(self, resource: &Resource, denies: bool) -> Vec<Operation> {
+    pub(crate) fn operations(self, resource: &Resource, denies: bool) -> Vec<Operation> {
         let with_describe = |operation| if denies { vec![operation] } else { vec![operation, Operation::Describe] };
         match (self, resource) {
             (Action::One(operation), _) => vec![operation],
@@ -116,7 +116,7 @@ impl TypedValueParser for ActionParser {
 }
 
 /// Parses the name of a topic, or a prefix that ends in `*`.
-fn topic(text: &str) -> Result<String, String> {
+pub(crate) fn topic(text: &str) -> Result<String, String> {
     let name = text.strip_suffix('*').unwrap_or(text);
     if text.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
         return Err("write one topic, or a prefix followed by `*`, as in 'orders-*'".to_owned());
@@ -124,7 +124,7 @@ fn topic(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-fn host(text: &str) -> Result<String, String> {
+pub(crate) fn host(text: &str) -> Result<String, String> {
     match text.parse::<IpAddr>() {
         Ok(address) => Ok(address.to_canonical().to_string()),
         Err(_) if text == "*" => Ok(text.to_owned()),
@@ -143,19 +143,23 @@ pub(super) fn flag(resource: &Resource) -> &'static str {
 }
 
 /// Returns an ACL's resource name as it is written on the command line, with a trailing `*` if it is a prefix.
-pub(super) fn pattern(acl: &Acl) -> String {
+pub(crate) fn pattern(acl: &Acl) -> String {
     format!("{}{}", acl.resource.name(), if acl.is_prefix { "*" } else { "" })
+}
+
+/// Returns the resource of this kind that `pattern` names, and whether its name is a prefix.
+pub(crate) fn resource(pattern: &str, kind: fn(String) -> Resource) -> (Resource, bool) {
+    match pattern.strip_suffix('*') {
+        Some(prefix) if !prefix.is_empty() => (kind(prefix.to_owned()), true),
+        _ => (kind(pattern.to_owned()), false),
+    }
 }
 
 impl Selection {
     /// Returns each resource given on the command line, and whether its name is a prefix (written with a trailing `*`).
     fn resources(&self) -> Vec<(Resource, bool)> {
-        let of = |patterns: &[String], resource: fn(String) -> Resource| -> Vec<_> {
-            let read = |pattern: &String| match pattern.strip_suffix('*') {
-                Some(prefix) if !prefix.is_empty() => (resource(prefix.to_owned()), true),
-                _ => (resource(pattern.clone()), false),
-            };
-            patterns.iter().map(read).collect()
+        let of = |patterns: &[String], kind: fn(String) -> Resource| -> Vec<_> {
+            patterns.iter().map(|pattern| resource(pattern, kind)).collect()
         };
         [
             of(&self.topics, Resource::Topic),

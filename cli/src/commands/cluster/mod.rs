@@ -3,8 +3,9 @@
 mod health;
 
 use crate::command_line::args::{Common, key_value};
+use crate::commands::topic::retention;
 use crate::connect::connect;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use crate::output::{self, Format, List, Row, Shown};
 use crate::values::moment;
@@ -48,7 +49,7 @@ Examples:
   flowstone cluster config set topic.retention.ms=3d    # for all topics that do not set it themselves
   flowstone cluster config set num.partitions=6 default.replication.factor=3    # for new topics
   flowstone cluster config set log.level=debug          # messages of all brokers; `unset log.level` ends it
-  flowstone cluster config set topic.retention.ms=3d --dry-run")]
+  flowstone cluster config set topic.retention.ms=3d --dry-run    # which topics would lose records")]
     Set(SetArgs),
     /// Reset settings to their defaults
     #[command(after_help = "Example:\n  flowstone cluster config unset log.level")]
@@ -159,6 +160,12 @@ async fn configure(command: ConfigCommand, common: &Common) -> Outcome {
         }
     };
     let configs = admin.alter_cluster_config(change.validate_only(dry_run)).await?;
+    if dry_run {
+        // A user may be allowed to change the settings without being allowed to describe all topics.
+        if let Err(Failure::Error { message, .. }) = retention::tell_for_cluster(&admin, &configs).await {
+            say(format_args!("dry run: cannot tell which topics would lose records: {message}"));
+        }
+    }
     if common.output != Format::Table {
         return output::print(common.output, &List(configs));
     }

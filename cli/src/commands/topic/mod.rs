@@ -1,6 +1,10 @@
 //! `flowstone topic`: creates, shows, changes and deletes topics.
 
+mod alter;
+pub(crate) mod change;
 mod remove;
+mod replicas;
+pub(crate) mod retention;
 mod view;
 
 use crate::command_line::args::{Common, key_value};
@@ -11,7 +15,7 @@ use crate::output::{self, Format, List, OneOrMore};
 use crate::values::position::From;
 use crate::values::topics::{self, Topics};
 use clap::{Args, Subcommand};
-use flowstone_client::{Admin, AlterTopic, Client, ErrorCode, NewTopic, TopicDescription};
+use flowstone_client::{Admin, ErrorCode, NewTopic, TopicDescription};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -47,7 +51,11 @@ const ALTER_EXAMPLES: &str = "\
 Examples:
   flowstone topic alter orders -c retention.ms=7d -c retention.bytes=10GiB
   flowstone topic alter orders --unset retention.ms
-  flowstone topic alter orders -p 24";
+  flowstone topic alter orders -p 24
+  flowstone topic alter orders -c retention.ms=1d --dry-run    # how many records would be lost
+  flowstone topic alter orders -r 3 --dry-run                  # which brokers would get replicas
+
+With -r, the output is the list of moves.";
 
 const DELETE_EXAMPLES: &str = "\
 Examples:
@@ -72,7 +80,7 @@ pub(crate) enum TopicCommand {
     List(ListArgs),
     /// Show topics with their partitions and configuration
     Describe(DescribeArgs),
-    /// Change the configuration of topics, or give them more partitions
+    /// Change the configuration of topics, their number of replicas, or give them more partitions
     Alter(AlterArgs),
     /// Delete topics with all their records
     Delete(DeleteArgs),
@@ -132,15 +140,25 @@ pub(crate) struct AlterArgs {
     /// Number of partitions from now on; it can only grow
     #[arg(short, long, value_name = "TOTAL", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
+    /// Replicas of each partition from now on; waits until new replicas have caught up
+    #[arg(short, long, alias = "replication-factor", value_name = "REPLICAS",
+          value_parser = clap::value_parser!(i32).range(1..))]
+    replicas: Option<i32>,
     /// Set a key of the configuration, as in retention.ms=7d
     #[arg(short, long = "config", aliases = ["set", "add-config"], value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
     /// Reset a key of the configuration to its default
     #[arg(long, alias = "delete-config", value_name = "KEY")]
     unset: Vec<String>,
-    /// Only check whether the change is possible
+    /// Only check the change, and show what would move and how many records would be lost
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before replicas are dropped; scripts are never asked
+    #[arg(short, long)]
+    yes: bool,
+    /// Return once the moves have begun
+    #[arg(long, requires = "replicas")]
+    no_wait: bool,
 }
 
 #[derive(Args, Debug)]
@@ -183,10 +201,11 @@ pub(crate) struct TrimArgs {
 pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
     if let TopicCommand::Alter(args) = &command
         && args.partitions.is_none()
+        && args.replicas.is_none()
         && args.config.is_empty()
         && args.unset.is_empty()
     {
-        return Err(Failure::usage("nothing to change; use -p TOTAL, -c KEY=VALUE or --unset KEY"));
+        return Err(Failure::usage("nothing to change; use -p TOTAL, -r REPLICAS, -c KEY=VALUE or --unset KEY"));
     }
     let client = connect(common).await?;
     match command {
@@ -199,7 +218,7 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
             }
             output::print(common.output, &as_asked(&args.names, described))
         }
-        TopicCommand::Alter(args) => alter(&client, &args, common.output).await,
+        TopicCommand::Alter(args) => alter::run(&client, &args, common.output).await,
         TopicCommand::Delete(args) => remove::delete(&client, &args, common.output).await,
         TopicCommand::Trim(args) => remove::trim(&client, &args, common.output).await,
     }
@@ -262,12 +281,7 @@ async fn create(admin: &Admin, args: &CreateArgs, format: Format) -> Outcome {
                     let verb = if args.dry_run { "would be created" } else { "created" };
                     say(format_args!("topic {name} {verb}, partitions: {}", new.partitions.len()));
                 }
-                if new.replication_factor == 2 {
-                    say(format_args!(
-                        "warning: topic {name} has 2 replicas, and a majority of 2 is both: it stops while either \
-                         broker is down or restarts; use 3 replicas"
-                    ));
-                }
+                warn_of_two_replicas(name, new.replication_factor);
                 created.push(new);
             }
         }
@@ -275,29 +289,12 @@ async fn create(admin: &Admin, args: &CreateArgs, format: Format) -> Outcome {
     output::print_done(format, &as_asked(&args.names, created))
 }
 
-async fn alter(client: &Client, args: &AlterArgs, format: Format) -> Outcome {
-    let admin = client.admin();
-    let change = |name: &String, validate_only: bool| {
-        let mut change = AlterTopic::new(name).validate_only(validate_only);
-        if let Some(total) = args.partitions {
-            change = change.partitions(total);
-        }
-        let change = args.config.iter().fold(change, |change, (key, value)| change.set(key, value));
-        args.unset.iter().fold(change, |change, key| change.unset(key))
-    };
-    let names = topics::resolve(client, &args.names).await?;
-    if names.len() > 1 {
-        // Check all topics first, so that all or none are changed, as far as that can be checked.
-        for name in &names {
-            admin.alter_topic(change(name, true)).await?;
-        }
+/// Prints a warning if `replicas` is 2.
+pub(crate) fn warn_of_two_replicas(name: &str, replicas: i32) {
+    if replicas == 2 {
+        say(format_args!(
+            "warning: topic {name} has 2 replicas, and a majority of 2 is both: it stops while either broker is down \
+             or restarts; use 3 replicas"
+        ));
     }
-    let mut altered = Vec::new();
-    for name in &names {
-        altered.push(admin.alter_topic(change(name, args.dry_run)).await?);
-        if format == Format::Table {
-            say(format_args!("topic {name} {}", if args.dry_run { "would be changed" } else { "changed" }));
-        }
-    }
-    output::print_done(format, &as_asked(&args.names, altered))
 }

@@ -85,7 +85,7 @@ pub(super) fn replicas(facts: &Facts, findings: &mut Findings) {
             count(facts.two_replicas.len(), "topic has", "topics have"),
             named(&facts.two_replicas)
         );
-        let remedy = "use 3 replicas on 3 brokers: `flowstone partition move TOPIC PARTITION --to 1,2,3`";
+        let remedy = "use 3 replicas on 3 brokers: `flowstone topic alter TOPIC -r 3`";
         findings.warning("replicas", None, what, remedy);
     }
 }

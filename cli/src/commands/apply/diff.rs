@@ -1,0 +1,161 @@
+//! Decides what must change so that a cluster matches a file. Uses no network.
+
+use super::document::Mistake;
+use super::read::{File, Named};
+use super::state::{Section, State, Topic};
+use crate::commands::topic::change::Change;
+use clap::ValueEnum;
+use flowstone_client::security::{Acl, BUILT_IN_ROLES, QuotaKind};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A kind of things that are deleted if the file does not name them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(super) enum Prune {
+    /// Topics, with all their records
+    Topics,
+    /// Settings of the file's topics, which then inherit the cluster's
+    Settings,
+    /// Members of roles; the users stay
+    Roles,
+    /// ACLs, also those that deny
+    Acls,
+    /// Limits of users and addresses
+    Quotas,
+}
+
+impl Prune {
+    pub(super) fn name(self) -> &'static str {
+        if self == Prune::Settings { "settings" } else { self.section().name() }
+    }
+
+    fn section(self) -> Section {
+        match self {
+            Prune::Topics | Prune::Settings => Section::Topics,
+            Prune::Roles => Section::Roles,
+            Prune::Acls => Section::Acls,
+            Prune::Quotas => Section::Quotas,
+        }
+    }
+}
+
+/// The changes that make a cluster match a file.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Diff {
+    pub(super) created: Vec<(String, Topic)>,
+    /// Settings are compared as text, so a change may only spell the present value in another way.
+    pub(super) altered: Vec<Change>,
+    pub(super) deleted: Vec<String>,
+    /// Pairs of a role and a member, as is `revoked`.
+    pub(super) granted: Vec<(String, String)>,
+    pub(super) revoked: Vec<(String, String)>,
+    pub(super) added_acls: Vec<Acl>,
+    pub(super) removed_acls: Vec<Acl>,
+    /// New limits; `None` removes one.
+    pub(super) quotas: BTreeMap<(String, QuotaKind), Option<u64>>,
+    /// Numbers of the things that stay although the file does not name them.
+    pub(super) kept: BTreeMap<Prune, usize>,
+    pub(super) warnings: Vec<String>,
+    /// Reasons why the changes must not be made.
+    pub(super) mistakes: Vec<Mistake>,
+}
+
+/// Compares a file with a cluster. Removes only things of the kinds in `prune`.
+pub(super) fn diff(file: &File, cluster: &State, prune: &[Prune]) -> Diff {
+    let wanted = &file.state;
+    let mut diff = Diff::default();
+    for kind in prune.iter().filter(|kind| !wanted.sections.contains(&kind.section())) {
+        let (kind, section) = (kind.name(), kind.section().name());
+        let what =
+            format!("`--prune {kind}` needs the section [{section}], which the file lacks; add it, even if empty");
+        diff.mistakes.push(Mistake { line: None, what });
+    }
+    diff.topics(file, cluster, prune);
+    diff.roles(wanted, cluster, prune);
+
+    diff.added_acls = wanted.acls.difference(&cluster.acls).cloned().collect();
+    diff.removed_acls = diff.pruned(Prune::Acls, prune, cluster.acls.difference(&wanted.acls).cloned());
+    // Only new ACLs are checked: Kafka's tools can create useless ones, and an export must still fit its cluster.
+    for acl in &diff.added_acls {
+        let what = if !acl.operation.applies_to(&acl.resource) {
+            format!("`{}` does not apply to {}; remove it", acl.operation, acl.resource)
+        } else if acl.denies && acl.principal == "Role:admin" {
+            "no ACL can restrict the role `admin`; remove the denial".to_owned()
+        } else {
+            continue;
+        };
+        diff.mistakes.push(Mistake { line: file.lines.get(&Named::Acl(acl.clone())).copied(), what });
+    }
+
+    let changed = wanted.quotas.iter().filter(|(key, value)| cluster.quotas.get(key) != Some(value));
+    diff.quotas.extend(changed.map(|(key, value)| (key.clone(), Some(*value))));
+    let unnamed = cluster.quotas.keys().filter(|key| !wanted.quotas.contains_key(key));
+    let removed = diff.pruned(Prune::Quotas, prune, unnamed.map(|key| (key.clone(), None)));
+    diff.quotas.extend(removed);
+    diff
+}
+
+impl Diff {
+    /// Returns the things that the file does not name, if their kind is pruned. Otherwise counts them as kept.
+    fn pruned<T>(&mut self, kind: Prune, prune: &[Prune], unnamed: impl Iterator<Item = T>) -> Vec<T> {
+        if prune.contains(&kind) {
+            return unnamed.collect();
+        }
+        unnamed.for_each(|_| *self.kept.entry(kind).or_default() += 1);
+        Vec::new()
+    }
+
+    fn topics(&mut self, file: &File, cluster: &State, prune: &[Prune]) {
+        let wanted = &file.state.topics;
+        for (name, topic) in wanted {
+            let Some(present) = cluster.topics.get(name) else {
+                let others = cluster.topics.keys().chain(wanted.keys());
+                self.warn_of_case("topic", name, others.map(String::as_str));
+                self.created.push((name.clone(), topic.clone()));
+                continue;
+            };
+            if let Some((fewer, count)) = topic.partitions.zip(present.partitions).filter(|(new, old)| new < old) {
+                self.mistakes.push(Mistake {
+                    line: file.lines.get(&Named::Key(name.clone(), "partitions".to_owned())).copied(),
+                    what: format!("topic {name} has {count} partitions, and cannot shrink to {fewer}; write {count}"),
+                });
+                continue;
+            }
+            let set = topic.settings.iter().filter(|(key, value)| present.settings.get(*key) != Some(value));
+            let unnamed = present.settings.keys().filter(|key| !topic.settings.contains_key(*key));
+            let change = Change {
+                name: name.clone(),
+                partitions: topic.partitions.filter(|_| topic.partitions != present.partitions),
+                replicas: topic.replicas.filter(|_| topic.replicas != present.replicas),
+                set: set.map(|(key, value)| (key.clone(), value.clone())).collect(),
+                unset: self.pruned(Prune::Settings, prune, unnamed.cloned()),
+            };
+            if change != (Change { name: name.clone(), ..Change::default() }) {
+                self.altered.push(change);
+            }
+        }
+        let unnamed = cluster.topics.keys().filter(|name| !wanted.contains_key(*name));
+        self.deleted = self.pruned(Prune::Topics, prune, unnamed.cloned());
+    }
+
+    fn roles(&mut self, wanted: &State, cluster: &State, prune: &[Prune]) {
+        self.granted = wanted.members.difference(&cluster.members).cloned().collect();
+        self.revoked = self.pruned(Prune::Roles, prune, cluster.members.difference(&wanted.members).cloned());
+        let roles: BTreeSet<String> = self.granted.iter().map(|(role, _)| role.clone()).collect();
+        for role in roles {
+            let known = cluster.members.iter().map(|(role, _)| role.as_str());
+            self.warn_of_case("role", &role, known.chain(BUILT_IN_ROLES));
+        }
+        let is_admin = |(role, _): &(String, String)| role == "admin";
+        if self.revoked.iter().any(is_admin) && !wanted.members.iter().any(is_admin) {
+            let what =
+                "`--prune roles` would lock out all administrators; name one under [roles], as in admin = [\"ann\"]";
+            self.mistakes.push(Mistake { line: None, what: what.to_owned() });
+        }
+    }
+
+    fn warn_of_case<'a>(&mut self, kind: &str, name: &str, mut known: impl Iterator<Item = &'a str>) {
+        if let Some(other) = known.find(|other| *other != name && other.eq_ignore_ascii_case(name)) {
+            self.warnings.push(format!("`{name}` and `{other}` differ only in case, and are two {kind}s"));
+        }
+    }
+}

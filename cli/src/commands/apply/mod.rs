@@ -1,0 +1,177 @@
+//! `flowstone apply`: makes a cluster's topics, roles, ACLs and quotas match a file.
+//!
+//! `read` turns the file into a `State`, and `state` fetches the cluster's. `diff` compares the two. `plan` has the
+//! cluster check the result, and only then changes anything. `write` is the reverse of `read`, for `flowstone export`.
+
+mod diff;
+mod document;
+mod plan;
+mod read;
+pub(crate) mod state;
+#[cfg(test)]
+mod tests;
+mod view;
+pub(crate) mod write;
+
+use crate::command_line::args::Common;
+use crate::commands::topic::warn_of_two_replicas;
+use crate::connect::connect;
+use crate::failure::{Failure, Outcome};
+use crate::output;
+use crate::output::moves::{self, Awaited};
+use crate::output::stdio::{confirm, say};
+use clap::Args;
+use diff::Prune;
+use document::Mistake;
+use plan::Plan;
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+use view::Differences;
+
+/// Largest file that is read, in bytes.
+const FILE_BYTES_MAX: u64 = 32 << 20;
+/// Maximum number of mistakes that are printed.
+const MISTAKES_SHOWN_MAX: usize = 20;
+
+const EXAMPLES: &str = r#"Examples:
+  flowstone export > cluster.toml
+  flowstone apply -f cluster.toml --dry-run              the differences
+  flowstone apply -f cluster.toml                        adds and changes, and deletes nothing
+  flowstone apply -f cluster.toml --prune acls,quotas    also deletes those that the file does not name
+
+A file has any of these sections:
+  [topics.orders]
+  partitions = 12
+  replicas = 3
+  config.retention.ms = "7d"
+
+  [roles]
+  admin = ["ann", "Group:ops"]
+
+  [acls]
+  billing = [{ allow = "consume", topic = "orders*" }, { allow = "read", group = "billing" }]
+
+  [quotas]
+  billing = { in = "10MB", connections = 100 }"#;
+
+/// Make topics, their settings, roles, ACLs and quotas match a file
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct ApplyArgs {
+    /// The file, in TOML, as `flowstone export` writes it; - is stdin
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    /// Delete the things of these kinds that the file does not name
+    #[arg(long, value_name = "KIND,...", value_delimiter = ',', ignore_case = true)]
+    prune: Vec<Prune>,
+    /// Only show the differences
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask before topics or replicas are deleted; a script needs this flag to delete topics
+    #[arg(short, long)]
+    yes: bool,
+    /// Do not wait for new replicas to catch up
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
+    let file = read::read(&load(&args.file)?).map_err(|mistakes| refusal(&args.file, mistakes))?;
+    let client = connect(common).await?;
+    let is_wanted = |topic: &str| args.prune.contains(&Prune::Topics) || file.state.topics.contains_key(topic);
+    let (cluster, described) = state::fetch(&client, &file.state.sections, is_wanted).await?;
+    let plan = Plan::check(&client, &file, diff::diff(&file, &cluster, &args.prune), described).await?;
+    if !plan.diff.mistakes.is_empty() {
+        return Err(refusal(&args.file, plan.diff.mistakes));
+    }
+    let differences = Differences::of(&plan, &cluster);
+    match output::print(common.output, &differences) {
+        // Exit code 0 must not hide that the changes were never made.
+        Err(Failure::OutputClosed) if !args.dry_run => {}
+        printed => printed?,
+    }
+    remark_on(&plan);
+    let (admin, count) = (client.admin(), differences.0.len());
+    if count == 0 {
+        say(format_args!("nothing to change"));
+        return Ok(());
+    }
+    let planned: Vec<_> = plan.altered.iter().flat_map(|topic| topic.moves.clone()).collect();
+    if args.dry_run {
+        for topic in &plan.altered {
+            topic.tell_loss(&admin).await;
+        }
+        if !planned.is_empty() {
+            moves::tell_plan(&planned);
+        }
+        say(format_args!("dry run: {count} change(s) would be made"));
+        return Ok(());
+    }
+    plan.check_permissions(&client.security()).await?;
+    confirm_deletions(&plan, args.yes)?;
+    let unfinished = "stopped before all changes were made (--dry-run shows the rest)";
+    plan.carry_out(&client).await.map_err(|failure| failure.context(unfinished))?;
+    if !planned.is_empty() && !args.no_wait {
+        moves::wait(&admin, Awaited::Moved(&planned)).await?;
+    }
+    say(format_args!("{count} change(s) made"));
+    Ok(())
+}
+
+fn load(path: &Path) -> Outcome<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let mut read = |input: &mut dyn Read| input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
+    let read = match path == Path::new("-") {
+        true => read(&mut io::stdin()),
+        false => std::fs::File::open(path).and_then(|mut file| read(&mut file)),
+    };
+    let path = path.display();
+    if read.map_err(|error| Failure::usage(format!("cannot read {path}: {error}")))? as u64 > FILE_BYTES_MAX {
+        return Err(Failure::usage(format!("{path} is larger than {}; split it", output::bytes(FILE_BYTES_MAX))));
+    }
+    Ok(bytes)
+}
+
+/// Returns the failure that lists a file's mistakes, each as `FILE:LINE: TEXT`.
+fn refusal(path: &Path, mut mistakes: Vec<Mistake>) -> Failure {
+    mistakes.sort();
+    mistakes.dedup();
+    let path = if path == Path::new("-") { Path::new("stdin") } else { path }.display();
+    let mut message = format!("nothing was changed, because of {} mistake(s):", mistakes.len());
+    for Mistake { line, what } in mistakes.iter().take(MISTAKES_SHOWN_MAX) {
+        let line = line.map(|line| format!(":{line}")).unwrap_or_default();
+        message.push_str(&format!("\n{path}{line}: {}", what.replace(char::is_control, " ")));
+    }
+    Failure::usage(message)
+}
+
+/// Prints the plan's warnings, and what stays although the file does not name it.
+fn remark_on(plan: &Plan) {
+    plan.diff.warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
+    let created = plan.diff.created.iter().map(|(name, topic)| (name, topic.replicas));
+    for (name, replicas) in created.chain(plan.altered.iter().map(|it| (&it.change.name, it.change.replicas))) {
+        warn_of_two_replicas(name, replicas.unwrap_or_default());
+    }
+    if !plan.diff.kept.is_empty() {
+        let kept: Vec<String> =
+            plan.diff.kept.iter().map(|(kind, count)| format!("{} ({count})", kind.name())).collect();
+        say(format_args!("note: the cluster keeps what the file does not name: {}; see --prune", kept.join(", ")));
+    }
+}
+
+fn confirm_deletions(plan: &Plan, yes: bool) -> Outcome {
+    let deleted = &plan.diff.deleted;
+    if !deleted.is_empty() {
+        if !(yes || io::stdin().is_terminal() && io::stderr().is_terminal()) {
+            return Err(Failure::usage(format!(
+                "nothing was changed: there is no terminal to ask for confirmation, so use --yes to delete {}",
+                deleted.join(", ")
+            )));
+        }
+        confirm(&format!("Delete {} with all records permanently?", deleted.join(", ")), yes)?;
+    }
+    if plan.altered.iter().any(|topic| topic.drops_replicas()) {
+        confirm("Keep fewer replicas, as shown?", yes)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Has the cluster check a diff, and carries the diff out.
+
+use super::diff::Diff;
+use super::document::Mistake;
+use super::read::{File, Named};
+use super::state::{Described, Topic};
+use crate::commands::topic::change::{self, Checked};
+use crate::failure::{Exit, Failure, Outcome};
+use crate::values::principal::warn_if_open;
+use flowstone_client::security::{Acl, PrincipalChange, Security};
+use flowstone_client::{Client, NewTopic};
+
+/// Maximum number of ACLs or members of roles in one call, so that its changes fit into one batch of the metadata log.
+const CHANGES_PER_CALL: usize = 500;
+
+/// A diff that the cluster has checked.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// The changes, but without those of existing topics.
+    pub(super) diff: Diff,
+    /// The changes of existing topics. Their values are spelled as the cluster stores them.
+    pub(super) altered: Vec<Checked>,
+}
+
+fn new_topic(name: &str, topic: &Topic) -> NewTopic {
+    let new = topic.partitions.into_iter().fold(NewTopic::new(name), NewTopic::partitions);
+    let new = topic.replicas.into_iter().fold(new, NewTopic::replicas);
+    topic.settings.iter().fold(new, |new, (key, value)| new.config(key, value))
+}
+
+/// Converts the refusal of a topic into a mistake, at the line of the key that the refusal names first. Returns any
+/// other failure unchanged.
+fn refused(file: &File, topic: &str, failure: Failure) -> Outcome<Mistake> {
+    let named = Named::Topic(topic.to_owned());
+    let what = match failure {
+        Failure::Error { exit: Exit::Usage | Exit::Failed, message } => message,
+        other => return Err(other.context(format_args!("line {}", file.lines.get(&named).unwrap_or(&1)))),
+    };
+    let keys = file.lines.iter().filter_map(|(named, line)| match named {
+        Named::Key(of, key) if of == topic => Some((what.find(if key == "replicas" { "replica" } else { key })?, line)),
+        _ => None,
+    });
+    let line = keys.min().map(|(_, line)| line).or(file.lines.get(&named)).copied();
+    Ok(Mistake { line, what })
+}
+
+impl Plan {
+    /// Asks the cluster whether it would accept each change of a topic, and adds its refusals to the diff's mistakes.
+    /// Changes nothing.
+    pub(super) async fn check(client: &Client, file: &File, mut diff: Diff, mut described: Described) -> Outcome<Plan> {
+        let admin = client.admin();
+        for (name, topic) in &diff.created {
+            if let Err(error) = admin.create_topic(new_topic(name, topic).validate_only(true)).await {
+                diff.mistakes.push(refused(file, name, error.into())?);
+            }
+        }
+        let moves_replicas = diff.altered.iter().any(|change| change.replicas.is_some());
+        let mut hosts = if moves_replicas { change::hosts(&admin).await? } else { Default::default() };
+        let mut altered = Vec::new();
+        for change in std::mem::take(&mut diff.altered) {
+            let Some((name, before)) = described.remove_entry(&change.name) else { continue };
+            match change.check(&admin, before, &mut hosts).await {
+                Ok(mut checked) => {
+                    let (before, after) = (Topic::of(&checked.before).settings, Topic::of(&checked.after).settings);
+                    checked.change.set = after.into_iter().filter(|(key, new)| before.get(key) != Some(new)).collect();
+                    altered.push(checked);
+                }
+                Err(failure) => diff.mistakes.push(refused(file, &name, failure)?),
+            }
+        }
+        Ok(Plan { diff, altered })
+    }
+
+    /// Checks that the user may change roles, ACLs and quotas, as far as the plan does. Sends empty changes for that.
+    pub(super) async fn check_permissions(&self, security: &Security) -> Outcome {
+        let Diff { granted, revoked, added_acls, removed_acls, quotas, .. } = &self.diff;
+        if granted.len() + revoked.len() + added_acls.len() + removed_acls.len() > 0 {
+            warn_if_open(security.add_acls([]).await?);
+        }
+        if let Some((entity, _)) = quotas.keys().next() {
+            security.change_quotas(entity, []).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the changes, and begins the moves of replicas. Stops at the first failure.
+    ///
+    /// Permissions change last, since the user may lose their own.
+    pub(super) async fn carry_out(&self, client: &Client) -> Outcome {
+        let (admin, security, diff) = (client.admin(), client.security(), &self.diff);
+        for (name, topic) in &diff.created {
+            admin.create_topic(new_topic(name, topic)).await?;
+        }
+        for topic in &self.altered {
+            topic.begin(&admin).await?;
+        }
+        for name in &diff.deleted {
+            admin.delete_topic(name).await?;
+        }
+        for ((entity, kind), value) in &diff.quotas {
+            security.change_quotas(entity, [(*kind, *value)]).await?;
+        }
+        for granted in diff.granted.chunks(CHANGES_PER_CALL) {
+            let changes = granted.iter().map(|(role, to)| PrincipalChange::create_or_change(to).grant_role(role));
+            security.alter_principals(changes).await?;
+        }
+        // Denials come first and go last, so that nothing is allowed between two calls that is denied afterwards.
+        let (mut added, mut removed): (Vec<Acl>, Vec<Acl>) = (diff.added_acls.clone(), diff.removed_acls.clone());
+        added.sort_by_key(|acl| !acl.denies);
+        removed.sort_by_key(|acl| acl.denies);
+        for acls in added.chunks(CHANGES_PER_CALL) {
+            security.add_acls(acls.to_vec()).await?;
+        }
+        for acls in removed.chunks(CHANGES_PER_CALL) {
+            security.remove_acls(acls.to_vec()).await?;
+        }
+        for revoked in diff.revoked.chunks(CHANGES_PER_CALL) {
+            let changes = revoked.iter().map(|(role, from)| PrincipalChange::create_or_change(from).revoke_role(role));
+            security.alter_principals(changes).await?;
+        }
+        Ok(())
+    }
+}

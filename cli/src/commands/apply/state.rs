@@ -1,0 +1,132 @@
+//! The topics, roles, ACLs and quotas of a cluster or of a file, and how they are fetched from a cluster.
+
+use crate::failure::{Exit, Failure, Outcome};
+use clap::ValueEnum;
+use flowstone_client::security::{Acl, QuotaKind};
+use flowstone_client::{Admin, Client, ConfigSource, TopicDescription};
+use futures::{StreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Number of topics that are described at once.
+const DESCRIBED_AT_ONCE: usize = 16;
+
+/// The keys of quotas in a file. They are the flags of `quota set`.
+pub(super) const QUOTA_KEYS: [(&str, QuotaKind); 5] = [
+    ("in", QuotaKind::BytesIn),
+    ("out", QuotaKind::BytesOut),
+    ("requests", QuotaKind::Requests),
+    ("connections", QuotaKind::Connections),
+    ("connection-rate", QuotaKind::ConnectionRate),
+];
+
+/// A section of the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Section {
+    Topics,
+    Roles,
+    Acls,
+    Quotas,
+}
+
+impl Section {
+    pub(crate) const ALL: [Section; 4] = [Section::Topics, Section::Roles, Section::Acls, Section::Quotas];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Section::Topics => "topics",
+            Section::Roles => "roles",
+            Section::Acls => "acls",
+            Section::Quotas => "quotas",
+        }
+    }
+}
+
+/// What a cluster has, or what a file asks for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct State {
+    /// The sections that are described. An empty section differs from a missing one: only the first can be pruned.
+    pub(super) sections: BTreeSet<Section>,
+    pub(super) topics: BTreeMap<String, Topic>,
+    /// Pairs of a role and one of its members.
+    pub(super) members: BTreeSet<(String, String)>,
+    pub(super) acls: BTreeSet<Acl>,
+    /// Limits, by user or address and kind.
+    pub(super) quotas: BTreeMap<(String, QuotaKind), u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Topic {
+    /// `None` if a file leaves the number open.
+    pub(super) partitions: Option<i32>,
+    /// `None` if a file leaves the number open, or if the partitions of a cluster's topic have different numbers.
+    pub(super) replicas: Option<i32>,
+    /// The topic's own settings, without those that it inherits.
+    pub(super) settings: BTreeMap<String, String>,
+}
+
+impl Topic {
+    pub(super) fn of(topic: &TopicDescription) -> Self {
+        let counts: BTreeSet<usize> = topic.partitions.iter().map(|partition| partition.replicas.len()).collect();
+        let own = topic.configs.iter().filter(|config| config.source == ConfigSource::Topic);
+        Topic {
+            partitions: Some(topic.partitions.len() as i32),
+            replicas: counts.first().filter(|_| counts.len() == 1).map(|count| *count as i32),
+            settings: own.map(|config| (config.key.clone(), config.value.clone())).collect(),
+        }
+    }
+}
+
+/// The full descriptions of a cluster's topics, by name.
+pub(super) type Described = BTreeMap<String, TopicDescription>;
+
+/// Fetches these sections from the cluster. Describes only the topics for which `is_wanted` holds; the others have just
+/// their names.
+pub(crate) async fn fetch(
+    client: &Client,
+    sections: &BTreeSet<Section>,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Outcome<(State, Described)> {
+    let (admin, security) = (client.admin(), client.security());
+    let mut state = State { sections: sections.clone(), ..State::default() };
+    let mut described = Described::new();
+    if sections.contains(&Section::Topics) {
+        let names = admin.list_topics().await?.into_iter().map(|topic| topic.name);
+        let (wanted, others): (Vec<String>, Vec<String>) = names.partition(|name| is_wanted(name));
+        described = describe(&admin, &wanted).await?;
+        state.topics.extend(others.into_iter().map(|name| (name, Topic::default())));
+        state.topics.extend(described.iter().map(|(name, topic)| (name.clone(), Topic::of(topic))));
+    }
+    if sections.contains(&Section::Roles) {
+        for known in security.list_principals().await? {
+            state.members.extend(known.roles.into_iter().map(|role| (role, known.principal.clone())));
+        }
+    }
+    if sections.contains(&Section::Acls) {
+        state.acls.extend(security.list_acls().await?);
+    }
+    if sections.contains(&Section::Quotas) {
+        let quotas = security.list_quotas().await?;
+        state.quotas.extend(quotas.into_iter().map(|quota| ((quota.entity, quota.kind), quota.value)));
+    }
+    Ok((state, described))
+}
+
+async fn describe(admin: &Admin, names: &[String]) -> Outcome<Described> {
+    let mut answers = stream::iter(names).map(|name| admin.describe_topic(name)).buffered(DESCRIBED_AT_ONCE);
+    let mut described = Described::new();
+    while let Some(answer) = answers.next().await {
+        let topic = match answer {
+            // The topic was deleted after the list was made.
+            Err(error) if error.is_not_found() => continue,
+            answer => answer?,
+        };
+        // A broker leaves the settings out if the user may not read them. The topic would then seem to have none.
+        if topic.configs.is_empty() {
+            let name = &topic.name;
+            let message = format!("you may not read the settings of topic {name}; ask for `describe-configs` on it");
+            return Err(Failure::new(Exit::Denied, message));
+        }
+        described.insert(topic.name.clone(), topic);
+    }
+    Ok(described)
+}

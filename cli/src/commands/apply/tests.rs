@@ -1,0 +1,143 @@
+//! Tests reading, writing and comparing files, without a cluster.
+
+use super::diff::{Diff, Prune, diff};
+use super::read::read;
+use super::state::State;
+use super::write::write;
+use clap::ValueEnum;
+
+const SAMPLE: &str = r#"[topics."orders.eu"]
+partitions = 3
+config.retention.ms = "7d"
+config."min.cleanable.dirty.ratio" = 0.25
+[topics.bills]
+replicas = 1
+[roles]
+admin = ["ann", "Group:ops", "User:Role:odd", "zoë \"z\""]
+[acls]
+"User:*" = { deny = "all", cluster = true, host = "::ffff:10.0.0.7" }
+billing = [
+  { allow = ["produce", "DESCRIBE_CONFIGS"], topic = "orders*" },
+  { allow = "read", group = "a*", literal = true },
+  { allow = "read", group = "**" },
+  { allow = "write", transactional_id = "*" },
+]
+[quotas]
+billing = { in = "10MB", out = "18446744073709551615", connection_rate = 5 }
+"10.0.0.7" = { connections = 100 }
+"#;
+
+fn state(text: impl AsRef<[u8]>) -> State {
+    read(text.as_ref()).expect("a valid file").state
+}
+
+fn compared(file: &str, cluster: &str, prune: &[Prune]) -> Diff {
+    diff(&read(file.as_bytes()).expect("a valid file"), &state(cluster), prune)
+}
+
+#[test]
+fn written_state_is_read_back_and_needs_no_change() {
+    for text in [SAMPLE, "[topics]\n[roles]\n[acls]\n[quotas]"] {
+        let written = write(&state(text));
+        assert_eq!(state(&written), state(text), "{written}");
+        assert_eq!(compared(&written, text, Prune::value_variants()), Diff::default());
+    }
+    assert_eq!(state(SAMPLE).acls.len(), 7);
+}
+
+#[test]
+fn file_is_read_however_it_was_saved() {
+    let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+    let other_case =
+        SAMPLE.replace("[topics.b", "[Topics.b").replace("retention.ms", "Retention.MS").replace("allow", "ALLOW");
+    for text in [SAMPLE.replace('\n', "\r\n"), SAMPLE.replace('\n', "\r"), other_case] {
+        let marked = format!("\u{feff}{text}");
+        for bytes in [utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes), marked.into(), text.into()] {
+            assert_eq!(state(bytes), state(SAMPLE));
+        }
+    }
+}
+
+#[test]
+fn mistake_is_named_with_its_line() {
+    for (text, line, says) in [
+        (&b"# nothing\n"[..], None, "describes nothing"),
+        (b"[topics]\n# gr\xfc\xdfe", Some(2), "not UTF-8"),
+        (b"[\0t\0]\0", Some(1), "not UTF-8"),
+        (b"topics:\n  orders:", Some(1), "not valid TOML"),
+        (b"\r\n[topic.a]", Some(2), "did you mean `topics`"),
+        (b"[topics.a]\n[topics.a]", Some(2), "duplicate key"),
+        (b"[topics.a]\n[Topics.a]", Some(2), "also on line 1"),
+        (b"[topics.a]\nreplicas = 1\nReplicas = 3", Some(3), "also on line 2"),
+        (b"[topics.a]\nconfig.a.b = 1\nconfig.\"A.b\" = 1", Some(2), "also on line 3"),
+        (b"[topics.orders.eu]", Some(1), "in quotes"),
+        (b"[topics.a]\npartitions = 0", Some(2), "above 0"),
+        (b"[roles]\nadmin = [\n\"ann\",\n\"ann \"]", Some(4), "spaces"),
+        (b"[roles]\nadmin = \"User:*\"", Some(2), "one user"),
+        (b"[[acls.a]]\ntopic = \"t\"\nallow = \"wirte\"", Some(3), "did you mean `write`"),
+        (b"[acls]\na = { allow = \"produce\", group = \"g\" }", Some(2), "does not apply"),
+        (b"[acls]\na = { allow = \"read\", cluster = false }", Some(2), "exactly one of"),
+        (b"[quotas]\na.in = 1\n\"User:a\".in = 2", Some(3), "also on line 2"),
+        (b"[quotas]\na.requests = \"1MB\"", Some(2), "whole number"),
+    ] {
+        let (mistakes, text) = (read(text).expect_err("a mistake"), String::from_utf8_lossy(text));
+        assert!(matches!(&mistakes[..], [it] if it.line == line && it.what.contains(says)), "{text}: {mistakes:?}");
+    }
+}
+
+#[test]
+fn only_pruned_kinds_are_removed() {
+    let file = "[topics.\"orders.eu\"]\n[roles]\nadmin = \"ann\"\n[acls]\n[quotas]";
+    let removed = |diff: &Diff| {
+        let unset = diff.altered.iter().map(|change| change.unset.len()).sum();
+        [diff.deleted.len(), unset, diff.revoked.len(), diff.removed_acls.len(), diff.quotas.len()]
+    };
+    let (unpruned, all) = (compared(file, SAMPLE, &[]), [1, 2, 3, 7, 4]);
+    assert_eq!(removed(&unpruned), [0; 5]);
+    assert_eq!(Vec::from_iter(unpruned.kept.into_values()), all);
+    for (at, kind) in Prune::value_variants().iter().enumerate() {
+        let expected = std::array::from_fn(|other| if other == at { all[at] } else { 0 });
+        assert_eq!(removed(&compared(file, SAMPLE, &[*kind])), expected, "{kind:?}");
+    }
+}
+
+#[test]
+fn harmful_difference_is_a_mistake_or_a_warning() {
+    for (file, prune, says) in [
+        ("[topics.\"orders.eu\"]\npartitions = 2", &[][..], "cannot shrink"),
+        ("[roles]", &[Prune::Topics], "needs the section [topics]"),
+        ("[roles]", &[Prune::Roles], "lock out"),
+        ("[acls]\na = { allow = \"write\", group = \"g\" }", &[], "does not apply"),
+        ("[acls]\n\"Role:admin\" = { deny = \"all\", topic = \"t\" }", &[], "restrict the role"),
+    ] {
+        let mistakes = compared(file, SAMPLE, prune).mistakes;
+        assert!(matches!(&mistakes[..], [it] if it.what.contains(says)), "{file}: {mistakes:?}");
+    }
+    assert_eq!(compared("[topics.Bills]\n[roles]\nViewer = \"bob\"", SAMPLE, &[]).warnings.len(), 2);
+}
+
+#[test]
+fn mutated_file_is_refused_or_survives_writing() {
+    let mut seed = 7_u64;
+    let mut below = |limit: usize| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (seed >> 33) as usize % limit
+    };
+    let mut accepted = 0;
+    for _ in 0..2_000 {
+        let mut bytes = SAMPLE.as_bytes().to_vec();
+        let (at, from) = (below(bytes.len()), below(bytes.len()));
+        match below(3) {
+            0 => drop(bytes.remove(at)),
+            1 => bytes.insert(at, SAMPLE.as_bytes()[from]),
+            _ => bytes[at] = below(256) as u8,
+        }
+        let Ok(file) = read(&bytes) else { continue };
+        // A cluster has only known settings, so the others need not be written.
+        let mut written = file.state;
+        written.topics.values_mut().for_each(|topic| topic.settings.clear());
+        assert_eq!(state(write(&written)), written, "{}", String::from_utf8_lossy(&bytes));
+        accepted += 1;
+    }
+    assert!(accepted > 100, "{accepted}");
+}

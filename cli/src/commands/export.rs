@@ -1,0 +1,32 @@
+//! `flowstone export`: prints a cluster's topics, roles, ACLs and quotas as the file that `flowstone apply` reads.
+
+use crate::command_line::args::Common;
+use crate::commands::apply::state::{self, Section};
+use crate::commands::apply::write::write;
+use crate::connect::connect;
+use crate::failure::{Failure, Outcome};
+use crate::output::{self, Format};
+use clap::Args;
+
+/// Print topics, their settings, roles, ACLs and quotas as a file for `flowstone apply`
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  flowstone export > cluster.toml
+  flowstone export --only topics > topics.toml
+
+The file has no records, passwords or settings of the cluster.")]
+pub(crate) struct ExportArgs {
+    /// Only these sections
+    #[arg(long, value_name = "SECTION,...", value_delimiter = ',', ignore_case = true)]
+    only: Vec<Section>,
+}
+
+pub(crate) async fn run(args: ExportArgs, common: &Common) -> Outcome {
+    if common.output != Format::Table {
+        return Err(Failure::usage("`flowstone export` writes only TOML; leave out -o"));
+    }
+    let sections = if args.only.is_empty() { Section::ALL.into() } else { args.only.into_iter().collect() };
+    let (state, _) = state::fetch(&connect(common).await?, &sections, |_| true).await?;
+    output::print_line(&write(&state))
+}

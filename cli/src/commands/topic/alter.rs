@@ -1,0 +1,84 @@
+//! `flowstone topic alter`: changes the settings, partitions and replicas of topics.
+
+use super::change::{self, Change};
+use super::retention::{self, Retention};
+use super::{AlterArgs, as_asked, warn_of_two_replicas};
+use crate::failure::Outcome;
+use crate::output::moves::{self, Awaited};
+use crate::output::stdio::{confirm, say};
+use crate::output::{self, Format, List};
+use crate::values::topics;
+use flowstone_client::{Admin, Client};
+
+pub(super) async fn run(client: &Client, args: &AlterArgs, format: Format) -> Outcome {
+    let change = |name: String| Change {
+        name,
+        partitions: args.partitions,
+        replicas: args.replicas,
+        set: args.config.clone(),
+        unset: args.unset.clone(),
+    };
+    let changes = topics::resolve(client, &args.names).await?.into_iter().map(change).collect();
+    match args.replicas {
+        Some(count) => with_moves(&client.admin(), changes, count, args, format).await,
+        None => in_place(&client.admin(), changes, args, format).await,
+    }
+}
+
+async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format: Format) -> Outcome {
+    let requests: Vec<_> = changes.iter().filter_map(Change::request).collect();
+    if requests.len() > 1 {
+        // Check all topics first, so that all or none are changed, as far as that can be checked.
+        for request in &requests {
+            admin.alter_topic(request.clone().validate_only(true)).await?;
+        }
+    }
+    let mut altered = Vec::new();
+    for request in requests {
+        let after = admin.alter_topic(request.validate_only(args.dry_run)).await?;
+        if format == Format::Table {
+            say(format_args!("topic {} {}", after.name, if args.dry_run { "would be changed" } else { "changed" }));
+        }
+        if args.dry_run {
+            match admin.describe_topic(&after.name).await {
+                Ok(before) => retention::tell(admin, &before, Retention::of(&after.configs)).await,
+                // A user may be allowed to change settings without being allowed to describe the topic.
+                Err(error) => say(format_args!("dry run: cannot tell whether records would be lost: {error}")),
+            }
+        }
+        altered.push(after);
+    }
+    output::print_done(format, &as_asked(&args.names, altered))
+}
+
+/// Gives the topics `count` replicas, and makes their other changes. Prints the moves.
+async fn with_moves(admin: &Admin, changes: Vec<Change>, count: i32, args: &AlterArgs, format: Format) -> Outcome {
+    let mut hosts = change::hosts(admin).await?;
+    let mut topics = Vec::new();
+    for change in changes {
+        let before = admin.describe_topic(&change.name).await?;
+        topics.push(change.check(admin, before, &mut hosts).await?);
+    }
+    topics.iter().for_each(|topic| warn_of_two_replicas(&topic.change.name, count));
+    let planned: Vec<_> = topics.iter().flat_map(|topic| topic.moves.clone()).collect();
+    if args.dry_run {
+        for topic in &topics {
+            topic.tell_loss(admin).await;
+        }
+        return moves::show_plan(planned, format);
+    }
+    if topics.iter().any(|topic| topic.drops_replicas()) {
+        confirm(&format!("Keep only {count} replica(s) of {}?", moves::counted(planned.len())), args.yes)?;
+    }
+    for topic in &topics {
+        topic.begin(admin).await?;
+    }
+    if args.no_wait && !planned.is_empty() {
+        let moving = moves::counted(planned.len());
+        say(format_args!("{moving} began to move; `flowstone partition list --moving` shows the progress"));
+    } else {
+        moves::wait(admin, Awaited::Moved(&planned)).await?;
+        topics.iter().for_each(|topic| say(format_args!("topic {} has {count} replica(s)", topic.change.name)));
+    }
+    output::print_done(format, &List(planned))
+}

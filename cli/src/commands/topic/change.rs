@@ -1,0 +1,145 @@
+//! Checks and carries out a change of an existing topic, for `topic alter` and `apply`.
+
+use super::replicas::{self, Host, Hosts, Placed};
+use super::retention::{self, Retention};
+use crate::failure::{Failure, Outcome};
+use crate::output::moves;
+use flowstone_client::{Admin, AlterTopic, BrokerState, ConfigSource, PlannedMove, TopicDescription};
+use futures::{StreamExt, TryStreamExt, stream};
+
+const MIN_IN_SYNC: &str = "min.insync.replicas";
+/// Number of calls about moves that are in flight at once.
+const CALLS_AT_ONCE: usize = 8;
+
+/// A change of one topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Change {
+    pub(crate) name: String,
+    pub(crate) partitions: Option<i32>,
+    pub(crate) replicas: Option<i32>,
+    pub(crate) set: Vec<(String, String)>,
+    pub(crate) unset: Vec<String>,
+}
+
+/// A change that the cluster would accept.
+#[derive(Debug)]
+pub(crate) struct Checked {
+    pub(crate) change: Change,
+    pub(crate) before: TopicDescription,
+    /// The topic after the change, but without the moves.
+    pub(crate) after: TopicDescription,
+    /// One move for each partition that has another number of replicas.
+    pub(crate) moves: Vec<PlannedMove>,
+}
+
+/// Asks the cluster for its brokers and their loads.
+pub(crate) async fn hosts(admin: &Admin) -> Outcome<Hosts> {
+    let brokers = admin.cluster_health().await?.brokers.into_iter().map(|broker| {
+        let takes_replicas = broker.state == BrokerState::Alive && !broker.draining;
+        (broker.id, Host { rack: broker.rack, takes_replicas, replicas: broker.replicas })
+    });
+    Ok(brokers.collect())
+}
+
+impl Change {
+    /// Returns the request for the partitions and settings; `None` if neither changes.
+    pub(super) fn request(&self) -> Option<AlterTopic> {
+        if self.partitions.is_none() && self.set.is_empty() && self.unset.is_empty() {
+            return None;
+        }
+        let request = self.partitions.into_iter().fold(AlterTopic::new(&self.name), AlterTopic::partitions);
+        let request = self.set.iter().fold(request, |request, (key, value)| request.set(key, value));
+        Some(self.unset.iter().fold(request, AlterTopic::unset))
+    }
+
+    /// Returns whether a partition of `topic` gains replicas.
+    fn adds_replicas(&self, topic: &TopicDescription) -> bool {
+        self.replicas.is_some_and(|count| topic.partitions.iter().any(|it| it.replicas.len() < count as usize))
+    }
+
+    /// Checks the change against the topic `before`, and plans its moves. Changes nothing in the cluster. `hosts` is
+    /// only used if the number of replicas changes.
+    pub(crate) async fn check(self, admin: &Admin, before: TopicDescription, hosts: &mut Hosts) -> Outcome<Checked> {
+        // The broker would check a higher minimum against the present replicas, so it is checked below instead.
+        let mut asked = self.clone();
+        let is_minimum =
+            |(key, value): &(String, String)| key == MIN_IN_SYNC && matches!(value.parse(), Ok(1..=i32::MAX));
+        let held_back = asked.set.iter().position(is_minimum).filter(|_| self.adds_replicas(&before));
+        let held_back = held_back.map(|at| asked.set.remove(at).1);
+        let mut after = match asked.request() {
+            Some(request) => admin.alter_topic(request.validate_only(true)).await?,
+            None => before.clone(),
+        };
+        if let Some(value) = held_back
+            && let Some(config) = after.configs.iter_mut().find(|config| config.key == MIN_IN_SYNC)
+        {
+            (config.value, config.source) = (value, ConfigSource::Topic);
+        }
+        let Some(count) = self.replicas else { return Ok(Checked { change: self, before, after, moves: Vec::new() }) };
+        let majority = count / 2 + 1;
+        let minimum = retention::value(&after.configs, MIN_IN_SYNC).and_then(|value| value.parse::<i32>().ok());
+        if let Some(minimum) = minimum.filter(|minimum| *minimum > majority) {
+            return Err(Failure::usage(format!(
+                "topic {}: {MIN_IN_SYNC} ({minimum}) would be above the majority of {count} replica(s); set it to \
+                 {majority} in the same change",
+                self.name
+            )));
+        }
+        let moves = plan_moves(admin, &before, count as usize, hosts).await?;
+        Ok(Checked { change: self, before, after, moves })
+    }
+}
+
+async fn plan_moves(
+    admin: &Admin,
+    topic: &TopicDescription,
+    count: usize,
+    hosts: &mut Hosts,
+) -> Outcome<Vec<PlannedMove>> {
+    let placed: Vec<_> =
+        topic.partitions.iter().map(|it| Placed { replicas: &it.replicas, in_sync: &it.in_sync }).collect();
+    let targets = replicas::resize(&placed, count, hosts)
+        .map_err(|why| Failure::usage(format!("topic {}: {why}", topic.name)))?;
+    let changed = topic.partitions.iter().zip(targets).filter(|(partition, to)| partition.replicas != *to);
+    let planned = stream::iter(changed).map(|(partition, to)| async move {
+        // This checks the permission, and that no other move is under way. It names the present brokers, because the
+        // target would be checked against the settings from before the change.
+        let mut planned = admin.plan_move(&topic.name, partition.partition, &partition.replicas).await?;
+        planned.bytes = if to.len() > planned.from.len() { partition.log_bytes } else { 0 };
+        planned.to = to;
+        Ok::<_, Failure>(planned)
+    });
+    planned.buffered(CALLS_AT_ONCE).try_collect().await
+}
+
+impl Checked {
+    /// Prints how many records the topic would lose, if the change shortens its retention.
+    pub(crate) async fn tell_loss(&self, admin: &Admin) {
+        retention::tell(admin, &self.before, Retention::of(&self.after.configs)).await;
+    }
+
+    /// Returns whether a partition loses replicas.
+    pub(crate) fn drops_replicas(&self) -> bool {
+        self.moves.iter().any(|planned| planned.to.len() < planned.from.len())
+    }
+
+    /// Changes the topic and begins its moves, without waiting for them.
+    ///
+    /// `min.insync.replicas` must fit the replicas at every moment, so the settings come after added replicas and
+    /// before dropped ones. New partitions come last, and get the new number of replicas.
+    pub(crate) async fn begin(&self, admin: &Admin) -> Outcome {
+        let mut rest = self.change.clone();
+        if !self.moves.is_empty() && !self.change.adds_replicas(&self.before) {
+            if let Some(request) = (Change { partitions: None, ..rest.clone() }).request() {
+                admin.alter_topic(request).await?;
+            }
+            (rest.set, rest.unset) = (Vec::new(), Vec::new());
+        }
+        let begun = stream::iter(&self.moves).map(|it| admin.move_partition(&it.topic, it.partition, &it.to));
+        let _: Vec<PlannedMove> = begun.buffered(CALLS_AT_ONCE).try_collect().await.map_err(moves::not_confirmed)?;
+        if let Some(request) = rest.request() {
+            admin.alter_topic(request).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,88 @@
+//! Tests `flowstone apply` and `flowstone export` against a broker.
+
+use crate::daemon::Daemon;
+use crate::running::Ended;
+use serde_json::json;
+
+const FILE: &str = r#"[topics."orders.eu"]
+partitions = 2
+config.retention.ms = "30d"
+
+[roles]
+analysts = ["bob", "Group:data"]
+
+[acls]
+"Role:analysts" = [{ allow = "consume", topic = "orders*" }, { deny = "read", group = "g", host = "10.0.0.7" }]
+
+[quotas]
+bob = { in = "10MB", connections = 100 }
+"#;
+
+fn apply(broker: &Daemon, file: &str, flags: &[&str]) -> Ended {
+    broker.feed(&[&["apply", "-f", "-"], flags].concat(), file.as_bytes())
+}
+
+#[test]
+fn cluster_follows_file_and_loses_only_what_is_pruned() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    let export = || broker.run(&["export"]).text();
+    let prune = ["--prune", "topics,settings,roles,acls,quotas"];
+    let empty = export();
+
+    let planned = apply(&broker, FILE, &["--dry-run"]).text();
+    assert!(planned.contains("+ acl: allow Role:analysts read on topic `orders*`\n"), "{planned}");
+    assert_eq!(export(), empty);
+    let path = folder.path().join("windows.toml");
+    let saved = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
+    std::fs::write(&path, Vec::from_iter(saved.encode_utf16().flat_map(u16::to_le_bytes))).expect("written");
+    assert_eq!(broker.run(&["apply", "-f", path.to_str().expect("text")]).text(), planned);
+    broker.run(&["acl", "test", "bob", "read", "--topic", "orders.eu"]).ok();
+    assert_eq!(broker.run(&["quota", "list", "-o", "json"]).json()[0]["bytes_in"], 10_000_000);
+    let exported = export();
+    for unchanged in [FILE, &exported] {
+        assert_eq!(apply(&broker, unchanged, &prune).text(), "");
+    }
+
+    let changed = FILE.replace("= 2", "= 3").replace("30d", "1s").replace("= 100", "= 5");
+    assert_eq!(
+        apply(&broker, &changed, &[]).text(),
+        "~ partitions orders.eu: 2 -> 3\n\
+         ~ setting orders.eu: retention.ms = 2592000000 -> retention.ms = 1000\n\
+         ~ quota User:bob: connections = 100 -> connections = 5\n"
+    );
+    assert_eq!(export(), exported.replace("= 2\n", "= 3\n").replace("2592000000", "1000").replace("= 100 ", "= 5 "));
+    assert_eq!(
+        apply(&broker, "[topics.\"orders.eu\"]", &["--prune", "settings", "-o", "json"]).json(),
+        json!([{"action": "remove", "kind": "setting", "name": "orders.eu", "from": "retention.ms = 1000", "to": null}])
+    );
+
+    let full = export();
+    apply(&broker, &empty, &[]).fails(0, &["topics (1), roles (2), acls (3), quotas (2)", "nothing to change"]);
+    apply(&broker, &empty, &prune).fails(2, &["--yes", "orders.eu"]);
+    assert_eq!(export(), full);
+    apply(&broker, &empty, &[&prune[..], &["--yes"]].concat()).ok();
+    assert_eq!(export(), empty);
+}
+
+#[test]
+fn refused_topics_are_named_by_line_and_nothing_changes() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    broker.run(&["topic", "create", "old", "wide", "-p", "2"]).ok();
+    let before = broker.run(&["export"]).text();
+    let file = "[topics.fine]\n\
+                [topics.old]\n\
+                config.segment.ms = \"1h\"\n\
+                config.retention.ms = \"soon\"\n\
+                [topics.wide]\n\
+                partitions = 1\n\
+                [topics.new]\n\
+                replicas = 3\n\
+                [topics.\"no name\"]\n\
+                [roles]\n\
+                viewer = \"ann\"\n";
+    apply(&broker, file, &[]).fails(2, &["4 mistake(s)", "stdin:4: ", "stdin:6: ", "stdin:8: ", "stdin:9: "]);
+    apply(&broker, "", &["--prune", "topics", "--yes"]).fails(2, &["describes nothing"]);
+    assert_eq!(broker.run(&["export"]).text(), before);
+}
