@@ -61,7 +61,10 @@ pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, 
     };
     caller.require_login()?;
     if caller.is_authenticated() {
-        connection.hold_quota(caller.principal(), || caller.admit_connection())?;
+        // The HTTP port has counted the user's own connection. Relayed ones are the broker's, and outlive the request.
+        if connection.relayed().is_none() {
+            connection.hold_quota(caller.principal(), || caller.admit_connection())?;
+        }
         connection.mark_authenticated();
     }
     let wait = caller.throttle(Usage::Requests, 1);

@@ -50,6 +50,8 @@ impl fmt::Debug for Site {
 pub struct Port {
     pub(super) config: Config,
     pub(super) tls: Option<Acceptor>,
+    /// Whether permissions are always enforced for clients on other machines.
+    pub(super) enforces_for_remote: bool,
     pub(super) space: BufferSpace,
     /// `None` if the console offers no OIDC login.
     pub(super) provider: Option<Provider>,
@@ -80,7 +82,8 @@ impl Port {
     ) -> Result<Arc<Self>, ConfigError> {
         let provider = Provider::new(config).map_err(ConfigError::Conflict)?;
         let (config, tls) = (config.clone(), admission.acceptor(Service::Http));
-        Ok(Arc::new(Self { config, tls, space, provider, site, drain, started: OnceLock::new() }))
+        let enforces_for_remote = admission.is_exposed(true);
+        Ok(Arc::new(Self { config, tls, enforces_for_remote, space, provider, site, drain, started: OnceLock::new() }))
     }
 
     /// Starts serving requests. Calling it again has no effect.

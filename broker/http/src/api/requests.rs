@@ -13,7 +13,7 @@ use super::logins::{Login, Visit};
 use super::port::{Port, Started};
 use super::refusal::Refusal;
 use super::request_body::{discard, receive};
-use super::sender::Sender;
+use super::sender::{Sender, is_local};
 use super::visitor::Visitor;
 use super::websites::{self, Website};
 use super::{oidc_login, session};
@@ -70,6 +70,8 @@ async fn admit(
     body: &mut Incoming,
 ) -> Result<Response<Body>, Refusal> {
     let mut sender = Sender::new(connection.origin(), &head.headers, &port.config.http.trusted_proxies)?;
+    // A proxy makes even a listener on loopback reachable from other machines.
+    sender.origin.is_exposed |= port.enforces_for_remote && !is_local(&sender.origin);
     if !sender.is_protected && port.tls.as_ref().is_some_and(Acceptor::requires_tls) {
         return Err(Refusal::new(ErrorCode::Unsupported, "this listener requires TLS; use https://"));
     }

@@ -42,14 +42,18 @@ impl Sender {
                 None => is_vouched_for = true,
             }
         }
-        let is_local = origin.ip().is_some_and(|address| address.is_loopback());
-        Ok(Self { is_protected: is_vouched_for || is_local || origin.channel == Channel::Tls, origin })
+        Ok(Self { is_protected: is_vouched_for || is_local(&origin) || origin.channel == Channel::Tls, origin })
     }
 
     /// Returns the scheme of the URL that the client has used.
     pub(super) fn scheme(&self) -> &'static str {
         if self.origin.channel == Channel::Tls { "https" } else { "http" }
     }
+}
+
+/// Returns whether a client is on the broker's machine.
+pub(super) fn is_local(origin: &Origin) -> bool {
+    origin.ip().is_some_and(|address| address.is_loopback())
 }
 
 /// Returns the entries of all headers `name`, which are lists.

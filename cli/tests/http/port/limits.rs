@@ -59,15 +59,20 @@ async fn connections_stay_open_up_to_their_limit() {
 }
 
 #[tokio::test]
-async fn connection_counts_against_the_quota_of_its_user() {
+async fn only_the_own_connection_counts_against_the_quota_of_a_user() {
     let broker = Broker::enforcing(&[]).await;
     broker.security().await.set_quotas("ann", [(QuotaKind::Connections, 1)]).await.expect("set");
     let ann = broker.api().basic("ann", PASSWORD);
     let basic = STANDARD.encode(format!("ann:{PASSWORD}"));
-    let request = format!("GET /api/v1/nothing HTTP/1.1\r\nauthorization: Basic {basic}\r\n\r\n");
-    let mut open = send(broker.api(), request).await;
-    assert!(read_through(&mut open, "\r\n").await.starts_with("HTTP/1.1 404"));
-    assert!(ann.get("nothing").await.fails(503, "connection")["kind"] == "retriable");
+    let mut open = send(broker.api(), "").await;
+    for (path, body) in [("topics", r#"{"name":"t","partitions":1}"#), ("topics/t/value", "hello")] {
+        let head =
+            format!("authorization: Basic {basic}\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
+        open.write_all(format!("POST /api/v1/{path} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).await.expect("sent");
+        let answer = read_through(&mut open, "\r\n\r\n").await;
+        assert!(answer.contains("HTTP/1.1 20"), "{path}: {answer}");
+    }
+    ann.get("topics").await.fails(503, "connection");
 }
 
 #[tokio::test]

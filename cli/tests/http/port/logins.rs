@@ -74,6 +74,15 @@ async fn only_a_trusted_proxy_tells_address_and_scheme() {
 }
 
 #[tokio::test]
+async fn permissions_are_enforced_for_remote_clients_of_a_proxy_unless_insecure() {
+    for (insecure, status) in [("security.insecure=false", 401), ("security.insecure=true", 200)] {
+        let broker = Broker::start(&["http.trusted_proxies=127.0.0.1", insecure]).await;
+        assert_eq!(broker.api().header("x-forwarded-for", "192.0.2.7").get("topics").await.status, status);
+        broker.api().header("x-forwarded-for", "127.0.0.1").get("topics").await.ok();
+    }
+}
+
+#[tokio::test]
 async fn addresses_share_no_producer_if_an_acl_names_one() {
     let broker = Broker::enforcing(&["http.trusted_proxies=127.0.0.1"]).await;
     let security = broker.security().await;
