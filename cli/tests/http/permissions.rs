@@ -133,7 +133,10 @@ impl Users {
             let acl = |permission: &str, text: &str| {
                 let (resource, operation) = text.split_once(' ').expect("a resource and an operation");
                 let name = if resource == "cluster" { "" } else { NAME };
-                json!({"principal": user, "permission": permission, "operation": operation, "resource": resource, "name": name})
+                json!({
+                    "principal": user, "permission": permission, "operation": operation, "resource": resource,
+                    "name": name,
+                })
             };
             let acls = allowed.iter().map(|text| acl("allow", text)).chain(denied.iter().map(|text| acl("deny", text)));
             let acls: Vec<Value> = acls.collect();

@@ -224,8 +224,8 @@ impl Acl {
         Self { denies: true, ..Self::allow(to, operation, resource) }
     }
 
-    /// Like [`allow`](Self::allow), for names that a client has chosen, such as those of a denied request. Returns `None`
-    /// if no ACL can allow this and nothing else, for example because a name reads as a wildcard.
+    /// Like [`allow`](Self::allow), for names that a client has chosen, such as those of a denied request. Returns
+    /// `None` if no ACL can allow this and nothing else, for example because a name reads as a wildcard.
     pub fn allow_exactly(to: impl AsRef<str>, operation: Operation, resource: Resource) -> Option<Self> {
         // A control character could hide a part of the ACL from whoever approves it.
         let is_exact = |name: &str| !name.is_empty() && !name.ends_with('*') && !name.contains(char::is_control);
@@ -239,7 +239,8 @@ impl Acl {
         (fits && acl.principal.split_once(':').is_some_and(|(_, name)| is_exact(name))).then_some(acl)
     }
 
-    /// Returns whether the ACL applies to `resource`. A wildcard or prefix applies to an internal topic only if it denies.
+    /// Returns whether the ACL applies to `resource`. A wildcard or prefix applies to an internal topic only if it
+    /// denies.
     pub fn covers(&self, resource: &Resource) -> bool {
         let (own, name) = (self.resource.name(), resource.name());
         let is_internal = matches!(resource, Resource::Topic(_)) && TopicName::is_reserved(name);

@@ -7,7 +7,7 @@ use flowstone_client::{
     AlterClusterConfig, BrokerDescription, BrokerHealth, BrokerState, ClusterHealth, ConfigValue, ErrorCode, HistoryOf,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::answers::{cluster_settings, ok};
 use super::asking::{if_known, read};
@@ -86,6 +86,7 @@ impl Listed for Broker {
 
 /// What is known of the brokers. Only the controller knows their health.
 struct Seen {
+    controller: Option<i32>,
     health: Option<ClusterHealth>,
     brokers: Vec<Broker>,
     missing: Vec<String>,
@@ -106,11 +107,12 @@ async fn look(call: &Call) -> Result<Seen, Failure> {
         Some(health) => health.brokers.drain(..).map(Broker::reported).collect(),
         None => cluster.brokers.into_iter().map(Broker::registered).collect(),
     };
+    let controller = health.as_ref().map_or(cluster.controller, |health| health.controller);
     for broker in &mut brokers {
-        broker.controller = health.as_ref().is_some_and(|health| health.controller == Some(broker.id));
+        broker.controller = controller == Some(broker.id);
         broker.rates = latest.of(&broker.id.to_string());
     }
-    Ok(Seen { health, brokers, missing })
+    Ok(Seen { controller, health, brokers, missing })
 }
 
 pub(super) fn no_controller() -> Failure {
@@ -124,26 +126,36 @@ pub(super) async fn brokers(call: Call) -> Answer {
 }
 
 pub(super) async fn health(call: Call) -> Answer {
-    let Seen { health, brokers, missing } = look(&call).await?;
+    let Seen { controller, health, brokers, missing } = look(&call).await?;
     let mut answer = match health {
         Some(health) => json!(health),
-        None => json!({
-            "healthy": false,
-            "causes": [{
-                "what": "no controller answers, so topics, users and replicas cannot be changed",
-                "remedy": "start the brokers that are down, and check the network between them: a controller needs a majority",
-                "broker": null,
-                "partitions": 0,
-            }],
-            "controller": null,
-            "partitions_total": null,
-            "under_replicated": null,
-            "leaderless": null,
-            "partitions": [],
-        }),
+        None => unknown_health(controller),
     };
     (answer["brokers"], answer["missing"]) = (json!(brokers), json!(missing));
     ok(&answer)
+}
+
+/// Returns what can be said of the health if the controller, which judges it, has not answered.
+fn unknown_health(controller: Option<i32>) -> Value {
+    let (what, remedy) = match controller {
+        Some(id) => (
+            format!("broker {id}, the controller, has not answered in time, so the cluster's health is not known"),
+            "if this lasts, check that broker's load and network",
+        ),
+        None => (
+            "the cluster has no controller, so topics, users and replicas cannot be changed".to_owned(),
+            "a controller needs a majority: start the brokers that are down, and check the network between them",
+        ),
+    };
+    json!({
+        "healthy": false,
+        "causes": [{ "what": what, "remedy": remedy, "broker": controller, "partitions": 0 }],
+        "controller": controller,
+        "partitions_total": null,
+        "under_replicated": null,
+        "leaderless": null,
+        "partitions": [],
+    })
 }
 
 pub(super) async fn describe(call: Call) -> Answer {

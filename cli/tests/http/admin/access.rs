@@ -74,7 +74,11 @@ async fn role_of_a_group_allows_by_prefix() {
     api.post(&format!("roles/{name}/grant"), json!({"principals": [group]})).await.ok();
     let roles = api.get(&format!("roles?match={name}")).await.ok();
     assert_eq!(roles["items"], json!([{"role": name, "built_in": false, "members": [group]}]));
-    let acl = |operation, resource, prefix| json!({"principal": role, "operation": operation, "resource": resource, "name": prefix, "prefix": true});
+    let acl = |operation, resource, prefix| {
+        json!({
+            "principal": role, "operation": operation, "resource": resource, "name": prefix, "prefix": true,
+        })
+    };
     api.post("acls", json!({"acls": [acl("read", "topic", "x"), acl("write", "group", "x")]}))
         .await
         .fails(400, "`write`");

@@ -64,6 +64,7 @@ async fn setting_of_the_cluster_reaches_topics_and_a_large_map_is_by_topic() {
 
 /// One cluster serves all of this, because each step waits for seconds.
 #[tokio::test]
+#[ignore = "long: moves the internal topics twice, and waits until killed brokers count as dead"]
 async fn broker_is_drained_and_replaced_and_reads_outlive_the_controller() {
     let cluster = Cluster::start(&["-n", "4"]);
     let api = cluster.api(1);

@@ -26,7 +26,8 @@ async fn reset_stores_the_offsets_of_its_plan_although_records_arrive() {
     let exact = |it: &Value| json!({"topic": it["topic"], "partition": it["partition"], "offset": it["to"]});
     let offsets: Vec<_> = plan["items"].as_array().expect("a list").iter().map(exact).collect();
     assert_eq!(column(&api.post(&reset, json!({"offsets": offsets})).await.ok()["items"], "from"), json!([3, 3]));
-    let beyond = json!({"offsets": [{"topic": topic, "partition": 0, "offset": 0}, {"topic": topic, "partition": 1, "offset": 9}]});
+    let at = |partition, offset| json!({"topic": topic, "partition": partition, "offset": offset});
+    let beyond = json!({"offsets": [at(0, 0), at(1, 9)]});
     api.post(&reset, beyond).await.fails(409, "OFFSET_OUT_OF_RANGE");
     let offsets = &api.get(&group).await.ok()["offsets"];
     assert_eq!((column(offsets, "offset"), column(offsets, "lag")), (json!([4, 4]), json!([1, 0])));
