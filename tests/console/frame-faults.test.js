@@ -21,7 +21,7 @@ test('with a broker killed the pages name it, and its own console leads through 
     assert(await row.isVisible());
     await other.locator('.causes').getByText(/broker 3/i).first().waitFor();
     await other.locator('nav').getByRole('link', { name: /^Brokers (Warning|Problem) ?1$/ }).waitFor();
-    await tour(other, more, () => LONG && audit(other));
+    await tour(other, LONG ? more : [], () => LONG && audit(other));
     await visit(other, view);
     await other.getByRole('link', { name: LONG_TOPIC }).waitFor();
   } finally {
@@ -36,7 +36,7 @@ test('with a broker killed the pages name it, and its own console leads through 
   await Promise.all([own.close(), other.close(), healthy(cluster)]);
 });
 
-test('a login at the identity provider returns to the same view, with the permissions of its groups', async ({ cluster, open, t }) => {
+test('a login at the identity provider returns to the same view, with the permissions of its groups', { long: true }, async ({ cluster, open, t }) => {
   await fillWithHostileNames(cluster);
   const provider = await startProvider(t, cluster.url(3), cluster.home);
   await cluster.cli('role', 'grant', 'viewer', 'Group:support');

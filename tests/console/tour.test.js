@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 
 import { href } from '../../console/src/kit/address.js';
 import { shown } from '../../console/src/kit/text.js';
-import { LONG, audit, test, unique, visit } from './support/harness.js';
+import { audit, test, unique, visit } from './support/harness.js';
 import { GROUPS, LONG_TOPIC, fillWithHostileNames } from './support/hostile.js';
 import { startProxy } from './support/proxy.js';
 import { tour } from './support/tour.js';
@@ -46,11 +46,11 @@ for (const [look, options] of Object.entries({
   test(`every page is in order ${look}`, { long: true }, async ({ cluster, open }) => checkAllPages(cluster, await open('', options)));
 }
 
-test('every page is empty or denied for a user without permissions', async ({ cluster, open }) => {
+test('every page is empty or denied for a user without permissions', { long: true }, async ({ cluster, open }) => {
   const page = await open('', { user: await cluster.user(unique('nobody')) });
   await tour(page, await fillWithHostileNames(cluster), async (view) => {
     await assertClean(page, view);
-    if (LONG) await audit(page);
+    await audit(page);
   });
 });
 
