@@ -48,7 +48,7 @@ test('a generated password is shown once, and logs in', async ({ cluster, open }
 });
 
 for (const way of WAYS) {
-  test(`a user with a hostile name is created, given a role and a quota, disabled and deleted, by ${way}`, async ({ cluster, open }) => {
+  test(`a user with a hostile name is created, given a role and a quota, disabled and deleted, by ${way}`, { long: way === 'command' }, async ({ cluster, open }) => {
     const name = `-${way}${USER}`;
     const listed = async () => (await json(cluster, 'user', 'list')).find(({ user }) => user === name);
     const quota = async () => (await json(cluster, 'quota', 'list')).find(({ entity }) => entity === `User:${name}`);

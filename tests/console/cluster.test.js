@@ -33,7 +33,7 @@ unit('a cause says that partitions work only if all have a leader, and a disk wa
 
 const placeOf = async (cluster, topic) => (await json(cluster, 'partition', 'list', topic))[0];
 
-test('a partition is moved and gets another leader, by button and by command', async ({ cluster, open }) => {
+test('a partition is moved and gets another leader, by button and by command', { long: true }, async ({ cluster, open }) => {
   const page = await open('#/replicas');
   for (const way of WAYS) {
     const topic = unique('moved');
@@ -75,7 +75,7 @@ test('a user who may not describe the cluster sees their own topics, and buttons
   await page.close();
 });
 
-test('a new cluster shows first steps that work', async ({ open, t }) => {
+test('a new cluster shows first steps that work', { long: true }, async ({ open, t }) => {
   const cluster = await Cluster.start();
   t.after(() => cluster.stop());
   const page = await open('#/overview', { cluster });
