@@ -37,7 +37,7 @@ for (const [look, options] of Object.entries(LOOKS)) {
   await visit(page, '#/topics/returns');
   await save(page, 'empty');
   await visit(page, '#/topics/orders?filter=value.status+%3D+failed+and+value.total+>+100');
-  await page.locator('main').getByText('failed', { exact: true }).nth(2).click();
+  await page.locator('.record-rows [role=row]').nth(2).click();
   await save(page, 'search');
   await page.keyboard.press('Control+k');
   await page.keyboard.type('r');
