@@ -31,6 +31,8 @@ unit('a group is judged by the trend of its lag', () => {
     ['steady', 1, [60_000, 60_400, 59_900, 60_500, 60_000, 60_300], [600, 604, 599, 605, 600, 603], six(100)],
     // One stuck partition of a hundred.
     ['behind', 9, rising(0, 30), rising(0, 30), six(99)],
+    // Few records are written lately, so only their age shows that the group is too slow.
+    ['behind', 1, six(2000), rising(60, 12), six(7)],
     // One outlier, such as a rebalance.
     ['steady', 2, [4000, 4000, 4000, 4000, 4000, 9000], [40, 40, 40, 40, 40, 90], six(100)],
     // A script that commits over HTTP.

@@ -22,6 +22,8 @@ const TREND_POINTS = 6;
 const LEAST_POINTS = 3;
 /** Rates of reading and writing count as equal if they differ by less than this share. */
 const TOLERANCE = 0.05;
+/** A group falls behind if its lag grows by more seconds per second than this. Less can be the noise of its commits. */
+const AGEING_MAX = 0.15;
 
 /**
  * @param {Points} points
@@ -83,7 +85,9 @@ export function outlook(group, course = { lag: [], lagSeconds: [], read: [] }) {
   if (-growth > read * TOLERANCE) return { kind: 'catching', ...rates, left: (group.lag / -growth) * 1000 };
   // One stuck partition of many hardly shows in the records, but its first unread record ages with the clock.
   const ageing = slope(known(course.lagSeconds.slice(-TREND_POINTS)));
-  if (growth > read * TOLERANCE || ageing > 0.5) return { kind: 'behind', ...rates, since: riseBegan(course.lagSeconds) };
+  if (growth > read * TOLERANCE || ageing > AGEING_MAX) {
+    return { kind: 'behind', ...rates, since: riseBegan(course.lagSeconds) };
+  }
   return { kind: 'steady', ...rates };
 }
 
