@@ -55,5 +55,9 @@ pub(super) async fn decommission(call: Call) -> Answer {
     let dry_run = call.is_dry_run()?;
     let (admin, broker) = named(&call).await?;
     if dry_run { admin.plan_decommission(broker).await } else { admin.decommission_broker(broker).await }?;
+    // The broker is gone even if this fails, and repeating the request would only find it missing.
+    if !dry_run && let Err(error) = admin.rebalance(true).await {
+        tracing::warn!(%error, "leaders may be uneven; run `flowstone partition rebalance --leaders-only`");
+    }
     done(&broker.to_string(), "decommissioned", dry_run)
 }
