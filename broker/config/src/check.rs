@@ -5,7 +5,8 @@ use flowstone_coordination::config::units::show_duration;
 
 use super::origin::ConfigError;
 use super::settings::{Config, KafkaAddress};
-use super::values::{is_unspecified, split_address};
+use super::syntax::split_address;
+use super::values::is_unspecified;
 
 /// Maximum size of a produce request without its batch: protobuf framing and the other fields.
 const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;

@@ -5,7 +5,7 @@ use std::path::Path;
 use toml_edit::{Document, Item, Value};
 
 use super::origin::ConfigError;
-use super::values::EMPTY_LIST;
+use super::syntax::EMPTY_LIST;
 
 /// Reads a configuration file. Returns its keys, as `section.key`, with their values as text. An empty section is
 /// returned as its name without a value.

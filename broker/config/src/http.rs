@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use super::values::{EMPTY_LIST, split_address};
+use super::syntax::{EMPTY_LIST, split_address};
 
 /// Settings of the port for the HTTP API and the console: section `[http]`, and related keys such as `listen.http`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -133,7 +133,7 @@ pub(super) fn list<T: FromStr<Err = String>>(text: &str) -> Result<Vec<T>, Strin
 
 /// Parses `listen.http`.
 pub(super) fn http_addresses(text: &str) -> Result<Vec<String>, String> {
-    items(text).map(super::values::address).collect()
+    items(text).map(|address| split_address(address).map(|_| address.to_owned())).collect()
 }
 
 /// Parses `http.allowed_origins`.

@@ -4,7 +4,8 @@
 //! that connects to a listener is given the addresses that the brokers advertise under that listener's name.
 
 use super::settings::KafkaAddress;
-use super::values::{EMPTY_LIST, advertised, split_address};
+use super::syntax::{EMPTY_LIST, split_address};
+use super::values::advertised;
 
 /// Parses the addresses on which to listen, separated by commas. Each may have a name in front, as in
 /// `inside=10.0.0.1:9092` or, in Kafka's form, `INSIDE://10.0.0.1:9092`.

@@ -18,6 +18,7 @@ mod origin;
 mod paths;
 mod settings;
 mod sources;
+mod syntax;
 #[cfg(test)]
 mod tests;
 mod tls_files;
@@ -35,5 +36,5 @@ pub use self::settings::{
     LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode,
     TransactionConfig,
 };
+pub use self::syntax::split_address;
 pub use self::tls_files::{TlsFiles, TlsMaterial};
-pub use self::values::split_address;

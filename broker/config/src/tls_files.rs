@@ -8,7 +8,7 @@ use flowstone_security::tls::{Identity, Roots, TlsError};
 
 use super::origin::ConfigError;
 use super::settings::Config;
-use super::values::split_address;
+use super::syntax::split_address;
 
 /// Unparsed contents of the certificate, key and CA files named in the `[tls]` section of the configuration.
 #[derive(PartialEq, Eq)]

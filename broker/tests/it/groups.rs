@@ -252,7 +252,8 @@ async fn members_share_partitions_commit_and_leave() {
     assert_eq!(flat(&group.members[0].owned), a.owned);
     assert_eq!(group.members[0].owned[0].topic, "orders");
     assert_eq!(group.offsets.len(), 2);
-    let listed = groups(&world).await.list_groups(pb::ListGroupsRequest::default()).await.expect("listed").into_inner().groups;
+    let listed =
+        groups(&world).await.list_groups(pb::ListGroupsRequest::default()).await.expect("listed").into_inner().groups;
     assert_eq!((listed.len(), listed[0].group.as_str(), listed[0].members), (1, GROUP, 2));
     let (_, metrics) = get(world.broker.admin_addr, "/metrics").await;
     for line in ["flowstone_groups 1", "flowstone_group_members 2", "flowstone_group_commits_total 2"] {

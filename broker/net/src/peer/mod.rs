@@ -37,6 +37,7 @@ mod pull_limits;
 mod queue;
 mod reach;
 mod relay;
+mod relay_lanes;
 mod sending;
 mod server;
 mod shared;

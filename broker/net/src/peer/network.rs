@@ -21,7 +21,7 @@ use super::identity::PeerIdentity;
 use super::link::Link;
 use super::pull::{self, PendingReply};
 use super::pull_limits::{ReceiveLimits, ServeLimits};
-use super::relay::RelayLanes;
+use super::relay_lanes::RelayLanes;
 use super::shared::{NetworkState, Peer};
 use super::stream_kind::StreamKind;
 use super::{sending, server};

@@ -6,23 +6,17 @@
 //!
 //! Neither end looks at the bytes. When one pipe closes, or the stream breaks, the other pipe closes too.
 
-use std::collections::HashMap;
 use std::future::{pending, ready};
-use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use futures::stream::{self, BoxStream, Stream, StreamExt};
-use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use super::channels::Lane;
 use super::client::{PeerClient, UNREACHED, error_of};
-use super::config::{RELAY_CONNECTIONS_MAX, STREAMS_PER_CONNECTION};
 use super::identity::{PeerIdentity, check_directory};
 use super::shared::NetworkState;
 use crate::sockets::buffer_space::FREE_BYTES_MAX;
@@ -32,32 +26,6 @@ use crate::sockets::receiving::CallReservations;
 /// Maximum number of a connection's bytes in one message. Such a message takes none of the buffer space for which
 /// Raft's messages wait.
 const DATA_BYTES_MAX: usize = FREE_BYTES_MAX as usize - 16;
-
-/// Counts the relays on each connection to another broker.
-#[derive(Debug, Default)]
-pub(crate) struct RelayLanes {
-    /// The free streams of each connection. Locked only to choose one.
-    free: Mutex<HashMap<(BrokerId, Lane), Arc<Semaphore>>>,
-}
-
-impl RelayLanes {
-    /// Takes a stream of the first connection to `to` that has one free.
-    fn take(&self, to: BrokerId) -> Result<(Lane, OwnedSemaphorePermit), Error> {
-        let (mut free, streams) = (self.free.lock(), STREAMS_PER_CONNECTION as usize);
-        let taken = (0..RELAY_CONNECTIONS_MAX).map(Lane::Relays).find_map(|lane| {
-            let free = free.entry((to, lane)).or_insert_with(|| Arc::new(Semaphore::new(streams)));
-            Some((lane, Arc::clone(free).try_acquire_owned().ok()?))
-        });
-        taken.ok_or_else(|| {
-            let message = format!(
-                "this broker already relays {} connections of HTTP users to broker {to}; try again later, or spread \
-                 the requests over all brokers",
-                RELAY_CONNECTIONS_MAX * streams
-            );
-            Error::new(ErrorCode::Overloaded, message)
-        })
-    }
-}
 
 impl PeerClient {
     /// Opens a connection to the gRPC services of broker `to`, on which every call is made as `client`.

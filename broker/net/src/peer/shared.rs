@@ -20,7 +20,7 @@ use super::identity::PeerIdentity;
 use super::link::Link;
 use super::pull_limits::{ReceiveLimits, ServeLimits};
 use super::reach::Refusals;
-use super::relay::RelayLanes;
+use super::relay_lanes::RelayLanes;
 use super::stream_kind::StreamKind;
 use crate::sockets::connections::ConnectionCalls;
 

@@ -72,7 +72,13 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
             (None, None) => (key.default, pb::ConfigSource::Default),
         };
         let (default_value, help) = (key.default.to_owned(), key.doc.to_owned());
-        pb::ConfigValue { key: key.name.to_owned(), value: value.to_owned(), source: source.into(), default_value, help }
+        pb::ConfigValue {
+            key: key.name.to_owned(),
+            value: value.to_owned(),
+            source: source.into(),
+            default_value,
+            help,
+        }
     });
     let described = without_configs(node, topic, &reports.leaders(), &reports.rows());
     pb::TopicDescription { configs: configs.collect(), ..described }
