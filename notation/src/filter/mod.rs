@@ -28,10 +28,9 @@ mod text;
 use std::fmt;
 use std::str::FromStr;
 
-use regex::bytes::Regex;
-
 use self::comparison::Comparison;
 use self::field::{Field, Subject};
+use self::text::Matcher;
 use crate::RecordView;
 
 /// A parsed filter.
@@ -60,7 +59,7 @@ pub struct FilterError {
 
 #[derive(Clone, Debug)]
 enum Condition {
-    Word(Regex),
+    Word(Matcher),
     Compare(Field, Comparison),
     Not(Box<Condition>),
     All(Vec<Condition>),
