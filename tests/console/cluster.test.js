@@ -23,7 +23,7 @@ unit('a cause says that partitions work only if all have a leader, and a disk wa
   const brokers = [{ id: 1, disk_free_bytes: 5, disk_total_bytes: 100 }, { id: 3, disk_free_bytes: null, disk_total_bytes: null }];
   const health = { controller: 1, leaderless: 0, brokers, partitions: [], causes: [{ what: 'broker 3 is down', remedy: 'start it', broker: 3, partitions: 18 }] };
   const said = (of) => healthCauses(of).map(({ level, title, text }) => `${level}: ${title} ${text}`);
-  assert.equal(said(health)[0], 'warn: Broker 3 is down. 18 partitions lack a replica, but can be written and read. Start it.');
+  assert.equal(said(health)[0], 'warn: Broker 3 is down. 18 partitions lack a replica, internal ones included, but can be written and read. Start it.');
   assert.match(said(health)[1], /^warn: The disk of broker 1 is 95 % full/);
   assert.deepEqual(said({ ...health, leaderless: 2 }).slice(0, 2), [
     'bad: 2 partitions have no leader. They cannot be written or read.',

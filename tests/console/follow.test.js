@@ -83,6 +83,15 @@ test('a stream ends with the denial when its ACL is removed', async ({ cluster, 
   await page.getByRole('heading', { name: `User:${user} may not read topic ${topic}` }).waitFor();
 });
 
+test('a denied topic shows its records when the permission arrives', async ({ cluster, open }) => {
+  const topic = await topicWith(cluster, some(1));
+  const user = await cluster.user(`${topic}-reader`);
+  const page = await open(`#/topics/${topic}`, { user });
+  await page.getByRole('heading', { name: `User:${user} may not read topic ${topic}` }).waitFor();
+  await cluster.cli('acl', 'allow', user, 'read', '--topic', topic);
+  await beginsWith(page, '0:0');
+});
+
 test('a tab that follows a busy topic does not grow', { long: true, timeout: (FOLLOW_SECONDS + 180) * 1000 }, async ({ cluster, open, t }) => {
   const topic = await topicWith(cluster, [], '-p', 3);
   const page = await open(`#/topics/${topic}?follow=true`);

@@ -26,6 +26,7 @@ unit('a group is judged by the trend of its lag', () => {
     ['catching', 2, rising(9000, -1500), rising(90, -10), six(150)],
     ['stuck', 2, rising(0, 3000), rising(0, 30), [100, 0, 0, 0, 0, 0]],
     ['stopped', 0, rising(0, 3000), rising(0, 30), [100, 0, 0, 0, 0, 0]],
+    ['stopped', 0, six(8000), rising(10, 30), six(0)],
     ['idle', 0, rising(9000, 3000), rising(900, 30), six(0)],
     // A reader that is delayed on purpose, with the noise of its commits.
     ['steady', 1, [60_000, 60_400, 59_900, 60_500, 60_000, 60_300], [600, 604, 599, 605, 600, 603], six(100)],

@@ -20,7 +20,7 @@ export class Router {
   /** The first segment of the address. */
   name = '';
   /** @type {() => Child} */
-  #view = loading;
+  #view = opening;
   #visit = new AbortController();
   /** Counts the pages that were opened, so that no page inherits the elements of another. */
   #visits = 0;
@@ -71,9 +71,13 @@ export class Router {
     closeDialogs();
     this.#visit = new AbortController();
     this.#visits += 1;
-    this.#view = loading;
+    this.#view = opening;
     this.page = undefined;
   }
+}
+
+function opening() {
+  return [h('h1.hidden', 'Flowstone'), loading()];
 }
 
 function notFound() {

@@ -40,6 +40,11 @@ export function userName() {
   return session().principal.replace(/^User:/, '');
 }
 
+/** Returns whether lists may lack what the user may not see. An empty list then does not prove that nothing exists. */
+export function isRestricted() {
+  return session().access === 'enforce' && !session().memberships.includes('Role:admin');
+}
+
 /**
  * Returns the reason why the user may not do something, or undefined if `allowed` has the operation.
  * @param {readonly string[] | undefined} allowed The object's `allowed`. @param {Need} need

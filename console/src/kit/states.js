@@ -25,10 +25,15 @@ export function loaded({ data, error, at }, view, { need } = {}) {
   const { missing = [], items } = /** @type {{ missing?: string[], items?: unknown[] } | null} */ (data) ?? {};
   return [
     error && failure(error, `These data were loaded ${ago(at)}.`),
-    missing.length > 0 && h('p.notice.is-warn', flag('warn'), h('span', h('b', 'Incomplete. '), missing.map(sentence).join(' '))),
+    missing.length > 0 && h('p.notice.is-warn', flag('warn'), h('span', h('b', 'Incomplete. '), missing.map(withoutCause).join(' '))),
     // An empty list would claim that nothing exists.
     !(missing.length > 0 && items?.length === 0) && view(data),
   ];
+}
+
+/** Leaves out the system's reasons why a broker cannot be reached. The page Brokers tells its state. @param {string} text */
+function withoutCause(text) {
+  return sentence(text.replace(/(cannot be reached) \(.*$/, '$1'));
 }
 
 export function loading() {

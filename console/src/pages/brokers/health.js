@@ -60,7 +60,7 @@ function explained(cause, health) {
   const isKnown = health.brokers.some(({ id }) => id === broker);
   const mendsItself = remedy.startsWith('wait');
   const reach = partitions > 0 && (health.leaderless === 0 && !/\bdisk\b|\blost\b/.test(what)
-    ? `${count(partitions)} ${partitions === 1 ? 'partition lacks' : 'partitions lack'} a replica, but can be written and read.`
+    ? `${count(partitions)} ${partitions === 1 ? 'partition lacks' : 'partitions lack'} a replica, internal ones included, but can be written and read.`
     : `This affects ${plural(partitions, 'partition')}.`);
   return {
     level: /\bis full\b|\bare lost\b/.test(what) ? 'bad' : 'warn',

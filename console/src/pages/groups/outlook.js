@@ -7,7 +7,7 @@
  *
  * @typedef {object} Outlook
  * @property {'unknown' | 'steady' | 'idle' | 'stopped' | 'stuck' | 'behind' | 'catching'} kind `idle` and `stopped`
- *   have no members, but `stopped` read during the history. `stuck` has members that commit nothing.
+ *   have no members, but `stopped` read or kept up during the history. `stuck` has members that commit nothing.
  * @property {number} [read] Records read per second.
  * @property {number} [written] Records written per second.
  * @property {number} [since] Time at which the trouble began, if the history reaches back that far.
@@ -71,7 +71,9 @@ export function outlook(group, course = { lag: [], lagSeconds: [], read: [] }) {
 
   // A script that reads over HTTP commits without being a member.
   if (group.members === 0 && (isStill || !hasTrend)) {
-    return isLate && since !== undefined ? { kind: 'stopped', since } : { kind: 'idle' };
+    // A group that read only briefly has no rate in its history, but its lag began there.
+    const stopped = since ?? riseBegan(course.lagSeconds);
+    return isLate && stopped !== undefined ? { kind: 'stopped', since: stopped } : { kind: 'idle' };
   }
   if (group.lag === null || group.lag_seconds === null) return { kind: 'unknown' };
   if (!hasTrend) return { kind: isLate ? 'unknown' : 'steady' };

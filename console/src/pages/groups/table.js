@@ -5,6 +5,7 @@ import { sparkline } from '../../kit/chart.js';
 import { h } from '../../kit/dom.js';
 import { count } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
+import { isRestricted } from '../../kit/session.js';
 import { empty } from '../../kit/states.js';
 import { shown } from '../../kit/text.js';
 import { NORMAL_SECONDS, isTrouble } from './outlook.js';
@@ -37,7 +38,8 @@ export const groupColumns = {
 };
 
 export function noGroups() {
-  return empty('No groups yet', 'A group appears when a consumer joins it:', 'flowstone consume TOPIC --group GROUP');
+  const title = isRestricted() ? 'No groups that you may see' : 'No groups yet';
+  return empty(title, 'A group appears when a consumer joins it:', 'flowstone consume TOPIC --group GROUP');
 }
 
 /** @param {Outlook} outlook */

@@ -1,6 +1,6 @@
 // The tab Records of a topic.
 
-import { api } from '../../kit/api.js';
+import { ApiError, api } from '../../kit/api.js';
 import { button } from '../../kit/controls.js';
 import { refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
@@ -24,11 +24,21 @@ export default function records(page) {
       curl('-d', 'hello', api.url('/topics/{topic}/value', { path: { topic: name } })),
     ),
   });
-  return () => topicPage(name, '', described, (topic) => browser.view(topic.partitions.length), {
+  const options = {
     changed: () => browser.reload(),
-    action: (topic) => !topic.internal && button('Produce…', () => browser.produce(), {
-      main: true,
-      disabled: refusal(topic.allowed, { operation: 'write', topic: name }),
-    }),
-  });
+    action: (/** @type {{ internal: boolean, allowed: string[] }} */ topic) => !topic.internal && button(
+      'Produce…',
+      () => browser.produce(),
+      { main: true, disabled: refusal(topic.allowed, { operation: 'write', topic: name }) },
+    ),
+  };
+  let wasDenied = false;
+  return () => {
+    // A denied read is not repeated by itself, so it begins again when the permission arrives.
+    const isDenied = (described.error instanceof ApiError && described.error.status === 403)
+      || described.data?.allowed.includes('read') === false;
+    if (wasDenied && !isDenied) queueMicrotask(() => browser.reload());
+    wasDenied = isDenied;
+    return topicPage(name, '', described, (topic) => browser.view(topic.partitions.length), options);
+  };
 }

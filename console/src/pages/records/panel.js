@@ -7,6 +7,7 @@ import { button, menu } from '../../kit/controls.js';
 import { h, redraw } from '../../kit/dom.js';
 import { bytes, count, time } from '../../kit/format.js';
 import { facts } from '../../kit/layout.js';
+import { isRestricted } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { failure, loading } from '../../kit/states.js';
 import { shown } from '../../kit/text.js';
@@ -245,6 +246,6 @@ function unreadBy({ items, total, missing }, row) {
   const isPartial = missing.length > 0 || total > items.length;
   return ['Unread by', [links, h('span.dim',
     unread.length > GROUPS_SHOWN && ` and ${count(unread.length - GROUPS_SHOWN)} more`,
-    unread.length === 0 && (items.length > 0 || isPartial ? 'No group' : 'No group reads this topic'),
-    isPartial && ', as far as known')]];
+    unread.length === 0 && (items.length > 0 || isPartial || isRestricted() ? 'No group' : 'No group reads this topic'),
+    isPartial ? ', as far as known' : isRestricted() && ', of those that you may see')]];
 }

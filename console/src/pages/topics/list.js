@@ -6,6 +6,7 @@ import { button, filterBox, select } from '../../kit/controls.js';
 import { h, styles } from '../../kit/dom.js';
 import { bytes, compact, count, plural, rate } from '../../kit/format.js';
 import { card, flag, header, updated } from '../../kit/layout.js';
+import { isRestricted } from '../../kit/session.js';
 import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
@@ -43,8 +44,8 @@ export function topicList(page) {
   const kinds = [['', 'Without internal topics'], ['true', 'With internal topics']];
   return () => [
     // An ACL can allow some names and not others, so the button is never disabled.
-    header('Topics', { facts: list.data && plural(list.data.total, 'topic') }, updated(list),
-      button('Create topic…', createTopic, { main: true })),
+    header('Topics', { facts: list.data && `${plural(list.data.total, 'topic')}${isRestricted() ? ' that you may see' : ''}` },
+      updated(list), button('Create topic…', createTopic, { main: true })),
     h('div.row',
       filterBox(page, { placeholder: 'Part of a name' }),
       select('Which topics', kinds, page.get('internal'), (internal) => page.set({ internal, cursor: null }))),
@@ -54,7 +55,7 @@ export function topicList(page) {
       columns: COLUMNS,
       key: (topic) => topic.name,
       href: (topic) => href(['topics', topic.name]),
-      empty: empty('No topics yet', 'Topics that you may see appear here. Use Create topic, or run:',
+      empty: empty(isRestricted() ? 'No topics that you may see' : 'No topics yet', 'Use Create topic, or run:',
         'flowstone topic create orders'),
     }))),
   ];

@@ -5,7 +5,7 @@ import { api } from '../../kit/api.js';
 import { button, filterBox } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
 import { card, cardWith } from '../../kit/layout.js';
-import { refusal } from '../../kit/session.js';
+import { isRestricted, refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { denied, empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
@@ -40,7 +40,8 @@ export function groupsTab(page, topic) {
           'Unread records'),
       },
     ],
-    empty: empty('No group reads this topic', 'A group appears when a consumer joins it:',
+    empty: empty(`No group${isRestricted() ? ' that you may see' : ''} reads this topic`,
+      'A group appears when a consumer joins it:',
       commandLine('consume', [topic], { group: 'billing' })),
   })));
 }
