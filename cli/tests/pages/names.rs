@@ -22,11 +22,12 @@ const KAFKA_KEYS: [&str; 9] = [
     "transaction.version",
 ];
 /// Beginnings of other names that look like configuration keys: Kafka's security settings, a claim, a setting of Linux, example
-/// topics, a placeholder and a field.
-const OTHER_PREFIXES: [&str; 7] = ["sasl.", "realm_access.", "ssl.", "vm.", "orders.", "section.", "wait."];
+/// topics, a placeholder, a field, and the fields of a filter.
+const OTHER_PREFIXES: [&str; 10] =
+    ["sasl.", "realm_access.", "ssl.", "vm.", "orders.", "section.", "wait.", "key.", "value.", "header."];
 /// Endings of the file names in the documentation.
-const FILE_ENDINGS: [&str; 9] =
-    [".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties"];
+const FILE_ENDINGS: [&str; 11] =
+    [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
 const CLUSTER_KEYS: [&str; 3] = ["security.access", "num.partitions", "default.replication.factor"];
 

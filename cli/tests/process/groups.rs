@@ -48,7 +48,7 @@ fn group_continues_after_last_printed_record() {
     assert_eq!(consume(&["-n", "2"]).text(), "1\n2\n");
     let [behind] = lag(&broker).as_array().expect("an array")[..].to_vec().try_into().expect("one partition");
     let keys: Vec<&str> = behind.as_object().expect("an object").keys().map(String::as_str).collect();
-    assert_eq!(keys, ["committed", "end", "lag", "partition", "topic"]);
+    assert_eq!(keys, ["committed", "end", "lag", "lag_seconds", "partition", "topic"]);
     assert_eq!((&behind["topic"], &behind["partition"], &behind["lag"]), (&json!("t"), &json!(0), &json!(4)));
     // The end of a partition is shown only if the partition's leader answers in time.
     let described = wait_for(&broker, &["group", "describe", "g"], |group| !group["offsets"][0]["end"].is_null());

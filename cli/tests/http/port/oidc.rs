@@ -102,6 +102,27 @@ async fn login_returns_to_the_same_view_with_the_groups_of_the_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stream_ends_when_its_token_expires_and_a_new_token_goes_on() {
+    let (provider, broker) = start(&[]).await;
+    broker.security().await.grant_role("admin", "Group:ops").await.expect("granted");
+    let bearer = |seconds: i64| {
+        let mut claims = provider.claims("flowstone");
+        claims["exp"] = (claims["exp"].as_i64().expect("a time") - 300 + seconds).into();
+        broker.api().header("authorization", &format!("Bearer {}", provider.sign(&claims)))
+    };
+    bearer(300).post("topics", json!({"name": "t"})).await.ok();
+    bearer(300).get("topics/t/records").await.ok();
+    let mut events = bearer(5).events("topics/t/records").await;
+    let mut last = None;
+    while let Some(event) = events.next().await {
+        last = Some(event);
+    }
+    let last = last.expect("an event");
+    assert!(last.name == "error" && last.data.to_string().contains("expired"), "{last:?}");
+    bearer(300).send("POST", "topics/t/value", "x").await.ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn wrong_state_return_address_code_or_token_logs_nobody_in() {
     let (provider, broker) = start(&[]).await;
     let api = broker.api();
