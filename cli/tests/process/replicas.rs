@@ -22,7 +22,6 @@ fn topic_gains_and_loses_replicas_and_leaders_stay_even_without_a_broker() {
     run("topic alter t -r 3 -p 6 -c min.insync.replicas=2").ok();
     assert_eq!(lengths(&partitions(), "in_sync")[..4], [3; 4]);
     assert_eq!(lengths(&partitions(), "replicas"), [3; 6], "new partitions have the new factor");
-    assert_eq!(run("topic list t -o json").json()[0]["replication_factor"], 3);
     assert_eq!(run("topic alter t -r 3 -o json").json(), json!([]));
 
     // Each partition that broker 4 leads can only go to broker 3, so the drain leaves 1, 1 and 4 preferred leaders.

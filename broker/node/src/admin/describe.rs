@@ -115,7 +115,7 @@ fn without_configs(
     pb::TopicDescription {
         name: topic.name.clone(),
         topic_id: topic.id.to_bytes().to_vec().into(),
-        replication_factor: topic.replicas() as i32,
+        replication_factor: topic.replication_factor as i32,
         internal: topic.internal,
         configs: Vec::new(),
         partitions: partitions.collect(),

@@ -392,7 +392,7 @@ pub async fn list(
                 name: topic.name.clone(),
                 topic_id: topic.id.to_bytes().to_vec().into(),
                 partitions: topic.partitions.len() as i32,
-                replication_factor: topic.replicas() as i32,
+                replication_factor: topic.replication_factor as i32,
                 internal: topic.internal,
             })
             .collect()

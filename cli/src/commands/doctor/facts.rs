@@ -237,7 +237,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
 async fn with_two_replicas(admin: &Admin, timeout: Duration) -> Vec<String> {
     let time_is_up = tokio::time::sleep(timeout);
     let mut topics = admin.list_all_topics().await.unwrap_or_default();
-    // The list has one number of replicas for each topic, but a move may have given a partition another.
+    // The list has the number of replicas at the topic's creation, which a move may have changed.
     topics.sort_by_key(|topic| topic.replication_factor != 2);
     let found = stream::iter(topics).map(|topic| async move {
         let partitions = admin.describe_topic(&topic.name).await.ok()?.partitions;
