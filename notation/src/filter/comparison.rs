@@ -2,16 +2,17 @@
 
 use std::cmp::Ordering;
 
+use regex::bytes::Regex;
+
 use super::decimal::Decimal;
 use super::field::Found;
-use super::text::Matcher;
 
 #[derive(Clone, Debug)]
 pub(super) enum Comparison {
     Equals(String),
     /// Holds if the function accepts the order of the field and the text.
     Ordered(fn(Ordering) -> bool, String),
-    Matches(Matcher),
+    Matches(Regex),
 }
 
 impl Comparison {

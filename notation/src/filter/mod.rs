@@ -28,9 +28,10 @@ mod text;
 use std::fmt;
 use std::str::FromStr;
 
+use regex::bytes::Regex;
+
 use self::comparison::Comparison;
 use self::field::{Field, Subject};
-use self::text::Matcher;
 use crate::RecordView;
 
 /// A parsed filter.
@@ -59,7 +60,7 @@ pub struct FilterError {
 
 #[derive(Clone, Debug)]
 enum Condition {
-    Word(Matcher),
+    Word(Regex),
     Compare(Field, Comparison),
     Not(Box<Condition>),
     All(Vec<Condition>),

@@ -75,15 +75,6 @@ fn value_that_is_not_json_counts_only_where_it_would_decide() {
 }
 
 #[test]
-fn word_is_found_at_every_place_of_a_long_value() {
-    for at in 0..2_100 {
-        let value = format!("{}DecLined{}", "d".repeat(at), "x".repeat(at % 3));
-        assert_eq!(verdict("declineD", Some(value.as_bytes())), Match, "{at}");
-        assert_eq!(verdict("declinedd", Some(value.as_bytes())), NoMatch, "{at}");
-    }
-}
-
-#[test]
 fn mistakes_have_a_position_and_a_remedy() {
     for (filter, position, part) in [
         ("ä status = failed", 2, "write value.status"),

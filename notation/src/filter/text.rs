@@ -1,47 +1,14 @@
 //! Turns a filter's words and regular expressions into matchers of bounded size.
 
-use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
 
 /// Maximum size of a filter's compiled regular expressions together, and of the states that they cache.
 const PATTERNS_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the states that a word caches. Its compiled size grows only with its length.
 const WORD_CACHE_BYTES_MAX: usize = 32 << 10;
-/// Size of the pieces in which a text is turned into lower case.
-const PIECE_BYTES: usize = 1 << 10;
-
-#[derive(Clone, Debug)]
-pub(super) enum Matcher {
-    /// An ASCII word in lower case. Lowering the text is quicker than a search for each of the word's spellings.
-    Ascii(Box<Finder<'static>>),
-    Pattern(Regex),
-}
-
-impl Matcher {
-    pub(super) fn is_match(&self, text: &[u8]) -> bool {
-        let finder = match self {
-            Self::Ascii(finder) => finder,
-            Self::Pattern(pattern) => return pattern.is_match(text),
-        };
-        let (mut lowered, mut rest) = ([0; PIECE_BYTES], text);
-        loop {
-            let length = rest.len().min(PIECE_BYTES);
-            lowered.iter_mut().zip(rest).for_each(|(lower, byte)| *lower = byte.to_ascii_lowercase());
-            let is_found = finder.find(&lowered[..length]).is_some();
-            if is_found || length == rest.len() {
-                return is_found;
-            }
-            // The pieces overlap, so that one of them has the whole word.
-            rest = &rest[PIECE_BYTES - finder.needle().len()..];
-        }
-    }
-}
 
 /// Returns a matcher for `word` in any case. It also finds `ü` written as `\u00fc`, as many JSON libraries do.
-pub(super) fn word(word: &str) -> Result<Matcher, String> {
-    if word.is_ascii() && word.len() <= PIECE_BYTES / 2 {
-        return Ok(Matcher::Ascii(Box::new(Finder::new(&word.to_ascii_lowercase()).into_owned())));
-    }
+pub(super) fn word(word: &str) -> Result<Regex, String> {
     let mut expression = String::from("(?i)");
     for letter in word.chars() {
         let plain = regex::escape(letter.encode_utf8(&mut [0; 4]));
@@ -59,15 +26,15 @@ fn escaped(letters: impl Iterator<Item = char>) -> String {
 }
 
 /// Returns a matcher for one of the regular expressions of `filter`. Each gets an equal share of the memory.
-pub(super) fn pattern(expression: &str, filter: &str) -> Result<Matcher, String> {
+pub(super) fn pattern(expression: &str, filter: &str) -> Result<Regex, String> {
     // The operator of each expression has a `~`.
     let share = PATTERNS_BYTES_MAX / filter.matches('~').count().max(1);
     build(expression, share, share)
 }
 
-fn build(expression: &str, bytes_max: usize, cache_bytes_max: usize) -> Result<Matcher, String> {
+fn build(expression: &str, bytes_max: usize, cache_bytes_max: usize) -> Result<Regex, String> {
     let built = RegexBuilder::new(expression).size_limit(bytes_max).dfa_size_limit(cache_bytes_max).build();
-    built.map(Matcher::Pattern).map_err(|error| match error {
+    built.map_err(|error| match error {
         // The library draws the expression on the lines above its reason.
         regex::Error::Syntax(text) => {
             let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
