@@ -16,6 +16,8 @@ import { openPalette } from './palette.js';
 /** @typedef {Record<string, { level: Level, count: number } | undefined>} Problems By the name of the page that shows them. */
 
 const PROBLEMS_EVERY_MS = 10_000;
+/** The first page loads alone: in a large cluster, asking for the problems at the same time would delay its data. */
+const firstPageHasLoaded = new Promise((resolve) => setTimeout(resolve, 1500));
 
 /** @type {WeakMap<AbortSignal, Polled<Problems>>} One poll for each login. */
 const polls = new WeakMap();
@@ -52,9 +54,10 @@ export function navigation(current, access) {
 
 /** @param {AbortSignal} login @returns {Problems} */
 function problemsOf(login) {
-  const polled = polls.get(login) ?? new Polled(
-    async (signal) => (await import('../pages/overview/problems.js')).default(signal), login, PROBLEMS_EVERY_MS,
-  );
+  const polled = polls.get(login) ?? new Polled(async (signal) => {
+    await firstPageHasLoaded;
+    return (await import('../pages/overview/problems.js')).default(signal);
+  }, login, PROBLEMS_EVERY_MS);
   polls.set(login, polled);
   return polled.data ?? {};
 }
