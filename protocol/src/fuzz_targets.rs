@@ -147,7 +147,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,
-        InstructRequest, AddToTransactionRequest, WriteMarkersRequest,
+        InstructRequest, AddToTransactionRequest, WriteMarkersRequest, RelayMessage,
     }
 };
 

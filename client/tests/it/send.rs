@@ -202,6 +202,7 @@ fn security(security: Security, name: String, password: Secret) {
         security.list_acls().await?;
         security.set_quotas(&name, [(QuotaKind::Requests, 100)]).await?;
         security.unset_quotas(&name, [QuotaKind::Requests]).await?;
+        security.change_quotas(&name, [(QuotaKind::Requests, None)]).await?;
         security.list_quotas().await?;
         security.test_access(AccessTest::new(&name, Operation::Describe, Resource::Cluster)).await?;
         security.list_denials().await
