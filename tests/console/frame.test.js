@@ -40,6 +40,7 @@ test('the keyboard alone reaches every page, filters a list and opens a row', as
     await keyboard.insertText(entry.title);
     await keyboard.press('Enter');
     await title(page, entry.title);
+    await settled(page);
     await keyboard.press('Tab');
     assert(await page.evaluate(() => !document.activeElement.closest('nav.side')), `Tab begins in the page ${entry.title}`);
   }

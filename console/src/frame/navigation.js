@@ -55,8 +55,9 @@ export function navigation(current, access) {
 /** @param {AbortSignal} login @returns {Problems} */
 function problemsOf(login) {
   const polled = polls.get(login) ?? new Polled(async (signal) => {
-    await firstPageHasLoaded;
-    return (await import('../pages/overview/problems.js')).default(signal);
+    // A module whose loading has failed is never loaded again, so that does not wait.
+    const [problems] = await Promise.all([import('../pages/overview/problems.js'), firstPageHasLoaded]);
+    return problems.default(signal);
   }, login, PROBLEMS_EVERY_MS);
   polls.set(login, polled);
   return polled.data ?? {};
