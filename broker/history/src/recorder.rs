@@ -92,7 +92,7 @@ impl Recorder {
             None => Ok(Store::new(bytes_max)),
         });
         let mut store = loaded.unwrap_or_else(|error| {
-            tracing::warn!(error, "cannot read the file `history`: this broker's charts begin anew");
+            tracing::warn!(error, "cannot read the file `history`: this broker's charts start empty");
             Store::new(bytes_max)
         });
         store.note_start(now().get());

@@ -9,7 +9,7 @@ use super::shelf::Shelf;
 
 /// Maximum number of the broker's starts that are kept. The oldest go first.
 pub(crate) const STARTS_MAX: usize = 256;
-/// Number of ticks by which the clock may go back while the history just waits for it. Beyond that it begins anew.
+/// Number of ticks by which the clock may go back. Samples are skipped meanwhile. A larger step clears the history.
 const CLOCK_BACK_MAX: Tick = 60;
 
 /// What a broker has measured in one tick.

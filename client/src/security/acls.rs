@@ -227,7 +227,7 @@ impl Acl {
     /// Like [`allow`](Self::allow), for names that a client has chosen, such as those of a denied request. Returns
     /// `None` if no ACL can allow this and nothing else, for example because a name reads as a wildcard.
     pub fn allow_exactly(to: impl AsRef<str>, operation: Operation, resource: Resource) -> Option<Self> {
-        // A control character could hide a part of the ACL from whoever approves it.
+        // A control character could hide a part of the ACL from the administrator who approves it.
         let is_exact = |name: &str| !name.is_empty() && !name.ends_with('*') && !name.contains(char::is_control);
         let fits = match &resource {
             Resource::Cluster => true,

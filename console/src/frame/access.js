@@ -59,7 +59,7 @@ export class Access {
   async logOut() {
     try {
       await api.delete('/session');
-      // Loading the document anew drops everything that the pages have in memory.
+      // Reloading the document drops everything that the pages have in memory.
       location.reload();
     } catch (error) {
       toast(`You are still logged in. ${asError(error).message}`);

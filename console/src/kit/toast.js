@@ -7,7 +7,7 @@ let timer;
 /** Shows `text` in place of the previous message. Screen readers read it out. @param {string} text */
 export function toast(text) {
   const element = /** @type {HTMLElement} */ (document.getElementById('toast'));
-  // Showing the popover anew puts it above a dialog that was opened since.
+  // Showing the popover again puts it above a dialog that was opened since.
   element.hidePopover();
   element.showPopover();
   element.textContent = text;

@@ -1,7 +1,7 @@
 //! The route `api/v1/session/oidc`: sends a browser to the identity provider, and logs it in when it comes back.
 //!
 //! A cookie holds the login's secret and the view to return to. The view is only ever the fragment of a relative URL,
-//! so nobody can make this route lead to another site.
+//! so this route cannot redirect to another site.
 
 use std::time::Duration;
 

@@ -101,6 +101,7 @@ async fn stalled_reader_is_closed_with_little_waiting_and_slow_one_is_not() {
     let (mut slow, mut bytes) = (get("/large").await, 0);
     while let Some(frame) = slow.frame().await {
         bytes += frame.expect("not closed").data_ref().map_or(0, Bytes::len);
+        // This pause is what makes the reader slow. It waits for no event.
         tokio::time::sleep(Duration::from_millis(7)).await;
     }
     assert_eq!(bytes, LARGE_BYTES);

@@ -65,7 +65,7 @@ async fn relay_closes_when_the_other_broker_dies() {
     let pipe = relay(&nodes[0], 2).await.expect("open");
     nodes.remove(1).kill().await;
     until_closed(pipe).await;
-    assert!(relay(&nodes[0], 2).await.expect_err("nobody there").is_retriable());
+    assert!(relay(&nodes[0], 2).await.expect_err("no such peer").is_retriable());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

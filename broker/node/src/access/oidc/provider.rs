@@ -179,7 +179,7 @@ impl Provider {
     }
 }
 
-/// Parses a URL whose traffic nobody on the network can read: it has TLS, or leads to this machine.
+/// Parses a URL that is safe for secrets: it has TLS, or its host is this machine.
 fn safe_url(text: &str) -> Option<Uri> {
     let url: Uri = text.parse().ok()?;
     let is_local = !is_off_loopback(url.host()?.trim_matches(['[', ']']));
