@@ -125,9 +125,91 @@ pub enum Bug {
     RemoveNeededJournal,
     /// Injected bug: creates journal files in a data directory that older releases would open.
     JournalBeforeManifest,
+    /// Injected bug: proposes an object for the catalog in a later term than the one in which its upload began.
+    ProposeInLaterTerm,
+    /// Injected bug: offloads a segment before a durable checkpoint lists the objects that cover it.
+    OffloadBeforeCheckpoint,
+    /// Injected bug: forgets an aborted transaction of a compacted topic while an object still has its records.
+    ForgetArchivedAborts,
+    /// Injected bug: local compaction removes records that are not archived yet.
+    CompactAboveCatalog,
+    /// Injected bug: offloads only some of the segments that local compaction has cleaned.
+    OffloadPartOfCleaned,
+    /// Injected bug: goes on compacting a log locally after it has offloaded segments.
+    CompactAfterOffload,
+    /// Injected bug: continues a catalog from a replica that was compacted differently.
+    UploadIncompatible,
+    /// Injected bug: commits the replacements of a compaction pass from the newest object to the oldest.
+    ReplaceNewestFirst,
+    /// Injected bug: takes a backup without first committing its number to the metadata.
+    BackupWithoutBegan,
+    /// Injected bug: transaction coordinators go on deciding while a backup takes its cuts.
+    BackupWithoutPause,
+    /// Injected bug: a coordinator answers a pause before its decided transactions have their markers.
+    PauseBeforeMarkers,
+    /// Injected bug: a backup counts as complete although a coordinator did not lead and pause throughout.
+    PauseUnconfirmed,
+    /// Injected bug: a backup takes the partitions' cuts before it captures the groups' offsets.
+    CutBeforeOffsets,
+    /// Injected bug: a leader takes its cut before it notes the names of its uncommitted uploads.
+    CutBeforeNames,
+    /// Injected bug: a leader puts its cut into a backup without a majority confirming its term.
+    CutWithoutQuorum,
+    /// Injected bug: a leader uploads and commits compaction between its cut and the upload of the tail.
+    CompactDuringBackup,
+    /// Injected bug: a broker's part of a backup keeps a partition whose term has changed since the cut.
+    KeepCutOfOldTerm,
+    /// Injected bug: writes the manifest of a backup before the files that it names.
+    ManifestFirst,
+    /// Injected bug: the sweep lists the objects after its backup instead of before.
+    ListAfterBackup,
+    /// Injected bug: the sweep reads the holds before it deletes the manifests of expired backups.
+    HoldsBeforeExpiry,
+    /// Injected bug: the sweep deletes an object the first time that it is garbage.
+    SweepAtOnce,
+    /// Injected bug: the sweep deletes objects of a partition that the new backup missed.
+    SweepMissedPartitions,
+    /// Injected bug: the sweep deletes objects that only a hold names.
+    SweepIgnoresHolds,
+    /// Injected bug: a restore checks that the objects exist before it writes its hold.
+    CheckBeforeHold,
+    /// Injected bug: a restore creates topics before it commits that it has begun.
+    TopicsBeforeRestoreBegan,
+    /// Injected bug: a restored partition keeps the transactions that were open at its cut.
+    RestoreWithoutAborts,
 }
 
 impl Bug {
+    /// The bugs that break a rule of the archive. The simulator's runs with an archive must find them.
+    pub const OF_ARCHIVE: [Self; 26] = [
+        Self::ProposeInLaterTerm,
+        Self::OffloadBeforeCheckpoint,
+        Self::ForgetArchivedAborts,
+        Self::CompactAboveCatalog,
+        Self::OffloadPartOfCleaned,
+        Self::CompactAfterOffload,
+        Self::UploadIncompatible,
+        Self::ReplaceNewestFirst,
+        Self::BackupWithoutBegan,
+        Self::BackupWithoutPause,
+        Self::PauseBeforeMarkers,
+        Self::PauseUnconfirmed,
+        Self::CutBeforeOffsets,
+        Self::CutBeforeNames,
+        Self::CutWithoutQuorum,
+        Self::CompactDuringBackup,
+        Self::KeepCutOfOldTerm,
+        Self::ManifestFirst,
+        Self::ListAfterBackup,
+        Self::HoldsBeforeExpiry,
+        Self::SweepAtOnce,
+        Self::SweepMissedPartitions,
+        Self::SweepIgnoresHolds,
+        Self::CheckBeforeHold,
+        Self::TopicsBeforeRestoreBegan,
+        Self::RestoreWithoutAborts,
+    ];
+
     /// The bugs that break a rule of the journal. Its model test must find them.
     pub const OF_JOURNAL: [Self; 12] = [
         Self::CutKeepsKey,
@@ -196,19 +278,21 @@ impl Bug {
 
 #[cfg(feature = "injected_bugs")]
 thread_local! {
-    static INJECTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+    /// One bit per bug.
+    static INJECTED: std::cell::Cell<u128> = const { std::cell::Cell::new(0) };
 }
 
-/// Injects a bug into all code that this thread runs from now on. `None` removes the bug.
+/// Injects these bugs, and no others, into all code that this thread runs from now on. Several are needed where a
+/// second rule covers for a broken one.
 #[cfg(feature = "injected_bugs")]
-pub fn inject(bug: Option<Bug>) {
-    INJECTED.set(bug);
+pub fn inject(bugs: impl IntoIterator<Item = Bug>) {
+    INJECTED.set(bugs.into_iter().fold(0, |bits, bug| bits | 1 << bug as u32));
 }
 
 /// Returns whether this bug is injected.
 #[cfg(feature = "injected_bugs")]
 pub fn is_injected(bug: Bug) -> bool {
-    INJECTED.get() == Some(bug)
+    INJECTED.get() & (1 << bug as u32) != 0
 }
 
 /// Returns whether this bug is injected. Always false, as this build has no injected bugs.
