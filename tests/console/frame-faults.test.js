@@ -9,6 +9,12 @@ import { tour } from './support/tour.js';
 
 const healthy = (cluster) => until(async () => (await cluster.api('GET', 'cluster/health')).healthy, 'a healthy cluster');
 
+/** Brokers 1 and 2 each add a warning if the disk that the tests run on is nearly full. */
+async function fullDisks(cluster) {
+  const { brokers } = await cluster.api('GET', 'cluster/health');
+  return brokers.filter(({ id, disk_free_bytes: free, disk_total_bytes: total }) => id !== 3 && total > 0 && free <= total / 10).length;
+}
+
 test('with a broker killed the pages name it, and its own console leads through the login to the same view', async ({ cluster, open }) => {
   const more = await fillWithHostileNames(cluster);
   const view = '#/topics?match=www';
@@ -20,7 +26,10 @@ test('with a broker killed the pages name it, and its own console leads through 
     await own.getByText(/does not answer.*These data were loaded .* ago/).waitFor();
     assert(await row.isVisible());
     await other.locator('.causes').getByText(/broker 3/i).first().waitFor();
-    await other.locator('nav').getByRole('link', { name: /^Brokers (Warning|Problem) ?1$/ }).waitFor();
+    await until(async () => {
+      const name = new RegExp(`^Brokers (Warning|Problem) ?${1 + await fullDisks(cluster)}$`);
+      return other.locator('nav').getByRole('link', { name }).isVisible();
+    }, 'the count of problems beside Brokers');
     await tour(other, LONG ? more : [], () => LONG && audit(other));
     await visit(other, view);
     await other.getByRole('link', { name: LONG_TOPIC }).waitFor();
