@@ -100,6 +100,9 @@ struct Known {
     /// Latest log start offset that a control entry has set, and the offset after the last deleted record. `None` if
     /// the log start never moved, or if the control entry does not say where the deleted records ended.
     logged_start: Option<LoggedStart>,
+    /// Offset at which the log continues a backup; 0 if it was never restored. No coordinator will end a transaction
+    /// that begins below it.
+    restored_to: Offset,
 }
 
 impl Known {

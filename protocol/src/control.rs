@@ -98,6 +98,8 @@ pub enum ControlType {
     LogStart = 102,
     /// Deletion of the state of idle producers. The broker encodes the payload.
     ProducerExpiry = 103,
+    /// Change of the list of the partition's objects in the archive. The storage module encodes the payload.
+    Archived = 104,
 }
 
 impl ControlType {
@@ -114,6 +116,7 @@ impl ControlType {
             101 => Self::Membership,
             102 => Self::LogStart,
             103 => Self::ProducerExpiry,
+            104 => Self::Archived,
             _ => return None,
         })
     }

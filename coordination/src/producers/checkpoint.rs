@@ -41,6 +41,7 @@ pub(super) fn encode(known: &Known) -> Bytes {
         forgotten: forgotten.collect(),
         log_start,
         aborts_forgotten_to: known.transactions.aborts_forgotten_to.get(),
+        restored_to: known.restored_to.get(),
     };
     checkpoint.encode_to_vec().into()
 }
@@ -77,9 +78,9 @@ fn state(id: ProducerId, producer: &Producer) -> ProducerState {
 /// # Errors
 /// `CORRUPT_LOG` if the bytes are not a valid checkpoint.
 pub(super) fn decode(bytes: &[u8]) -> Result<Known, Error> {
-    let ProducersCheckpoint { producers, aborted, forgotten, log_start, aborts_forgotten_to } =
+    let ProducersCheckpoint { producers, aborted, forgotten, log_start, aborts_forgotten_to, restored_to } =
         ProducersCheckpoint::decode(bytes).map_err(|error| malformed(&format!("is malformed: {error}")))?;
-    let mut known = Known::default();
+    let mut known = Known { restored_to: Offset::new(restored_to), ..Known::default() };
     for state in producers {
         let id = ProducerId::new(state.producer_id);
         known.insert(id, producer(state)?);
