@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use crate::address::ServerAddress;
+use crate::archive::TopicOrigin;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
 use crate::offsets::{known_partition, list_offsets};
@@ -102,6 +103,8 @@ pub struct TopicDescription {
     pub configs: Vec<ConfigValue>,
     /// The topic's partitions, in order of their numbers.
     pub partitions: Vec<PartitionDescription>,
+    /// If the topic was restored from a backup: the topics that it continues, the latest first.
+    pub origins: Vec<TopicOrigin>,
 }
 
 /// The effective value of a configuration key.
@@ -161,6 +164,13 @@ pub struct PartitionDescription {
     pub log_bytes: u64,
     /// Number of records that the partition stores, including those of aborted transactions, without control records.
     pub records: u64,
+    /// First offset on the leader's disk; earlier records are read from the archive. `None` if the topic is not archived.
+    pub local_start: Option<i64>,
+    /// The offset after the last record in the partition's objects; `None` if it has none. Later records are in the
+    /// archive only as parts of backups.
+    pub archived_end: Option<i64>,
+    /// Size of the partition's objects in the archive, in bytes.
+    pub archived_bytes: u64,
     /// The reason why the partition cannot serve requests now; `None` if it can.
     pub error: Option<String>,
 }
@@ -202,8 +212,10 @@ pub struct PartitionRecovery {
     pub partition: i32,
     /// Time of the recovery, in milliseconds since 1970.
     pub at: i64,
-    /// Id of the broker whose replica the partition was recovered from.
+    /// Id of the broker whose replica the partition was recovered from, or that has begun again from a backup.
     pub survivor: i32,
+    /// Number of the backup from which the partition continues; `None` if a replica was kept.
+    pub backup: Option<u64>,
     /// Ids of the brokers whose replicas were abandoned in the forced recovery.
     pub given_up: Vec<i32>,
     /// Text that says who requested the forced recovery, and what reason they gave.
@@ -679,12 +691,16 @@ fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> 
         end_offset: partition.end_offset,
         log_bytes: partition.log_bytes,
         records: partition.records,
+        local_start: partition.local_start,
+        archived_end: partition.archived_end,
+        archived_bytes: partition.archived_bytes,
         error: partition.error.map(|detail| flowstone_protocol::Error::from_detail(&detail).message),
     });
     Ok(TopicDescription {
         topic_id: uuid(&topic.topic_id),
         configs: topic.configs.into_iter().map(ConfigValue::from_pb).collect(),
         partitions: partitions.collect(),
+        origins: topic.origins.into_iter().map(TopicOrigin::from_pb).collect(),
         name: topic.name,
         replication_factor: topic.replication_factor,
         internal: topic.internal,

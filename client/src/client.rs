@@ -7,6 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::address::ServerAddress;
 use crate::admin::Admin;
+use crate::archive::Archive;
 use crate::cluster::Cluster;
 use crate::connection::{Access, ConnectionSettings, Relay};
 use crate::consumer::ConsumerBuilder;
@@ -108,6 +109,11 @@ impl Client {
     /// Returns the API for users, roles, ACLs and quotas.
     pub fn security(&self) -> Security {
         Security::new(self.cluster.clone())
+    }
+
+    /// Returns the API for backups and restores.
+    pub fn archive(&self) -> Archive {
+        Archive::new(self.cluster.clone())
     }
 
     /// Returns a builder for a producer.

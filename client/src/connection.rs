@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::pb::admin_client::AdminClient;
+use flowstone_protocol::pb::archive_client::ArchiveClient;
 use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
 use flowstone_protocol::pb::groups_client::GroupsClient;
@@ -238,6 +239,10 @@ impl CoordinatorConnection {
 
     pub(crate) fn admin(&self) -> AdminClient<BrokerChannel> {
         AdminClient::new(self.channel.clone()).max_decoding_message_size(self.message_bytes_max)
+    }
+
+    pub(crate) fn archive(self) -> ArchiveClient<BrokerChannel> {
+        ArchiveClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
     }
 
     pub(crate) fn groups(self) -> GroupsClient<BrokerChannel> {

@@ -83,6 +83,7 @@
 mod address;
 pub mod admin;
 mod any_response;
+pub mod archive;
 mod client;
 mod cluster;
 mod code;
@@ -118,6 +119,7 @@ pub use admin::{
     PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove, RebalancePlan, RecoveredPartition, ResetTo,
     TopicDescription, TopicLag, TopicSummary, TransactionDescription, TransactionState, TransactionSummary,
 };
+pub use archive::Archive;
 pub use client::{Client, ClientBuilder};
 pub use code::UnknownErrorCode;
 pub use compression::{Compression, UnknownCompression};

@@ -131,6 +131,9 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         ClusterHealthRequest, DrainBrokerRequest,
         DecommissionBrokerRequest, ReplaceBrokerRequest, MovePartitionRequest, CancelMoveRequest, ListMovesRequest,
         TransferLeaderRequest, RebalanceRequest, RecoverPartitionRequest, ListPartitionsRequest, ReadHistoryRequest,
+        // Archive
+        EnableArchiveRequest, DescribeArchiveRequest, CreateBackupRequest, ListBackupsRequest, VerifyBackupRequest,
+        ReleaseHoldRequest, AdoptClusterRequest, RestoreTopicRequest, RestoreClusterRequest,
         // Coordinators
         FindCoordinatorsRequest,
         // Groups

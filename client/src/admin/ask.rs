@@ -87,6 +87,7 @@ impl ClusterDescription {
             partition: recovery.partition,
             at: recovery.at,
             survivor: recovery.survivor_id,
+            backup: (recovery.backup > 0).then_some(recovery.backup),
             given_up: recovery.given_up,
             reason: recovery.reason,
         };

@@ -5,7 +5,11 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::{Admin, PartitionDescription, PartitionRecovery};
+use crate::archive::{ArchiveStatus, Backup};
 use crate::error::{Error, ErrorCode, Result};
+
+/// Stands in a request for the surviving broker if there is none.
+const NO_SURVIVOR: i32 = -1;
 
 /// Health of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -28,6 +32,8 @@ pub struct ClusterHealth {
     pub leaderless: i32,
     /// Partitions with a problem, sorted by topic and partition; at most 1000.
     pub partitions: Vec<PartitionHealth>,
+    /// State of the backups; `None` if the archive is not enabled. Its problems do not make the cluster unhealthy.
+    pub archive: Option<ArchiveStatus>,
 }
 
 impl ClusterHealth {
@@ -183,6 +189,8 @@ pub struct RecoveredPartition {
     pub last_epoch: Option<i32>,
     /// Human-readable summary of which data the recovery keeps and which may be lost.
     pub detail: String,
+    /// The backup from which the partition continues, if it does. The other fields then describe the backup's records.
+    pub backup: Option<Backup>,
 }
 
 impl Admin {
@@ -213,6 +221,7 @@ impl Admin {
                 under_replicated: health.under_replicated,
                 leaderless: health.leaderless,
                 partitions: health.partitions.into_iter().map(PartitionHealth::from_pb).collect(),
+                archive: health.archive.map(ArchiveStatus::from_pb),
             })
         })
     }
@@ -494,7 +503,8 @@ impl Admin {
     }
 
     /// Restores a partition that has permanently lost its majority, using the replica on broker `from`. **Acknowledged
-    /// records may be lost**: any record missing from that replica is gone.
+    /// records may be lost**: any record missing from that replica is gone. If the partition's newest backup is ahead of
+    /// that replica, the backup is used instead.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or the broker `from`
@@ -515,7 +525,8 @@ impl Admin {
             Err(error) if retried && !error.is_retriable() => {
                 let Some(before) = before else { return Err(error) };
                 let is_it = |known: &PartitionRecovery| {
-                    (known.topic.as_str(), known.partition, known.survivor) == (topic, partition, from)
+                    (known.topic.as_str(), known.partition) == (topic, partition)
+                        && (known.survivor == from || known.backup.is_some())
                 };
                 let now = self.describe_cluster().await?.recoveries;
                 let is_done = now.iter().any(|known| is_it(known) && !before.contains(known));
@@ -531,6 +542,23 @@ impl Admin {
     /// As [`recover_partition`](Self::recover_partition).
     pub async fn plan_recovery(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
         self.recover(topic, partition, from, true, &mut false).await
+    }
+
+    /// Restores a partition that has permanently lost all its replicas, using its newest backup. **Records after that
+    /// backup are lost.**
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or no backup has it.
+    pub async fn recover_partition_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
+        self.recover_partition(topic, partition, NO_SURVIVOR).await
+    }
+
+    /// Returns the state that [`recover_partition_from_backup`](Self::recover_partition_from_backup) would restore.
+    ///
+    /// # Errors
+    /// As [`recover_partition_from_backup`](Self::recover_partition_from_backup).
+    pub async fn plan_recovery_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
+        self.plan_recovery(topic, partition, NO_SURVIVOR).await
     }
 
     #[inline(never)]
@@ -558,6 +586,7 @@ impl Admin {
                 end_offset: (answer.end_offset >= 0).then_some(answer.end_offset),
                 last_epoch: (answer.last_epoch >= 0).then_some(answer.last_epoch),
                 detail: answer.detail,
+                backup: answer.backup.map(Backup::from_pb),
             })
         })
     }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use flowstone_client::archive::{ReleaseHold, RestoreCluster, RestoreTopic, VerifyBackup};
 use flowstone_client::security::{AccessTest, Acl, Operation, PrincipalChange, QuotaKind, Resource};
 use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
@@ -156,7 +157,26 @@ fn cluster(admin: Admin) {
         admin.plan_rebalance(true).await?;
         admin.rebalance(true).await?;
         admin.plan_recovery(&name, 0, 1).await?;
+        admin.plan_recovery_from_backup(&name, 0).await?;
+        admin.recover_partition_from_backup(&name, 0).await?;
         admin.recover_partition(&name, 0, 1).await
+    });
+}
+
+#[expect(dead_code, reason = "compiled, never run")]
+fn archive(archive: flowstone_client::Archive, name: String) {
+    spawnable(async move {
+        archive.status().await?;
+        archive.plan_enable().await?;
+        archive.enable().await?;
+        archive.create_backup().await?;
+        archive.list_backups(Some(&name)).await?;
+        archive.verify_backup(VerifyBackup::new()).await?;
+        archive.release_hold(ReleaseHold::new(&name)).await?;
+        archive.plan_adopt(&name).await?;
+        archive.adopt(&name).await?;
+        archive.restore_topic(RestoreTopic::new(&name)).await?;
+        archive.restore_cluster(RestoreCluster::new(&name)).await
     });
 }
 

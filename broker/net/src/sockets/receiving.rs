@@ -461,6 +461,7 @@ mod tests {
             include_str!("../../../../protocol/proto/flowstone/v1/log.proto"),
             include_str!("../../../../protocol/proto/flowstone/v1/groups.proto"),
             include_str!("../../../../protocol/proto/flowstone/v1/admin.proto"),
+            include_str!("../../../../protocol/proto/flowstone/v1/archive.proto"),
             include_str!("../../../../protocol/proto/flowstone/v1/coordinator.proto"),
             include_str!("../../../../protocol/proto/flowstone/v1/transactions.proto"),
             include_str!("../../../../protocol/proto/flowstone/v1/security.proto"),

@@ -64,6 +64,7 @@ fn show_recovery(table: &MetadataTable, recovery: &Recovery) -> pb::PartitionRec
         survivor_id: survivor.get(),
         given_up: given_up.map(BrokerId::get).collect(),
         reason: recovery.reason.clone(),
+        backup: recovery.backup,
     }
 }
 

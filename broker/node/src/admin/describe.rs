@@ -10,7 +10,8 @@ use flowstone_coordination::metadata::commands::unknown_topic;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::peer::ReplicaReport;
 use flowstone_protocol::{
-    BrokerId, Error, ErrorCode, LeaderEpoch, ReplicaId, Term, TopicId, TopicName, TopicNameError, TopicPartition, pb,
+    BrokerId, Error, ErrorCode, LeaderEpoch, Offset, ReplicaId, Term, TopicId, TopicName, TopicNameError,
+    TopicPartition, pb,
 };
 use futures::future::BoxFuture;
 
@@ -81,7 +82,14 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
         }
     });
     let described = without_configs(node, topic, &reports.leaders(), &reports.rows());
-    pb::TopicDescription { configs: configs.collect(), ..described }
+    let origins = topic.origins.iter().map(|origin| pb::TopicOrigin {
+        topic_id: origin.topic.to_bytes().to_vec().into(),
+        end_offsets: origin.ends.iter().map(|end| end.get()).collect(),
+        archived: origin.is_archived,
+        cluster_id: origin.backup.cluster.to_string(),
+        backup: origin.backup.number,
+    });
+    pb::TopicDescription { configs: configs.collect(), origins: origins.collect(), ..described }
 }
 
 fn without_configs(
@@ -99,6 +107,9 @@ fn without_configs(
             description.end_offset = report.end_offset;
             description.log_bytes = report.log_bytes;
             description.records = report.records;
+            description.local_start = report.local_start;
+            description.archived_end = report.archived_end;
+            description.archived_bytes = report.archived_bytes;
             description.error = report.error.clone().or_else(|| {
                 (!confirmed(report)).then(|| {
                     stale(format!(
@@ -119,6 +130,7 @@ fn without_configs(
         internal: topic.internal,
         configs: Vec::new(),
         partitions: partitions.collect(),
+        origins: Vec::new(),
     }
 }
 
@@ -134,6 +146,9 @@ fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb
             description.end_offset = status.end_offset.get();
             description.log_bytes = status.size_bytes;
             description.records = status.records;
+            description.local_start = status.archive.map(|archive| archive.local_start.get());
+            description.archived_end = status.archived_end().map(Offset::get);
+            description.archived_bytes = status.archive.map_or(0, |archive| archive.stored_bytes);
             if status.is_ready() && entry.replicas().len() == 1 {
                 description.in_sync = vec![node.id.get()];
             }
@@ -169,6 +184,9 @@ fn empty(tp: TopicPartition, entry: &PartitionEntry, led: Led) -> pb::PartitionD
         error: None,
         in_sync: Vec::new(),
         leaving: brokers(entry.leaving()),
+        local_start: None,
+        archived_end: None,
+        archived_bytes: 0,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reports the health of the cluster, as seen by the controller: brokers, unhealthy partitions, and causes.
 
 use std::collections::HashMap;
+use std::sync::Weak;
 use std::time::Instant;
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
@@ -44,7 +45,8 @@ impl Runs<calls::ClusterHealth> for Node {
             // needs.
             let table = self.table.with(MetadataTable::clone);
             let alive = table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
-            let reports = Reports::of(self, alive, &[]).await;
+            let archive = async { self.archive_watch.get().and_then(Weak::upgrade)?.status().await };
+            let (reports, archive) = tokio::join!(Reports::of(self, alive, &[]), archive);
             let leaders = reports.leaders();
             let mut leads: HashMap<BrokerId, i32> = HashMap::new();
             for (leader, _) in leaders.values() {
@@ -58,6 +60,7 @@ impl Runs<calls::ClusterHealth> for Node {
                 leaderless: 0,
                 controller_id: self.id.get(),
                 causes: Vec::new(),
+                archive,
             };
             let mut causes = Causes::default();
             let rows = reports.rows();

@@ -7,6 +7,7 @@
 //!
 //! Most functions take and return protobuf messages, because brokers forward these to each other.
 
+pub mod archive_health;
 pub mod brokers;
 mod causes;
 pub mod config;

@@ -1022,7 +1022,7 @@ impl Admin for Service {
                 let recovery = pb::PartitionRecovery { topic, partition, at, survivor_id: from, ..Default::default() };
                 state.recoveries.push(recovery);
             }
-            Ok(pb::RecoverPartitionResponse { end_offset, last_epoch, detail: "kept".into() })
+            Ok(pb::RecoverPartitionResponse { end_offset, last_epoch, detail: "kept".into(), backup: None })
         };
         if validate_only { self.tell(recover) } else { self.administer(recover) }
     }

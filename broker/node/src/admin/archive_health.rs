@@ -1,0 +1,177 @@
+//! Finds the problems of the archive that an operator must look at.
+//!
+//! They do not make the cluster unhealthy. Rolling restarts wait for health, and a restart may be what mends the archive.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use flowstone_protocol::pb;
+use futures::future::BoxFuture;
+
+/// The recovery point is overdue after this many intervals.
+const OVERDUE_INTERVALS: i64 = 3;
+/// The recovery point is never overdue before this age, because a backup can take longer than a short interval.
+const OVERDUE_MIN_MS: i64 = 60_000;
+const NO_BROKER: i32 = -1;
+
+/// Supplies the archive's part of the cluster's health. The crate that runs the archive implements it.
+pub trait ArchiveWatch: Debug + Send + Sync {
+    /// Returns the archive's state with its [`problems`], or `None` if it is not enabled. Runs on the controller. It
+    /// asks the brokers, and never the archive.
+    fn status(&self) -> BoxFuture<'_, Option<pb::ArchiveStatus>>;
+}
+
+/// Returns the problems that follow from the other fields of `status`, the most serious first. Their texts have no ages,
+/// so that they stay the same while a problem lasts.
+pub fn problems(status: &pb::ArchiveStatus) -> Vec<pb::ArchiveProblem> {
+    if !status.enabled {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    if status.objects_missing > 0 {
+        found.push(problem(
+            format!("the archive lacks {} object(s) that partitions or backups need", status.objects_missing),
+            "stop whatever deletes them, such as a lifecycle rule of the bucket; `flowstone backup verify` names them",
+        ));
+    }
+    found.extend(failing_brokers(&status.brokers));
+    found.extend(late_backup(status));
+    let full = partitions(status, |broker| &broker.full_catalogs);
+    if !full.is_empty() {
+        found.push(problem(
+            format!("partitions have too many objects, and upload no more: {full}"),
+            "lower `retention.ms` or `retention.bytes`, and raise `segment.bytes` and `segment.ms` if they are small",
+        ));
+    }
+    if !status.sweep_error.is_empty() {
+        found.push(problem("the sweep does not free the archive's space".to_owned(), &status.sweep_error));
+    }
+    let aborting = partitions(status, |broker| &broker.many_aborts);
+    if !aborting.is_empty() {
+        found.push(problem(
+            format!("partitions remember more than half of the aborted transactions that they can: {aborting}"),
+            "lower `retention.ms`, or find out why the producers abort; at the limit, new transactions are refused",
+        ));
+    }
+    found
+}
+
+fn problem(what: String, remedy: &str) -> pb::ArchiveProblem {
+    pb::ArchiveProblem { what, remedy: remedy.to_owned(), broker_id: NO_BROKER }
+}
+
+/// Returns one problem for each error that brokers have with the archive.
+fn failing_brokers(brokers: &[pb::BrokerArchive]) -> impl Iterator<Item = pb::ArchiveProblem> {
+    let mut by_error: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for broker in brokers.iter().filter(|broker| !broker.error.is_empty()) {
+        by_error.entry(&broker.error).or_default().push(broker.broker_id);
+    }
+    by_error.into_iter().map(|(error, ids)| {
+        let (who, broker_id) = match ids[..] {
+            [id] => (format!("broker {id}"), id),
+            _ => (format!("brokers {}", ids.iter().map(i32::to_string).collect::<Vec<_>>().join(", ")), NO_BROKER),
+        };
+        let remedy = "check the store, and the section `[archive]` of the configuration; until then, new records are \
+                      not backed up, and stay on the disks";
+        pb::ArchiveProblem { broker_id, ..problem(format!("{who} cannot use the archive ({error})"), remedy) }
+    })
+}
+
+/// Returns a problem if the latest backup has failed, or if the recovery point is overdue.
+fn late_backup(status: &pb::ArchiveStatus) -> Option<pb::ArchiveProblem> {
+    let partial = status.newest.as_ref().filter(|newest| !newest.partial_reason.is_empty());
+    let why = match (status.backup_error.as_str(), partial) {
+        ("", None) => None,
+        ("", Some(newest)) => Some(format!("the latest is partial: {}", newest.partial_reason)),
+        (error, _) => Some(format!("the latest has failed: {error}")),
+    };
+    let age_max = status.interval_ms.saturating_mul(OVERDUE_INTERVALS).max(OVERDUE_MIN_MS);
+    let what = match &status.newest_complete {
+        _ if status.restore.is_some() => return None,
+        Some(backup) if status.now_ms.saturating_sub(backup.at_ms) > age_max => {
+            format!("no backup has been complete since backup {}", backup.number)
+        }
+        // Every restart of a broker may leave one backup partial.
+        Some(_) if !status.backup_error.is_empty() => "backups fail".to_owned(),
+        None if why.is_some() => "no backup is complete yet".to_owned(),
+        _ => return None,
+    };
+    Some(problem(
+        why.map_or_else(|| what.clone(), |why| format!("{what} ({why})")),
+        "a complete backup needs the archive and a leader for every partition; `flowstone backup create` tries now",
+    ))
+}
+
+/// Joins the names of partitions that the brokers list in `field`.
+fn partitions(status: &pb::ArchiveStatus, field: fn(&pb::BrokerArchive) -> &Vec<String>) -> String {
+    status.brokers.iter().flat_map(field).map(String::as_str).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: i64 = 60_000;
+
+    fn backup(number: u64, minute: i64, partial_reason: &str) -> Option<pb::Backup> {
+        let partial_reason = partial_reason.to_owned();
+        Some(pb::Backup { number, at_ms: minute * MINUTE, partial_reason, ..Default::default() })
+    }
+
+    /// Returns the problems of three brokers at minute 100, whose backup 7 is from minute 90, after `change`.
+    fn found(change: impl FnOnce(&mut pb::ArchiveStatus)) -> Vec<(String, i32)> {
+        let mut status = pb::ArchiveStatus {
+            enabled: true,
+            now_ms: 100 * MINUTE,
+            interval_ms: 5 * MINUTE,
+            newest: backup(7, 90, ""),
+            newest_complete: backup(7, 90, ""),
+            brokers: (1..=3).map(|broker_id| pb::BrokerArchive { broker_id, ..Default::default() }).collect(),
+            ..Default::default()
+        };
+        change(&mut status);
+        problems(&status).into_iter().map(|problem| (problem.what, problem.broker_id)).collect()
+    }
+
+    #[test]
+    fn backups_are_a_problem_if_they_fail_or_are_overdue() {
+        let rows: [(fn(&mut pb::ArchiveStatus), Option<&str>); 9] = [
+            (|_| {}, None),
+            (|it| it.newest = backup(8, 95, "no leader"), None),
+            (|it| (it.newest, it.newest_complete) = (None, None), None),
+            (|it| (it.interval_ms, it.now_ms) = (1_000, 91 * MINUTE), None),
+            (|it| it.now_ms = 105 * MINUTE + 1, Some("no backup has been complete since backup 7")),
+            (|it| (it.now_ms, it.restore) = (200 * MINUTE, Some(pb::Progress::default())), None),
+            (|it| it.backup_error = "full".into(), Some("backups fail (the latest has failed: full)")),
+            (
+                |it| (it.newest, it.newest_complete) = (backup(1, 99, "no leader"), None),
+                Some("no backup is complete yet (the latest is partial: no leader)"),
+            ),
+            (|it| (it.enabled, it.now_ms) = (false, 200 * MINUTE), None),
+        ];
+        for (row, (change, expected)) in rows.into_iter().enumerate() {
+            assert_eq!(found(change), Vec::from_iter(expected.map(|what| (what.to_owned(), NO_BROKER))), "row {row}");
+        }
+    }
+
+    #[test]
+    fn brokers_with_one_error_share_a_problem_and_lost_objects_come_first() {
+        let found = found(|status| {
+            for (broker, error) in status.brokers.iter_mut().zip(["timed out", "no id", "timed out"]) {
+                broker.error = error.to_owned();
+            }
+            status.brokers[0].many_aborts = vec!["a/0".to_owned()];
+            status.brokers[2].full_catalogs = vec!["b/1".to_owned(), "b/2".to_owned()];
+            (status.objects_missing, status.sweep_error) = (2, "unknown backup".to_owned());
+        });
+        let expected = [
+            ("the archive lacks 2 object(s) that partitions or backups need", -1),
+            ("broker 2 cannot use the archive (no id)", 2),
+            ("brokers 1, 3 cannot use the archive (timed out)", -1),
+            ("partitions have too many objects, and upload no more: b/1, b/2", -1),
+            ("the sweep does not free the archive's space", -1),
+            ("partitions remember more than half of the aborted transactions that they can: a/0", -1),
+        ];
+        assert_eq!(found, expected.map(|(what, broker)| (what.to_owned(), broker)));
+    }
+}

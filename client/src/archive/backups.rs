@@ -1,0 +1,226 @@
+//! Takes, lists and verifies backups.
+
+use flowstone_protocol::pb;
+use futures::future::BoxFuture;
+use serde::Serialize;
+
+use super::{Archive, Hold, converted, if_not_empty, present, request_id};
+use crate::error::Result;
+
+/// A state of the whole cluster, from which it can be restored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Backup {
+    /// Number of the backup among those of its cluster, from 1.
+    pub number: u64,
+    /// The recovery point, in milliseconds since 1970. A complete backup has all records of archived topics that were
+    /// committed before it.
+    pub at: i64,
+    /// Why the backup is partial; `None` if it is complete. In a partial backup, transactions may be torn.
+    pub partial: Option<String>,
+    /// Number of topics.
+    pub topics: u32,
+    /// Number of partitions.
+    pub partitions: u32,
+    /// Partitions that missed this backup. A restore takes them from the newest earlier backup that has them.
+    pub partitions_missing: u32,
+    /// Size of the objects that the backup refers to. Backups share most of their objects.
+    pub bytes: u64,
+}
+
+/// Result of [`Archive::list_backups`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct BackupList {
+    /// Id of the cluster that `backups` and `holds` belong to.
+    pub cluster_id: String,
+    /// The cluster's backups, newest first.
+    pub backups: Vec<Backup>,
+    /// Holds on the cluster's backups.
+    pub holds: Vec<Hold>,
+    /// All clusters in the archive, sorted by id.
+    pub clusters: Vec<ArchivedCluster>,
+    /// Backups and holds that cannot be read, each with the reason.
+    pub unreadable: Vec<String>,
+}
+
+/// A cluster that has written to the archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ArchivedCluster {
+    /// Id of the cluster.
+    pub cluster_id: String,
+    /// Number of its backups.
+    pub backups: u32,
+    /// Its newest backup that can be read.
+    pub newest: Option<Backup>,
+}
+
+/// Request to verify a backup; by default the newest one of this cluster.
+#[derive(Clone, Debug, Default)]
+pub struct VerifyBackup {
+    request: pb::VerifyBackupRequest,
+}
+
+/// Result of [`Archive::verify_backup`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Verification {
+    /// Id of the cluster that made the backup.
+    pub cluster_id: String,
+    /// The backup that was checked.
+    pub backup: Backup,
+    /// Number of the objects that were checked.
+    pub objects: u64,
+    /// Size of the objects that were checked.
+    pub bytes: u64,
+    /// Number of objects that are missing or damaged. The backup is intact if it is 0.
+    pub faults_total: u64,
+    /// The first 100 objects that are missing or damaged.
+    pub faults: Vec<ObjectFault>,
+}
+
+/// An object that is missing or damaged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ObjectFault {
+    /// Path of the object in the archive.
+    pub object: String,
+    /// Human-readable description of the fault.
+    pub what: String,
+    /// Topic of the object's records; `None` for a file of the backup itself, whose other fields are 0.
+    pub topic: Option<String>,
+    /// Partition of the object's records.
+    pub partition: i32,
+    /// Offset of the object's first record.
+    pub first_offset: i64,
+    /// Offset after the object's last record.
+    pub end_offset: i64,
+}
+
+impl VerifyBackup {
+    /// Creates a request to compare the names and sizes of the newest backup's objects with the archive.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Chooses a backup of another cluster.
+    #[must_use]
+    pub fn cluster(mut self, cluster_id: impl Into<String>) -> Self {
+        self.request.cluster_id = cluster_id.into();
+        self
+    }
+
+    /// Chooses the backup with this number.
+    #[must_use]
+    pub fn backup(mut self, number: u64) -> Self {
+        self.request.backup = number;
+        self
+    }
+
+    /// Sets whether to also read every object and compare its checksums.
+    #[must_use]
+    pub fn read(mut self, read: bool) -> Self {
+        self.request.read = read;
+        self
+    }
+}
+
+impl Archive {
+    /// Takes a backup that has all records committed before this call, unless it is [partial](Backup::partial).
+    ///
+    /// # Errors
+    /// `INVALID_CONFIG` if the archive is not enabled.
+    pub async fn create_backup(&self) -> Result<Backup> {
+        self.create_backup_boxed().await
+    }
+
+    #[inline(never)]
+    fn create_backup_boxed(&self) -> BoxFuture<'_, Result<Backup>> {
+        Box::pin(async move {
+            let answer = self.call_until_done(
+                pb::CreateBackupRequest { request_id: request_id() },
+                |mut archive, request| async move { archive.create_backup(request).await },
+                |answer: &mut pb::CreateBackupResponse| answer.progress.take(),
+            );
+            present(answer.await?.backup, "the backup").map(Backup::from_pb)
+        })
+    }
+
+    /// Lists the backups and holds of the cluster `cluster_id`, or of this cluster. Also lists all clusters in the
+    /// archive, even if this one has not enabled it.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` if the archive has no such cluster.
+    pub async fn list_backups(&self, cluster_id: Option<&str>) -> Result<BackupList> {
+        self.list_backups_boxed(cluster_id.unwrap_or_default().to_owned()).await
+    }
+
+    #[inline(never)]
+    fn list_backups_boxed(&self, cluster_id: String) -> BoxFuture<'_, Result<BackupList>> {
+        Box::pin(async move {
+            let answer = self.call_until_done(
+                pb::ListBackupsRequest { cluster_id, request_id: request_id() },
+                |mut archive, request| async move { archive.list_backups(request).await },
+                |answer: &mut pb::ListBackupsResponse| answer.progress.take(),
+            );
+            let answer = answer.await?;
+            Ok(BackupList {
+                cluster_id: answer.cluster_id,
+                backups: converted(answer.backups, Backup::from_pb),
+                holds: converted(answer.holds, Hold::from_pb),
+                clusters: converted(answer.clusters, ArchivedCluster::from_pb),
+                unreadable: answer.unreadable,
+            })
+        })
+    }
+
+    /// Checks that the archive has all that a backup needs. Missing and damaged objects are in the result, and are no
+    /// error.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` if the archive has no such cluster or backup.
+    pub async fn verify_backup(&self, which: VerifyBackup) -> Result<Verification> {
+        self.verify_backup_boxed(which.request).await
+    }
+
+    #[inline(never)]
+    fn verify_backup_boxed(&self, request: pb::VerifyBackupRequest) -> BoxFuture<'_, Result<Verification>> {
+        Box::pin(async move {
+            let answer = self.call_until_done(
+                pb::VerifyBackupRequest { request_id: request_id(), ..request },
+                |mut archive, request| async move { archive.verify_backup(request).await },
+                |answer: &mut pb::VerifyBackupResponse| answer.progress.take(),
+            );
+            let answer = answer.await?;
+            Ok(Verification {
+                cluster_id: answer.cluster_id,
+                backup: Backup::from_pb(present(answer.backup, "the backup")?),
+                objects: answer.objects,
+                bytes: answer.bytes,
+                faults_total: answer.faults_total,
+                faults: converted(answer.faults, ObjectFault::from_pb),
+            })
+        })
+    }
+}
+
+impl Backup {
+    pub(crate) fn from_pb(backup: pb::Backup) -> Self {
+        let pb::Backup { number, at_ms, partial_reason, topics, partitions, partitions_missing, bytes } = backup;
+        Self { number, at: at_ms, partial: if_not_empty(partial_reason), topics, partitions, partitions_missing, bytes }
+    }
+}
+
+impl ArchivedCluster {
+    pub(super) fn from_pb(pb::ArchivedCluster { cluster_id, backups, newest }: pb::ArchivedCluster) -> Self {
+        Self { cluster_id, backups, newest: newest.map(Backup::from_pb) }
+    }
+}
+
+impl ObjectFault {
+    fn from_pb(fault: pb::ObjectFault) -> Self {
+        let pb::ObjectFault { object, what, topic, partition, first_offset, end_offset } = fault;
+        Self { object, what, topic: if_not_empty(topic), partition, first_offset, end_offset }
+    }
+}
