@@ -12,6 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
 
+use crate::catalog::Catalog;
 use crate::disk::Disk;
 use crate::disk::small_file::{self, Fields, FrameError};
 use crate::error::{OpenError, ReadError, StorageError};
@@ -28,8 +29,8 @@ const MANIFEST_MAGIC: [u8; 8] = *b"FLOWREPL";
 pub const LOG_FORMAT_VERSION: u32 = 2;
 
 const CHECKPOINT_MAGIC: [u8; 8] = *b"FLOWSTAT";
-/// Newest format version of a checkpoint file.
-pub const CHECKPOINT_FORMAT_VERSION: u32 = 1;
+/// Newest format version of a checkpoint file. Version 2 adds the catalog, and is written only by logs that have one.
+pub const CHECKPOINT_FORMAT_VERSION: u32 = 2;
 /// Suffix of a checkpoint's file name.
 pub(crate) const CHECKPOINT_SUFFIX: &str = ".state";
 
@@ -116,7 +117,7 @@ impl ReplicaIdentity {
                 offset: Offset::ZERO,
                 detail: format!("its manifest is damaged ({detail})"),
                 remedy: format!(
-                    "restore {} from a backup, or remove the directory to discard the replica",
+                    "restore {} from a copy, or remove the directory to discard the replica",
                     path.display()
                 ),
             },
@@ -154,6 +155,8 @@ pub struct Checkpoint {
     /// The position in the log at which each leader epoch begins, oldest first. The list ends with the epoch of the
     /// last Raft entry that the checkpoint covers. It is empty only in the first checkpoint of a Raft group.
     pub epochs: Vec<EpochStart>,
+    /// The partition's objects in the archive. If there are any, the first one contains `log_start`.
+    pub catalog: Catalog,
 }
 
 impl Checkpoint {
@@ -167,7 +170,13 @@ impl Checkpoint {
             membership,
             machine: Bytes::new(),
             epochs: Vec::new(),
+            catalog: Catalog::default(),
         }
+    }
+
+    /// Returns the offset below which a replica with this checkpoint needs no segments.
+    pub fn offloadable_to(&self) -> Offset {
+        self.catalog.end().filter(|_| self.catalog.is_needed()).unwrap_or(self.log_start)
     }
 
     /// Returns the name of the file for a checkpoint with this `applied` index.
@@ -199,11 +208,16 @@ impl Checkpoint {
             body.put_u64_le(start.index.get());
             body.put_i64_le(start.offset.get());
         }
+        if !self.catalog.is_in_use() {
+            return small_file::frame(CHECKPOINT_MAGIC, 1, &body);
+        }
+        self.catalog.put(&mut body);
         small_file::frame(CHECKPOINT_MAGIC, CHECKPOINT_FORMAT_VERSION, &body)
     }
 
     fn parse(file: &Bytes) -> Result<Self, FrameError> {
-        let mut fields = Fields(small_file::unframe(CHECKPOINT_MAGIC, CHECKPOINT_FORMAT_VERSION, file)?);
+        let (version, body) = small_file::unframe_version(CHECKPOINT_MAGIC, CHECKPOINT_FORMAT_VERSION, file)?;
+        let mut fields = Fields(body);
         let applied = RaftIndex::new(fields.u64()?);
         let term = Term::new(fields.u64()?);
         let log_start = Offset::new(fields.i64()?);
@@ -213,7 +227,7 @@ impl Checkpoint {
         let machine = Bytes::copy_from_slice(fields.sized()?);
         let count = fields.u32()? as usize;
         // Check the count against the remaining bytes (20 for each epoch) before memory is reserved.
-        if fields.0.len() != count * 20 {
+        if fields.0.len() < count * 20 {
             return Err(FrameError::Invalid("wrong number of epochs"));
         }
         let mut epochs = Vec::with_capacity(count);
@@ -224,8 +238,9 @@ impl Checkpoint {
                 offset: Offset::new(fields.i64()?),
             });
         }
+        let catalog = if version < 2 { Catalog::default() } else { Catalog::take(&mut fields)? };
         fields.end()?;
-        let checkpoint = Self { applied, term, log_start, end_offset_at_applied, membership, machine, epochs };
+        let checkpoint = Self { applied, term, log_start, end_offset_at_applied, membership, machine, epochs, catalog };
         checkpoint.check()?;
         Ok(checkpoint)
     }
@@ -237,6 +252,11 @@ impl Checkpoint {
         }
         if self.log_start < Offset::ZERO || self.log_start > self.end_offset_at_applied {
             return Err(FrameError::Invalid("log start out of range"));
+        }
+        if self.catalog.objects().first().is_some_and(|first| !first.offsets().contains(&self.log_start))
+            || self.catalog.end() > Some(self.end_offset_at_applied)
+        {
+            return Err(FrameError::Invalid("the catalog does not fit the log's offsets"));
         }
         let ascends = |pair: &[EpochStart]| {
             pair[0].epoch < pair[1].epoch && pair[0].index < pair[1].index && pair[0].offset <= pair[1].offset

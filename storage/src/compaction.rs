@@ -23,26 +23,25 @@
 //! owns the log switches to the new file. Current readers continue with the old files, which are removed after the last
 //! reader. A crash leaves either the old or the new files. See `docs/internals/compaction.md`.
 
+mod archived;
+mod cleaner;
 pub(crate) mod copying;
 mod manifest;
 mod offset_map;
 mod state;
 mod writer;
 
-use std::collections::HashSet;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flowstone_protocol::control::ControlFormat;
-use flowstone_protocol::record::cleaning::{Cleaned, Horizon, clean};
-use flowstone_protocol::record::records;
-use flowstone_protocol::{BatchError, BatchHeader, ControlType, LeaderEpoch, Offset, ProducerId, RaftIndex, Timestamp};
+use flowstone_protocol::{BatchHeader, LeaderEpoch, Offset, RaftIndex, Timestamp};
 
+pub use self::cleaner::{AbortedTransaction, Cleaner, Fate, Settled};
 pub use self::manifest::COMPACTED_FORMAT_VERSION;
 pub use self::manifest::Cleanness;
 pub(crate) use self::manifest::{COMPACTED_NAME, CleanedSegment, Cleaning};
-use self::offset_map::OffsetMap;
 pub use self::state::CompactionConfig;
 pub(crate) use self::state::{Busy, LogCompaction};
 use self::writer::{Writer, Written, remove_files};
@@ -52,62 +51,15 @@ use crate::disk::disk_space::check_disk_space;
 use crate::error::StorageError;
 use crate::log::Log;
 use crate::log::age::age;
-use crate::read::DECOMPRESSED_BYTES_MAX;
 use crate::read::lookup::Which;
 use crate::segment::Sealed;
 use crate::segment::segment_name::SegmentName;
 use crate::segment::slots::{SealedFiles, View, WaitingSlots};
 use crate::segment::walk::{Step, Walker};
-use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Maximum number of offsets in a segment. Offsets relative to the start of a segment must fit in 32 bits. The limit
 /// leaves room for one more batch, which may span up to `i32::MAX` offsets.
 const SEGMENT_OFFSETS_MAX: i64 = 1 << 31;
-
-/// An aborted transaction and its offset range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AbortedTransaction {
-    /// Id of the producer that began the transaction.
-    pub producer: ProducerId,
-    /// Offset of the transaction's first batch.
-    pub first: Offset,
-    /// Offset of the transaction's abort marker.
-    pub marker: Offset,
-}
-
-/// Transactions of a log that have ended, according to its state machine. Compaction removes the records of the aborted
-/// ones.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settled {
-    last_stable: Offset,
-    /// Aborted transactions, sorted by producer and then by first offset.
-    aborted: Vec<AbortedTransaction>,
-    /// Offsets of the abort markers, ascending.
-    markers: Vec<Offset>,
-}
-
-impl Settled {
-    /// Collects the transaction outcomes that compaction needs. `last_stable` is the last stable offset: compaction
-    /// changes nothing at or above it, and every transaction below it has ended. `aborted` lists the aborted
-    /// transactions. Compaction keeps their abort markers, because readers still need these markers.
-    pub fn new(last_stable: Offset, mut aborted: Vec<AbortedTransaction>) -> Self {
-        aborted.sort_unstable();
-        let mut markers: Vec<_> = aborted.iter().map(|transaction| transaction.marker).collect();
-        markers.sort_unstable();
-        Self { last_stable, aborted, markers }
-    }
-
-    /// Returns whether a producer's batch at `offset` is part of an aborted transaction.
-    pub fn is_aborted(&self, producer: ProducerId, offset: Offset) -> bool {
-        let after = self.aborted.partition_point(|at| (at.producer, at.first) <= (producer, offset));
-        let before = after.checked_sub(1).map(|at| self.aborted[at]);
-        before.is_some_and(|at| at.producer == producer && offset < at.marker)
-    }
-
-    fn needs_marker(&self, offset: Offset) -> bool {
-        self.markers.binary_search(&offset).is_ok()
-    }
-}
 
 /// Limits of a compaction pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,31 +124,21 @@ pub(crate) struct Swap {
 pub struct Compaction {
     disk: Arc<dyn Disk>,
     dir: Arc<Path>,
-    config: CompactionConfig,
     segment_bytes: u64,
     segment_batches_max: usize,
     headroom_bytes: u64,
     limits: CompactionLimits,
-    settled: Settled,
+    cleaner: Cleaner,
     inputs: Vec<Input>,
     /// Compaction state of the log: the list of compacted segments, and how far the log is compacted. Includes the
     /// changes that this compaction pass has made so far.
     cleaning: Cleaning,
     control_format: ControlFormat,
-    keys: OffsetMap,
-    /// Offset up to which this compaction pass has collected the newest offset of each record key.
-    noted_to: Offset,
     phase: Phase,
     /// Index of the segment that the compaction pass is reading, in its list of input segments (`inputs`).
     at: usize,
     walker: Option<Walker>,
     output: Option<Output>,
-    /// Producers with an open transaction from which this compaction pass has kept at least one record so far. The pass
-    /// must keep the commit markers of these transactions.
-    with_data: HashSet<ProducerId>,
-    /// Offset below which this or an earlier compaction pass has removed expired tombstones or transaction markers.
-    dropped_to: Offset,
-    horizon: Timestamp,
     swap: Option<Swap>,
     totals: CompactionTotals,
     busy: Arc<Busy>,
@@ -245,31 +187,25 @@ impl Log {
     /// checkpoint, the last stable offset or the commit index.
     pub fn begin_compaction(&mut self, settled: Settled, limits: CompactionLimits) -> Option<Compaction> {
         self.remove_replaced();
-        let (config, inputs) = self.due(settled.last_stable, &limits)?;
+        let (config, inputs) = self.due(settled.last_stable(), &limits)?;
         let cleaning = &self.compaction.cleaning;
         let keys = inputs.iter().filter(|input| input.end_offset > cleaning.clean_to).map(|input| input.records).sum();
         Some(Compaction {
             disk: Arc::clone(&self.disk),
             dir: Arc::clone(&self.dir),
-            config,
             segment_bytes: self.config.segment_bytes.min(crate::log::LogConfig::SEGMENT_BYTES_MAX),
             segment_batches_max: self.config.segment_batches_max as usize,
             headroom_bytes: self.config.headroom_on(&*self.disk),
-            // The memory is allocated when the first step runs.
-            keys: OffsetMap::new(0, 0, limits.seed),
-            noted_to: cleaning.clean_to,
             cleaning: cleaning.clone(),
             control_format: self.control_format(),
-            limits: CompactionLimits { memory_bytes: limits.memory_bytes.min(map_bytes(keys)), ..limits },
-            settled,
+            // Its memory is allocated when the first step runs.
+            cleaner: Cleaner::new(cleaning.cleanness(), settled, config.tombstones_kept, limits.now),
+            limits: CompactionLimits { memory_bytes: limits.memory_bytes.min(Cleaner::bytes_for(keys)), ..limits },
             inputs,
             phase: Phase::Noting,
             at: 0,
             walker: None,
             output: None,
-            with_data: HashSet::new(),
-            dropped_to: self.compaction.cleaning.dropped_to,
-            horizon: Timestamp::NONE,
             swap: None,
             totals: CompactionTotals::default(),
             busy: Arc::clone(&self.compaction.busy),
@@ -327,7 +263,9 @@ impl Log {
         // Another replica needs this pass: until it is done, no part of this log can be combined with a part of another
         // log.
         let is_wanted = dirty > 0 && self.compaction.wanted_to.max(cleaning.dropped_to) > cleaning.clean_to;
-        (is_overdue || is_much || are_tombstones_due || is_wanted).then_some((config, inputs))
+        // A reader may change from this log to the archive, so both should lose a deleted record at about the same time.
+        let lags_archive = dirty > 0 && self.archive_clean_to() > cleaning.clean_to;
+        (is_overdue || is_much || are_tombstones_due || is_wanted || lags_archive).then_some((config, inputs))
     }
 
     /// Returns whether compacted segments are being written, either by a compaction pass or by a repair.
@@ -365,7 +303,7 @@ impl Log {
 
     fn cleanable(&self, config: &CompactionConfig, last_stable: Offset, limits: &CompactionLimits) -> Vec<Input> {
         let up_to = limits.up_to.min(self.committed);
-        let (last_stable, now) = (last_stable.min(self.high_watermark), limits.now);
+        let (last_stable, now) = (last_stable.min(self.high_watermark).min(self.compactable_to()), limits.now);
         let may_be = |segment: &&Sealed| {
             let is_old = segment.name.is_cleaned()
                 || config.lag_min.is_zero()
@@ -448,24 +386,12 @@ impl Log {
     }
 }
 
-/// Returns how many bytes a key-to-offset map needs at most to hold `keys` keys.
-fn map_bytes(keys: u64) -> u64 {
-    (keys.saturating_add(keys / 2).saturating_add(4)).saturating_mul(offset_map::ENTRY_BYTES as u64)
-}
-
 /// A batch that a compaction pass has read.
 struct Stepped {
     header: BatchHeader,
     position: u64,
     /// Type of the batch if it is an internal control batch, such as a Raft no-op; `None` for other batches.
     control: Option<i16>,
-}
-
-/// What a compaction pass does with a batch.
-enum Fate {
-    Stays,
-    Becomes(Bytes),
-    Goes,
 }
 
 impl Compaction {
@@ -516,9 +442,9 @@ impl Compaction {
         let mut walker = match self.walker.take() {
             Some(walker) => walker,
             // An earlier pass collected the keys below this offset: start after them.
-            None if matches!(self.phase, Phase::Noting) && self.noted_to > input.name.base_offset => {
+            None if matches!(self.phase, Phase::Noting) && self.cleaner.noted_to() > input.name.base_offset => {
                 let slots = &mut WaitingSlots::of(&input.files);
-                let (_, slot) = input.view.batch_of(slots, self.noted_to)?;
+                let (_, slot) = input.view.batch_of(slots, self.cleaner.noted_to())?;
                 input.files.walker(u64::from(slot.position), slot.base_offset(input.name.base_offset), None)?
             }
             None => input.files.walker(0, input.name.base_offset, input.epoch_before)?,
@@ -550,7 +476,7 @@ impl Compaction {
     /// compaction pass's key map. Returns the number of bytes read.
     fn note(&mut self, bytes_max: u64) -> Result<u64, StorageError> {
         if self.at == 0 && self.walker.is_none() {
-            self.keys = OffsetMap::new(u64::MAX, self.limits.memory_bytes, self.limits.seed);
+            self.cleaner.allocate(self.limits.memory_bytes, self.limits.seed);
         }
         let mut bytes = 0;
         while bytes < bytes_max {
@@ -558,29 +484,24 @@ impl Compaction {
                 self.begin_cleaning();
                 break;
             };
-            if input.end_offset <= self.noted_to {
+            if input.end_offset <= self.cleaner.noted_to() {
                 self.at += 1;
                 continue;
             }
             let end_offset = input.end_offset;
             let Some((mut walker, Stepped { header, position, .. })) = self.next_batch()? else {
-                (self.at, self.noted_to) = (self.at + 1, end_offset);
+                self.at += 1;
+                self.cleaner.mark_noted(end_offset);
                 continue;
             };
             let batch_bytes = header.total_bytes();
             bytes += batch_bytes as u64;
-            let is_data = !header.attributes.is_control() && header.record_count > 0;
-            let is_aborted =
-                header.attributes.is_transactional() && self.settled.is_aborted(header.producer_id, header.base_offset);
-            if is_data && !is_aborted && header.next_offset() > self.cleaning.clean_to {
+            if self.cleaner.needs_keys_of(&header) {
                 let read = walker.batch_at(position, batch_bytes);
                 let read = read.map_err(StorageError::io_at("read", || self.inputs[self.at].files.log_path()))?;
-                let batch = Bytes::copy_from_slice(read);
-                let noted = note_keys(&mut self.keys, batch, self.cleaning.clean_to)
-                    .map_err(|error| self.corrupt(position, header.base_offset, error.to_string()))?;
-                if let Err(map_full_at) = noted {
+                let fits = self.cleaner.note(Bytes::copy_from_slice(read));
+                if !fits.map_err(|error| self.corrupt(position, header.base_offset, error.to_string()))? {
                     // The memory is full. The next pass cleans the rest.
-                    self.noted_to = map_full_at;
                     self.inputs.truncate(self.at + 1);
                     self.begin_cleaning();
                     break;
@@ -625,6 +546,7 @@ impl Compaction {
             let batch = batch.map_err(StorageError::io_at("read", || self.inputs[self.at].files.log_path()))?;
             bytes += 2 * batch.len() as u64;
             let fate = self
+                .cleaner
                 .fate_of(&header, control, batch)
                 .map_err(|error| self.corrupt(position, header.base_offset, error.to_string()))?;
             let Some(output) = &mut self.output else { break };
@@ -644,97 +566,6 @@ impl Compaction {
             self.walker = Some(walker);
         }
         Ok(bytes)
-    }
-
-    /// Decides what remains of a batch in the compacted segment.
-    ///
-    /// ```text
-    /// | batch or record                     | is kept                                                               |
-    /// |-------------------------------------|-----------------------------------------------------------------------|
-    /// | no-op of the log itself             | always: it begins an epoch, and epochs are checked                    |
-    /// | other control batch of the log      | never: the checkpoint contains its effect                             |
-    /// | marker of a transaction             | while readers need it or the transaction has records; after that,     |
-    /// |                                     | until its horizon                                                     |
-    /// | batch of an aborted transaction     | never                                                                 |
-    /// | record with a key                   | until a later record has the same key                                 |
-    /// | tombstone (key without a value)     | until a later record has the same key; also removed after its batch's |
-    /// |                                     | horizon, but not by the first pass that reads it                      |
-    /// | record without a key                | always: no other record replaces it                                   |
-    /// ```
-    /// The horizon is the time from which a tombstone or marker may be removed. `control` is the batch's type if it is
-    /// one of the log's own control batches.
-    ///
-    /// The pass collects the newest offset of each key, but may stop early if its key map fills up. Records after that
-    /// point are kept.
-    fn fate_of(&mut self, header: &BatchHeader, control: Option<i16>, batch: &[u8]) -> Result<Fate, BatchError> {
-        if let Some(ctype) = control {
-            return Ok(if ctype == ControlType::NoOp.id() { Fate::Stays } else { Fate::Goes });
-        }
-        let now = self.limits.now;
-        let noted_to = self.noted_to;
-        let horizon = now.after(self.config.tombstones_kept);
-        let is_due = header.attributes.has_delete_horizon() && header.base_timestamp <= now;
-        // A batch that was copied from another replica may have that replica's horizon. The records that its tombstones
-        // delete are removed in this pass at the earliest, and must be gone before the tombstones are removed.
-        let is_new = header.next_offset() > self.cleaning.clean_to;
-        let is_over = is_due && !is_new;
-        let is_noted = header.next_offset() <= noted_to;
-        let cleaned = if header.attributes.is_control() {
-            let has_data = self.with_data.remove(&header.producer_id);
-            if !is_noted || has_data || self.settled.needs_marker(header.base_offset) {
-                return Ok(Fate::Stays);
-            }
-            if is_over {
-                self.dropped_to = self.dropped_to.max(header.next_offset());
-                return Ok(Fate::Goes);
-            }
-            clean(&Bytes::copy_from_slice(batch), DECOMPRESSED_BYTES_MAX, Horizon::Always(horizon), |_| true)?
-        } else if header.record_count == 0 {
-            return Ok(Fate::Goes);
-        } else {
-            let is_transactional = header.attributes.is_transactional();
-            if is_noted && is_transactional && self.settled.is_aborted(header.producer_id, header.base_offset) {
-                return Ok(Fate::Goes);
-            }
-            let (keys, dropped_to) = (&self.keys, &mut self.dropped_to);
-            let horizon = if is_noted { Horizon::OfTombstones(horizon) } else { Horizon::Untouched };
-            let cleaned = clean(&Bytes::copy_from_slice(batch), DECOMPRESSED_BYTES_MAX, horizon, |record| {
-                let Some(key) = record.key else { return true };
-                if is_injected(Bug::KeepOlderRecords) && keys.newest(key) == Some(record.offset) {
-                    return false;
-                }
-                if is_injected(Bug::DropTombstones) && record.value.is_none() {
-                    return false;
-                }
-                if keys.newest(key).is_some_and(|newest| newest > record.offset) {
-                    return false;
-                }
-                let goes = is_over && record.value.is_none();
-                if goes {
-                    *dropped_to = (*dropped_to).max(record.offset.next());
-                }
-                !goes
-            })?;
-            if is_transactional && cleaned != Cleaned::Nothing {
-                self.with_data.insert(header.producer_id);
-            }
-            cleaned
-        };
-        let stays = match &cleaned {
-            Cleaned::Same => Some(*header),
-            Cleaned::Changed(batch) => Some(BatchHeader::parse(batch)?),
-            Cleaned::Nothing => None,
-        };
-        let is_to_go =
-            |stays: &BatchHeader| stays.attributes.has_delete_horizon() && (stays.base_timestamp > now || is_new);
-        if let Some(stays) = stays.filter(is_to_go) {
-            self.horizon = self.horizon.max(stays.base_timestamp);
-        }
-        Ok(match cleaned {
-            Cleaned::Same => Fate::Stays,
-            Cleaned::Changed(batch) => Fate::Becomes(batch),
-            Cleaned::Nothing => Fate::Goes,
-        })
     }
 
     fn begin_output(&mut self) -> Result<(), StorageError> {
@@ -801,8 +632,8 @@ impl Compaction {
         let oldest = self.inputs[0].name.base_offset;
         let mut cleaning = self.cleaning.clone();
         cleaning.put(&[segment], oldest);
-        cleaning.horizon = cleaning.horizon.max(self.horizon);
-        cleaning.dropped_to = self.dropped_to;
+        cleaning.horizon = cleaning.horizon.max(self.cleaner.horizon());
+        cleaning.dropped_to = self.cleaner.dropped_to();
         self.busy.write(&cleaning, &self.disk, &self.dir)?;
         self.cleaning = cleaning;
         self.totals.bytes_before += self.inputs[inputs.clone()].iter().map(|input| input.bytes).sum::<u64>();
@@ -815,8 +646,8 @@ impl Compaction {
 
     fn end_pass(&mut self) -> Result<(), StorageError> {
         let mut cleaning = self.cleaning.clone();
-        cleaning.clean_to = cleaning.clean_to.max(self.noted_to);
-        cleaning.horizon = self.horizon;
+        cleaning.clean_to = cleaning.clean_to.max(self.cleaner.noted_to());
+        cleaning.horizon = self.cleaner.horizon();
         if cleaning != self.cleaning {
             self.busy.write(&cleaning, &self.disk, &self.dir)?;
             self.cleaning = cleaning;
@@ -824,22 +655,4 @@ impl Compaction {
         self.phase = Phase::Ended;
         Ok(())
     }
-}
-
-/// Stores the key and offset of each record of a batch in the map `keys`, skipping records before offset `from`. If the
-/// map fills up, the inner `Err` holds the offset of the first record that did not fit.
-fn note_keys(keys: &mut OffsetMap, batch: Bytes, from: Offset) -> Result<Result<(), Offset>, BatchError> {
-    let mut records = records(batch, DECOMPRESSED_BYTES_MAX)?;
-    while let Some(record) = records.next_view() {
-        let record = record?;
-        if record.offset < from {
-            continue;
-        }
-        if let Some(key) = record.key
-            && !keys.insert(key, record.offset)
-        {
-            return Ok(Err(record.offset));
-        }
-    }
-    Ok(Ok(()))
 }

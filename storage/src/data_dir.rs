@@ -507,7 +507,7 @@ pub enum DataDirError {
         found: String,
     },
     /// The data directory's `manifest` file is missing or damaged.
-    #[error("{} is damaged ({detail}): restore it from a backup", path.display())]
+    #[error("{} is damaged ({detail}): restore it from a copy of this data directory", path.display())]
     Damaged {
         /// Path of the damaged file.
         path: PathBuf,

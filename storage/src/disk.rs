@@ -12,7 +12,7 @@ pub(crate) mod mapped_files;
 pub(crate) mod mmap;
 mod open_files;
 pub(crate) mod protect;
-pub(crate) mod small_file;
+pub mod small_file;
 
 use std::any::Any;
 use std::fmt::Debug;

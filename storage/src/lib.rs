@@ -22,7 +22,8 @@
 //! |---|---|
 //! | `disk/` | files, memory maps, permissions, and the threads that wait for the disk |
 //! | `segment/` | one segment: its name, its index, and walking over its batches |
-//! | `log/` | changes to a log: append, flush, commit, truncate, roll, retention |
+//! | `log/` | changes to a log: append, flush, commit, truncate, roll, retention, offloading |
+//! | `catalog/` | the list of a partition's objects in the archive |
 //! | `journal/` | one flush for the small appends of many logs |
 //! | `read/` | lookups and reads, for consumers and for other replicas |
 //! | `recovery/` | opening a log |
@@ -32,6 +33,7 @@
 
 #![deny(unsafe_code)]
 
+pub mod catalog;
 pub mod checkpoint;
 pub mod compaction;
 pub mod data_dir;
@@ -47,7 +49,7 @@ pub mod repair;
 mod segment;
 mod testing;
 
-pub use disk::flush;
+pub use disk::{flush, small_file};
 pub use log::retention;
 pub use read::range;
 pub use repair::{install, salvage, scrub};
@@ -56,6 +58,7 @@ pub use testing::sim_disk;
 #[doc(hidden)]
 pub use testing::{fuzz_targets, injected_bugs};
 
+pub use catalog::{ArchivedObject, Catalog, CatalogChange, CatalogCleaning, ObjectName};
 pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointJob, EpochStart, ReplicaIdentity};
 pub use compaction::copying::{OffsetCopy, OffsetRange, OffsetRangeTicket};
 pub use compaction::{
@@ -70,8 +73,10 @@ pub use error::{OpenError, ReadError, StorageError};
 pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use journal::{Journal, JournalConfig, JournalMetrics};
 pub use log::log_start::LogStart;
+pub use log::offload::ArchiveConfig;
 pub use log::retention::RetentionConfig;
 pub use log::{Appended, EntryBody, EntryMeta, FlushDone, FlushJob, Log, LogConfig, LogEntry, NewLog};
+pub use read::archived::ArchivedRead;
 pub use read::range::{Range, RangeTicket};
 pub use read::visible_records::{AbortedRecords, VisibleFromEnd, WALKED_BATCHES_MAX};
 pub use read::{

@@ -25,6 +25,7 @@ pub(crate) mod epochs;
 mod flush;
 pub(crate) mod journaled;
 pub(crate) mod log_start;
+pub(crate) mod offload;
 mod reserve;
 pub mod retention;
 mod roll;
@@ -50,6 +51,7 @@ pub(crate) use self::flush::Flushes;
 pub use self::flush::{FlushDone, FlushJob};
 use self::journaled::Journaled;
 pub(crate) use self::tail::{Tail, TailEntry};
+use crate::catalog::Catalog;
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, MANIFEST_NAME, ReplicaIdentity};
 use crate::compaction::LogCompaction;
 use crate::disk::Disk;
@@ -78,6 +80,11 @@ pub struct Log {
     /// The fallback is kept only if both checkpoints have the same Raft membership and the log still has all entries
     /// after the fallback.
     pub(crate) spare_checkpoint: Option<RaftIndex>,
+    /// Whether the directory may have an older checkpoint from before the catalog was needed. Cleared by the first
+    /// offloading after the log was opened.
+    pub(crate) may_have_checkpoint_without_catalog: bool,
+    /// The partition's objects in the archive, after all applied entries.
+    pub(crate) catalog: Catalog,
     /// Sealed segments, oldest first. The last one is the segment before `active`.
     pub(crate) sealed: VecDeque<Sealed>,
     /// Compaction state, including how many of the sealed segments are compacted.

@@ -1,6 +1,7 @@
 //! Results of log reads and offset lookups. A result is either ready, or a "ticket": a deferred disk read that the
 //! caller runs on a thread pool.
 
+pub(crate) mod archived;
 pub(crate) mod lookup;
 pub mod range;
 pub(crate) mod visible_records;
@@ -14,8 +15,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::batch::verify_crc;
 use flowstone_protocol::record::records;
-use flowstone_protocol::{BatchError, BatchHeader, HEADER_BYTES, LeaderEpoch, Offset, Timestamp};
+use flowstone_protocol::{BatchError, BatchHeader, HEADER_BYTES, LeaderEpoch, Offset, RaftIndex, Timestamp};
 
+use self::archived::ArchivedRead;
 use crate::disk::DiskFile;
 use crate::error::ReadError;
 use crate::segment::segment_name::SegmentName;
@@ -31,6 +33,8 @@ pub enum Read {
     /// The bytes are not in the page cache. The variant holds a deferred read, which the caller must run on a thread
     /// pool.
     Ticket(ReadTicket),
+    /// The segment is offloaded. The caller must load the batches from the archive.
+    Archived(Box<ArchivedRead>),
 }
 
 /// Result of a lookup of an offset, by timestamp or by number of records.
@@ -83,6 +87,13 @@ pub(crate) struct FilePosition {
 impl ReadBytes {
     pub(crate) fn new(chunks: Vec<Bytes>, first: Offset, next: Offset, place: FilePosition) -> Self {
         Self { chunks, first, next, place }
+    }
+
+    /// Wraps batches that were loaded from the archive. A [`ReadError::Corrupt`] of their [`Self::verify`] names no
+    /// segment that exists.
+    pub fn archived(chunks: Vec<Bytes>, first: Offset, next: Offset) -> Self {
+        let segment = SegmentName::of_raft(first, RaftIndex::new(0));
+        Self::new(chunks, first, next, FilePosition { segment, position: 0 })
     }
 
     pub(crate) fn of_extent(segment: SegmentName, extent: Extent, bytes: Bytes) -> Self {
@@ -368,6 +379,8 @@ impl RecordCount {
 /// changed since.
 #[derive(Debug)]
 pub struct CountTicket {
+    /// Number of records that the catalog has counted. They lie before `from`.
+    pub(crate) archived: u64,
     pub(crate) until: RecordsBefore,
     pub(crate) from: RecordsBefore,
 }
@@ -390,7 +403,7 @@ pub(crate) enum RecordsBefore {
 impl CountTicket {
     /// Returns the exact number of records in the offset range for which this ticket was created. Blocks on disk I/O.
     pub fn run(self) -> Result<u64, ReadError> {
-        Ok(self.until.count()?.saturating_sub(self.from.count()?))
+        Ok(self.archived + self.until.count()?.saturating_sub(self.from.count()?))
     }
 }
 

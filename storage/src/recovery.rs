@@ -15,6 +15,7 @@ pub(crate) mod rename_replica;
 
 use flowstone_protocol::{Offset, RaftIndex};
 
+use crate::checkpoint::Checkpoint;
 use crate::segment::segment_name::SegmentName;
 
 /// Entries that a replica has acknowledged. None of these entries may be missing when the log is opened.
@@ -177,6 +178,22 @@ pub fn decide_segment(facts: SegmentFacts) -> SegmentDecision {
 pub fn first_needed(segments: &[SegmentName], log_start: Offset, applied: RaftIndex) -> usize {
     let covers = |segment: &SegmentName| segment.base_offset <= log_start && segment.first_index <= applied.next();
     segments.iter().rposition(covers).unwrap_or(0)
+}
+
+/// Returns the log start of a log that is opened from `checkpoint`, and whose segments begin at the offset `first`.
+/// Returns `None` if the replica must stay offline.
+///
+/// | the segments begin | catalog | log start |
+/// |---|---|---|
+/// | at or below the log start | any | the checkpoint's |
+/// | above it, at or below the catalog's end | needed | the checkpoint's: the segments in between were offloaded |
+/// | anywhere else | none | `first`: retention has used a newer checkpoint that is damaged now |
+/// | anywhere else | any other | none: with a higher log start, this replica would drop objects that the others keep |
+pub fn decide_log_start(checkpoint: &Checkpoint, first: Offset) -> Option<Offset> {
+    if first <= checkpoint.offloadable_to() {
+        return Some(checkpoint.log_start);
+    }
+    (!checkpoint.catalog.is_in_use()).then_some(first)
 }
 
 /// Decides how to open a log that has no segments. `applied` is the last entry that the checkpoint covers. `durable` is

@@ -161,6 +161,7 @@ fn read(c: &mut Criterion) {
                     bytes += read.len();
                 }
                 Read::Ticket(ticket) => at = ticket.run().expect("readable").next,
+                Read::Archived(read) => panic!("no segment is offloaded: {read:?}"),
             }
         }
         bytes

@@ -164,7 +164,7 @@ impl Log {
     /// Returns the log's compaction progress: the offsets below which superseded records are gone, and below which
     /// tombstones may be gone.
     pub fn cleanness(&self) -> Cleanness {
-        self.compaction.cleaning.cleanness()
+        Cleanness { clean_to: self.aborts_gone_to(), ..self.compaction.cleaning.cleanness() }
     }
 
     /// Returns whether another replica can safely copy the offsets `from..to` from this compacted log. Copying is
@@ -189,7 +189,11 @@ impl OffsetRangeTicket {
         let next = read.next.min(to);
         let out_of_range = || ReadError::OutOfRange { offset: from, log_start: read.first, high_watermark: read.next };
         if read.first >= from && read.next <= to {
-            return Ok(OffsetRange { bytes: read.chunks.concat().into(), next, cleanness });
+            let bytes = match &read.chunks[..] {
+                [chunk] => chunk.clone(),
+                chunks => chunks.concat().into(),
+            };
+            return Ok(OffsetRange { bytes, next, cleanness });
         }
         let mut bytes = BytesMut::with_capacity(read.len());
         for split in read.chunks.iter().flat_map(|chunk| split_batches(chunk.clone())) {
@@ -395,6 +399,12 @@ impl Copying {
         self.cleaning.dropped_to = self.cleaning.dropped_to.max(offset);
     }
 
+    /// Notes that readers get the offsets before the copy from objects, which are compacted up to `clean_to`. A source
+    /// that has removed tombstones above that offset is refused.
+    pub(crate) fn follow_objects(&mut self, clean_to: Offset) {
+        self.cleaning.clean_to = self.cleaning.clean_to.min(clean_to);
+    }
+
     /// Returns the compaction progress of the batches received so far, as two offsets. Below the first, superseded
     /// records have been removed. Below the second, tombstones may have been removed.
     pub(crate) fn held(&self) -> Cleanness {
@@ -510,15 +520,21 @@ impl Log {
                 last.end_index <= self.checkpoint.applied.next() && last.end_offset <= self.checkpoint.log_start;
             return Err(if is_covered { NoRepair::Gone } else { NoRepair::NoCheckpoint });
         }
-        if start > self.log_start || start >= last.end_offset {
+        if start > self.first_local_offset() || start >= last.end_offset {
             return Err(NoRepair::NotTrimmed);
         }
         // Files below the log start may only be removed if a checkpoint contains that log start. What the checkpoint
         // covers is committed and flushed.
-        if last.end_index > self.checkpoint.applied.next() || start > self.checkpoint.log_start {
+        if last.end_index > self.checkpoint.applied.next()
+            || start > self.checkpoint.log_start.max(self.local_start().0)
+        {
             return Err(NoRepair::NoCheckpoint);
         }
-        let (held, segments_max) = (Cleanness::of_nothing(last.end_offset), SegmentsMax::of(&self.config));
+        let (mut held, segments_max) = (Cleanness::of_nothing(last.end_offset), SegmentsMax::of(&self.config));
+        if self.is_offloaded() {
+            // Readers get the offsets before the copy from objects, which may have records that it has tombstones for.
+            held.clean_to = held.clean_to.min(self.checkpoint.catalog.clean_to());
+        }
         self.copy(0..count, CopyExtent { start, oldest: start, held, segments_max })
     }
 

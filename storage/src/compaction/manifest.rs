@@ -202,7 +202,7 @@ impl Cleaning {
                 offset: Offset::ZERO,
                 detail: format!("its file `{COMPACTED_NAME}` is damaged: {detail}"),
                 remedy:
-                    "restore that file from a backup of this data directory (if there are other replicas, remove this \
+                    "restore that file from a copy of this data directory (if there are other replicas, remove this \
                      one so that it is copied from them)"
                         .to_owned(),
             }),

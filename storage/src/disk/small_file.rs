@@ -26,15 +26,18 @@ pub(crate) const FILE_BYTES_MAX: usize = 1 << 30;
 
 /// Why bytes are not a valid manifest, checkpoint or similar file of the expected kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum FrameError {
+pub enum FrameError {
     /// The bytes are damaged or are another kind of file. Contains a description of the problem.
     Invalid(&'static str),
-    /// A newer Flowstone wrote the file. `found` is its format version.
-    Newer { found: u32 },
+    /// A newer Flowstone wrote the file.
+    Newer {
+        /// Format version of the file.
+        found: u32,
+    },
 }
 
 /// Returns `body` framed with magic, version, length and checksum.
-pub(crate) fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Bytes {
+pub fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Bytes {
     let mut file = BytesMut::with_capacity(HEAD_BYTES + body.len() + CRC_BYTES);
     file.put_slice(&magic);
     file.put_u32_le(version);
@@ -47,7 +50,7 @@ pub(crate) fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Bytes {
 
 /// Checks a file's header and checksum, and returns its body. Fails unless the file starts with `magic` and its format
 /// version is at most `version`.
-pub(crate) fn unframe(magic: [u8; 8], version: u32, file: &[u8]) -> Result<&[u8], FrameError> {
+pub fn unframe(magic: [u8; 8], version: u32, file: &[u8]) -> Result<&[u8], FrameError> {
     unframe_version(magic, version, file).map(|(_, body)| body)
 }
 

@@ -10,6 +10,7 @@ use flowstone_protocol::{BatchHeader, ControlType, LeaderEpoch, Offset, Term, Ti
 use super::config::SEGMENT_OFFSETS_MAX;
 use super::zeros::write_with_zeros;
 use super::{Appended, EntryBody, Log, LogConfig, LogEntry, TailEntry};
+use crate::catalog::CatalogChange;
 use crate::checkpoint::EpochStart;
 use crate::error::StorageError;
 use crate::log::log_start::LogStart;
@@ -28,11 +29,19 @@ struct Stamped {
 }
 
 impl Stamped {
-    /// Returns whether this entry is a control batch that moves the log start past all earlier records. Such an entry
-    /// begins a new segment, so that every replica can delete the older segments.
-    fn deletes_all_records(&self) -> bool {
-        let EntryBody::Control { ctype: ControlType::LogStart, payload } = &self.tail.body else { return false };
-        LogStart::decode(payload).is_ok_and(|start| start.offset >= self.header.base_offset)
+    /// Returns whether this entry is a control batch that deletes or archives all earlier records. Such an entry begins
+    /// a new segment, so that every replica can delete the older segments.
+    fn frees_all_records(&self) -> bool {
+        let EntryBody::Control { ctype, payload } = &self.tail.body else { return false };
+        let end = match ctype {
+            ControlType::LogStart => LogStart::decode(payload).ok().map(|start| start.offset),
+            // No object has the entry's own offset until more records are written. It would keep the segment local.
+            ControlType::Archived if self.header.takes_offsets() => {
+                CatalogChange::decode(payload).ok().and_then(|change| change.end())
+            }
+            _ => None,
+        };
+        end >= Some(self.header.base_offset)
     }
 }
 
@@ -107,7 +116,7 @@ impl Log {
             let has_records =
                 || self.active.records() > 0 || run.iter().any(|it: &Stamped| it.header.data_records() > 0);
             let full = self.active.end + run_bytes + bytes > self.segment_bytes()
-                || (next.deletes_all_records() && has_records())
+                || (next.frees_all_records() && has_records())
                 || slots >= self.config.segment_batches_max as usize
                 || offsets as u64 >= SEGMENT_OFFSETS_MAX;
             if full && slots > 0 {

@@ -37,7 +37,8 @@ impl Log {
 
     /// Builds a checkpoint as of the log entry at index `applied`. `membership` and `machine` are the encoded Raft
     /// membership and state machine after that entry. Write the checkpoint with [`Self::checkpoint_job`] once the log
-    /// is flushed up to that entry.
+    /// is flushed up to that entry. It has the current log start and catalog: the caller must replace both if later
+    /// entries have changed them.
     ///
     /// If a segment's index file cannot be read, returns the newest durable checkpoint instead. Writing that checkpoint
     /// again has no effect.
@@ -74,6 +75,7 @@ impl Log {
             membership,
             machine,
             epochs,
+            catalog: self.catalog.clone(),
         }
     }
 
@@ -113,14 +115,22 @@ impl Log {
         let before = std::mem::replace(&mut self.checkpoint, done.checkpoint);
         self.spare_checkpoint = (before.membership == self.checkpoint.membership).then_some(before.applied);
         // Ignore failures: an old file does no harm, and the next checkpoint tries to remove it again.
-        for name in self.disk.read_dir(&self.dir).unwrap_or_default() {
+        let _ = self.remove_older_checkpoints();
+        Ok(())
+    }
+
+    /// Removes the checkpoints before the newest one, except the fallback. Tries all, and returns the first failure.
+    pub(super) fn remove_older_checkpoints(&self) -> Result<(), StorageError> {
+        let mut removed = Ok(());
+        for name in self.disk.read_dir(&self.dir).map_err(StorageError::io("read", &self.dir))? {
             if Checkpoint::index_of_name(&name)
                 .is_some_and(|applied| applied < self.checkpoint.applied && Some(applied) != self.spare_checkpoint)
             {
-                let _ = self.disk.remove_file(&self.dir.join(name));
+                let path = self.dir.join(name);
+                removed = removed.and(self.disk.remove_file(&path).map_err(StorageError::io("remove", &path)));
             }
         }
-        Ok(())
+        removed
     }
 
     /// Returns the index of the checkpoint that is kept as a fallback for the newest one. The log is opened from it if

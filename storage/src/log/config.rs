@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use super::offload::ArchiveConfig;
 use crate::compaction::CompactionConfig;
 use crate::disk::Disk;
 
@@ -28,6 +29,8 @@ pub struct LogConfig {
     /// Settings for compaction, which keeps only the last record of each key (`Log::begin_compaction`). `None` if the
     /// log is not compacted.
     pub compaction: Option<CompactionConfig>,
+    /// Settings for the archive. `None` if the log's records are not copied there.
+    pub archive: Option<ArchiveConfig>,
 }
 
 impl LogConfig {
@@ -74,6 +77,7 @@ impl Default for LogConfig {
             headroom_bytes: 4 << 20,
             segment_batches_max: 1 << 18,
             compaction: None,
+            archive: None,
         }
     }
 }

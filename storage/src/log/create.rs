@@ -8,11 +8,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_protocol::Offset;
 
 use super::Log;
-use crate::checkpoint::{CREATION_INDEX, Checkpoint, MANIFEST_NAME, ReplicaIdentity};
-use crate::disk::small_file::temporary_path;
+use crate::checkpoint::{Checkpoint, MANIFEST_NAME, ReplicaIdentity};
+use crate::disk::small_file::{FrameError, temporary_path};
 use crate::disk::{Disk, DiskFile, FileSystem, OpenMode};
 use crate::error::StorageError;
 use crate::segment::segment_name::SegmentName;
@@ -39,7 +38,28 @@ impl Log {
         identity: ReplicaIdentity,
         membership: Bytes,
     ) -> Result<(), StorageError> {
-        let checkpoint = write_checkpoint_and_segment(disk, dir, membership)?;
+        Self::create_from(disk, dir, identity, &Checkpoint::creation(membership))
+    }
+
+    /// Does what [`Log::create`] does for a replica that begins after `checkpoint`, such as a backup's. The replica has
+    /// no records of its own, so the checkpoint's objects must have all records from its log start on.
+    ///
+    /// Fails with [`StorageError::NotInstallable`] if they do not, or if the checkpoint is inconsistent.
+    pub fn create_from(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        identity: ReplicaIdentity,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), StorageError> {
+        let refused = |detail| StorageError::NotInstallable { path: dir.to_owned(), detail };
+        if let Err(FrameError::Invalid(detail)) = checkpoint.check() {
+            return Err(refused(detail.to_owned()));
+        }
+        let (from, to) = (checkpoint.offloadable_to(), checkpoint.end_offset_at_applied);
+        if from != to {
+            return Err(refused(format!("no object has the offsets from {from} up to {to}")));
+        }
+        let checkpoint = write_checkpoint_and_segment(disk, dir, checkpoint)?;
         checkpoint.sync_data().map_err(StorageError::io("flush a file in", dir))?;
         // Flush the names of this directory and of the topic's directory before the manifest is written. Otherwise a
         // power failure could lose a replica that has a manifest, together with its parent directory.
@@ -64,7 +84,7 @@ impl Log {
         let Some(first) = logs.first() else { return Ok(()) };
         let flush = || file_system.sync().map_err(StorageError::io("flush the file system of", first.dir));
         for log in logs {
-            write_checkpoint_and_segment(disk, log.dir, log.membership.clone())?;
+            write_checkpoint_and_segment(disk, log.dir, &Checkpoint::creation(log.membership.clone()))?;
             if !file_system.contains(log.dir).map_err(StorageError::io("open", log.dir))? {
                 return Err(StorageError::io("flush", log.dir)(io::ErrorKind::CrossesDevices.into()));
             }
@@ -84,7 +104,7 @@ impl Log {
 fn write_checkpoint_and_segment(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    membership: Bytes,
+    checkpoint: &Checkpoint,
 ) -> Result<Arc<dyn DiskFile>, StorageError> {
     if Log::exists(disk, dir).map_err(StorageError::io("open", dir))? {
         let source = io::Error::new(io::ErrorKind::AlreadyExists, "a replica already exists there");
@@ -95,9 +115,8 @@ fn write_checkpoint_and_segment(
         let path = dir.join(name);
         disk.remove_file(&path).map_err(StorageError::io("remove", &path))?;
     }
-    let checkpoint = Checkpoint::creation(membership);
     let file = write_new(disk, &dir.join(Checkpoint::file_name(checkpoint.applied)), &checkpoint.encode())?;
-    let path = SegmentName::of_raft(Offset::ZERO, CREATION_INDEX.next()).log_path(dir);
+    let path = SegmentName::of_raft(checkpoint.end_offset_at_applied, checkpoint.applied.next()).log_path(dir);
     disk.open(&path, OpenMode::CreateNew).map_err(StorageError::io("create", &path))?;
     Ok(file)
 }

@@ -73,9 +73,11 @@ impl Epochs {
     }
 
     /// Forgets the leader epochs that are no longer needed once the log entries before index `first` are deleted. Keeps
-    /// the epoch of the last deleted entry.
-    pub(crate) fn forget_before(&mut self, first: RaftIndex) {
-        let kept_from = self.partition_point(|start| start.index < first).saturating_sub(1);
+    /// the epoch of the last deleted entry. Also keeps the epochs of the offsets from `archived_from` on, which readers
+    /// can still ask about.
+    pub(crate) fn forget_before(&mut self, first: RaftIndex, archived_from: Option<Offset>) {
+        let is_past = |start: &EpochStart| start.index < first && archived_from.is_none_or(|from| start.offset <= from);
+        let kept_from = self.partition_point(is_past).saturating_sub(1);
         self.0.drain(..kept_from);
     }
 

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-use flowstone_protocol::{Offset, Timestamp};
+use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 
 use crate::checkpoint::Checkpoint;
 use crate::error::StorageError;
 use crate::feature_level::RECORDS_END;
 use crate::log::Log;
 use crate::log::age::age;
+use crate::segment::Sealed;
 
 /// Grace period after the last append, during which retention does not expire the active segment. If the retention time
 /// is shorter, that time is used instead. The grace period lets consumers read records that were produced with old
@@ -26,9 +27,16 @@ pub struct RetentionConfig {
     pub bytes: Option<u64>,
 }
 
+impl RetentionConfig {
+    /// Returns whether the oldest records may be deleted, given their age and the size of all that would remain.
+    pub(super) fn allows_deleting(&self, age: Duration, remaining_bytes: u64) -> bool {
+        self.time.is_some_and(|time| age > time) || self.bytes.is_some_and(|kept| remaining_bytes >= kept)
+    }
+}
+
 impl Log {
     /// Returns the new log start offset that retention requires; `None` if the log start need not advance. Retention
-    /// deletes only whole sealed segments whose entries are committed.
+    /// deletes only whole sealed segments whose entries are committed. In an offloaded log it deletes whole objects first.
     ///
     /// The caller proposes the new log start to the Raft group in a control batch. This way all replicas use the same
     /// log start, whatever their own clocks say.
@@ -42,10 +50,28 @@ impl Log {
     ///
     /// [`ReadError::OutOfRange`]: crate::ReadError::OutOfRange
     pub fn retention_target(&mut self, retention: &RetentionConfig, now: Timestamp) -> Option<Offset> {
-        let first = self.sealed.partition_point(|segment| segment.end_offset <= self.log_start);
+        let mut target = None;
+        let mut from = self.log_start;
+        if let Some(end) = self.catalog.end().filter(|_| self.is_offloaded()) {
+            // Each byte counts once: in its object, or else in its segment.
+            let above = self.bytes_from(end);
+            let objects = self.catalog.objects();
+            let mut bytes = objects.iter().map(|object| object.index_position).fold(above, u64::saturating_add);
+            for object in objects {
+                bytes = bytes.saturating_sub(object.index_position);
+                let age = age(object.max_timestamp, Some(age(object.uploaded_at, None, now)), now);
+                if object.records > 0 && !retention.allows_deleting(age, bytes) {
+                    return target;
+                }
+                if object.records > 0 || target.is_some() {
+                    target = Some(object.end);
+                }
+            }
+            from = end;
+        }
+        let first = self.sealed.partition_point(|segment| segment.end_offset <= from);
         let mut bytes = self.sealed.iter().skip(first).map(|segment| segment.bytes).sum::<u64>() + self.active.end;
         let may_empty = self.feature_level >= RECORDS_END;
-        let mut target = None;
         for number in first..self.sealed.len() {
             let segment = &self.sealed[number];
             let (end_offset, segment_bytes, records) = (segment.end_offset, segment.bytes, segment.records);
@@ -53,9 +79,7 @@ impl Log {
                 return target;
             }
             let age = age(segment.max_timestamp, segment.ahead_for, now);
-            let is_old = retention.time.is_some_and(|time| age > time);
-            let is_too_much = retention.bytes.is_some_and(|kept| bytes - segment_bytes >= kept);
-            let may_go = is_old || is_too_much || (may_empty && self.is_spent(number));
+            let may_go = retention.allows_deleting(age, bytes - segment_bytes) || (may_empty && self.is_spent(number));
             if records > 0 && !may_go {
                 return target;
             }
@@ -69,8 +93,8 @@ impl Log {
         if is_spent && self.end_offset > self.log_start { Some(self.end_offset) } else { target }
     }
 
-    /// Returns whether retention may have work to do: the log has sealed segments, or its active segment may be due to
-    /// roll or expire.
+    /// Returns whether retention or offloading may have work to do: the log has sealed or offloaded segments, or its
+    /// active segment may be due to roll or expire.
     ///
     /// This check ignores the cluster's feature level, although the level limits what retention may delete. The log's
     /// copy of the level may be outdated, because an idle log learns the current level only when retention runs.
@@ -84,6 +108,7 @@ impl Log {
             || self.active.max_timestamp() > now
             || self.is_active_expired(retention, now)
             || self.is_active_spent()
+            || self.has_archived_work()
     }
 
     /// Returns whether the active segment has expired. All its records must be older than the retention time. Its last
@@ -103,9 +128,10 @@ impl Log {
     }
 
     /// Applies a log-start control batch: readers get no records below `offset` from now on. Never moves the log start
-    /// back, nor beyond the high watermark.
+    /// back, nor beyond the high watermark. Objects below it leave the catalog.
     pub fn set_log_start(&mut self, offset: Offset) {
         self.log_start = self.log_start.max(offset.min(self.high_watermark));
+        self.catalog.trim(self.log_start);
     }
 
     /// Deletes the old segments that the newest durable checkpoint no longer needs, and returns how many were deleted.
@@ -115,34 +141,47 @@ impl Log {
     /// The log may keep an older checkpoint as a fallback. The fallback is deleted too if it needs one of the deleted
     /// segments. If the call fails, the next call deletes the remaining segments.
     pub fn delete_segments_below_checkpoint(&mut self) -> Result<usize, StorageError> {
-        let mut removed = 0;
-        while let Some(segment) = self.sealed.front() {
-            let is_needed = segment.end_offset > self.checkpoint.log_start
-                || segment.end_index > self.checkpoint.applied.next()
-                || self.flushes.needs(segment.name);
-            if is_needed {
-                break;
-            }
-            if let Some(spare) = self.spare_checkpoint.take_if(|spare| segment.end_index > spare.next()) {
-                // Ignore failures: the next opening finds that the file is not usable.
-                let _ = self.disk.remove_file(&self.dir.join(Checkpoint::file_name(spare)));
-            }
-            if removed == 0 && self.flushes.is_dir_unsure() {
-                // Without this flush, a power failure could keep these removals and lose newer segments.
-                self.disk.sync_dir(&self.dir).map_err(StorageError::io("flush", &self.dir))?;
-            }
+        let is_unneeded = |segment: &&Sealed| {
+            segment.end_offset <= self.checkpoint.log_start
+                && segment.end_index <= self.checkpoint.applied.next()
+                && !self.flushes.needs(segment.name)
+        };
+        let count = self.sealed.iter().take_while(is_unneeded).count();
+        self.delete_oldest(count)?;
+        Ok(count)
+    }
+
+    /// Deletes the first `count` sealed segments, which the durable checkpoint must cover.
+    pub(super) fn delete_oldest(&mut self, count: usize) -> Result<(), StorageError> {
+        let Some(last) = count.checked_sub(1).map(|last| &self.sealed[last]) else { return Ok(()) };
+        // A checkpoint with a catalog is refused if segments are missing that it does not know to be gone.
+        let is_useless = |spare: &mut RaftIndex| last.end_index > spare.next() || self.checkpoint.catalog.is_in_use();
+        if let Some(spare) = self.spare_checkpoint.take_if(is_useless) {
+            // Ignore failures: the next opening finds that the file is not usable.
+            let _ = self.disk.remove_file(&self.dir.join(Checkpoint::file_name(spare)));
+        }
+        if self.flushes.is_dir_unsure() {
+            // Without this flush, a power failure could keep these removals and lose newer segments.
+            self.disk.sync_dir(&self.dir).map_err(StorageError::io("flush", &self.dir))?;
+        }
+        for _ in 0..count {
+            let name = self.sealed[0].name;
             // Retire the files first, so that no repair and no rebuilt index creates files with these names again.
-            segment.files.retire();
-            self.remove_segment_files(segment.name)?;
-            self.compaction.cleaned_segments -= usize::from(segment.name.is_cleaned());
+            self.sealed[0].files.retire();
+            self.flushes.forget(|other| other == name);
+            self.remove_segment_files(name)?;
+            self.compaction.cleaned_segments -= usize::from(name.is_cleaned());
             self.sealed.pop_front();
-            removed += 1;
         }
-        if removed > 0 {
-            let first = self.oldest_segment().first_index;
-            self.epochs.forget_before(first);
-            self.index_blocks.retain(|((segment, _), _)| *segment >= first);
-        }
-        Ok(removed)
+        self.forget_deleted_epochs();
+        let first = self.oldest_segment().first_index;
+        self.index_blocks.retain(|((segment, _), _)| *segment >= first);
+        Ok(())
+    }
+
+    /// Forgets the epochs of which neither a segment nor an object has a readable offset.
+    pub(crate) fn forget_deleted_epochs(&mut self) {
+        let archived_from = Some(self.checkpoint.log_start).filter(|_| !self.checkpoint.catalog.is_empty());
+        self.epochs.forget_before(self.oldest_segment().first_index, archived_from);
     }
 }

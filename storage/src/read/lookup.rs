@@ -68,6 +68,9 @@ impl Log {
             let place = FilePosition { segment: name, position: 0 };
             return Ok(Read::Bytes(ReadBytes::new(Vec::new(), from, from, place)));
         }
+        if from < name.base_offset {
+            return Ok(Read::Archived(Box::new(self.read_archived(from, below))));
+        }
         match self.with_slots(which, false, |slots, view| view.extent(slots, from, max_bytes, below)) {
             Ok(extent) => Ok(self.give(which, extent)),
             Err(NoSlot::NotCached) => {
@@ -265,13 +268,13 @@ impl Log {
         }
     }
 
-    // ---- lookups ----
+    // ---- lookups: they search the segments, from the first local offset on, and not the archive ----
 
-    /// Finds the first committed record whose timestamp is at least `timestamp`, from the log start on. The result has
+    /// Finds the first committed local record whose timestamp is at least `timestamp`. The result has
     /// the timestamp of that record. Finding the exact record requires reading and decompressing a batch, so that work
     /// is returned as a job that the caller runs on a thread pool.
     pub fn find_timestamp(&mut self, timestamp: Timestamp) -> Result<Lookup, ReadError> {
-        let from = self.log_start;
+        let from = self.first_local_offset();
         let mut spans = Vec::new();
         let first = match self.segment_of_offset(from) {
             Which::Sealed(number) => number,
@@ -308,10 +311,10 @@ impl Log {
         Ok(Lookup::Ticket(LookupTicket(Question::Timestamp { timestamp, from, spans })))
     }
 
-    /// Finds the committed record with the highest timestamp, from the log start on. If several records have that
+    /// Finds the committed local record with the highest timestamp. If several records have that
     /// timestamp, finds the first. Records without a timestamp do not count.
     pub fn find_max_timestamp(&self) -> Result<Lookup, ReadError> {
-        let from = self.log_start;
+        let from = self.first_local_offset();
         let mut spans = Vec::new();
         for which in (0..self.sealed.len()).map(Which::Sealed).chain([Which::Active]) {
             let view = self.view(which);
@@ -347,9 +350,9 @@ impl Log {
     }
 
     /// Finds the `n`th record before the offset `to`, which may be at most the high watermark. Control records are not
-    /// counted. Returns the log start if there are fewer records. The result has no timestamp.
+    /// counted. Returns the first local offset if there are fewer local records. The result has no timestamp.
     pub fn find_records_from_end(&mut self, n: u64, to: Offset) -> Result<Lookup, ReadError> {
-        let from = self.log_start;
+        let from = self.first_local_offset();
         let found = |offset| Ok(Lookup::Found(Some(FoundRecord::at(offset))));
         if n == 0 {
             return found(to);
@@ -387,7 +390,7 @@ impl Log {
 
     fn records_from_end_now(&mut self, n: u64, to: Offset) -> Result<Offset, NoSlot> {
         let Some(mut before) = self.records_before(to)?.checked_sub(n) else {
-            return Ok(self.log_start);
+            return Ok(self.first_local_offset());
         };
         let mut which = Which::Active;
         for (number, segment) in self.sealed.iter().enumerate() {
@@ -411,18 +414,24 @@ impl Log {
     /// offsets must be in the log.
     ///
     /// Never blocks on the disk. If a needed segment index is not in memory, returns an estimate and a job that
-    /// computes the exact count.
+    /// computes the exact count. If `from` is offloaded, the catalog supplies the count up to its end. The share of the
+    /// object that contains `from` is then always an estimate.
     pub fn records_between(&mut self, from: Offset, to: Offset) -> Result<RecordCount, ReadError> {
+        let (archived, from) = match self.catalog.end().filter(|_| from < self.oldest_segment().base_offset) {
+            Some(end) if to <= end => return Ok(RecordCount::Exact(self.catalog.records_between(from, to))),
+            Some(end) => (self.catalog.records_between(from, end), end),
+            None => (0, from),
+        };
         let mut before = |offset| match self.records_before(offset) {
             Ok(records) => Ok((records, RecordsBefore::Known(records))),
             Err(NoSlot::NotCached) => Ok((self.records_before_about(offset), self.records_before_later(offset))),
             Err(NoSlot::Failed(error)) => Err(ReadError::from(error)),
         };
         let (until, from) = (before(to)?, before(from)?);
-        let about = until.0.saturating_sub(from.0);
+        let about = archived + until.0.saturating_sub(from.0);
         Ok(match (until.1, from.1) {
             (RecordsBefore::Known(_), RecordsBefore::Known(_)) => RecordCount::Exact(about),
-            (until, from) => RecordCount::About(about, CountTicket { until, from }),
+            (until, from) => RecordCount::About(about, CountTicket { archived, until, from }),
         })
     }
 
@@ -435,7 +444,7 @@ impl Log {
         };
         for number in (0..=last).rev() {
             let which = if number == self.sealed.len() { Which::Active } else { Which::Sealed(number) };
-            if self.end_offset_of_segment(which) <= self.log_start {
+            if self.end_offset_of_segment(which) <= self.log_start || offset < self.name_of(which).base_offset {
                 break;
             }
             let end = match which {
@@ -446,7 +455,7 @@ impl Log {
                 return Ok(Some(end).filter(|end| *end > self.log_start));
             }
         }
-        Ok(None)
+        Ok(if self.is_offloaded() { self.archived_records_end_below(offset) } else { None })
     }
 
     /// Returns the offset after the last record of a sealed segment; `None` if the segment has only control batches.
@@ -473,6 +482,39 @@ impl Log {
     pub fn bytes_between(&mut self, first: RaftIndex, last: RaftIndex) -> u64 {
         let until = self.bytes_before(last.next());
         until.saturating_sub(self.bytes_before(first))
+    }
+
+    /// Returns the total size of the local batches from `offset` to the end of the log. Never blocks on the disk: if a
+    /// sealed segment's index is not in memory, assumes that its offsets have equal sizes.
+    pub fn bytes_from(&mut self, offset: Offset) -> u64 {
+        if offset >= self.end_offset {
+            return 0;
+        }
+        let which = self.segment_of_offset(offset);
+        let (view, later) = (self.view(which), self.sealed.iter().rev().take_while(|it| it.end_offset > offset));
+        let bytes = later.map(|segment| segment.bytes).sum::<u64>() + self.active.end;
+        if offset <= view.base_offset {
+            return bytes;
+        }
+        let offsets = |to: Offset| u128::from(to.get().abs_diff(view.base_offset.get()));
+        let share = || (u128::from(view.end) * offsets(offset) / offsets(view.end_offset)) as u64;
+        let before = self.with_slots(which, false, |slots, view| Ok(view.batch_of(slots, offset)?.1.position));
+        bytes - before.map_or_else(|_| share(), u64::from)
+    }
+
+    /// Returns the base offset and Raft index of the batch that contains `offset`, or of the first of the control batches
+    /// without an offset before it. A compacted batch has no index. An offset outside of the segments gives their start
+    /// or their end. Waits for the disk if an index is not cached.
+    pub fn batch_at(&mut self, offset: Offset) -> Result<(Offset, Option<RaftIndex>), StorageError> {
+        let offset = offset.max(self.oldest_segment().base_offset);
+        if offset >= self.end_offset {
+            return Ok((self.end_offset, Some(self.last_index().next())));
+        }
+        let which = self.segment_of_offset(offset);
+        let number = self.with_slots(which, true, |slots, view| view.first_at(slots, offset))?;
+        let name = self.name_of(which);
+        let index = (!name.is_cleaned()).then(|| name.first_index.plus(number as u64));
+        Ok((self.slot(which, number)?.base_offset(name.base_offset), index))
     }
 
     /// Returns the total size in bytes of the log's entries before the Raft index `index`. The result is an estimate if
@@ -576,9 +618,9 @@ impl Log {
         self.sealed[number].files.log()
     }
 
-    /// Returns the segment that contains `offset`. If no segment contains it, returns the last segment before it.
+    /// Returns the segment that contains `offset`. If no segment contains it, returns the nearest one.
     pub(crate) fn segment_of_offset(&self, offset: Offset) -> Which {
-        if offset >= self.active.name.base_offset {
+        if offset >= self.active.name.base_offset || self.sealed.is_empty() {
             return Which::Active;
         }
         let after = self.sealed.partition_point(|segment| segment.name.base_offset <= offset);

@@ -76,7 +76,7 @@ pub struct AbortedRecords {
 #[derive(Debug)]
 pub struct VisibleFromEnd {
     n: u64,
-    /// Log start offset. The search for the `n`th record from the end returns it if there are fewer than `n` records.
+    /// First local offset. The search for the `n`th record from the end returns it if there are fewer than `n` records.
     start: Offset,
     all: AbortedRecords,
     /// Whether the search skips older batches of the active segment to stay within its limit on batches read.
@@ -118,7 +118,7 @@ impl Log {
     }
 
     /// Prepares a search for the `n`th visible record, counting backwards from the offset `end`. Control records and
-    /// records of aborted transactions are not visible. The search yields the log start if there are fewer records.
+    /// records of aborted transactions are not visible. With fewer local records, it yields the first local offset.
     ///
     /// `from` is the lowest offset to scan. It must be the log start, or so low that `from..end` has at least `n`
     /// records that belong to no transaction in `aborted`. `aborted` must list all aborted transactions after `from`;
@@ -144,12 +144,12 @@ impl Log {
         let cut = cut.map(|slot| slot.base_offset(base_offset)).filter(|cut| *cut > from);
         let stretches = self.stretches(cut.unwrap_or(from), end);
         let all = AbortedRecords { stretches, aborted, end, batches_max };
-        Ok(VisibleFromEnd { n, start: self.log_start(), all, is_cut: cut.is_some(), by_index })
+        Ok(VisibleFromEnd { n, start: self.first_local_offset(), all, is_cut: cut.is_some(), by_index })
     }
 
     /// Returns an offset that lies at least `n` records before `end`, not counting control records. The offset is the
-    /// start of a batch. Returns the log start if fewer than `n` records precede `end`. To avoid disk I/O, an offset in
-    /// a sealed segment is rounded down to the start of a segment.
+    /// start of a batch. Returns the first local offset if fewer than `n` records precede `end`. To avoid disk I/O, an
+    /// offset in a sealed segment is rounded down to the start of a segment.
     pub fn offset_before_records(&self, n: u64, end: Offset) -> Offset {
         let mut records = 0;
         if end > self.active.name.base_offset {
@@ -169,7 +169,7 @@ impl Log {
                 return segment.name.base_offset.max(self.log_start);
             }
         }
-        self.log_start
+        self.first_local_offset()
     }
 
     /// Returns the committed batches that overlap the offsets `from..to`, grouped by segment.
@@ -318,7 +318,7 @@ impl AbortedRecords {
 
 impl VisibleFromEnd {
     /// Finds the `n`th record, counting backwards from the search's end offset and skipping control records and aborted
-    /// transactions. Returns the log start if there are fewer than `n` such records. Blocks on disk I/O.
+    /// transactions. Returns the first local offset if there are fewer. Blocks on disk I/O.
     pub fn run(self) -> Result<Option<FoundRecord>, ReadError> {
         let Self { n, start, all: AbortedRecords { stretches, aborted, end, batches_max }, is_cut, by_index } = self;
         let (found, is_all) = last_batches(stretches, batches_max)?;

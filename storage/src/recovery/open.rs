@@ -30,7 +30,7 @@ use crate::log::journaled::Journaled;
 use crate::log::{Flushes, Log, LogConfig, OpenLog, Tail};
 use crate::recovery::{
     Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd,
-    decide_checkpoint, decide_no_segments, decide_segment, first_needed, keeps_spare, trusted_slots,
+    decide_checkpoint, decide_log_start, decide_no_segments, decide_segment, first_needed, keeps_spare, trusted_slots,
 };
 use crate::repair::incoming;
 use crate::repair::install::PROGRESS_NAME;
@@ -116,13 +116,16 @@ impl Log {
         now: Timestamp,
     ) -> Result<Self, OpenError> {
         let Answered { flushed: durable, written } = answered;
-        let cleaned = found.cleaned_segments(&disk, dir, &checkpoint)?;
+        let mut cleaned = found.cleaned_segments(&disk, dir, &checkpoint)?;
         let mut walk = LogWalk {
             disk: &disk,
             dir,
             durable,
             written,
             checkpoint: &checkpoint,
+            may_offload: checkpoint.catalog.is_needed()
+                && found.cleaning.clean_to <= checkpoint.catalog.clean_to().max(checkpoint.log_start),
+            has_offloaded: false,
             epochs: Epochs::new(checkpoint.epochs.clone()),
             segments: Vec::with_capacity(found.segments.len()),
             dropped: Vec::new(),
@@ -131,7 +134,20 @@ impl Log {
             found.segments.split_at(first_needed(&found.segments, checkpoint.log_start, checkpoint.applied));
         walk.dropped.extend_from_slice(unneeded);
         let garbage = walk.walk(needed)?;
-        let LogWalk { epochs, segments, mut dropped, .. } = walk;
+        let LogWalk { epochs, segments, mut dropped, has_offloaded, .. } = walk;
+        if has_offloaded {
+            cleaned.clear();
+        }
+        let oldest = cleaned.first().map(|oldest| oldest.name).or(segments.first().map(|oldest| oldest.name));
+        let log_first = oldest.map_or(checkpoint.end_offset_at_applied, |oldest| oldest.base_offset);
+        let Some(log_start) = decide_log_start(&checkpoint, log_first) else {
+            let from = checkpoint.offloadable_to();
+            return Err(quarantine(
+                dir,
+                from,
+                format!("the segments from offset {from} up to {log_first} are missing"),
+            ));
+        };
 
         // All decisions are made; from here on files change. Flush the directory first: an earlier process may have
         // been killed after it renamed the checkpoint and before it flushed the directory. What the checkpoint replaces
@@ -167,8 +183,6 @@ impl Log {
             }
         };
         let end_offset = last.end_offset;
-        let log_first = segments.front().unwrap_or(&last).name.base_offset;
-        let log_first = cleaned.first().map_or(log_first, |oldest| oldest.name.base_offset);
         let last_index = RaftIndex::new(last.end_index.get() - 1);
         for segment in segments.iter().chain([&last]).filter(|segment| segment.end_index > durable.next()) {
             if !is_injected(Bug::TrustThePageCache) {
@@ -193,8 +207,7 @@ impl Log {
             compaction: LogCompaction::opened(found.cleaning, cleaned.len()),
             active,
             epochs,
-            // Retention may have used a newer checkpoint that is damaged now.
-            log_start: checkpoint.log_start.max(log_first),
+            log_start,
             high_watermark: checkpoint.end_offset_at_applied,
             committed: checkpoint.applied,
             end_offset,
@@ -210,8 +223,10 @@ impl Log {
             poison: None,
             ahead: None,
             _counted: OpenLog::on(&*disk),
+            catalog: checkpoint.catalog.clone(),
             checkpoint,
             spare_checkpoint: None,
+            may_have_checkpoint_without_catalog: true,
             disk,
         };
         log.sealed.extend(cleaned.iter().map(|segment| segment.sealed(&log.disk, &log.dir)));
@@ -224,7 +239,7 @@ impl Log {
             log.sealed.push_back(segment.into_sealed(files));
         }
         // The checkpoint has epochs from its own first index on. Older ones may belong to segments that were deleted.
-        log.epochs.forget_before(log.oldest_segment().first_index);
+        log.forget_deleted_epochs();
         Ok(log)
     }
 }
@@ -348,7 +363,13 @@ impl FoundFiles {
             Found::DamagedRange(_) => None,
         };
         let same_members = found.as_ref().is_some_and(|found| found.membership == newest.membership);
-        let fact = CheckpointFact { applied, valid: found.is_some() };
+        // A checkpoint with a catalog is of no use unless it knows that the missing segments are gone.
+        let first = self.cleaning.segments.first().map(|oldest| oldest.name).or(self.segments.first().copied());
+        let fits = |found: &Checkpoint| first.is_some_and(|first| first.base_offset <= found.offloadable_to());
+        let is_usable = |found: &Checkpoint| {
+            found.catalog.is_needed() == newest.catalog.is_needed() && (!found.catalog.is_in_use() || fits(found))
+        };
+        let fact = CheckpointFact { applied, valid: found.as_deref().is_some_and(is_usable) };
         let needed = first_needed(&self.segments, newest.log_start, newest.applied);
         let log_first = self.segments.get(needed).map(|segment| segment.first_index);
         Ok(keeps_spare(fact, same_members, log_first).then_some(applied))
@@ -382,6 +403,15 @@ impl FoundFiles {
             }
             needed.remove(0);
         }
+        let offloadable_to = checkpoint.offloadable_to();
+        for at in (0..needed.partition_point(|segment| segment.end_offset <= offloadable_to)).rev() {
+            let path = needed[at].name.log_path(dir);
+            if !disk.exists(&path).map_err(OpenError::io("open", &path))? {
+                // It was offloaded, and so were the segments before it.
+                needed.drain(..=at);
+                break;
+            }
+        }
         for segment in &needed {
             let path = segment.name.log_path(dir);
             let missing = match disk.file_len(&path) {
@@ -397,7 +427,7 @@ impl FoundFiles {
         let behind = SegmentName::of_raft(checkpoint.end_offset_at_applied, checkpoint.applied.next());
         let first = self.segments.first().copied().unwrap_or(behind);
         if self.cleaning == Cleaning::nothing()
-            && first.base_offset > checkpoint.log_start
+            && first.base_offset > offloadable_to
             && self.superseded.iter().any(|segment| segment.is_cleaned())
         {
             let detail = format!(
@@ -413,6 +443,10 @@ impl FoundFiles {
             && !is_all_gone
             && (first.base_offset, first.first_index) != (end.end_offset, end.end_index)
         {
+            if end.end_index < first.first_index && first.base_offset <= offloadable_to {
+                // The segments in between were offloaded, and so were the cleaned ones.
+                return Ok(Vec::new());
+            }
             let detail = format!(
                 "its cleaned segments end at offset {}, and its log begins at {}",
                 end.end_offset, first.base_offset
@@ -424,7 +458,7 @@ impl FoundFiles {
 }
 
 fn quarantine(dir: &Path, offset: Offset, detail: String) -> OpenError {
-    let remedy = "keep a copy of the directory, then restore it from a backup of this data directory, or delete the \
+    let remedy = "keep a copy of the directory, then run `flowstone partition recover --from-backup`, or delete the \
          topic and create it again (if there are other replicas, remove this one so that it is copied from them)";
     OpenError::Quarantine { path: dir.to_owned(), offset, detail, remedy: remedy.to_owned() }
 }
@@ -601,6 +635,10 @@ struct LogWalk<'a> {
     /// missing; see [`Answered::written`].
     written: bool,
     checkpoint: &'a Checkpoint,
+    /// Whether the checkpoint's objects may take the place of segments.
+    may_offload: bool,
+    /// Whether objects have taken the place of some segments. The cleaned segments before those must go too.
+    has_offloaded: bool,
     /// Leader epochs that log recovery has found so far, beginning with those stored in the checkpoint.
     epochs: Epochs,
     segments: Vec<WalkedSegment>,
@@ -637,6 +675,15 @@ impl LogWalk<'_> {
                     self.dropped.extend(names);
                     return Ok(true);
                 }
+                // A power failure has interrupted offloading and left a gap after this segment, or the segment is damaged.
+                SegmentDecision::Quarantine if next.is_some_and(|next| self.may_begin_at(next)) => {
+                    tracing::info!(
+                        path = %name.log_path(self.dir).display(), detail,
+                        "offloading the segments before a gap: the archive has their records"
+                    );
+                    self.dropped.extend(self.segments.drain(..).map(|segment| segment.name).chain([name]));
+                    self.has_offloaded = true;
+                }
                 SegmentDecision::Quarantine => {
                     let answered = if facts.last_valid < self.durable {
                         format!("entries up to {} were flushed", self.durable)
@@ -654,6 +701,13 @@ impl LogWalk<'_> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns whether the checkpoint and its objects have everything before the segment `name`.
+    fn may_begin_at(&self, name: SegmentName) -> bool {
+        self.may_offload
+            && name.base_offset <= self.checkpoint.offloadable_to()
+            && name.first_index <= self.checkpoint.applied.next()
     }
 
     /// Recovers a sealed segment from its index, without reading its batches. Returns `None` unless both conditions

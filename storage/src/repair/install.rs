@@ -23,6 +23,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 
+use crate::catalog::Catalog;
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, ReplicaIdentity};
 use crate::compaction::copying::{Copying, EpochCheck, SegmentsMax};
 use crate::compaction::{Cleaning, Cleanness};
@@ -171,7 +172,11 @@ impl Install {
             Some(start) => {
                 let end = (first.offset, first.index);
                 let epochs = EpochCheck::of(identity.control_format, &target.epochs);
-                Some(Copying::begin(disk, &incoming, start, end, SegmentsMax::of(&config), epochs)?)
+                let mut copying = Copying::begin(disk, &incoming, start, end, SegmentsMax::of(&config), epochs)?;
+                if start.0 > target.log_start {
+                    copying.follow_objects(target.catalog.clean_to());
+                }
+                Some(copying)
             }
             None => None,
         };
@@ -430,7 +435,7 @@ fn not_installable(dir: &Path, detail: String) -> StorageError {
 
 /// Checks that a log that begins at the entry `first` can be installed together with the checkpoint `target`. The
 /// entry's index and offset must be consistent with the checkpoint, and no entries may be missing between the
-/// checkpoint and the log.
+/// checkpoint and the log. Offsets before the log must be deleted or archived.
 fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
     let Checkpoint { applied, log_start, end_offset_at_applied, epochs, .. } = target;
     let EntryStart { index, offset } = first;
@@ -441,7 +446,7 @@ fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
         index => Epochs::at(epochs, RaftIndex::new(index.get() - 1)).is_some(),
     };
     let ends_right = if index == applied.next() { offset == *end_offset_at_applied } else { index < applied.next() };
-    if begins_right && ends_right && offset <= *log_start {
+    if begins_right && ends_right && offset <= target.offloadable_to() {
         Ok(())
     } else {
         Err(format!(
@@ -467,5 +472,6 @@ fn checkpoint_before(target: &Checkpoint, first: EntryStart, flushed_to: EntrySt
         membership: Bytes::new(),
         machine: Bytes::new(),
         epochs,
+        catalog: Catalog::default(),
     }
 }

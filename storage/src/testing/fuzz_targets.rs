@@ -74,6 +74,7 @@ pub fn recover_log(bytes: &[u8]) {
         let mut read = match log.read(at, 1 << 16).expect("committed") {
             Read::Bytes(read) => read,
             Read::Ticket(ticket) => ticket.run().expect("there"),
+            Read::Archived(read) => panic!("no segment is offloaded: {read:?}"),
         };
         read.verify().expect("recovered entries are valid");
         at = read.next;

@@ -99,6 +99,7 @@ fn read_all(log: &mut Log) -> Result<Vec<u8>, ReadError> {
         let mut bytes: ReadBytes = match log.read(at, 1 << 20)? {
             Read::Bytes(bytes) => bytes,
             Read::Ticket(ticket) => ticket.run()?,
+            Read::Archived(read) => panic!("no segment is offloaded: {read:?}"),
         };
         bytes.verify()?;
         bytes.chunks.iter().for_each(|chunk| all.extend_from_slice(chunk));
@@ -265,6 +266,7 @@ fn flipped_bit_in_sealed_segment_fails_only_its_batch() {
     let mut bytes = match log.read(Offset::new(base + 10), 1).expect("readable") {
         Read::Bytes(bytes) => bytes,
         Read::Ticket(ticket) => ticket.run().expect("readable"),
+        Read::Archived(read) => panic!("no segment is offloaded: {read:?}"),
     };
     bytes.verify().expect("right");
     let Err(StorageError::Corrupt { position, .. }) = log.entry(RaftIndex::new((base + 1 + 2) as u64)) else {
@@ -1103,6 +1105,7 @@ fn uncached_lookup_returns_ticket_and_damage_is_found_once() {
     disk.remove_file(&sealed.with_extension("index")).expect("removed");
     sim.flip_bit(&sealed, 100, 3);
     let read = |log: &mut Log| match log.read(Offset::new(base), 1) {
+        Ok(Read::Archived(read)) => panic!("no segment is offloaded: {read:?}"),
         Ok(Read::Ticket(ticket)) => ticket.run().map(|_| ()),
         Ok(Read::Bytes(_)) => Ok(()),
         Err(error) => Err(error),

@@ -99,6 +99,7 @@ fn all_of(read: Read) -> Option<ReadBytes> {
     match read {
         Read::Bytes(bytes) => Some(bytes),
         Read::Ticket(ticket) => ticket.run().ok(),
+        Read::Archived(read) => panic!("no segment is offloaded: {read:?}"),
     }
 }
 

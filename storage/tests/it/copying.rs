@@ -76,6 +76,7 @@ fn read(log: &mut Log, wanted: impl Fn(&Record) -> bool) -> Records {
         let mut bytes = match log.read(at, 4_000).expect("in range") {
             Read::Bytes(bytes) => bytes,
             Read::Ticket(ticket) => ticket.run().expect("read"),
+            Read::Archived(read) => panic!("no segment is offloaded: {read:?}"),
         };
         bytes.verify().expect("right");
         for batch in bytes.chunks.iter().flat_map(|chunk| flowstone_protocol::batch::split_batches(chunk.clone())) {

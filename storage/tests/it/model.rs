@@ -258,6 +258,7 @@ impl Run {
             headroom_bytes: 10_000,
             segment_batches_max: [5, 200, 1_000][self.random.below(3) as usize],
             compaction: None,
+            archive: None,
         }
     }
 
@@ -628,6 +629,7 @@ impl Run {
         }
         let bytes = match read {
             Ok(Read::Bytes(bytes)) => bytes,
+            Ok(Read::Archived(read)) => panic!("no segment is offloaded: {read:?}"),
             Ok(Read::Ticket(ticket)) => {
                 self.counts.tickets += 1;
                 match ticket.run() {

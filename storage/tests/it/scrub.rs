@@ -89,6 +89,7 @@ fn read_at(log: &mut Log, index: RaftIndex) -> Result<(), ReadError> {
     let mut bytes = match log.read(offset, 1)? {
         Read::Bytes(bytes) => bytes,
         Read::Ticket(ticket) => ticket.run()?,
+        Read::Archived(read) => panic!("no segment is offloaded: {read:?}"),
     };
     bytes.verify()
 }

@@ -127,6 +127,7 @@ fn reads(log: &mut Log, within: Duration) -> Result<Vec<Duration>, Failure> {
         let mut bytes = match log.read(offset, 64 << 10)? {
             Read::Bytes(bytes) => bytes,
             Read::Ticket(ticket) => ticket.run()?,
+            Read::Archived(read) => panic!("no segment is offloaded: {read:?}"),
         };
         bytes.verify()?;
         took.push(reading.elapsed());
