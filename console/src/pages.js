@@ -24,6 +24,7 @@ export const PAGES = [
   { name: 'transactions', title: 'Transactions', section: 'Data', load: () => import('./pages/transactions/index.js') },
   { name: 'brokers', title: 'Brokers', section: 'Cluster', load: () => import('./pages/brokers/index.js') },
   { name: 'replicas', title: 'Replicas', section: 'Cluster', load: () => import('./pages/replicas/index.js') },
+  { name: 'backups', title: 'Backups', section: 'Cluster', load: () => import('./pages/backups/index.js') },
   { name: 'settings', title: 'Settings', section: 'Cluster', load: () => import('./pages/settings/index.js') },
   { name: 'users', title: 'Users', section: 'Access', load: () => import('./pages/users/index.js') },
   { name: 'permissions', title: 'Permissions', section: 'Access', load: () => import('./pages/permissions/index.js') },

@@ -510,9 +510,14 @@ impl Admin {
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or the broker `from`
     /// has no replica.
     pub async fn recover_partition(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
+        self.recover_once(topic, partition, survivor(from)?).await
+    }
+
+    /// Recovers a partition, and recognizes an attempt that succeeded although its answer was lost.
+    async fn recover_once(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
         // Read the state of the replica first: it is no longer known after the recovery. This also fails if the
         // partition has a majority.
-        let planned = self.plan_recovery(topic, partition, from).await?;
+        let planned = self.recover(topic, partition, from, true, &mut false).await?;
         // If the metadata itself is lost, perhaps no broker can list earlier recoveries.
         let before = match self.cluster.is_reached() {
             true => Some(self.describe_cluster().await?.recoveries),
@@ -541,7 +546,7 @@ impl Admin {
     /// # Errors
     /// As [`recover_partition`](Self::recover_partition).
     pub async fn plan_recovery(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
-        self.recover(topic, partition, from, true, &mut false).await
+        self.recover(topic, partition, survivor(from)?, true, &mut false).await
     }
 
     /// Restores a partition that has permanently lost all its replicas, using its newest backup. **Records after that
@@ -550,7 +555,7 @@ impl Admin {
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or no backup has it.
     pub async fn recover_partition_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
-        self.recover_partition(topic, partition, NO_SURVIVOR).await
+        self.recover_once(topic, partition, NO_SURVIVOR).await
     }
 
     /// Returns the state that [`recover_partition_from_backup`](Self::recover_partition_from_backup) would restore.
@@ -558,7 +563,7 @@ impl Admin {
     /// # Errors
     /// As [`recover_partition_from_backup`](Self::recover_partition_from_backup).
     pub async fn plan_recovery_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
-        self.plan_recovery(topic, partition, NO_SURVIVOR).await
+        self.recover(topic, partition, NO_SURVIVOR, true, &mut false).await
     }
 
     #[inline(never)]
@@ -590,6 +595,11 @@ impl Admin {
             })
         })
     }
+}
+
+/// Refuses a negative broker id, with which the cluster would recover a partition from a backup.
+fn survivor(id: i32) -> Result<i32> {
+    broker_id(id).ok_or_else(|| Error::new(ErrorCode::InvalidRequest, format!("{id} is not the id of a broker")))
 }
 
 fn broker_id(id: i32) -> Option<i32> {

@@ -155,6 +155,7 @@ fn unknown_health(controller: Option<i32>) -> Value {
         "under_replicated": null,
         "leaderless": null,
         "partitions": [],
+        "archive": null,
     })
 }
 

@@ -1,10 +1,11 @@
-//! The routes of administration: one for each method of the client's `Admin` and `Security`.
+//! The routes of administration: one for each method of the client's `Admin`, `Security` and `Archive`.
 //!
 //! A list costs one call per broker, whatever its length. A read answers within [`READ_MAX`](asking::READ_MAX), with
 //! what it has, and names the rest in `missing`.
 
 mod acls;
 mod answers;
+mod archive;
 mod asking;
 mod brokers;
 mod cluster;
@@ -45,6 +46,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::PATCH, "topics/{topic}", DRY_RUN, topics::alter),
         Route::new(Method::DELETE, "topics/{topic}", DRY_RUN, topics::delete),
         Route::new(Method::POST, "topics/{topic}/trim", DRY_RUN, trim::trim),
+        Route::new(Method::POST, "topics/{topic}/restore", DRY_RUN, archive::restore_topic),
         Route::new(Method::GET, "groups", list!["topic", "members"], groups::list),
         Route::new(Method::GET, "groups/{group}", NONE, groups::describe),
         Route::new(Method::DELETE, "groups/{group}", DRY_RUN, groups::delete),
@@ -67,6 +69,14 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::POST, "cluster/rebalance", &["dry_run", "leaders_only"], moves::rebalance),
         Route::new(Method::GET, "cluster/config", NONE, cluster::config),
         Route::new(Method::PATCH, "cluster/config", DRY_RUN, cluster::alter_config),
+        Route::new(Method::POST, "cluster/restore", DRY_RUN, archive::restore_cluster),
+        Route::new(Method::GET, "archive", NONE, archive::status),
+        Route::new(Method::POST, "archive/enable", DRY_RUN, archive::enable),
+        Route::new(Method::POST, "archive/adopt", DRY_RUN, archive::adopt),
+        Route::new(Method::GET, "backups", &["cluster"], archive::list),
+        Route::new(Method::POST, "backups", NONE, archive::create),
+        Route::new(Method::POST, "backups/verify", NONE, archive::verify),
+        Route::new(Method::DELETE, "holds/{hold}", &["dry_run", "force"], archive::release),
         Route::new(Method::GET, "history", &["span", "brokers", "topic", "group"], history::read),
         Route::new(Method::GET, "users", list![], users::list),
         Route::new(Method::POST, "users", NONE, users::create),

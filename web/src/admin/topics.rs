@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_client::archive::TopicOrigin;
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{AlterTopic, NewTopic, PartitionDescription, TopicDescription};
 use http::StatusCode;
@@ -44,14 +45,15 @@ struct Topic {
     internal: bool,
     configs: Vec<Setting>,
     partitions: Vec<PartitionDescription>,
+    origins: Vec<TopicOrigin>,
     allowed: Vec<Operation>,
 }
 
 impl Topic {
     fn new(call: &Call, topic: TopicDescription) -> Self {
-        let TopicDescription { name, topic_id, replication_factor, internal, configs, partitions, .. } = topic;
+        let TopicDescription { name, topic_id, replication_factor, internal, configs, partitions, origins, .. } = topic;
         let allowed = call.allowed(&Resource::topic(&name));
-        Self { name, topic_id, replication_factor, internal, configs: settings(configs), partitions, allowed }
+        Self { name, topic_id, replication_factor, internal, configs: settings(configs), partitions, origins, allowed }
     }
 }
 

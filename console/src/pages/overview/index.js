@@ -11,6 +11,7 @@ import { session } from '../../kit/session.js';
 import { denied, empty, loaded } from '../../kit/states.js';
 import { table } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
+import { archiveCauses, summary } from '../backups/words.js';
 import { healthCauses } from '../brokers/health.js';
 import { BROKER_ROWS, brokerColumns, versions } from '../brokers/table.js';
 import { worstGroups } from '../groups/load.js';
@@ -45,13 +46,15 @@ function wholeCluster(page, groups) {
   return () => {
     const isNew = map.data?.total === 0 && map.data.missing.length === 0 && !map.error;
     const facts = [health.data && plural(health.data.brokers.length, 'broker'), map.data && plural(map.data.total, 'topic'), map.data && plural(map.data.partitions, 'partition')];
+    const archive = health.data?.archive;
     return [
-      header('Overview', { facts: facts.filter(Boolean).join(' · ') },
+      header('Overview', { facts: [...facts, archive && summary(archive)].filter(Boolean).join(' · ') },
         !isNew && history.data && lastStart(page, history.data),
         updated(health),
         !isNew && rangePicker(page, history.data)),
       causes([
         ...(health.data ? healthCauses(health.data) : []),
+        ...archiveCauses(archive),
         ...groupCauses(groups.data?.items ?? []),
         ...transactionCauses(transactions.error ? [] : transactions.data?.items ?? []),
       ]),

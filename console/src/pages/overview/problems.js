@@ -2,12 +2,14 @@
 
 import { api } from '../../kit/api.js';
 import { session } from '../../kit/session.js';
+import { archiveCauses } from '../backups/words.js';
 import { healthCauses } from '../brokers/health.js';
 import { worstGroups } from '../groups/load.js';
 import { isTrouble } from '../groups/outlook.js';
 import { longTransactions } from '../transactions/long.js';
 
 /** @import { Problems } from '../../frame/navigation.js' */
+/** @import { Cause } from '../../kit/layout.js' */
 
 /** A request that fails counts nothing: the pages show its error. @param {AbortSignal} signal @returns {Promise<Problems>} */
 export default async function problems(signal) {
@@ -17,10 +19,15 @@ export default async function problems(signal) {
     worstGroups(signal).catch(() => undefined),
     longTransactions(signal).catch(() => undefined),
   ]);
-  const found = health ? healthCauses(health) : [];
   return {
-    brokers: { level: found.some(({ level }) => level === 'bad') ? 'bad' : 'warn', count: found.length },
+    brokers: counted(health ? healthCauses(health) : []),
+    backups: counted(archiveCauses(health?.archive)),
     groups: { level: 'warn', count: groups?.items.filter(({ outlook }) => isTrouble(outlook)).length ?? 0 },
     transactions: { level: 'warn', count: transactions?.total ?? 0 },
   };
+}
+
+/** @param {Cause[]} found @returns {Problems[string]} */
+function counted(found) {
+  return { level: found.some(({ level }) => level === 'bad') ? 'bad' : 'warn', count: found.length };
 }

@@ -53,6 +53,7 @@ function charts(page, name, history) {
 /** @param {Page} page @param {Topic} topic */
 function partitionTable(page, { name, partitions }) {
   const largest = Math.max(1, ...partitions.map((partition) => partition.log_bytes));
+  const isArchived = partitions.some((partition) => partition.local_start !== null);
   /** The figures of a partition that cannot serve are old. @param {(partition: Schemas['Partition']) => Child} cell */
   const known = (cell) => (/** @type {Schemas['Partition']} */ partition) => (partition.error === null ? cell(partition) : count(null));
   return localTable(page, partitions, {
@@ -74,6 +75,8 @@ function partitionTable(page, { name, partitions }) {
         title: 'Size', right: true, sort: 'size', by: (partition) => partition.log_bytes,
         cell: known((partition) => bytes(partition.log_bytes)),
       },
+      isArchived && { title: 'On disk from', right: true, wide: true, cell: known((partition) => partition.local_start ?? count(null)) },
+      isArchived && { title: 'Archived', right: true, wide: true, cell: known((partition) => bytes(partition.archived_bytes)) },
       { title: 'Of the largest', wide: true, cell: known((partition) => bar(partition.log_bytes / largest)) },
     ],
   });
