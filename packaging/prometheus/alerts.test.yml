@@ -44,3 +44,56 @@ tests:
               summary: Group slow falls behind in orders
               description: Its lag has been high for 30 minutes and grows. Its consumers are stopped, stuck or too few.
               command: flowstone group list
+
+  - name: an old backup raises one alert, also across a change of the controller
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_backup_age_seconds{instance="a"}', values: 0+60x31 0x20 }
+      - { series: 'flowstone_backup_age_seconds{instance="b"}', values: 0x31 1920+60x10 0+60x9 }
+    alert_rule_test:
+      - { eval_time: 30m, alertname: FlowstoneBackupOld }
+      - eval_time: 33m
+        alertname: FlowstoneBackupOld
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The newest complete backup is 33m 0s old
+              description: If the cluster is lost now, so are the records written since then.
+              command: flowstone archive status
+      - { eval_time: 45m, alertname: FlowstoneBackupOld }
+
+  - name: a broker that cannot upload raises alerts, one with rare errors and a first upload does not
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_archive_requests_total{instance="a", operation="put", result="given_up"}', values: 0+2x60 }
+      - { series: 'flowstone_archive_requests_total{instance="b", operation="put", result="failed"}', values: 0+2x60 }
+      - { series: 'flowstone_archive_requests_total{instance="b", operation="put", result="ok"}', values: 0+100x60 }
+      - { series: 'flowstone_archive_pending_bytes{instance="a"}', values: 0+200000000x60 }
+      - { series: 'flowstone_archive_pending_bytes{instance="b"}', values: 900000000000-1000000000x60 }
+      - { series: 'flowstone_archive_objects_missing{instance="a"}', values: 0x49 3x10 }
+    alert_rule_test:
+      - eval_time: 45m
+        alertname: FlowstoneArchiveFails
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: Requests of a to the archive fail
+              description: Its new records are not backed up, and its readers of old records wait.
+              command: flowstone archive status
+      - eval_time: 45m
+        alertname: FlowstoneArchiveBacklog
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: Uploads of a fall behind
+              description: Records arrive faster than they reach the archive, and stay on the disk meanwhile.
+              command: flowstone archive status
+      - { eval_time: 45m, alertname: FlowstoneArchiveObjectsMissing }
+      - eval_time: 50m
+        alertname: FlowstoneArchiveObjectsMissing
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The archive lacks 3 objects
+              description: Something other than the cluster deletes them, such as a lifecycle rule of the bucket.
+              command: flowstone backup verify

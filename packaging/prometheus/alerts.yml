@@ -114,7 +114,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} need an operator"
-          description: The only replica is damaged beyond repair; restore its folder from a backup, or delete the topic.
+          description: The only replica is damaged beyond repair; recover the partition from a backup, or delete the topic.
           command: curl -s http://ADMIN/readyz
       - alert: FlowstoneReplicaNotReplaced
         expr: flowstone_replicas_lost > 0
@@ -162,6 +162,41 @@ groups:
           summary: p99 flush latency is {{ $value }} s on {{ $labels.instance }}
           description: The disk is slow or shared. Its leaderships can be moved elsewhere meanwhile.
           command: iostat -x 1
+
+  - name: flowstone-backups
+    rules:
+      # Six times the default of backup.interval. Raise it if you raise that.
+      - alert: FlowstoneBackupOld
+        expr: max(flowstone_backup_age_seconds) > 1800
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The newest complete backup is {{ $value | humanizeDuration }} old"
+          description: If the cluster is lost now, so are the records written since then.
+          command: flowstone archive status
+      - alert: FlowstoneArchiveObjectsMissing
+        expr: max(flowstone_archive_objects_missing) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The archive lacks {{ $value }} objects"
+          description: Something other than the cluster deletes them, such as a lifecycle rule of the bucket.
+          command: flowstone backup verify
+      - alert: FlowstoneArchiveFails
+        expr: sum by (instance) (rate(flowstone_archive_requests_total{result=~"failed|given_up"}[5m])) > 0.1 * sum by (instance) (rate(flowstone_archive_requests_total[5m]))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests of {{ $labels.instance }} to the archive fail"
+          description: Its new records are not backed up, and its readers of old records wait.
+          command: flowstone archive status
+      - alert: FlowstoneArchiveBacklog
+        expr: min_over_time(flowstone_archive_pending_bytes[30m]) > 1e9 and deriv(flowstone_archive_pending_bytes[30m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Uploads of {{ $labels.instance }} fall behind"
+          description: Records arrive faster than they reach the archive, and stay on the disk meanwhile.
+          command: flowstone archive status
 
   - name: flowstone-load
     rules:

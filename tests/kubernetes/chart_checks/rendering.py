@@ -8,11 +8,15 @@ BALANCER: Json = {"type": "LoadBalancer", "domain": "example.com", "sourceRanges
 NODE_PORT: Json = {"type": "NodePort", "domain": "example.com", "nodePort": 30090}
 ENABLED: Json = {"enabled": True}
 CONSOLE: Json = ENABLED | {"urls": ["https://example.com/flowstone"]}
+BUCKET: Json = {"url": "s3://backups/logs", "endpoint": "https://s3.example.com", "credentialsSecret": "bucket"}
+IDENTITY: Json = {"url": "gs://backups", "platformIdentity": True, "serviceAccountAnnotations": {"example.com/a": "b"}}
 
 GOOD: dict[str, Json] = {
     "default": SECURE,
     "trial": {"image": "flowstone", "insecure": True, "replicas": 1, "prometheus": ENABLED, "http": ENABLED},
     "node-ports": SECURE | {"outside": NODE_PORT, "networkPolicy": {"enabled": False}, "oneBrokerPerNode": False},
+    "archive-volume": {"image": "flowstone", "insecure": True, "archive": {"claim": "backups"}},
+    "archive-identity": SECURE | {"archive": IDENTITY},
     "everything": SECURE
     | {
         "replicas": 5,
@@ -23,6 +27,7 @@ GOOD: dict[str, Json] = {
         "config": {"limits.partitions": 1000000, "storage.busy_poll": False, "tls.principal": "dns"},
         "outside": BALANCER | {"grpc": True, "annotations": {"example.com/internal": "true"}},
         "http": CONSOLE,
+        "archive": BUCKET,
         "prometheus": {"enabled": True, "loginSecret": "prometheus", "labels": {"release": "prometheus"}},
         "networkPolicy": {"clients": [{"namespaceSelector": {"matchLabels": {"team": "billing"}}}]},
         "podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None},
@@ -61,6 +66,12 @@ BAD: list[tuple[Json, str]] = [
     ({"http": CONSOLE | {"enabled": False}}, "without `http.enabled`"),
     ({"http": CONSOLE | {"urls": ["example.com"]}}, "urls"),
     (NO_SECRETS | {"insecure": True, "http": CONSOLE}, "every visitor"),
+    ({"archive": BUCKET | {"claim": "backups"}}, "one archive"),
+    ({"archive": BUCKET | {"credentialsSecret": ""}}, "needs keys"),
+    ({"archive": BUCKET | {"platformIdentity": True}}, "needs keys"),
+    ({"archive": BUCKET | {"url": ""}}, "without `archive.url`"),
+    ({"archive": BUCKET | {"url": "/backups"}}, "url"),
+    ({"config": {"archive.url": "/backups"}}, "the values of `archive`"),
     ({"config": {"limits": {"partitions": 5}}}, "not a whole key"),
     ({"config": {"security.insecure": True}}, "the chart sets"),
     ({"config": {"cluster.seeds": "other:7071"}}, "the chart sets"),
@@ -78,8 +89,16 @@ def check(workspace: Workspace) -> None:
         # Random or time-dependent output would restart the brokers at each upgrade.
         expect(workspace.run(template(values)) == workspace.run(template(values)), f"`{name}` renders in two ways")
     # The HTTP port is off by default, also with the values of a chart that did not know it.
-    for values in [SECURE, SECURE | {"http": None}]:
-        expect("7073" not in workspace.run(template(values)), "the HTTP port is open without `http.enabled`")
+    for values in [SECURE, SECURE | {"http": None, "archive": None}]:
+        rendered = workspace.run(template(values))
+        expect("7073" not in rendered, "the HTTP port is open without `http.enabled`")
+        expect("FLOWSTONE_ARCHIVE__" not in rendered, "the brokers have an archive without `archive`")
+    for name, value in [
+        ("everything", "/etc/flowstone/archive/credentials"),
+        ("archive-identity", "platform"),
+        ("archive-volume", "/var/lib/flowstone-archive"),
+    ]:
+        expect_in(f'value: "{value}"', workspace.run(template(GOOD[name])))
     advertised = "https://example.com/flowstone,https://flowstone.default.svc:7073"
     expect_in(advertised, workspace.run(template(GOOD["everything"])))
     for change, reason in BAD:

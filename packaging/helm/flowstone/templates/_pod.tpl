@@ -71,6 +71,15 @@ limits: {memory: 512Mi}
   {{- $_ := set $keys "listen.http" "0.0.0.0:7073" }}
   {{- $_ := set $keys "advertise.http" (append (.Values.http.urls | default list) (include "flowstone.httpUrl" .) | join ",") }}
 {{- end }}
+{{- $archive := .Values.archive | default dict }}
+{{- if $archive.claim }}
+  {{- $_ := set $keys "archive.url" "/var/lib/flowstone-archive" }}
+{{- else if $archive.url }}
+  {{- range $key, $value := pick $archive "url" "endpoint" "region" }}
+    {{- if $value }}{{ $_ := set $keys (print "archive." $key) $value }}{{ end }}
+  {{- end }}
+  {{- $_ := set $keys "archive.credentials" (ternary "platform" "/etc/flowstone/archive/credentials" (empty $archive.credentialsSecret)) }}
+{{- end }}
 {{- if .Values.insecure }}
   {{- $_ := set $keys "security.insecure" "true" }}
 {{- else }}
@@ -124,6 +133,17 @@ limits: {memory: 512Mi}
       - {key: {{ . }}, path: {{ . }}}
       {{- end }}
 {{- end }}
+{{- with (.Values.archive).credentialsSecret }}
+- name: archive
+  secret:
+    secretName: {{ quote . }}
+    defaultMode: 288 # 0440
+    items: [{key: credentials, path: credentials}]
+{{- end }}
+{{- with (.Values.archive).claim }}
+- name: archive
+  persistentVolumeClaim: {claimName: {{ quote . }}}
+{{- end }}
 {{- with .Values.extraVolumes }}
 {{ toYaml . }}
 {{- end }}
@@ -132,6 +152,11 @@ limits: {memory: 512Mi}
 {{- define "flowstone.volumeMounts" -}}
 {{- range $folder, $_ := include "flowstone.secrets" . | fromJson }}
 - {name: {{ $folder }}, mountPath: /etc/flowstone/{{ $folder }}, readOnly: true}
+{{- end }}
+{{- if (.Values.archive).credentialsSecret }}
+- {name: archive, mountPath: /etc/flowstone/archive, readOnly: true}
+{{- else if (.Values.archive).claim }}
+- {name: archive, mountPath: /var/lib/flowstone-archive}
 {{- end }}
 {{- with .Values.extraVolumeMounts }}
 {{ toYaml . }}

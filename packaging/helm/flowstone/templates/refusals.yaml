@@ -62,7 +62,22 @@
   {{- end }}
 {{- end }}
 
+{{- $archive := .Values.archive | default dict }}
+{{- if and $archive.url $archive.claim }}
+  {{- fail "`archive.url` and `archive.claim` are both set, but a cluster has one archive: remove one" }}
+{{- end }}
+{{- if $archive.url }}
+  {{- if eq (empty $archive.credentialsSecret) (empty $archive.platformIdentity) }}
+    {{- fail "the bucket needs keys: set either `archive.credentialsSecret` or `archive.platformIdentity`" }}
+  {{- end }}
+{{- else if or $archive.endpoint $archive.region $archive.credentialsSecret $archive.platformIdentity }}
+  {{- fail "the values of `archive` for a bucket have no effect without `archive.url`: set it" }}
+{{- end }}
+
 {{- range $key, $value := .Values.config }}
+  {{- if regexMatch "^archive\\.(url|endpoint|region|credentials)$" $key }}
+    {{- fail (printf "`config` has `%s`, but the chart sets the archive itself: use the values of `archive`" $key) }}
+  {{- end }}
   {{- if or (not (contains "." $key)) (kindIs "map" $value) (kindIs "slice" $value) (kindIs "invalid" $value) }}
     {{- fail (printf "`config` has `%s`, which is not a whole key with one value: write keys as in `limits.partitions: 50000`" $key) }}
   {{- end }}

@@ -3,6 +3,10 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "flowstone.metadata" (dict "root" . "name" .Release.Name) | nindent 2 }}
+  {{- with (.Values.archive).serviceAccountAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: false
 {{- if .Values.rackLabel }}
 {{- $name := printf "flowstone:%s:%s" .Release.Namespace .Release.Name }}
