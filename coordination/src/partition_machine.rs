@@ -208,6 +208,19 @@ impl Machine for PartitionMachine {
         }
     }
 
+    fn continue_restored(&mut self, log_start: Offset, end: Offset) {
+        if let Self::Records(producers) = self {
+            producers.continue_restored(log_start, end);
+        }
+    }
+
+    fn orphan_aborts(&self) -> Vec<Marker> {
+        match self {
+            Self::Records(producers) => producers.orphan_aborts(),
+            _ => Vec::new(),
+        }
+    }
+
     fn appended(&mut self, entry: &MachineEntry<'_>) {
         match self {
             Self::Records(producers) => producers.appended(entry),

@@ -34,6 +34,7 @@
 mod checkpoint;
 mod forgotten;
 mod producer;
+mod restored;
 mod transactions;
 
 use std::borrow::Cow;

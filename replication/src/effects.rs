@@ -11,6 +11,7 @@ use flowstone_storage::{
     ReadTicket, RecordCount, StorageError, VisibleFromEnd,
 };
 
+use crate::archive::ArchiveRequest;
 use crate::membership::MembershipChange;
 use crate::peer::PeerMessage;
 use crate::reply::{Permit, Reply};
@@ -91,6 +92,8 @@ pub enum Event<M: Machine> {
         /// Channel on which the high watermark is sent, once a majority has confirmed the leader.
         reply: Reply<Result<Offset, Error>>,
     },
+    /// A request of the archive.
+    Archive(ArchiveRequest),
     /// The listed peer replicas are on a broker that is currently unreachable. Messages sent to them are lost.
     Unreachable(Vec<ReplicaId>),
     /// The process of the leader's broker has exited. This follower should start an election without waiting for the
@@ -121,7 +124,7 @@ pub enum Event<M: Machine> {
     /// Message from another replica of the Raft group.
     Peer(PeerMessage),
     /// Delete the segments whose retention has expired, and retry a failed checkpoint. The leader's clock decides what
-    /// has expired.
+    /// has expired. Also delete archived segments that are beyond the local retention.
     Retain,
     /// The disk seems to have free space again, so the replica should retry writes that were refused because the disk
     /// was full.
@@ -153,6 +156,7 @@ impl<M: Machine> Event<M> {
             }
             Self::Group { reply } => Answer::Group { reply, result: Err(error) },
             Self::ReadIndex { reply } => Answer::ReadIndex { reply, result: Err(error) },
+            Self::Archive(request) => Answer::Archive(request.refused(error)),
             Self::Campaign
             | Self::Unreachable(_)
             | Self::LeaderGone
@@ -289,7 +293,7 @@ impl std::fmt::Display for Ended {
             Self::HardState(message) => f.write_str(message),
             Self::Outdated { end } => write!(
                 f,
-                "the replica's files are older than what it has acknowledged, as after a restore from a backup: its \
+                "the replica's files are older than what it has acknowledged, as after a restore from a copy: its \
                  log ends at offset {end}"
             ),
             Self::Diverged { from, end } => write!(
@@ -370,6 +374,8 @@ pub enum Answer<M: Machine> {
         /// a high watermark is returned.
         result: Result<Offset, Error>,
     },
+    /// Response to a request of the archive. The reply already holds its result.
+    Archive(Reply<()>),
 }
 
 impl<M: Machine> Answer<M> {
@@ -390,6 +396,7 @@ impl<M: Machine> Answer<M> {
             Self::ChangeMembership { reply, result } => reply.send(result),
             Self::Group { reply, result } => reply.send(result),
             Self::ReadIndex { reply, result } => reply.send(result),
+            Self::Archive(reply) => reply.send(()),
         }
     }
 }
@@ -432,7 +439,15 @@ impl ReadOrder {
             aborted.retain(|(_, first)| *first < bytes.next);
             // The answer may be kept for a while until its reader takes it.
             aborted.shrink_to_fit();
-            ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted, tombstones_removed_to }
+            ReadAnswer {
+                bytes,
+                log_start,
+                high_watermark,
+                last_stable_offset,
+                aborted,
+                tombstones_removed_to,
+                archived: None,
+            }
         });
         (reply, answer)
     }

@@ -1,5 +1,7 @@
 //! [`ReplicaHandle`]: the interface through which the rest of the broker sends requests to a replica.
 
+mod archive;
+
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -222,7 +224,11 @@ impl<M: Machine> ReplicaHandle<M> {
     }
 
     fn send(&self, event: Event<M>) {
-        match self.port.inbox.request(Message::Event { slot: self.slot, event }) {
+        self.request(Message::Event { slot: self.slot, event });
+    }
+
+    fn request(&self, message: Message<M>) {
+        match self.port.inbox.request(message) {
             Ok(()) => {}
             Err(Refused::Full(message)) => message.refuse(&Error::new(
                 ErrorCode::Overloaded,

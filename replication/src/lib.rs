@@ -20,10 +20,11 @@
 //! 5. [`Shards`]: all shards of a broker. `port` has the inbox through which callers reach a shard.
 //! 6. [`PeerTransport`]: the connection to other brokers.
 //! 7. [`membership_plan`]: how a leader changes its group's members.
-//! 8. [`ReplicaHandle`]: the interface for callers.
+//! 8. [`ReplicaHandle`]: the interface for callers. `archive` has the types of the archive's requests.
 
 #![forbid(unsafe_code)]
 
+mod archive;
 pub mod effects;
 mod handle;
 mod hard_state_writer;
@@ -43,6 +44,7 @@ mod raft_log;
 mod replica;
 mod reply;
 mod request;
+mod restored;
 mod shard;
 mod shards;
 mod state_machine;
@@ -51,6 +53,7 @@ mod transport;
 mod wall_clock;
 mod workers;
 
+pub use archive::{ArchiveRequest, ArchiveState, ArchiveStatus, Cut, Offloading};
 pub use effects::{Answer, Effects, Ended, Event};
 pub use flowstone_storage::{Cleanness, LogConfig, ReadBytes, RetentionConfig};
 pub use handle::ReplicaHandle;

@@ -167,6 +167,7 @@ mod tests {
                 term: Term::new(3),
                 commit: RaftIndex::new(9),
                 last: RaftIndex::new(9),
+                last_term: Term::new(3),
                 membership: Membership { voters: ids(voters), learners: Vec::new() },
                 members: Vec::new(),
                 change_is_known: false,

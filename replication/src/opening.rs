@@ -2,15 +2,15 @@
 //!
 //! The table shows the outcome of opening a replica; "lost" and "quarantined" are explained below it. The first two
 //! columns say whose log is in the replica's directory, and whether a hard state is stored for the replica. The last
-//! three give the outcome for each [`Start`] mode: initial ("first") voter, learner, or recovered after a loss of the
-//! majority.
+//! four give the outcome for each [`Start`] mode: initial ("first") voter, learner, recovered after a loss of the
+//! majority, or restored from a backup.
 //!
-//! | directory has a log of | hard state | first voter | learner | recovered |
-//! |---|---|---|---|---|
-//! | no replica | none | created | copies a log from others | lost |
-//! | no replica | known | lost | lost | lost |
-//! | this replica | any | opened | opened | opened |
-//! | another replica | none | quarantined | copies a log from others | continues that log under the new id |
+//! | directory has a log of | hard state | first voter | learner | recovered | restored |
+//! |---|---|---|---|---|---|
+//! | no replica | none | created | copies a log from others | lost | created |
+//! | no replica | known | lost | lost | lost | lost |
+//! | this replica | any | opened | opened | opened | opened |
+//! | another replica | none | quarantined | copies a log from others | takes that log over | sets it aside; created |
 //!
 //! If a log is opened and acknowledged entries are missing, the replica is also lost.
 //!
@@ -22,17 +22,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_protocol::{BatchHeader, ControlType, RaftIndex, ReplicaId, Term, Timestamp};
+use flowstone_protocol::{BatchHeader, RaftIndex, ReplicaId, Term, Timestamp};
 use flowstone_storage::checkpoint::{CREATION_INDEX, Checkpoint};
 use flowstone_storage::recovery::Answered;
 use flowstone_storage::{
-    DataDir, Disk, DiskFile, EntryBody, HardState, Install, Journal, KeptLog, Log, LogStart, NewLog, OpenError,
-    OpenMode, ReplicaIdentity, StorageError,
+    DataDir, Disk, DiskFile, EntryBody, HardState, Install, KeptLog, Log, NewLog, OpenError, OpenMode, ReplicaIdentity,
+    StorageError,
 };
 
 use crate::membership::Membership;
-use crate::replica::{CannotOpen, Replica, ReplicaConfig};
+use crate::replica::{CannotOpen, Replica, ReplicaConfig, apply_to_log};
 use crate::request::{FlushMode, ReplicaSpec, Start};
+use crate::restored::{RECOVERED_TERMS, first_checkpoint};
 use crate::state_machine::{Machine, MachineBody, MachineEntry};
 
 /// Name of the file that reveals an unclean shutdown. It holds the operating system's boot id while a broker runs, and
@@ -50,13 +51,6 @@ const RUNNING_BYTES: usize = 64;
 /// file holds the host's boot id and is made durable before the first such acknowledgement. It is removed once the
 /// flush mode is no longer relaxed and everything is flushed.
 const RELAXED_FILE: &str = "relaxed";
-/// Amount by which the term is raised when a partition that lost its majority is recovered from one surviving replica.
-///
-/// The step is so large that the lost replicas cannot have reached the new term: they would need about twelve days at
-/// one election per second. Records of the lost replicas may turn up later, at a consumer or on a disk that comes back.
-/// Their lower term then identifies these records as a diverged history. Terms must fit into an `i32`, which allows
-/// about two thousand recoveries.
-const RECOVERED_TERMS: u64 = 1 << 20;
 
 /// Result of opening a replica.
 #[derive(Debug)]
@@ -110,7 +104,7 @@ pub(crate) fn close_log(log: Log) -> Option<RaftIndex> {
 /// Everything that is needed to open a replica.
 pub(crate) struct OpenJob {
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) journal: Arc<Journal>,
+    pub(crate) data_dir: Arc<DataDir>,
     pub(crate) spec: ReplicaSpec,
     pub(crate) hard_state: Option<HardState>,
     /// Hard state of the surviving replica whose log the new replica takes over. Set only for the forced recovery of a
@@ -197,7 +191,7 @@ impl OpenJob {
             Ok(log) => log,
             Err(unusable) => return self.unusable(unusable, machine),
         };
-        log.set_journal(Arc::clone(&self.journal));
+        log.set_journal(Arc::clone(self.data_dir.journal()));
         if matches!(self.spec.start, Start::Recovered { .. }) && self.hard_state.is_none() {
             self.hard_state = Some(self.recovered_state(&log));
             self.is_new = true;
@@ -299,6 +293,12 @@ impl OpenJob {
                 );
                 None
             }
+            // These files are set aside under the new replica's id.
+            Some(Err(OpenError::Quarantine { .. }))
+                if self.hard_state.is_none() && matches!(spec.start, Start::Restored { .. }) =>
+            {
+                None
+            }
             Some(identity) => Some(identity?.replica),
         };
         match (holds, &spec.start) {
@@ -310,6 +310,12 @@ impl OpenJob {
                 self.recover(machine)?;
                 Ok(Begun::Open { is_new: true })
             }
+            (_, Start::Restored { voters, cut, after_term }) if voters.contains(&spec.replica) => {
+                let checkpoint = first_checkpoint(cut, *after_term, first_members(voters), machine)
+                    .map_err(|why| Unusable::Final(format!("cannot restore {} from its backup: {why}", spec.tp)))?;
+                self.restore(&checkpoint, exists.then(|| holds.unwrap_or(spec.replica)))?;
+                Ok(Begun::Open { is_new: true })
+            }
             (Some(holds), _) => Err(Unusable::Final(format!(
                 "the directory {} belongs to replica {holds} of {}, not to replica {}",
                 spec.dir.display(),
@@ -317,15 +323,34 @@ impl OpenJob {
                 spec.replica
             ))),
             (None, Start::Recovered { .. }) => Err(Unusable::Lost(missing(spec))),
-            (None, Start::FirstVoter { voters }) if !voters.contains(&spec.replica) => Err(Unusable::Final(format!(
-                "replica {} of {} is not an initial voter of its group",
-                spec.replica, spec.tp
-            ))),
-            (None, Start::FirstVoter { voters }) => {
+            (None, Start::FirstVoter { voters }) if voters.contains(&spec.replica) => {
                 Log::create(disk, &spec.dir, self.identity(), first_members(voters))?;
                 Ok(Begun::Created)
             }
+            (None, Start::FirstVoter { .. } | Start::Restored { .. }) => Err(Unusable::Final(format!(
+                "replica {} of {} is not an initial voter of its group",
+                spec.replica, spec.tp
+            ))),
         }
+    }
+
+    /// Creates a log that begins after `checkpoint`. First sets the files of the replica `earlier` aside, because they
+    /// may have records that the backup lacks.
+    fn restore(&self, checkpoint: &Checkpoint, earlier: Option<ReplicaId>) -> Result<(), Unusable> {
+        let Self { disk, spec, .. } = self;
+        if let Some(earlier) = earlier {
+            let kept_in = self.data_dir.set_diverged_aside(spec.tp, earlier).map_err(|error| {
+                Unusable::Io(format!("cannot set the files in {} aside: {error}", spec.dir.display()))
+            })?;
+            tracing::warn!(
+                tp = %spec.tp, kept_in = %kept_in.display(),
+                "the partition continues from a backup: the files of its earlier replica are set aside"
+            );
+        }
+        Log::create_from(disk, &spec.dir, self.identity(), checkpoint).map_err(|error| match error {
+            StorageError::NotInstallable { .. } => Unusable::Final(error.to_string()),
+            error => error.into(),
+        })
     }
 
     /// Returns the empty log with which the replica begins, if it is an initial voter of its group and has stored no
@@ -357,7 +382,7 @@ impl OpenJob {
             written: self.relaxed_in() == Relaxed::Now,
         };
         // Opening writes again only what lies above the flushed index, and ends the log's key.
-        self.journal.settle(self.spec.tp)?;
+        self.data_dir.journal().settle(self.spec.tp)?;
         let log = Log::open(Arc::clone(&self.disk), &self.spec.dir, self.spec.log.clone(), answered, self.now)?;
         if log.control_format() != self.spec.control_format {
             return Err(Unusable::Final(format!(
@@ -380,7 +405,7 @@ impl OpenJob {
     fn recover<M: Machine>(&mut self, machine: &mut M) -> Result<(), Unusable> {
         let flushed = self.state_before().map_or(CREATION_INDEX, |state| state.flushed);
         let Self { disk, spec, .. } = &*self;
-        self.journal.settle(spec.tp)?;
+        self.data_dir.journal().settle(spec.tp)?;
         let mut log = Log::open(Arc::clone(disk), &spec.dir, spec.log.clone(), flushed, self.now)?;
         let (first, last) = (log.checkpoint().applied.next(), log.last_index());
         let final_error = |what: String| Unusable::Final(format!("cannot recover {}: {what}", spec.tp));
@@ -499,12 +524,7 @@ fn replay<M: Machine>(log: &mut Log, machine: &mut M, index: RaftIndex) -> Resul
         EntryBody::Batch(_) => give(MachineBody::Header),
         EntryBody::Control { ctype, payload } => {
             give(MachineBody::Control { ctype, payload: &payload });
-            if ctype == ControlType::LogStart
-                && let Ok(LogStart { offset, .. }) = LogStart::decode(&payload)
-                && offset > log.log_start()
-            {
-                log.set_log_start(offset.min(log.high_watermark()));
-            }
+            apply_to_log(log, index, ctype, &payload);
         }
     }
     Ok(())
@@ -512,7 +532,7 @@ fn replay<M: Machine>(log: &mut Log, machine: &mut M, index: RaftIndex) -> Resul
 
 fn missing(spec: &ReplicaSpec) -> String {
     format!(
-        "the files of replica {} in {} are missing; restore them from a backup, or delete the topic",
+        "the files of replica {} in {} are missing; run `flowstone partition recover --from-backup`, or delete the topic",
         spec.replica,
         spec.dir.display()
     )

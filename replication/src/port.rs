@@ -1,6 +1,7 @@
 //! [`Port`]: the inbox and memory budget of a shard (a thread that runs replicas), and the messages that a shard
 //! accepts.
 
+use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use flowstone_protocol::{BrokerId, Error, Offset, RaftIndex, ReplicaId, TopicPar
 use flowstone_storage::hard_state::HardStateFlushDone;
 use flowstone_storage::{
     CheckpointDone, Compaction, CompactionStep, FlushDone, FlushJob, HardState, Install, KeptLog, OffsetCopy,
-    ReadError, Repair, RepairDone, Scrubbed, StorageError,
+    OffsetRange, ReadError, Repair, RepairDone, Scrubbed, StorageError,
 };
 
 use crate::effects::{Counted, Event, Fetched};
@@ -119,6 +120,14 @@ pub(crate) enum Message<M: Machine> {
         request: PullRequest,
         reply: Reply<Result<PullAnswer, Error>>,
     },
+    ReadOffsets {
+        slot: SlotKey,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+        reply: Reply<Result<OffsetRange, Error>>,
+    },
+    /// Replicas may delete archived segments for this time from now on.
+    AllowOffloading(Duration),
     /// A read found damaged data at this offset.
     Corrupt {
         slot: SlotKey,
@@ -188,6 +197,7 @@ impl<M: Machine> Message<M> {
             Self::Open { opened, .. } => opened.send(Err(error.clone())),
             Self::Close { closed, .. } => closed.send(()),
             Self::ServePull { reply, .. } => reply.send(Err(error.clone())),
+            Self::ReadOffsets { reply, .. } => reply.send(Err(error.clone())),
             Self::Shutdown { done } => {
                 let _ = done.send(true);
             }
@@ -202,6 +212,7 @@ impl<M: Machine> Message<M> {
             | Self::PeerGone { .. }
             | Self::SetPeers { .. }
             | Self::SoftStates { .. }
+            | Self::AllowOffloading(_)
             | Self::Corrupt { .. }
             | Self::Fetched { .. }
             | Self::Counted { .. }

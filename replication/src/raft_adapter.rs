@@ -23,6 +23,7 @@ use std::cell::Ref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flowstone_protocol::{RaftIndex, ReplicaId, Term};
+use flowstone_storage::checkpoint::CREATION_TERM;
 use flowstone_storage::{EntryBody, HardState, Log, StorageError};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
@@ -80,8 +81,8 @@ pub(crate) struct RaftAdapter {
     gone: Option<u64>,
     /// Id of each member of the Raft group, and the tick at which the leader last received a message from that member.
     heard: Vec<(u64, u64)>,
-    /// Whether this replica starts the first election of a new group at once.
-    campaigns_first: bool,
+    /// Term in which the group began, if this replica starts the group's first election at once.
+    campaigns_in: Option<u64>,
 }
 
 impl std::fmt::Debug for RaftAdapter {
@@ -116,6 +117,10 @@ impl RaftAdapter {
             ..Config::default()
         };
         let voters = sorted(&membership);
+        // A restored group begins with a term that has no stored entry.
+        let has_entries = log.first_index() <= log.last_index();
+        let is_restored = !has_entries && log.epochs().last().is_some_and(|start| start.index == log.last_index());
+        let first_term = if is_restored { log.last_term() } else { CREATION_TERM };
         let store = RaftLog::new(log, hard_state, membership, snapshot_after_bytes);
         let node = caught(|| RawNode::new(&config, store, &bridge::logger()))?
             .map_err(|error| Panicked(format!("cannot create the Raft node: {error}")))?;
@@ -131,7 +136,7 @@ impl RaftAdapter {
             timeout_of: None,
             gone: None,
             heard: Vec::new(),
-            campaigns_first,
+            campaigns_in: campaigns_first.then_some(first_term.get()),
         };
         caught(|| adapter.set_election_timeout())?;
         Ok(adapter)

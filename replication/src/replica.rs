@@ -15,6 +15,7 @@
 //! way, many writes share one flush (group commit) without any further mechanism.
 
 mod appends;
+mod archive_requests;
 mod committed;
 mod config;
 mod disk_jobs;
@@ -22,6 +23,7 @@ mod ending;
 mod leadership_transfer;
 mod linearizable_reads;
 mod membership_changes;
+mod offloading;
 mod offset_lookup;
 mod peer_messages;
 mod quiescence;
@@ -38,13 +40,15 @@ use flowstone_storage::{HardState, Log, LogEntry, StorageError};
 use raft::Ready;
 use raft::eraftpb::Entry;
 
+pub(crate) use self::committed::apply_to_log;
 pub use self::config::{CannotOpen, ReplicaConfig};
 pub(crate) use self::state::SLOW_FLUSH_TICKS;
 pub use self::state::SoftState;
 use self::state::{
-    Checkpoints, HardStates, Leadership, LeadershipTransfer, Linearizable, LinearizableReads, LogFlushes, Members,
-    ReadableRecords, RollbackGuard, Truncation, UnflushedReadies, UnflushedReady,
+    ArchiveWaits, Backlog, Checkpoints, HardStates, Leadership, LeadershipTransfer, Linearizable, LinearizableReads,
+    LogFlushes, Members, ReadableRecords, RollbackGuard, Truncation, UnflushedReadies, UnflushedReady,
 };
+use crate::archive::Offloading;
 use crate::effects::{Answer, Effects, Ended, Event};
 use crate::membership::Membership;
 use crate::parked::{Parked, ParkedReads};
@@ -71,6 +75,7 @@ pub struct Replica<M: Machine> {
     feature_level: u32,
     /// Whether the wall clock recently jumped ahead and may be wrong. Time-based retention is paused while this is set.
     is_clock_doubted: bool,
+    offloading: Offloading,
 
     /// The Raft state, which owns the log.
     raft: RaftAdapter,
@@ -79,6 +84,8 @@ pub struct Replica<M: Machine> {
     guard: Box<RollbackGuard>,
     /// Entries that were accepted in the current step and are not yet proposed to Raft.
     proposals: Vec<Entry>,
+    /// Whether this leader has yet to abort the transactions that were open in a backup.
+    must_abort_orphans: bool,
 
     hard_states: HardStates,
     flushes: LogFlushes,
@@ -92,10 +99,12 @@ pub struct Replica<M: Machine> {
     applied: RaftIndex,
     records: ReadableRecords,
     checkpoints: Checkpoints,
+    backlog: Backlog,
 
     parked: Parked<M>,
     reads: ParkedReads,
     linearizable: LinearizableReads,
+    archive_waits: ArchiveWaits,
     transfer: Option<Box<LeadershipTransfer>>,
 
     /// Error of the last failed attempt to reserve disk space. While it is set, the replica refuses writes. It is
@@ -167,11 +176,13 @@ impl<M: Machine> Replica<M> {
         Ok(Self {
             feature_level: 1,
             is_clock_doubted: false,
+            offloading: Offloading::Forbidden,
             raft,
             members,
             leadership: Leadership::None,
             guard: Box::new(RollbackGuard::new(hard_state.term)),
             proposals: Vec::new(),
+            must_abort_orphans: false,
             hard_states: HardStates::new(hard_state),
             flushes: LogFlushes::new(config.flush),
             unflushed: UnflushedReadies::default(),
@@ -181,9 +192,11 @@ impl<M: Machine> Replica<M> {
             applied,
             records,
             checkpoints: Checkpoints::default(),
+            backlog: Backlog::default(),
             parked: Parked::default(),
             reads: ParkedReads::new(config.parked_reads_max),
             linearizable: LinearizableReads::default(),
+            archive_waits: ArchiveWaits::default(),
             transfer: None,
             disk_full: None,
             unreadable,
@@ -293,11 +306,12 @@ impl<M: Machine> Replica<M> {
             Event::ChangeMembership { change, reply } => self.propose_membership(change, reply, fx),
             Event::ReadIndex { reply } => self.linearize(Linearizable::Read { reply }, fx),
             Event::Group { reply } => fx.answers.push(Answer::Group { reply, result: Ok(self.group()) }),
+            Event::Archive(request) => self.archive_request(request, fx),
             Event::Reconfigure(change) => self.reconfigure(change),
 
             Event::Flushed(done) => self.on_flushed(done, fx)?,
             Event::HardStateFlushed(number) => self.hard_states.flushed_to(number),
-            Event::CheckpointWritten(done) => self.on_checkpoint_written(done)?,
+            Event::CheckpointWritten(done) => self.on_checkpoint_written(done, now)?,
             Event::Counted(counted) => {
                 if let Err(error) = self.records.counted(counted) {
                     tracing::warn!(
@@ -374,7 +388,12 @@ impl<M: Machine> Replica<M> {
                 self.follow_leadership(fx);
                 self.process_ready(ready, now, fx)?;
             }
+            self.backlog.follow(self.raft.log_mut(), now);
+            if self.abort_orphans(now)? {
+                continue;
+            }
             self.settle_transfer(fx);
+            self.settle_archive_waits(fx);
             self.settle_linearizable_reads(fx)?;
             self.follow_silence(fx);
             if self.truncation.is_waiting() {
@@ -545,6 +564,7 @@ impl<M: Machine> Replica<M> {
             self.parked.fail_all(&error, &mut fx.answers);
             self.reads.fail_leaders(&error, &mut fx.answers);
             self.linearizable.fail_all(&error, &mut fx.answers);
+            self.archive_waits.fail_all(&error, &mut fx.answers);
         }
         if let Some(term) = term {
             self.guard.elected(term, self.config.replica);

@@ -63,6 +63,13 @@ impl<T> Reply<T> {
     }
 }
 
+impl<T: Send + 'static> Reply<T> {
+    /// Returns a reply that delivers `answer` once it is sent itself.
+    pub(crate) fn with(self, answer: T) -> Reply<()> {
+        Reply::new(move |()| self.send(answer))
+    }
+}
+
 impl<T> From<oneshot::Sender<T>> for Reply<T> {
     fn from(sender: oneshot::Sender<T>) -> Self {
         Self(Way::Channel(sender))

@@ -8,8 +8,9 @@ use flowstone_protocol::{
     BatchHeader, BrokerId, ControlFormat, Error, LeaderEpoch, Offset, ProducerId, RaftIndex, ReplicaId, Term,
     Timestamp, TopicPartition, TransactionNumber,
 };
-use flowstone_storage::{LogConfig, ReadBytes, RetentionConfig};
+use flowstone_storage::{ArchivedRead, Checkpoint, LogConfig, ReadBytes, RetentionConfig};
 
+use crate::archive::ArchiveStatus;
 use crate::membership::Membership;
 use crate::replica::SoftState;
 use crate::reply::{Permit, Reply};
@@ -91,6 +92,16 @@ pub enum Start {
         /// replica.
         from: ReplicaId,
     },
+    /// The replica is an initial voter of a Raft group that continues a backup. All voters must get the same values.
+    /// The files of another replica in its directory are set aside.
+    Restored {
+        /// Ids of all initial voters. The first one starts the first election.
+        voters: Arc<[ReplicaId]>,
+        /// The partition's state in the backup. Its catalog must have all offsets from its log start to its end.
+        cut: Arc<Checkpoint>,
+        /// Highest term that the partition is known to have had since the backup; 0 if none is known.
+        after_term: Term,
+    },
 }
 
 impl Start {
@@ -166,9 +177,13 @@ pub struct ReadAnswer {
     pub aborted: Vec<(ProducerId, Offset)>,
     /// Offset below which the segments that were read may lack tombstones; 0 if compaction has removed none.
     pub tombstones_removed_to: Offset,
+    /// Set if only the archive has the batches. `bytes` is then empty, and the caller must load the batches. `aborted`
+    /// covers all batches that it may load.
+    pub archived: Option<Box<ArchivedRead>>,
 }
 
-/// Which offset to look up in a partition.
+/// Which offset to look up in a partition. Searches by time and from the end cover only the records on the replica's
+/// disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetQuery {
     /// Looks up the log start offset.
@@ -191,6 +206,14 @@ pub enum OffsetQuery {
     /// Counts the records from the given offset to the high watermark, and returns the count together with that same
     /// offset. Control records and records of aborted transactions are not counted.
     RecordsFrom(Offset),
+    /// Like [`Self::RecordsFrom`], but also counts the records of aborted transactions.
+    UncommittedFrom(Offset),
+    /// The first offset that can be read without the archive.
+    LocalStart,
+    /// The last offset in the archive. Finds nothing if the catalog is empty.
+    LastArchived,
+    /// The offset after the last one in the archive. Finds nothing if the catalog is empty.
+    ArchivedEnd,
 }
 
 /// Result of an offset lookup.
@@ -205,7 +228,7 @@ pub struct FoundOffset {
     /// records.
     pub leader_epoch: LeaderEpoch,
     /// Number of records from the queried offset to the high watermark. Set only if the query was
-    /// [`OffsetQuery::RecordsFrom`].
+    /// [`OffsetQuery::RecordsFrom`] or [`OffsetQuery::UncommittedFrom`].
     pub records: Option<u64>,
 }
 
@@ -299,9 +322,21 @@ pub struct ReplicaStatus {
     pub leader_broker: Option<BrokerId>,
     /// Whether the replica is a voter of its Raft group.
     pub is_voter: bool,
+    /// Figures of the archive. `None` if the topic is not archived.
+    pub archive: Option<ArchiveStatus>,
 }
 
 impl ReplicaStatus {
+    /// Returns the first offset that can be read without the archive.
+    pub fn local_start(&self) -> Offset {
+        self.archive.map_or(self.log_start, |archive| archive.local_start.max(self.log_start))
+    }
+
+    /// Returns the offset after the last one in the archive; `None` if the catalog is empty.
+    pub fn archived_end(&self) -> Option<Offset> {
+        self.archive?.catalog_end
+    }
+
     /// Returns whether the replica is the leader and ready to serve requests.
     pub fn is_ready(&self) -> bool {
         self.role == Role::Leader
@@ -335,6 +370,8 @@ pub struct GroupStatus {
     pub commit: RaftIndex,
     /// Index of the last entry in the replica's log.
     pub last: RaftIndex,
+    /// Term of that entry.
+    pub last_term: Term,
     /// Voters and learners of the Raft group.
     pub membership: Membership,
     /// Status of each member, the leader included. Empty if this replica does not lead.

@@ -28,6 +28,7 @@ mod disk_reads;
 mod flushes;
 mod hard_states;
 mod lifecycle;
+mod offloading;
 mod peers;
 mod perform;
 mod quiescence;
@@ -263,6 +264,10 @@ impl<M: Machine> Shard<M> {
             Message::Unreachable { broker } => self.on_unreachable(broker),
             Message::PeerGone { broker } => self.on_peer_gone(broker),
             Message::ServePull { request, reply } => self.on_serve_pull(request, reply),
+            Message::ReadOffsets { slot, offsets, max_bytes, reply } => {
+                self.on_read_offsets(slot, offsets, max_bytes, reply)
+            }
+            Message::AllowOffloading(time) => self.timers.offload_until = self.now.checked_add(time),
             Message::SetPeers { slot, peers } => self.on_set_peers(slot, peers),
             Message::Corrupt { slot, offset } => self.on_corrupt(slot, offset),
             Message::Pulled { slot, number, answer } => self.on_transfer_answer(slot, number, answer),
@@ -398,6 +403,7 @@ impl<M: Machine> Shard<M> {
         }
         let closing = slot.closing.is_some();
         self.pass_ticks(index);
+        let offloading = self.offloading(index);
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &mut slot.state else { return };
         let mut events = std::mem::take(&mut slot.events);
@@ -406,6 +412,7 @@ impl<M: Machine> Shard<M> {
         replica.set_feature_level(self.shared.feature_level.load(Ordering::Relaxed));
         replica.set_directory_outdated(self.shared.config.is_directory_outdated.load(Ordering::SeqCst));
         replica.set_clock_doubted(self.timers.wall_clock.is_doubted());
+        replica.set_offloading(offloading);
         let fx = replica.step(events.drain(..), now);
         self.port.counters.steps.fetch_add(1, Ordering::Relaxed);
         slot.events = events;

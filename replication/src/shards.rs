@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flowstone_protocol::{BrokerId, Error, TopicPartition};
 use flowstone_storage::{DataDir, JournalMetrics};
@@ -213,6 +213,14 @@ impl<M: Machine> Shards<M> {
     /// Sets the cluster's feature level, which determines the storage formats that replicas may write.
     pub fn set_feature_level(&self, level: u32) {
         self.feature_level.store(level, Ordering::Relaxed);
+    }
+
+    /// Lets replicas delete archived segments, and leave them out of copies, for `time` from now on. The broker calls
+    /// this each time it has found the archive intact. A `time` of zero withdraws the permission.
+    pub fn allow_offloading(&self, time: Duration) {
+        for port in &self.ports {
+            drop(port.inbox.report(Message::AllowOffloading(time)));
+        }
     }
 
     /// Returns a receiver that is notified when the role, term, leader or health of any replica changes. Several

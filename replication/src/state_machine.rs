@@ -88,8 +88,9 @@ pub trait Machine: Debug + Send + 'static {
         Vec::new()
     }
 
-    /// Forgets the aborted transactions that end below `clean_to`. This replica's log is compacted up to that offset, so
-    /// it has none of their records. This is the only change of the state that does not come from the log's entries.
+    /// Forgets the aborted transactions that end below `clean_to`. No batch that this replica reads, from its
+    /// disk or from the archive, has their records. This is the only change of a running state that does not come from
+    /// the log's entries.
     fn forget_aborts(&mut self, clean_to: Offset) {
         let _ = clean_to;
     }
@@ -104,6 +105,18 @@ pub trait Machine: Debug + Send + 'static {
     /// there now.
     fn wants_clean_to(&self) -> Option<Offset> {
         None
+    }
+
+    /// Prepares a state from a backup for a new log that has the offsets from `log_start` to before `end`. The log
+    /// skips one Raft index.
+    fn continue_restored(&mut self, log_start: Offset, end: Offset) {
+        let _ = (log_start, end);
+    }
+
+    /// Leader only: returns an abort marker for each transaction that was open in the backup from which the log was
+    /// restored, and is still open. The leader appends them before any other batch.
+    fn orphan_aborts(&self) -> Vec<Marker> {
+        Vec::new()
     }
 
     /// Leader only: called for each entry when the leader proposes and appends it, before it is committed. The calls

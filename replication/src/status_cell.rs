@@ -7,6 +7,7 @@ use flowstone_protocol::{BrokerId, Offset, ReplicaId, Term};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
+use crate::archive::ArchiveStatus;
 use crate::request::{Health, ReplicaStatus, Role};
 
 /// Status of a replica, stored in atomics. The shard thread that runs the replica writes it; any thread may read it.
@@ -28,7 +29,7 @@ pub(crate) struct StatusCell {
     // 0 if the Raft group is not quiesced.
     quiesced_since: AtomicU64,
     // Locked only for a clone.
-    health: Mutex<Health>,
+    locked: Mutex<(Health, Option<ArchiveStatus>)>,
     // Notified at every change of role, term, leader or health.
     changed: Notify,
     // Number of such changes in all replicas of the broker.
@@ -52,7 +53,7 @@ impl StatusCell {
             leader_broker: AtomicI64::new(-1),
             is_voter: AtomicBool::new(false),
             quiesced_since: AtomicU64::new(0),
-            health: Mutex::new(Health::Ok),
+            locked: Mutex::new((Health::Ok, None)),
             changed: Notify::new(),
             all,
             progressed: Notify::new(),
@@ -67,6 +68,7 @@ impl StatusCell {
         let last_stable_offset = Offset::new(self.last_stable_offset.load(Ordering::Acquire));
         let high_watermark = Offset::new(self.high_watermark.load(Ordering::Acquire));
         let end_offset = Offset::new(self.end_offset.load(Ordering::Acquire));
+        let (health, archive) = self.locked.lock().unwrap_or_else(PoisonError::into_inner).clone();
         ReplicaStatus {
             role,
             term: Term::new(self.term.load(Ordering::Relaxed)),
@@ -76,13 +78,14 @@ impl StatusCell {
             end_offset,
             size_bytes: self.size_bytes.load(Ordering::Relaxed),
             records: self.records.load(Ordering::Relaxed),
-            health: self.health.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            health,
             leader: Some(self.leader.load(Ordering::Relaxed)).filter(|&id| id != 0).map(ReplicaId::new),
             leader_broker: i32::try_from(self.leader_broker.load(Ordering::Relaxed))
                 .ok()
                 .filter(|&id| id >= 0)
                 .map(BrokerId::new),
             is_voter: self.is_voter.load(Ordering::Relaxed),
+            archive,
         }
     }
 
@@ -136,7 +139,9 @@ impl StatusCell {
         changed |= self.leader_broker.swap(broker, Ordering::Relaxed) != broker;
         self.is_voter.store(now.is_voter, Ordering::Relaxed);
         {
-            let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
+            let (health, archive) = &mut *locked;
+            *archive = now.archive;
             if *health != now.health {
                 health.clone_from(&now.health);
                 changed = true;

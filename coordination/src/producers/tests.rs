@@ -602,3 +602,58 @@ fn sequences_wrap_across_a_marker() {
     assert_eq!(partition.numbered(3).write(7, 0, 0), refused(ErrorCode::OutOfOrderSequence));
     assert!(partition.write(7, 0, 2).is_ok());
 }
+
+impl Partition {
+    /// Continues as a log that was restored from a backup with all entries so far, and is then restarted.
+    fn restore_from_backup(&mut self, log_start: i64) {
+        self.commit_all();
+        self.producers.continue_restored(Offset::new(log_start), Offset::new(self.end));
+        let checkpoint = self.producers.checkpoint();
+        self.producers.restore(&checkpoint).expect("just written");
+    }
+
+    /// Appends the markers that a new leader appends. Returns their producers.
+    fn abort_orphans(&mut self) -> Vec<i64> {
+        let markers = self.producers.orphan_aborts();
+        for marker in &markers {
+            let bytes = encode_marker(marker, Timestamp::new(1));
+            assert!(self.told(Admission::Append, BatchHeader::parse(&bytes).expect("built here"), Some(bytes)).is_ok());
+        }
+        markers.iter().map(|marker| marker.producer_id.get()).collect()
+    }
+}
+
+#[test]
+fn first_batch_to_a_restored_log_is_not_a_duplicate_of_the_backup() {
+    let mut partition = Partition::default();
+    assert_eq!(partition.send(6, 0, 0, 1), Ok(0));
+    partition.expire();
+    assert_eq!(partition.send(7, 0, 0, 1), Ok(2));
+    partition.restore_from_backup(0);
+    assert_eq!(partition.send(7, 0, 0, 1), Ok(3));
+    assert_eq!(partition.send(6, 0, 0, 1), Ok(4), "it had expired");
+}
+
+#[test]
+fn transactions_open_in_a_backup_are_aborted_once_and_fence_nobody() {
+    let mut partition = Partition::default();
+    assert_eq!((partition.write(6, 0, 0), partition.end(6, 1, false)), (Ok(0), Ok(1)));
+    assert_eq!((partition.write(7, 3, 0), partition.write(8, 3, 0)), (Ok(2), Ok(3)));
+    assert!(partition.abort_orphans().is_empty(), "the log was never restored");
+    partition.restore_from_backup(0);
+    assert_eq!(partition.abort_orphans(), [7, 8]);
+    assert!(partition.abort_orphans().is_empty(), "their markers are in flight");
+    assert_eq!((partition.write(7, 3, 0), partition.write(8, 4, 0)), (Ok(6), Ok(7)));
+    partition.commit_all();
+    assert!(partition.abort_orphans().is_empty(), "these transactions began later");
+    assert_eq!((partition.aborted(0, 8), partition.stable()), (vec![(6, 0), (7, 2), (8, 3)], 6));
+    assert_eq!(partition.end(7, 4, true), Ok(8));
+}
+
+#[test]
+fn log_that_is_restored_empty_has_no_transactions() {
+    let mut partition = Partition::default();
+    assert_eq!((partition.write(6, 0, 0), partition.end(6, 1, false), partition.write(7, 0, 0)), (Ok(0), Ok(1), Ok(2)));
+    partition.restore_from_backup(3);
+    assert_eq!((partition.abort_orphans(), partition.aborted(0, 3), partition.stable()), (vec![], vec![], 3));
+}

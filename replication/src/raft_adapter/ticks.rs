@@ -1,6 +1,5 @@
 //! The replica's logical clock: when a leader sends heartbeats or steps down, and when a voter starts an election.
 
-use flowstone_storage::checkpoint::CREATION_TERM;
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
 
@@ -65,7 +64,7 @@ impl RaftAdapter {
         // The group has never had a leader, so there is none to wait for. The election is repeated with every tick
         // until the other replicas answer.
         let raft = &mut self.node.raft;
-        if self.campaigns_first && raft.term <= CREATION_TERM.get() && raft.leader_id == raft::INVALID_ID {
+        if self.campaigns_in.is_some_and(|term| raft.term <= term) && raft.leader_id == raft::INVALID_ID {
             raft.election_elapsed = raft.election_elapsed.max(self.timeout - 1);
         }
     }

@@ -162,9 +162,29 @@ impl<M: Machine> Replica<M> {
         let batch = encode_marker(marker, now);
         // Uses the reserve: a transaction that could not end because the disk is full would block all readers.
         self.reserve_cure(batch.len())?;
+        Ok(self.queue_marker(batch))
+    }
+
+    fn queue_marker(&mut self, batch: Bytes) -> RaftIndex {
         let header = BatchHeader::parse(&batch)
             .unwrap_or_else(|error| unreachable!("a marker of {} is not a valid batch: {error}", self.config.tp));
-        Ok(self.queue_proposal(batch, &header).0)
+        self.queue_proposal(batch, &header).0
+    }
+
+    /// Aborts the transactions that were open in the backup from which the log was restored. A leader does this in the
+    /// step in which it begins to serve, so the markers precede all new records. Returns whether it queued a marker.
+    pub(super) fn abort_orphans(&mut self, now: Timestamp) -> Result<bool, Ended> {
+        if !self.must_abort_orphans || !self.leadership.is_serving() || !self.raft.takes_proposals() {
+            return Ok(false);
+        }
+        self.must_abort_orphans = false;
+        let markers = self.machine.orphan_aborts();
+        for marker in &markers {
+            let batch = encode_marker(marker, now);
+            self.raft.log_mut().reserve_privileged(batch.len())?;
+            self.queue_marker(batch);
+        }
+        Ok(!markers.is_empty())
     }
 
     pub(super) fn trim(&mut self, to: TrimTo, reply: Reply<Result<Offset, Error>>, fx: &mut Effects<M>) {

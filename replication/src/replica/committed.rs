@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use flowstone_protocol::{BatchHeader, ControlType, RaftIndex};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
-use flowstone_storage::{EntryBody, LogStart};
+use flowstone_storage::{CatalogChange, EntryBody, Log, LogStart};
 
 use super::Replica;
 use super::state::Leadership;
-use crate::effects::{Effects, Ended};
+use crate::effects::{Answer, Effects, Ended};
 use crate::membership::MembershipChange;
 use crate::state_machine::{Machine, MachineBody, MachineEntry};
 
@@ -50,12 +50,13 @@ impl<M: Machine> Replica<M> {
 
     pub(super) fn apply(&mut self, first: RaftIndex, last: RaftIndex, fx: &mut Effects<M>) -> Result<(), Ended> {
         assert_eq!(first, self.applied.next(), "{}: entries are applied in order", self.config.tp);
-        let mut log_start = None;
+        let mut is_range_changed = false;
         for index in first.get()..=last.get() {
             let index = RaftIndex::new(index);
             let (header, control) = self.give(index)?;
             self.records.add(header.data_records());
             self.checkpoints.applied(header.total_bytes() as u64);
+            self.backlog.add(header.total_bytes() as u64, header.data_records());
             self.applied = index;
             match control {
                 Some((ControlType::NoOp, _)) => {
@@ -66,18 +67,18 @@ impl<M: Machine> Replica<M> {
                         let end_offset = self.log().end_offset();
                         self.leadership = Leadership::serving(term, end_offset);
                         self.machine.lead(term);
+                        self.must_abort_orphans = !is_injected(Bug::RestoreWithoutAborts);
                     }
                 }
                 Some((ControlType::LogStart, payload)) => {
                     self.leadership.set_log_start_proposed(false);
-                    match LogStart::decode(&payload) {
-                        Ok(start) => log_start = log_start.max(Some(start.offset)),
-                        Err(error) => {
-                            tracing::error!(
-                                tp = %self.config.tp, %index, %error,
-                                "cannot decode a log start: it is ignored"
-                            )
-                        }
+                    is_range_changed |= apply_to_log(self.raft.log_mut(), index, ControlType::LogStart, &payload);
+                }
+                Some((ControlType::Archived, payload)) => {
+                    let is_applied = apply_to_log(self.raft.log_mut(), index, ControlType::Archived, &payload);
+                    is_range_changed |= is_applied;
+                    if let Some((_, reply)) = self.archive_waits.change.take_if(|(proposed, _)| *proposed == index) {
+                        fx.answers.push(Answer::Archive(reply.with(Ok(is_applied))));
                     }
                 }
                 Some((ControlType::Membership, payload)) => match MembershipChange::decode(&payload) {
@@ -104,11 +105,9 @@ impl<M: Machine> Replica<M> {
             }
         }
         self.raft.applied(last)?;
-        let log = self.raft.log_mut();
-        log.commit_to(last);
-        if let Some(log_start) = log_start.filter(|&offset| offset > log.log_start()) {
-            log.set_log_start(log_start.min(log.high_watermark()));
-            // Files are deleted only below a checkpoint that has the new log start.
+        self.raft.log_mut().commit_to(last);
+        if is_range_changed {
+            // Files are deleted only below a checkpoint that has the new log start or catalog.
             self.checkpoints.want();
             self.recount(fx);
         }
@@ -123,4 +122,25 @@ impl<M: Machine> Replica<M> {
         }
         Ok(())
     }
+}
+
+/// Applies the committed control entry at `index` to the log start or the catalog. Returns whether it changed either.
+///
+/// Whether a change fits the catalog depends on the log start, so each entry is applied before the next.
+pub(crate) fn apply_to_log(log: &mut Log, index: RaftIndex, ctype: ControlType, payload: &[u8]) -> bool {
+    log.commit_to(index);
+    let applied = match ctype {
+        ControlType::LogStart => LogStart::decode(payload).map_err(|error| error.to_string()).map(|start| {
+            let before = log.log_start();
+            log.set_log_start(start.offset);
+            log.log_start() > before
+        }),
+        ControlType::Archived => CatalogChange::decode(payload).map(|change| log.change_catalog(&change)),
+        _ => Ok(false),
+    };
+    applied.unwrap_or_else(|error| {
+        let tp = log.identity().topic_partition;
+        tracing::error!(%tp, %index, ?ctype, error, "cannot decode a control entry: it is ignored");
+        false
+    })
 }

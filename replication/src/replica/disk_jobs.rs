@@ -1,6 +1,6 @@
 //! Starts a replica's log flushes and checkpoints, and handles their completion.
 
-use flowstone_protocol::RaftIndex;
+use flowstone_protocol::{RaftIndex, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{Checkpoint, CheckpointDone, FlushDone, HardState, Log};
 
@@ -26,9 +26,10 @@ impl<M: Machine> Replica<M> {
         if let Some(state) = self.checkpoints.take_flushed(self.flushes.flushed()) {
             let log = self.raft.log_mut();
             let checkpoint = log.new_checkpoint(state.applied, state.membership, state.machine);
-            // Uses the log start of the time when the state was taken. The current log start may be above all entries
-            // of this checkpoint.
-            fx.checkpoint = Some(log.checkpoint_job(Checkpoint { log_start: state.log_start, ..checkpoint }));
+            // Uses the log start and the catalog of the time when the state was taken. Later entries may have changed
+            // them.
+            let checkpoint = Checkpoint { log_start: state.log_start, catalog: state.catalog, ..checkpoint };
+            fx.checkpoint = Some(log.checkpoint_job(checkpoint));
         }
     }
 
@@ -54,9 +55,11 @@ impl<M: Machine> Replica<M> {
             return;
         }
         let (log_start, flushed) = (self.log().log_start(), self.log().flushed_index());
+        let catalog = self.log().catalog().clone();
         self.checkpoints.begin(CheckpointState {
             applied: self.applied,
             log_start,
+            catalog,
             membership: self.members.applied().encode(),
             machine: self.machine.checkpoint(),
             // Under `FlushMode::Quorum` the entries are already flushed. Otherwise the checkpoint waits for a flush
@@ -65,11 +68,14 @@ impl<M: Machine> Replica<M> {
         });
     }
 
-    pub(super) fn on_checkpoint_written(&mut self, done: CheckpointDone) -> Result<(), Ended> {
+    pub(super) fn on_checkpoint_written(&mut self, done: CheckpointDone, now: Timestamp) -> Result<(), Ended> {
         let written = self.raft.log_mut().checkpoint_done(done);
         self.checkpoints.end(written.is_ok());
         match written {
-            Ok(()) => delete_trimmed(self.raft.log_mut()),
+            Ok(()) => {
+                delete_trimmed(self.raft.log_mut());
+                self.offload(now)?;
+            }
             Err(error) if self.log().is_poisoned() => return Err(error.into()),
             // Without the checkpoint the log is still complete, but takes longer to replay, and trimmed segments keep
             // their disk space. A full disk accepts no entries that would make the next checkpoint due, so a retry is

@@ -73,6 +73,7 @@ impl<M: Machine> Replica<M> {
         self.parked.fail_all(error, &mut fx.answers);
         self.reads.fail_all(error, &mut fx.answers);
         self.linearizable.fail_all(error, &mut fx.answers);
+        self.archive_waits.fail_all(error, &mut fx.answers);
         if let Some(LeadershipTransfer { reply, .. }) = self.transfer.take().map(|transfer| *transfer) {
             fx.answers.push(Answer::ChangeMembership { reply, result: Err(error.clone()) });
         }

@@ -75,6 +75,7 @@ impl<M: Machine> Replica<M> {
             term: self.raft.term(),
             commit: self.raft.committed(),
             last: self.raft.last_index(),
+            last_term: self.raft.log().last_term(),
             membership: self.members.current().clone(),
             members: self.raft.members(),
             change_is_known: self.members.is_change_known(),

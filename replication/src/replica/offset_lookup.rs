@@ -3,7 +3,7 @@
 
 use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp};
 use flowstone_storage::read::Lookup;
-use flowstone_storage::{AbortedTransaction, RecordCount, WALKED_BATCHES_MAX};
+use flowstone_storage::{AbortedTransaction, Log, RecordCount, WALKED_BATCHES_MAX};
 
 use super::Replica;
 use crate::effects::{Answer, Effects, LookupOrder, LookupWork, read_error};
@@ -24,6 +24,10 @@ impl<M: Machine> Replica<M> {
         }
         let leader_epoch = LeaderEpoch::from_term(self.raft.term()).unwrap_or(LeaderEpoch::NONE);
         let at = |offset| FoundOffset { offset, timestamp: Timestamp::NONE, leader_epoch, records: None };
+        let with_epoch = |log: &Log, offset| FoundOffset {
+            leader_epoch: log.epoch_of_offset(offset).unwrap_or(LeaderEpoch::NONE),
+            ..at(offset)
+        };
         // Records of open transactions count, as they may still become readable.
         let end = self.log().high_watermark();
         if let OffsetQuery::RecordsFromEnd(records @ 1..) = query
@@ -43,10 +47,10 @@ impl<M: Machine> Replica<M> {
         }
         let log = self.raft.log_mut();
         let found = match query {
-            OffsetQuery::Start => {
-                let leader_epoch = log.epoch_of_offset(log.log_start()).unwrap_or(LeaderEpoch::NONE);
-                Ok(Some(FoundOffset { leader_epoch, ..at(log.log_start()) }))
-            }
+            OffsetQuery::Start => Ok(Some(with_epoch(log, log.log_start()))),
+            OffsetQuery::LocalStart => Ok(Some(with_epoch(log, log.first_local_offset()))),
+            OffsetQuery::LastArchived => Ok(log.catalog().end().map(|end| with_epoch(log, end.plus(-1)))),
+            OffsetQuery::ArchivedEnd => Ok(log.catalog().end().map(|end| with_epoch(log, end))),
             OffsetQuery::EpochEnd(epoch) if epoch > leader_epoch => Ok(None),
             OffsetQuery::EpochEnd(epoch) => {
                 let known = log.epochs().iter().map(|start| start.epoch).rfind(|known| *known <= epoch);
@@ -76,11 +80,12 @@ impl<M: Machine> Replica<M> {
                     Err(error) => Err(read_error(&error).with_partition(self.config.tp.partition)),
                 }
             }
-            OffsetQuery::RecordsFrom(from) => {
+            OffsetQuery::RecordsFrom(from) | OffsetQuery::UncommittedFrom(from) => {
                 let from = from.clamp(log.log_start(), end);
                 let counted = log.records_between(from, end);
                 // One more than can be counted shows that there are too many.
-                let aborted = self.machine.aborted_transactions(from, end, WALKED_BATCHES_MAX + 1);
+                let count_max = if matches!(query, OffsetQuery::RecordsFrom(_)) { WALKED_BATCHES_MAX + 1 } else { 0 };
+                let aborted = self.machine.aborted_transactions(from, end, count_max);
                 let aborted_records = log.aborted_records(from, end, aborted, WALKED_BATCHES_MAX);
                 match counted {
                     Ok(RecordCount::Exact(records)) if aborted_records.is_empty() => {
@@ -106,8 +111,8 @@ impl<M: Machine> Replica<M> {
     /// or the log has at most `n` records before `end`.
     fn aborted_near_end(&mut self, n: u64, end: Offset) -> Option<(Offset, Vec<AbortedTransaction>)> {
         let log = self.raft.log_mut();
-        let log_start = log.log_start();
-        if matches!(log.records_between(log_start, end), Ok(RecordCount::Exact(all)) if all <= n) {
+        let local_start = log.first_local_offset();
+        if matches!(log.records_between(local_start, end), Ok(RecordCount::Exact(all)) if all <= n) {
             return None;
         }
         let mut records = n;
@@ -120,7 +125,7 @@ impl<M: Machine> Replica<M> {
             // A transaction has at most as many records as offsets.
             let offsets = aborted.iter().map(|it| it.marker.min(end).get() - it.first.max(from).get());
             let wanted = offsets.fold(n, |wanted, offsets| wanted.saturating_add(offsets.max(0).unsigned_abs()));
-            if records >= wanted || from <= log_start || aborted.len() >= WALKED_BATCHES_MAX {
+            if records >= wanted || from <= local_start || aborted.len() >= WALKED_BATCHES_MAX {
                 return Some((from, aborted));
             }
             records = wanted.max(records.saturating_mul(2));

@@ -1,7 +1,7 @@
 //! Reads of committed batches, and reads that wait for new records.
 
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset};
-use flowstone_storage::Read;
+use flowstone_storage::{Read, ReadBytes};
 
 use super::Replica;
 use crate::effects::{Answer, Effects, ReadOrder, read_error};
@@ -9,6 +9,9 @@ use crate::raft_adapter::ELECTION_TICKS;
 use crate::reply::Reply;
 use crate::request::{ReadAnswer, ReadRequest};
 use crate::state_machine::Machine;
+
+/// Bytes that a record is assumed to take at least, when a `read_committed` read of the archive is limited by offsets.
+const RECORD_BYTES_MIN: usize = 4;
 
 impl<M: Machine> Replica<M> {
     pub(super) fn read(&mut self, request: ReadRequest, reply: Reply<Result<ReadAnswer, Error>>, fx: &mut Effects<M>) {
@@ -152,21 +155,42 @@ impl<M: Machine> Replica<M> {
         let log_start = log.log_start();
         let below = if request.committed { last_stable_offset } else { log.high_watermark() };
         let read = log.read_below(from, request.max_bytes, below);
-        // The log replaces its segments and this offset together, so the offset fits the segments of this read.
-        let tombstones_removed_to = log.cleanness().dropped_to;
+        // The log replaces its segments and these offsets together, so the offsets fit the segments of this read.
+        let (clean_to, tombstones_removed_to) = match &read {
+            Ok(Read::Archived(read)) => (read.cleanness.clean_to, read.cleanness.dropped_to),
+            _ => (log.clean_to(), log.cleanness().dropped_to),
+        };
         // A state from an older checkpoint may remember a transaction whose abort marker compaction has removed. Without
         // the marker, a client would take the producer's later transactions for aborted, too.
-        let dirty_from = from.max(log.clean_to());
+        let dirty_from = from.max(clean_to);
         let aborted = |to| match request.committed {
             true => self.machine.aborted_between(dirty_from, to),
             false => Vec::new(),
         };
+        let answer = |bytes, aborted, archived| {
+            Ok(ReadAnswer {
+                bytes,
+                log_start,
+                high_watermark,
+                last_stable_offset,
+                aborted,
+                tombstones_removed_to,
+                archived,
+            })
+        };
         match read {
             Ok(Read::Bytes(bytes)) => {
                 let aborted = aborted(bytes.next);
-                let answer =
-                    ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted, tombstones_removed_to };
-                fx.answers.push(Answer::Read { reply, result: Ok(answer) });
+                fx.answers.push(Answer::Read { reply, result: answer(bytes, aborted, None) });
+            }
+            Ok(Read::Archived(mut read)) => {
+                // The whole object may have a million aborted transactions.
+                if request.committed {
+                    let offsets = u32::try_from(request.max_bytes / RECORD_BYTES_MIN).unwrap_or(u32::MAX).max(1);
+                    read.below = read.below.min(from.plus(offsets.into()));
+                }
+                let (bytes, aborted) = (ReadBytes::archived(Vec::new(), from, from), aborted(read.below));
+                fx.answers.push(Answer::Read { reply, result: answer(bytes, aborted, Some(read)) });
             }
             Ok(Read::Ticket(ticket)) => {
                 // The exact end is known only after the read. Up to the end of the log there may be a million aborted

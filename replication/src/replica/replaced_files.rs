@@ -1,6 +1,7 @@
 //! Handles compaction and repair of a replica's log. Both replace some of the log's files.
 
 use flowstone_protocol::{ControlFormat, Offset, RaftIndex, Timestamp};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{Compaction, CompactionLimits, OffsetCopy, RepairDone, Settled, StorageError, feature_level};
 
 use super::Replica;
@@ -37,20 +38,28 @@ impl<M: Machine> Replica<M> {
             }
             return None;
         }
-        let aborted = self.machine.aborted_transactions(Offset::ZERO, Offset::new(i64::MAX), usize::MAX);
-        let settled = Settled::new(last_stable, aborted);
+        let settled = self.settled();
         self.raft.log_mut().begin_compaction(settled, limits)
     }
 
-    /// Lets the state machine forget the aborted transactions whose records compaction has removed. Requests a pass if
-    /// the machine still remembers too many.
+    /// Returns how the partition's transactions have ended.
+    pub(super) fn settled(&self) -> Settled {
+        let aborted = self.machine.aborted_transactions(Offset::ZERO, Offset::new(i64::MAX), usize::MAX);
+        Settled::new(self.last_stable_offset(), aborted)
+    }
+
+    /// Lets the state machine forget the aborted transactions whose records compaction has removed, from the disk and
+    /// from the archive. Requests a pass if the machine still remembers too many.
     fn forget_aborts(&mut self) {
         // A running repair accepts sources that are compacted as far as was needed when it began.
         if self.feature_level < feature_level::FORGOTTEN_ABORTS || self.log().is_compacting() {
             return;
         }
-        let clean_to = self.log().clean_to();
-        self.machine.forget_aborts(clean_to);
+        let mut gone_to = self.log().aborts_gone_to();
+        if is_injected(Bug::ForgetArchivedAborts) {
+            gone_to = gone_to.max(self.log().first_local_offset());
+        }
+        self.machine.forget_aborts(gone_to);
         if let Some(offset) = self.machine.wants_clean_to() {
             self.want_clean_to(offset);
         }

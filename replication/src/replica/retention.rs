@@ -20,10 +20,13 @@ impl<M: Machine> Replica<M> {
         RetentionConfig { time: self.config.retention.time.filter(|_| !self.is_clock_doubted), ..self.config.retention }
     }
 
-    /// Returns whether a retention run may have work to do: records or producer state to delete, or a failed checkpoint
-    /// to retry. This cheap test lets a broker skip most of its idle partitions.
+    /// Returns whether a retention run may have work to do: records or producer state to delete, a failed checkpoint
+    /// to retry, or a catalog to change. This cheap test lets a broker skip most of its idle partitions.
     pub fn may_retain(&self, now: Timestamp) -> bool {
-        self.checkpoints.has_failed() || self.machine.may_expire() || self.log().may_retain(&self.config.retention, now)
+        self.checkpoints.has_failed()
+            || self.machine.may_expire()
+            || self.change_for_settings().is_some()
+            || self.log().may_retain(&self.config.retention, now)
     }
 
     /// Runs retention. Proposes Raft entries that advance the log start and expire idle producers, and deletes local
@@ -40,7 +43,9 @@ impl<M: Machine> Replica<M> {
         log.roll_if_due(&retention, now)?;
         self.retain(now);
         self.expire(now);
+        self.follow_archive_settings();
         delete_trimmed(self.raft.log_mut());
+        self.offload(now)?;
         self.remove_replaced();
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! Self-contained types that each hold one part of a replica's state. None of them depends on `Replica` or on another
 //! of these types.
 
+mod archive_waits;
+mod backlog;
 mod checkpoints;
 mod hard_states;
 mod leadership;
@@ -12,6 +14,8 @@ mod rollback_guard;
 mod truncation;
 mod unflushed_readies;
 
+pub(super) use self::archive_waits::ArchiveWaits;
+pub(super) use self::backlog::Backlog;
 pub(super) use self::checkpoints::{CheckpointState, Checkpoints};
 pub(super) use self::hard_states::HardStates;
 pub(super) use self::leadership::{Leadership, LeadershipTransfer};

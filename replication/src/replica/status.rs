@@ -130,6 +130,7 @@ impl<M: Machine> Replica<M> {
             leader: self.raft.leader(),
             leader_broker: None,
             is_voter: self.is_voter(),
+            archive: self.archive_status(),
         }
     }
 

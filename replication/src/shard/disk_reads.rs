@@ -1,15 +1,17 @@
 //! Runs log reads on a thread pool if they need disk I/O.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use flowstone_protocol::{Error, ErrorCode};
-use flowstone_storage::{RangeTicket, ReadError};
+use flowstone_protocol::{Error, ErrorCode, Offset};
+use flowstone_storage::{OffsetRange, RangeTicket, ReadError};
 
 use super::Shard;
 use super::state::slot::State;
 use crate::effects::{CountOrder, FetchOrder, LookupOrder, ReadOrder, read_error};
 use crate::port::{Message, SlotKey};
+use crate::reply::Reply;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
@@ -26,6 +28,55 @@ impl<M: Machine> Shard<M> {
             ));
         }
         Ok(Arc::clone(waiting))
+    }
+
+    /// Runs a read of the replica at `index` on a thread pool, and sends its result. Damage that it finds is repaired.
+    pub(super) fn read_on_pool<T: Send + 'static>(
+        &self,
+        index: u32,
+        read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+        reply: Reply<Result<T, Error>>,
+    ) {
+        let partition = self.slots[index as usize].spec.tp.partition;
+        let waiting = match self.wait_for_disk() {
+            Ok(waiting) => waiting,
+            Err(error) => return reply.send(Err(error.with_partition(partition))),
+        };
+        let (port, slot) = (Arc::clone(&self.port), self.key(index));
+        self.shared.workers.submit(
+            JobKind::Read,
+            Box::new(move || {
+                let answer = read();
+                if let Err(ReadError::Corrupt { offset, .. }) = &answer {
+                    drop(port.inbox.report(Message::Corrupt { slot, offset: *offset }));
+                }
+                reply.send(answer.map_err(|error| read_error(&error).with_partition(partition)));
+                waiting.fetch_sub(1, Ordering::Relaxed);
+            }),
+        );
+    }
+
+    /// Reads committed batches for an upload to the archive.
+    pub(super) fn on_read_offsets(
+        &self,
+        key: SlotKey,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+        reply: Reply<Result<OffsetRange, Error>>,
+    ) {
+        let slot = self.slots.get(key.index as usize).filter(|slot| slot.life == key.life && slot.closing.is_none());
+        let Some(State::Running(replica)) = slot.map(|slot| &slot.state) else {
+            return reply.send(Err(super::gone()));
+        };
+        let ticket = replica.log().offset_range(offsets.start, offsets.end, max_bytes);
+        match ticket {
+            Ok(ticket) => self.read_on_pool(key.index, || ticket.run(), reply),
+            // The advice of `read_error` is for consumers.
+            Err(error @ ReadError::OutOfRange { .. }) => {
+                reply.send(Err(Error::new(ErrorCode::OffsetOutOfRange, error.to_string())));
+            }
+            Err(error) => reply.send(Err(read_error(&error))),
+        }
     }
 
     /// Reads log entries that a follower needs, on a thread pool. `index` is the leader's position in the shard's

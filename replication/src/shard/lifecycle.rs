@@ -65,6 +65,7 @@ impl<M: Machine> Shard<M> {
                 leader: None,
                 leader_broker: None,
                 is_voter: false,
+                archive: None,
             },
             ends: 0,
             running_since: self.now,
@@ -115,13 +116,13 @@ impl<M: Machine> Shard<M> {
         let writer = &self.hard_states[&self.shared.data_dir.hard_state_file_of(slot.spec.tp)];
         let before = match &slot.spec.start {
             Start::Recovered { from } => writer.state(*from),
-            Start::FirstVoter { .. } | Start::Learner => None,
+            Start::FirstVoter { .. } | Start::Learner | Start::Restored { .. } => None,
         };
         slot.state = State::Opening;
         slot.jobs += 1;
         let job = OpenJob {
             disk: Arc::clone(&self.disk),
-            journal: Arc::clone(self.shared.data_dir.journal()),
+            data_dir: Arc::clone(&self.shared.data_dir),
             spec: slot.spec.clone(),
             hard_state: writer.state(slot.spec.replica),
             hard_state_before: before,
@@ -142,7 +143,7 @@ impl<M: Machine> Shard<M> {
                 snapshot_after_bytes: self.shared.config.snapshot_after_bytes,
                 campaigns_first: matches!(
                     &slot.spec.start,
-                    Start::FirstVoter { voters } if voters.first() == Some(&slot.spec.replica)
+                    Start::FirstVoter { voters } | Start::Restored { voters, .. } if voters.first() == Some(&slot.spec.replica)
                 ),
             },
             feature_level: self.shared.feature_level.load(Ordering::Relaxed),
@@ -190,6 +191,10 @@ impl<M: Machine> Shard<M> {
                 slot.relaxed = if replica.is_relaxed() { RelaxedNote::There } else { RelaxedNote::Not };
                 // The paths are equal. Sharing one saves memory.
                 slot.spec.dir = Arc::clone(replica.log().dir());
+                if matches!(slot.spec.start, Start::Restored { .. }) {
+                    // Frees the cut. The files exist, so no later opening needs it.
+                    slot.spec.start = Start::Learner;
+                }
                 slot.state = State::Running(replica);
                 slot.running_since = self.now;
                 slot.events.clear();
@@ -321,8 +326,9 @@ impl<M: Machine> Shard<M> {
                 }
                 return;
             }
-            let message =
-                format!("{message}; restore the replica's files from a backup, or trim or delete the damaged data");
+            let message = format!(
+                "{message}; run `flowstone partition recover --from-backup`, or trim or delete the damaged data"
+            );
             tracing::error!(tp = %slot.spec.tp, reason = %message, "a replica is quarantined");
             slot.state = State::Quarantined { message };
             self.show(index);

@@ -8,6 +8,7 @@
 //!   again.
 //! - Data that all other replicas have compacted or deleted: all offsets up to the end of the damaged segment are
 //!   copied from another replica and stored as compacted segments.
+//! - An archived segment of a topic with a local limit: it is deleted, together with all segments before it.
 //!
 //! Each replica repairs one range at a time. Reads of the damaged range fail with a retriable error until it is
 //! repaired.
@@ -88,6 +89,14 @@ impl<M: Machine> Shard<M> {
     }
 
     fn drive_repair(&mut self, index: u32) {
+        // The other replicas may have left the segment to the archive too. This is tried before each new attempt.
+        let repairing = self.slots[index as usize].repair.as_deref();
+        let unstarted = repairing.filter(|repairing| repairing.step == Step::Ask && repairing.work.is_none());
+        if let Some(segment) = unstarted.map(|repairing| repairing.rotten.segment)
+            && self.offload_damaged(index, segment)
+        {
+            return self.next_repair(index);
+        }
         let key = self.key(index);
         let slot = &mut self.slots[index as usize];
         let (State::Running(replica) | State::Mending { replica, .. }) = &slot.state else {

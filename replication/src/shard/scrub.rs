@@ -153,15 +153,18 @@ impl<M: Machine> Shard<M> {
     }
 
     fn on_damage_found(&mut self, index: u32, rotten: DamagedRange) {
-        let slot = &mut self.slots[index as usize];
         self.port.counters.rotten_ranges.fetch_add(1, Ordering::Relaxed);
+        if self.offload_damaged(index, rotten.segment) {
+            return;
+        }
+        let slot = &mut self.slots[index as usize];
         let (tp, offset, detail) = (slot.spec.tp, rotten.first_offset, &rotten.detail);
         let segment = rotten.segment.log_file();
         if !slot.spec.has_peers() {
             tracing::error!(
                 %tp, segment, position = rotten.position, bytes = rotten.bytes, %offset, detail,
-                "records are damaged on the disk, and there is no other replica to repair them from; restore the file \
-                 from a backup, or trim the partition above them"
+                "records are damaged on the disk, and there is no other replica to repair them from; read them from a \
+                 backup with `flowstone topic restore --as`, or trim the partition above them"
             );
             return;
         }

@@ -8,12 +8,10 @@ use flowstone_storage::checkpoint;
 
 use super::Shard;
 use super::state::slot::State;
-use crate::effects::{Event, read_error};
-use crate::port::Message;
+use crate::effects::Event;
 use crate::reply::Reply;
 use crate::state_machine::Machine;
 use crate::transport::{PullAnswer, PullRequest, PullWhat};
-use crate::workers::JobKind;
 
 impl<M: Machine> Shard<M> {
     /// Serves another broker's request for a checkpoint or log range, reading on a thread pool. Replies with
@@ -25,6 +23,8 @@ impl<M: Machine> Shard<M> {
         // waiting for the requester's vote. A replica that is not running waits for nothing, so it returns another
         // code.
         let index = self.by_partition.get(&request.tp).copied();
+        let copied = index.filter(|_| request.what == PullWhat::Checkpoint);
+        let tail_start = copied.and_then(|index| self.replica_to_offload(index)?.tail_start());
         let Some((index, State::Running(replica))) = index.map(|index| (index, &self.slots[index as usize].state))
         else {
             let message = "this broker has no open replica of the partition; try another broker".to_owned();
@@ -48,8 +48,10 @@ impl<M: Machine> Shard<M> {
         let job: Box<dyn FnOnce() -> Result<PullAnswer, flowstone_storage::ReadError> + Send> = match request.what {
             PullWhat::Checkpoint => {
                 let (disk, (_, path)) = (Arc::clone(&self.disk), log.newest_checkpoint_file());
-                let (first_index, first_offset) = (log.first_index(), log.first_offset());
-                let (local_start, aborts_forgotten_to) = (log.local_start(), replica.aborts_forgotten_to());
+                // The copy leaves out what the archive has, as if this replica had deleted it.
+                let (first_offset, first_index) = tail_start.unwrap_or((log.first_offset(), log.first_index()));
+                let local_start = tail_start.unwrap_or(log.local_start());
+                let aborts_forgotten_to = replica.aborts_forgotten_to();
                 Box::new(move || {
                     let bytes = checkpoint::read_file(&disk, &path)?;
                     Ok(PullAnswer::Checkpoint { bytes, first_index, first_offset, local_start, aborts_forgotten_to })
@@ -104,24 +106,10 @@ impl<M: Machine> Shard<M> {
             }
         };
         drop(log);
-        let waiting = match self.wait_for_disk() {
-            Ok(waiting) => waiting,
-            Err(error) => return reply.send(Err(error.with_partition(partition))),
+        let port = Arc::clone(&self.port);
+        let count = move |answer: &PullAnswer| {
+            port.counters.served_bytes.fetch_add(answer.bytes().len() as u64, Ordering::Relaxed);
         };
-        let (port, slot) = (Arc::clone(&self.port), self.key(index));
-        self.shared.workers.submit(
-            JobKind::Read,
-            Box::new(move || {
-                let answer = job();
-                if let Ok(answer) = &answer {
-                    port.counters.served_bytes.fetch_add(answer.bytes().len() as u64, Ordering::Relaxed);
-                }
-                if let Err(flowstone_storage::ReadError::Corrupt { offset, .. }) = &answer {
-                    drop(port.inbox.report(Message::Corrupt { slot, offset: *offset }));
-                }
-                reply.send(answer.map_err(|error| read_error(&error).with_partition(partition)));
-                waiting.fetch_sub(1, Ordering::Relaxed);
-            }),
-        );
+        self.read_on_pool(index, move || job().inspect(count), reply);
     }
 }

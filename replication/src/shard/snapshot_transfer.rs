@@ -164,6 +164,7 @@ impl<M: Machine> Shard<M> {
             term: slot.shown.term,
             commit: RaftIndex::new(0),
             last: RaftIndex::new(0),
+            last_term: flowstone_protocol::Term::new(0),
             membership: crate::membership::Membership::default(),
             members: Vec::new(),
             change_is_known: false,

@@ -94,6 +94,7 @@ impl<M: Machine> Shard<M> {
             if !self.timers.wall_clock.is_doubted() {
                 self.shared.has_reported_jump.store(false, Ordering::Relaxed);
             }
+            self.measure_disk_space();
             let slice = self.timers.retention_slice;
             self.timers.retention_slice = (slice + 1) % RETENTION_SLICES;
             let mut any = false;

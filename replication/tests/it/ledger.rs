@@ -113,6 +113,11 @@ impl Machine for Ledger {
         told.and_then(|start| start.records_end).unwrap_or(log_start)
     }
 
+    fn continue_restored(&mut self, _log_start: Offset, _end: Offset) {
+        self.committed.clear();
+        self.last_committed = self.last_committed.next();
+    }
+
     fn command(&mut self, (): (), _now: Timestamp) -> Commanded<()> {
         Commanded { batch: None, reply: () }
     }

@@ -10,6 +10,7 @@ mod manual;
 mod shell;
 
 // Replicas, driven step by step.
+mod archive;
 mod flush_modes;
 mod one_voter;
 mod peers;

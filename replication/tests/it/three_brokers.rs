@@ -1,6 +1,8 @@
 //! Tests with the shards of three brokers, with threads, real disks and a network in memory. They cover failover,
 //! membership changes, catching up, starting without data, and recovery after the loss of a majority.
 
+mod archive;
+
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};

@@ -1,6 +1,8 @@
 //! Transactions in one replica: commit and abort markers, reads of committed transactions, and expiry of idle
 //! producers.
 
+mod archive;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ struct OneProducer {
     last: Option<(Marker, RaftIndex)>,
     forgotten: Vec<Bytes>,
     aborts_forgotten_to: Offset,
+    restored_to: Offset,
 }
 
 impl OneProducer {
@@ -96,6 +99,14 @@ impl Machine for OneProducer {
         self.ends.get(1).map(|it| it.marker.next())
     }
 
+    fn continue_restored(&mut self, _log_start: Offset, end: Offset) {
+        self.restored_to = end;
+    }
+
+    fn orphan_aborts(&self) -> Vec<Marker> {
+        self.open.filter(|&first| first < self.restored_to).map(|_| marker(0, false)).into_iter().collect()
+    }
+
     fn appended(&mut self, entry: &MachineEntry<'_>) {
         if let Some(marker) = Self::marker(entry) {
             self.last = Some((marker, entry.index));
@@ -133,7 +144,7 @@ impl Machine for OneProducer {
     }
 
     fn restore(&mut self, _checkpoint: &[u8]) -> Result<(), Error> {
-        *self = Self::default();
+        *self = Self { restored_to: self.restored_to, ..Self::default() };
         Ok(())
     }
 }
@@ -361,6 +372,12 @@ fn last_records_are_those_that_a_reader_receives() {
     };
     assert_eq!([1, 2, 3].map(|records| last(OffsetQuery::RecordsFromEnd(records))), [5, 4, 1]);
     assert_eq!([1, 2, 3].map(|records| last(OffsetQuery::UncommittedFromEnd(records))), [5, 4, 2]);
+    let counts = [OffsetQuery::RecordsFrom(Offset::ZERO), OffsetQuery::UncommittedFrom(Offset::ZERO)].map(|query| {
+        let (reply, answer) = reply();
+        shell.step([Event::ListOffset { query, reply }]);
+        answered(answer).unwrap().unwrap().records
+    });
+    assert_eq!(counts, [Some(3), Some(4)]);
 }
 
 #[test]

@@ -77,8 +77,15 @@ async fn of_replica(partition: &OpenPartition) -> ReplicaReport {
         members: Vec::new(),
         pulled_bytes: 0,
         pull_bytes_total: 0,
+        local_start: status.archive.map(|archive| archive.local_start.get()),
+        archived_end: status.archived_end().map(|end| end.get()),
+        archived_bytes: status.archive.map_or(0, |archive| archive.stored_bytes),
+        last_term: 0,
+        last_index: 0,
     };
-    if !matches!(status.role, Role::Leader | Role::Pulling) {
+    // A recovery compares the log of such a replica with the newest backup.
+    let may_survive = status.archive.is_some() && (status.leader.is_none() || status.role == Role::Learner);
+    if !may_survive && !matches!(status.role, Role::Leader | Role::Pulling) {
         return report;
     }
     // The replica may have been closed meanwhile. It is then reported without its group's members.
@@ -96,6 +103,7 @@ async fn of_replica(partition: &OpenPartition) -> ReplicaReport {
             })
             .collect();
         (report.pulled_bytes, report.pull_bytes_total) = view.pulled.unwrap_or_default();
+        (report.last_term, report.last_index) = (view.last_term.get(), view.last.get());
     }
     report
 }

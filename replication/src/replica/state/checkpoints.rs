@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_protocol::{Offset, RaftIndex};
+use flowstone_storage::Catalog;
 
 use super::log_flushes::WriteNumber;
 
@@ -33,6 +34,7 @@ enum Progress {
 pub(crate) struct CheckpointState {
     pub(crate) applied: RaftIndex,
     pub(crate) log_start: Offset,
+    pub(crate) catalog: Catalog,
     pub(crate) membership: Bytes,
     pub(crate) machine: Bytes,
     /// Sequence number of a write to the log. The checkpoint may be saved only once the log is flushed up to this
@@ -132,6 +134,7 @@ mod tests {
         checkpoints.begin(CheckpointState {
             applied: RaftIndex::new(1),
             log_start: Offset::ZERO,
+            catalog: Catalog::default(),
             membership: Bytes::new(),
             machine: Bytes::new(),
             write: flushes.written(),

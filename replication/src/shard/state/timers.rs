@@ -25,6 +25,10 @@ pub(crate) struct Timers {
     pub(crate) retention_step: Duration,
     pub(crate) wall_clock: WallClock,
     pub(crate) abandoned_at: Option<Instant>,
+    /// Time until which replicas may delete archived segments.
+    pub(crate) offload_until: Option<Instant>,
+    /// Free disk space at the last check of retention. It is measured only while replicas may delete archived segments.
+    pub(crate) available_bytes: u64,
 }
 
 impl Timers {
@@ -41,6 +45,8 @@ impl Timers {
             retention_step: (config.retention_every / RETENTION_SLICES).max(Duration::from_millis(1)),
             wall_clock: WallClock::default(),
             abandoned_at: None,
+            offload_until: None,
+            available_bytes: u64::MAX,
         }
     }
 }

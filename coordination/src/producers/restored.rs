@@ -1,0 +1,44 @@
+//! Adapts the state of producers from a backup to the log that continues the backup.
+
+use flowstone_protocol::{LeaderEpoch, Marker, Offset};
+
+use super::Producers;
+use super::forgotten::Forgotten;
+
+impl Producers {
+    /// Keeps only the aborted and the open transactions of a state from a backup. The restored log has the offsets from
+    /// `log_start` to before `end`.
+    ///
+    /// All other producers are forgotten, because their ids may still be in use:
+    ///
+    /// 1. A producer writes sequences 0 to 9 to a topic, which is then restored under another name.
+    /// 2. The producer sends its first batch, with sequence 0, to the restored topic.
+    /// 3. With the old state, that batch would be acknowledged as a duplicate and never stored.
+    pub fn continue_restored(&mut self, log_start: Offset, end: Offset) {
+        let known = &mut self.committed;
+        known.trim(log_start);
+        known.producers.retain(|_, producer| producer.open.is_some());
+        known.idle.clear();
+        known.forgotten = Forgotten::default();
+        known.restored_to = end;
+    }
+
+    /// Returns an abort marker for each transaction that was open in the backup and is still open.
+    ///
+    /// The markers keep the producers' epochs and have the lowest coordinator epoch. So they fence neither a producer
+    /// nor a coordinator that has outlived the backup.
+    pub fn orphan_aborts(&self) -> Vec<Marker> {
+        let orphans = self.committed.transactions.open_below(self.committed.restored_to);
+        let markers = orphans.filter_map(|(first, producer_id)| {
+            let producer_epoch = self.known(producer_id).filter(|producer| producer.open == Some(first))?.epoch;
+            Some(Marker {
+                producer_id,
+                producer_epoch,
+                number: None,
+                commit: false,
+                coordinator_epoch: LeaderEpoch::new(0),
+            })
+        });
+        markers.collect()
+    }
+}

@@ -1,0 +1,235 @@
+//! Archived partitions on three brokers: offloading, copies without the archived records, damage and restores.
+
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_protocol::{BatchHeader, ErrorCode, LeaderEpoch, Offset, Term};
+use flowstone_replication::{Health, LogConfig, ReadRequest, RetentionConfig, ShardsConfig, Start};
+use flowstone_storage::data_dir::SET_ASIDE_NAME;
+use flowstone_storage::{ArchiveConfig, Checkpoint, feature_level};
+
+use super::{Cluster, TP, ask, broker_id, config, initial_voters, replica_id, until};
+use crate::archive::{append, archived};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Polls `future` until it is ready.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut future = std::pin::pin!(future);
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    until("the request is answered", || match future.as_mut().poll(&mut context) {
+        std::task::Poll::Ready(answer) => Some(answer),
+        std::task::Poll::Pending => None,
+    })
+}
+
+fn quick() -> ShardsConfig {
+    let (tick, retention_every) = (Duration::from_millis(30), Duration::from_millis(50));
+    ShardsConfig { tick, retention_every, feature_level: feature_level::ARCHIVE, ..config() }
+}
+
+/// Returns the settings of a log whose local limit is far from reached.
+fn roomy() -> LogConfig {
+    let local = RetentionConfig { time: None, bytes: Some(1 << 30) };
+    LogConfig { archive: Some(ArchiveConfig { local }), ..archived(true) }
+}
+
+impl Cluster {
+    /// Starts a partition with 20 batches, which are all in the catalog. Also returns the catalog's end.
+    fn with_catalog(log: LogConfig) -> (Self, Offset) {
+        let has_local_limit = log.archive.is_some_and(|archive| archive.has_local_limit());
+        let mut cluster = Self::bootstrapped(quick(), log);
+        cluster.write_many(20);
+        let end = until("the object is in the catalog", || {
+            let leader = cluster.handle(cluster.leader());
+            let state = block_on(leader.archive_state()).ok()?;
+            if state.catalog.is_empty() && state.catalog.is_needed() == has_local_limit {
+                drop(block_on(leader.change_catalog(state.term, append(0..state.high_watermark.get()))));
+            }
+            state.catalog.end()
+        });
+        until("all replicas have it", || (0..3).all(|at| cluster.status(at).archived_end().is_some()).then_some(()));
+        (cluster, end)
+    }
+
+    fn allow_offloading(&self, at: usize, time: Duration) {
+        self.brokers[at].as_ref().unwrap().shards.allow_offloading(time);
+    }
+
+    fn until_offloaded(&self, at: usize) {
+        until("it has offloaded", || (self.status(at).local_start() > Offset::ZERO).then_some(()));
+    }
+
+    fn leaders_cut(&self) -> Checkpoint {
+        until("there is a cut", || block_on(self.handle(self.leader()).cut()).ok()).checkpoint
+    }
+
+    fn close(&mut self, at: usize, delete_files: bool) {
+        let broker = self.brokers[at].as_mut().unwrap();
+        broker.handle = None;
+        ask(|closed| broker.shards.close(TP, delete_files, closed));
+    }
+}
+
+#[test]
+fn each_replica_offloads_by_its_own_permission_and_the_idle_group_quiesces() {
+    let (cluster, _) = Cluster::with_catalog(archived(true));
+    cluster.allow_offloading(1, Duration::ZERO);
+    cluster.allow_offloading(0, HOUR);
+    cluster.until_offloaded(0);
+    until("the group is quiesced", || (0..3).all(|at| cluster.handle(at).quiesced_since().is_some()).then_some(()));
+    assert_eq!([1, 2].map(|at| cluster.status(at).local_start()), [Offset::ZERO; 2]);
+
+    // A follower of an idle group offloads without a new entry, and answers with the object.
+    let (follower, end) = (if cluster.leader() == 1 { 2 } else { 1 }, cluster.status(0).end_offset);
+    cluster.allow_offloading(follower, HOUR);
+    cluster.until_offloaded(follower);
+    let request = ReadRequest { any_replica: true, ..ReadRequest::new(Offset::ZERO, 1 << 20) };
+    assert!(cluster.read(follower, request).unwrap().archived.is_some());
+    assert_eq!(cluster.status(follower).end_offset, end);
+}
+
+#[test]
+fn nearly_full_disk_offloads_before_the_local_limit() {
+    let (mut cluster, _) = Cluster::with_catalog(roomy());
+    cluster.allow_offloading(0, HOUR);
+    cluster.allow_offloading(1, HOUR);
+    let data_dir = &cluster.brokers[0].as_ref().unwrap().data_dir;
+    let available = data_dir.disk().available_bytes(data_dir.path()).unwrap();
+    cluster.log.headroom_bytes = available / 8;
+    cluster.reconfigure(0, cluster.flush);
+    cluster.until_offloaded(0);
+    assert!(available < 1 << 30 || cluster.status(1).local_start() == Offset::ZERO);
+}
+
+#[test]
+fn new_replica_begins_at_the_catalogs_end_only_with_a_local_limit_and_permission() {
+    for (log, time, is_tail_only) in
+        [(roomy(), HOUR, true), (roomy(), Duration::ZERO, false), (archived(false), HOUR, false)]
+    {
+        let (mut cluster, end) = Cluster::with_catalog(log);
+        // A clean stop waits for the checkpoint that lists the object.
+        for at in 0..3 {
+            cluster.kill(at, true);
+            cluster.restart(at);
+        }
+        for at in 0..2 {
+            cluster.open_initial_voter(at);
+            cluster.allow_offloading(at, time);
+        }
+        cluster.write_many(5);
+        std::fs::remove_dir_all(cluster.brokers[2].as_ref().unwrap().data_dir.replica_dir(TP)).unwrap();
+        let mut peers = initial_voters();
+        peers[2].0 = replica_id(99);
+        for at in 0..2 {
+            cluster.handle(at).set_peers(peers.as_slice().into());
+        }
+        cluster.open(2, 99, Start::Learner, &peers);
+        cluster.drive(&[11, 12, 99], &[13], true);
+        let written = cluster.write();
+        until("it has caught up", || (cluster.status(2).high_watermark > written).then_some(()));
+        let status = cluster.status(2);
+        let local_start = if is_tail_only { end } else { Offset::ZERO };
+        assert_eq!(
+            (status.log_start, status.local_start(), status.archived_end()),
+            (Offset::ZERO, local_start, Some(end))
+        );
+    }
+}
+
+#[test]
+fn upload_that_finds_damage_fails_and_the_archived_segment_is_offloaded() {
+    let (cluster, end) = Cluster::with_catalog(roomy());
+    let at = cluster.leader();
+    let read = || block_on(cluster.handle(at).read_offsets(Offset::ZERO, end, 1 << 20));
+    let range = read().unwrap();
+    assert!(BatchHeader::parse(&range.bytes).unwrap().base_offset == Offset::ZERO && range.next < end);
+
+    let dir = cluster.brokers[at].as_ref().unwrap().data_dir.replica_dir(TP);
+    let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let first = files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).min().unwrap();
+    let damage = || std::fs::OpenOptions::new().write(true).open(&first).unwrap().write_all_at(b"?", 600).unwrap();
+    damage();
+    assert_eq!(read().unwrap_err().code, ErrorCode::CorruptLog);
+    until("it is repaired", || read().ok());
+    assert_eq!(cluster.status(at).local_start(), Offset::ZERO, "without permission, it asks the other replicas");
+
+    cluster.allow_offloading(at, HOUR);
+    until("the repair has ended", || (cluster.metrics(at).repaired_ranges == 1).then_some(()));
+    damage();
+    assert_eq!(read().unwrap_err().code, ErrorCode::CorruptLog);
+    cluster.until_offloaded(at);
+    assert_eq!(cluster.status(at).local_start(), range.next);
+}
+
+#[test]
+fn leader_without_a_majority_cannot_confirm_its_cut() {
+    let (cluster, _) = Cluster::with_catalog(archived(false));
+    let (leader, cut) = until("a cut is confirmed", || {
+        let leader = cluster.leader();
+        let cut = block_on(cluster.handle(leader).cut()).ok()?;
+        block_on(cluster.handle(leader).confirm(cut.state.term)).ok().map(|()| (leader, cut))
+    });
+    cluster.cut(leader);
+    assert!(block_on(cluster.handle(leader).confirm(cut.state.term)).unwrap_err().is_retriable());
+}
+
+#[test]
+fn restored_group_continues_the_cut_in_a_far_higher_term() {
+    let (mut cluster, archived_to) = Cluster::with_catalog(archived(false));
+    let mut cut = cluster.leaders_cut();
+    let end = cut.end_offset_at_applied;
+    assert!(cut.catalog.apply(&append(archived_to.get()..end.get()), cut.log_start));
+    let lost = cluster.write();
+    let lost_epoch = cluster.status(cluster.leader()).leader_epoch();
+    // The second broker keeps the files of its earlier replica.
+    for at in 0..3 {
+        cluster.close(at, at != 1);
+    }
+    let peers = [(replica_id(21), broker_id(0)), (replica_id(22), broker_id(1))];
+    let after_term = Term::new(5_000);
+    let start = Start::Restored { voters: peers.map(|(replica, _)| replica).into(), cut: Arc::new(cut), after_term };
+    // The first voter stops before it has stored a hard state, and starts without the cut.
+    cluster.open(0, 21, start.clone(), &peers);
+    cluster.close(0, false);
+    cluster.open(0, 21, Start::Learner, &peers);
+    cluster.open(1, 22, start, &peers);
+
+    assert!(cluster.write() > end, "after the no-op");
+    let leader = cluster.leader();
+    let status = cluster.status(leader);
+    assert!(status.term.get() > after_term.get() + (1 << 20), "{}", status.term);
+    assert_eq!((status.log_start, status.local_start(), status.archived_end()), (Offset::ZERO, end, Some(end)));
+    let read = |from, last_epoch: Option<LeaderEpoch>| {
+        cluster.read(leader, ReadRequest { last_epoch, ..ReadRequest::new(from, 1 << 20) })
+    };
+    assert!(read(Offset::ZERO, None).unwrap().archived.is_some());
+    assert!(!read(end, Some(lost_epoch)).unwrap().bytes.is_empty());
+    assert_eq!(read(lost.next(), Some(lost_epoch)).unwrap_err().code, ErrorCode::LogDiverged);
+    assert_eq!(std::fs::read_dir(cluster.folders[1].path().join(SET_ASIDE_NAME)).unwrap().count(), 1);
+}
+
+#[test]
+fn cut_without_all_objects_is_refused_unless_it_begins_empty() {
+    let (mut cluster, _) = Cluster::with_catalog(archived(false));
+    cluster.write();
+    let cut = cluster.leaders_cut();
+    let end = cut.end_offset_at_applied;
+    for at in 0..3 {
+        cluster.close(at, false);
+    }
+    let restore = |cluster: &mut Cluster, cut| {
+        let start = Start::Restored { voters: [replica_id(21)].into(), cut: Arc::new(cut), after_term: Term::new(0) };
+        cluster.open(0, 21, start, &[(replica_id(21), broker_id(0))]);
+    };
+    restore(&mut cluster, cut.clone());
+    let health = cluster.status(0).health;
+    assert!(matches!(&health, Health::Quarantined { message } if message.contains("objects end")), "{health:?}");
+    assert!(!cluster.folders[0].path().join(SET_ASIDE_NAME).exists(), "the earlier replica's files are untouched");
+
+    cluster.close(0, false);
+    restore(&mut cluster, Checkpoint { log_start: end, ..cut });
+    assert_eq!(cluster.write(), end.next());
+    assert_eq!((cluster.status(0).log_start, cluster.status(0).archived_end()), (end, None));
+}
