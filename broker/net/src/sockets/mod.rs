@@ -1,6 +1,6 @@
 //! Connections that clients and other brokers open to this broker. Limits their number, their duration, and the memory
-//! for received requests. Also runs their TLS handshakes. `names` and `dial` open the connections that this broker
-//! makes to others.
+//! for received requests. Also runs their TLS handshakes. `names`, `dial` and `outgoing` open the connections that
+//! this broker makes to others.
 
 pub mod acceptor;
 pub mod admission;
@@ -13,7 +13,9 @@ pub mod guarded_calls;
 pub mod listener;
 pub mod names;
 pub mod origin;
+pub mod outgoing;
 pub mod pipes;
+pub mod proxy;
 pub mod receiving;
 mod send_file;
 mod slots;

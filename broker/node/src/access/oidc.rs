@@ -3,7 +3,6 @@
 
 mod download;
 mod provider;
-mod proxy;
 mod source;
 #[cfg(test)]
 mod tests;

@@ -1,32 +1,16 @@
 //! Sends one request to the identity provider, directly or through a proxy.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use flowstone_broker_net::sockets::dial;
-use flowstone_security::tls::{self, ALPN_HTTP1, Roots};
+use flowstone_broker_net::sockets::outgoing::{connect, failed, send};
+use flowstone_broker_net::sockets::proxy::Proxy;
+use flowstone_security::tls::Roots;
 use futures::future::BoxFuture;
-use http::header::{ACCEPT, CONNECTION, HOST, PROXY_AUTHORIZATION, USER_AGENT};
-use http::{Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::task::JoinSet;
-use tokio_rustls::TlsConnector;
+use http::header::{ACCEPT, CONNECTION, HOST};
+use http::{Request, StatusCode, Uri};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 
-use super::proxy::Proxy;
-
-/// Time for the TCP handshake, without the lookup of the name.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const MAX_BYTES: usize = 1024 * 1024;
 pub(super) const TOO_LARGE: &str = "the document is larger than 1 MiB";
-
-/// A connection of any kind: TCP, TLS, or a tunnel through a proxy.
-trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 /// Returns the body of the answer to a GET request. Follows no redirect, so only the configured host is contacted.
 pub(super) async fn download(url: &Uri, proxy: Option<&Proxy>, roots: &Roots) -> Result<Bytes, String> {
@@ -49,15 +33,7 @@ pub(super) async fn exchange(
     head: http::request::Builder,
     body: Bytes,
 ) -> Result<(StatusCode, BoxFuture<'static, Result<Bytes, String>>), String> {
-    let mut socket = match proxy.zip(roots) {
-        None => connect(url).await?,
-        Some((proxy, roots)) => tunnel(proxy, url, roots).await.map_err(|why| {
-            format!("the proxy in `HTTPS_PROXY` failed: {why}; to connect directly, list the host in `NO_PROXY`")
-        })?,
-    };
-    if let Some(roots) = roots {
-        socket = start_tls(socket, url, roots).await?;
-    }
+    let socket = connect(url, proxy, roots).await?;
     let head = head
         .uri(url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path())))
         .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
@@ -71,69 +47,4 @@ pub(super) async fn exchange(
             .map_err(|error| if error.is::<LengthLimitError>() { TOO_LARGE.to_owned() } else { failed(&url, &*error) })
     };
     Ok((status, Box::pin(reading)))
-}
-
-/// Asks `proxy` for a tunnel to the host of `url`. The proxy resolves the host's name.
-async fn tunnel(proxy: &Proxy, url: &Uri, roots: &Roots) -> Result<Box<dyn Socket>, String> {
-    let mut socket = connect(&proxy.url).await?;
-    if is_https(&proxy.url) {
-        socket = start_tls(socket, &proxy.url, roots).await?;
-    }
-    let mut request = Request::connect(address(url)).header(HOST, address(url));
-    if let Some(authorization) = &proxy.authorization {
-        request = request.header(PROXY_AUTHORIZATION, authorization);
-    }
-    let (response, _transfer) = send(socket, &proxy.url, request, Bytes::new()).await?;
-    match response.status() {
-        status if status.is_success() => {}
-        status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
-            return Err(format!("it answered {status}; check USER and PASSWORD in `http://USER:PASSWORD@HOST:PORT`"));
-        }
-        status => return Err(format!("it answered {status} for {}", address(url))),
-    }
-    let upgraded = hyper::upgrade::on(response).await.map_err(|error| failed(&proxy.url, &error))?;
-    Ok(Box::new(TokioIo::new(upgraded)))
-}
-
-async fn connect(url: &Uri) -> Result<Box<dyn Socket>, String> {
-    let socket = dial::connect(&address(url), CONNECT_TIMEOUT).await;
-    Ok(Box::new(socket.map_err(|error| format!("cannot connect to {}: {error}", address(url)))?))
-}
-
-async fn start_tls(socket: Box<dyn Socket>, url: &Uri, roots: &Roots) -> Result<Box<dyn Socket>, String> {
-    let connector = TlsConnector::from(tls::client_config(roots, None, &[ALPN_HTTP1]));
-    let stream = connector.connect(tls::server_name(url.host().unwrap_or_default())?, socket).await;
-    Ok(Box::new(stream.map_err(|error| {
-        format!("TLS with {} failed: {}", address(url), tls::explain(&error).unwrap_or_else(|| error.to_string()))
-    })?))
-}
-
-/// Sends one request to the server `url`. Returns the response, and the task that transfers its body until it is dropped.
-async fn send(
-    socket: Box<dyn Socket>,
-    url: &Uri,
-    request: http::request::Builder,
-    body: Bytes,
-) -> Result<(Response<Incoming>, JoinSet<()>), String> {
-    let request = request.header(USER_AGENT, "flowstone").body(Full::new(body));
-    let request = request.map_err(|error| failed(url, &error))?;
-    let handshake = http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(socket));
-    let (mut sender, connection) = handshake.await.map_err(|error| failed(url, &error))?;
-    let mut transfer = JoinSet::new();
-    // The connection passes its errors on to the response.
-    transfer.spawn(async move { drop(connection.with_upgrades().await) });
-    Ok((sender.send_request(request).await.map_err(|error| failed(url, &error))?, transfer))
-}
-
-fn is_https(url: &Uri) -> bool {
-    url.scheme_str() == Some("https")
-}
-
-/// Returns `HOST:PORT` of `url`.
-fn address(url: &Uri) -> String {
-    format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(if is_https(url) { 443 } else { 80 }))
-}
-
-fn failed(url: &Uri, error: &dyn std::error::Error) -> String {
-    format!("the request to {} failed: {error}", address(url))
 }

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flowstone_broker_config::OidcConfig;
+use flowstone_broker_net::sockets::proxy::Proxy;
 use flowstone_security::jwt::KeySet;
 use flowstone_security::tls::{self, Roots};
 use http::Uri;
 
 use super::download::{MAX_BYTES, TOO_LARGE, download};
-use super::proxy::Proxy;
 
 /// File or HTTPS URL from which the broker gets the public keys of the OIDC identity provider.
 #[derive(Debug)]

@@ -1,11 +1,11 @@
-//! Selects the HTTP proxy for the identity provider from the variables `HTTPS_PROXY` and `NO_PROXY`.
+//! Selects the HTTP proxy for a server from the variables `HTTPS_PROXY` and `NO_PROXY`.
 
 use http::{HeaderValue, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
 
 /// A proxy that opens tunnels with the method `CONNECT`.
 #[derive(Clone, Debug)]
-pub(super) struct Proxy {
+pub struct Proxy {
     /// Scheme, host and port of the proxy, without credentials.
     pub(super) url: Uri,
     /// Value of the header `Proxy-Authorization`. It is marked as sensitive, so `Debug` hides it.
@@ -18,7 +18,7 @@ impl Proxy {
     ///
     /// # Errors
     /// The proxy's URL is invalid. The message does not quote it, because it may contain a password.
-    pub(super) fn select(url: &Uri, variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+    pub fn select(url: &Uri, variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
         let value = |name: &str| {
             let values = [variable(name), variable(&name.to_lowercase())];
             values.into_iter().flatten().map(|value| value.trim().to_owned()).find(|value| !value.is_empty())
