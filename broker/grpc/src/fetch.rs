@@ -15,6 +15,8 @@
 //! running or waits ("parked") until new records are committed. Or the partition waits in the session's queue for
 //! buffer space.
 //!
+//! A read that waits for the archive counts as parked, so that a slow archive does not hold up the other partitions.
+//!
 //! The session starts a read only while it uses less than [`READY_BYTES_MAX`] of buffer space. Parked reads reserve no
 //! space, so they may all return at the same time and exceed that limit. Results beyond [`ARRIVED_BYTES_MAX`] are
 //! dropped and read again later. A client that stops reading therefore uses at most `ARRIVED_BYTES_MAX` of memory, plus
@@ -145,7 +147,7 @@ struct Position {
 #[derive(Clone, Copy)]
 struct ReadUnderWay {
     number: u64,
-    /// Bytes of the stream's buffer space reserved for this read; 0 if the read waits for new records.
+    /// Bytes of the stream's buffer space reserved for this read; 0 if the read is parked.
     bytes: usize,
     since: Instant,
 }

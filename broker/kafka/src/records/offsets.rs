@@ -43,8 +43,7 @@ struct Lookup<'a> {
     topic: &'a ByteString,
     partition: i32,
     current_leader_epoch: i32,
-    /// Query that says which offset to look up. `Ok(None)` if the client asked for an offset in tiered storage, which
-    /// Flowstone does not have.
+    /// Query that says which offset to look up. `Ok(None)` if the client asked for the end of an unknown epoch.
     query: Result<Option<OffsetQuery>, ErrorCode>,
 }
 
@@ -103,10 +102,11 @@ fn query(timestamp: i64, version: i16) -> Result<Option<OffsetQuery>, ErrorCode>
     match (timestamp, version) {
         (0.., _) => Ok(Some(OffsetQuery::Timestamp(Timestamp::new(timestamp)))),
         (LATEST, _) => Ok(Some(OffsetQuery::End)),
-        (EARLIEST, _) | (EARLIEST_LOCAL, 8..) => Ok(Some(OffsetQuery::Start)),
+        (EARLIEST, _) => Ok(Some(OffsetQuery::Start)),
         (MAX_TIMESTAMP, 7..) => Ok(Some(OffsetQuery::MaxTimestamp)),
-        // There is no tiered storage.
-        (LATEST_TIERED, 9..) | (EARLIEST_PENDING_UPLOAD, 11..) => Ok(None),
+        (EARLIEST_LOCAL, 8..) => Ok(Some(OffsetQuery::LocalStart)),
+        (LATEST_TIERED, 9..) => Ok(Some(OffsetQuery::LastArchived)),
+        (EARLIEST_PENDING_UPLOAD, 11..) => Ok(Some(OffsetQuery::ArchivedEnd)),
         _ => Err(ErrorCode::UNSUPPORTED_VERSION),
     }
 }

@@ -15,7 +15,8 @@ const BATCHES_MAX: usize = 32;
 /// be read.
 ///
 /// The segment's index would need no read, but has only the newest timestamp up to each batch. One record from the
-/// future would then hide the lag in the rest of the segment.
+/// future would then hide the lag in the rest of the segment. Only for an offloaded batch is the
+/// result an estimate: the newest timestamp in its object. Measuring lag sends no request to the archive.
 pub(crate) async fn first_timestamp(node: &Node, partition: &OpenPartition, mut from: Offset) -> Option<Timestamp> {
     let _turn = node.groups.batch_reads.0.acquire().await;
     let mut found = None;
@@ -32,6 +33,14 @@ pub(crate) async fn first_timestamp(node: &Node, partition: &OpenPartition, mut 
             committed,
         };
         let answer = read_now(partition, request).await.ok()?;
+        if let Some(read) = answer.archived {
+            if read.object.records_end > from {
+                found = Some(read.object.max_timestamp.min(read.object.uploaded_at));
+                break;
+            }
+            from = read.below;
+            continue;
+        }
         let header = BatchHeader::parse(answer.bytes.chunks.first()?).ok()?;
         if header.data_records() > 0 {
             found = Some(header.max_timestamp);

@@ -1,9 +1,11 @@
 //! Writes and reads the records of partitions. Does not depend on the protocol of the client's connection.
 
+pub mod archived;
 pub mod batch_rules;
 pub(crate) mod first_batch;
 pub mod leader_epoch;
 pub mod list_offsets;
+mod lookup;
 pub mod offsets;
 pub mod poll;
 pub mod preferred_replica;

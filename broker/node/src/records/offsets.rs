@@ -10,6 +10,7 @@ use flowstone_replication::{FoundOffset, OffsetQuery, Reply};
 use tokio::sync::oneshot;
 
 use super::leader_epoch::{Refusal, check};
+use super::lookup::find_offset;
 use crate::access::{Caller, Operation};
 use crate::node::Node;
 use crate::partitions::open::{LocalReplica, OpenPartition};
@@ -61,7 +62,7 @@ pub(crate) async fn look_up(
     if is_linearizable {
         confirm_leadership(node, partition).await?;
     }
-    let found = query_replica(node, partition, query).await?;
+    let found = find_offset(node, partition, query).await?;
     // Read after the lookup, so that the partition's start and end are at least as new as the offset.
     let status = partition.replica.status();
     let (offset, timestamp) =
@@ -101,7 +102,7 @@ pub async fn look_up_at_leader(
     if matches!(query, OffsetQuery::End | OffsetQuery::EpochEnd(_)) {
         confirm_leadership(node, &partition).await?;
     }
-    let found = query_replica(node, &partition, query).await?;
+    let found = find_offset(node, &partition, query).await?;
     if !committed {
         return Ok(found);
     }
@@ -120,27 +121,8 @@ pub async fn look_up_at_leader(
 pub(crate) async fn confirm_leadership(node: &Node, partition: &OpenPartition) -> Result<(), Error> {
     let (sender, receiver) = oneshot::channel();
     partition.replica.read_index(Reply::from(sender));
-    answered(node, partition, receiver).await.map(drop)
-}
-
-/// Looks up an offset in this broker's replica of the partition. Returns `None` if no offset matches `query`.
-pub(super) async fn query_replica(
-    node: &Node,
-    partition: &OpenPartition,
-    query: OffsetQuery,
-) -> Result<Option<FoundOffset>, Error> {
-    let (sender, receiver) = oneshot::channel();
-    partition.replica.list_offset(query, Reply::from(sender));
-    answered(node, partition, receiver).await
-}
-
-async fn answered<T>(
-    node: &Node,
-    partition: &OpenPartition,
-    answer: oneshot::Receiver<Result<T, Error>>,
-) -> Result<T, Error> {
-    let answer = answer.await.map_err(|_| Error::shutting_down()).and_then(|answer| answer);
-    answer.map_err(|error| node.explain(error, partition))
+    let answer = receiver.await.map_err(|_| Error::shutting_down()).and_then(|answer| answer);
+    answer.map(drop).map_err(|error| node.explain(error, partition))
 }
 
 /// Waits up to five minutes for any partition's high watermark to differ from its value in `known`. Returns all high

@@ -7,6 +7,9 @@
 //!
 //! A partition that grows during the wait is read again from the client's offset, so that its batches remain one slice
 //! of the log. Checksums are verified once, at the end.
+//!
+//! Offloaded records that are not in memory are loaded for all partitions at the same time. The poll waits for them as
+//! for new records, so never beyond its limit. A load outlasts the poll, and serves the client's next one.
 
 mod partition;
 mod two_threads;
@@ -27,6 +30,7 @@ pub use self::partition::{Content, PollFrom, Polled};
 use self::two_threads::map_on_two_threads;
 pub use self::watch::{PartitionWatch, Turn};
 use super::leader_epoch::Refusal;
+use super::read::Attempt;
 use crate::access::Caller;
 use crate::node::Node;
 
@@ -210,8 +214,8 @@ impl<'a> LongPoll<'a> {
                 return false;
             }
             for at in changed.drain(..) {
-                if let Ok(partition) = &self.partitions[at] {
-                    watched.push(partition.progressed().map(move |()| at));
+                if let Ok(partition) = &mut self.partitions[at] {
+                    watched.push(partition.changed().map(move |()| at));
                 }
             }
             let _parked = self.node.metrics.read_parks();
@@ -255,14 +259,15 @@ impl<'a> LongPoll<'a> {
                     if reads.len() >= reads_max || (share > free && !reads.is_empty()) {
                         break;
                     }
-                    reads.push((*at, partition.read(limit.min(free))));
+                    reads.push((*at, partition.read(self.node, limit.min(free))));
                     free = free.saturating_sub(share);
                 }
                 changed = rest;
             }
             for (at, read) in reads {
                 match (read.await, &mut self.partitions[at]) {
-                    (Ok(answer), Ok(partition)) => {
+                    (Ok(Attempt::Loading(loading)), Ok(partition)) => partition.wait_for(loading),
+                    (Ok(Attempt::Read(answer)), Ok(partition)) => {
                         let others = self.bytes - partition.bytes();
                         let total = others + answer.bytes.len();
                         if others == 0 || total <= bytes_max {

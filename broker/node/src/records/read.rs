@@ -7,7 +7,9 @@ use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest, Reply};
 use flowstone_storage::ReadError;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
+use super::archived::{Loading, no_archive};
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 
@@ -34,7 +36,9 @@ pub struct ReadFrom {
 ///
 /// If a read returns damaged bytes, the reader repeats it with one batch at a time. So the client first gets all
 /// batches before the damage, and then the error.
-#[derive(Debug)]
+///
+/// A read of offloaded records that are not in memory starts to load them, and is repeated when they are. The replica
+/// thus checks the position again, and may name another object.
 pub struct PartitionReader {
     partition: Arc<OpenPartition>,
     /// Position of the next read. Its field `last_epoch` is the leader epoch of the last record that the client has
@@ -44,12 +48,30 @@ pub struct PartitionReader {
     /// Token that lives as long as the reader. Dropping it cancels a read that is waiting for new records.
     alive: Arc<()>,
     one_by_one: bool,
+    /// Limit of the last read that [`Self::start`] began.
+    bytes_max: usize,
+    /// The load for which the next read must wait.
+    loading: Option<Loading>,
+    /// Task that starts the next read after a load. It ends with the reader.
+    waiter: Option<JoinSet<()>>,
+}
+
+/// Result of a read that does not wait for the archive.
+pub(crate) enum Attempt {
+    Read(ReadAnswer),
+    Loading(Loading),
+}
+
+impl std::fmt::Debug for PartitionReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PartitionReader").field("tp", &self.tp()).field("from", &self.from).finish_non_exhaustive()
+    }
 }
 
 impl PartitionReader {
     /// Creates a reader. The caller must have checked the client's permission to read `partition`.
     pub fn new(partition: Arc<OpenPartition>, from: ReadFrom) -> Self {
-        Self { partition, from, alive: Arc::default(), one_by_one: false }
+        Self { partition, from, alive: Arc::default(), one_by_one: false, bytes_max: 1, loading: None, waiter: None }
     }
 
     pub fn tp(&self) -> TopicPartition {
@@ -59,15 +81,16 @@ impl PartitionReader {
     /// Starts the next read, of up to `bytes_max` bytes. The first batch is read whole even if it is larger. The
     /// callback `arrived` gets the result on another thread, and must not block.
     ///
-    /// Returns how many bytes of buffer space to reserve for the result. Returns 0 at the end of the log, where the
-    /// read waits for new records. Such a read may still deliver up to `bytes_max` bytes later.
+    /// Returns how many bytes of buffer space to reserve for the result. Returns 0 if the read waits: for new records
+    /// at the end of the log, or for the archive. Such a read may still deliver up to `bytes_max` bytes later.
     pub fn start(
-        &self,
+        &mut self,
         node: &Node,
         bytes_max: usize,
         arrived: impl FnOnce(Result<ReadAnswer, Error>) + Send + 'static,
     ) -> usize {
         let request = self.request(bytes_max, true);
+        self.bytes_max = request.max_bytes;
         let status = self.partition.replica.status();
         let parks = request.from >= if request.committed { status.last_stable_offset } else { status.high_watermark };
         let parked = parks.then(|| node.metrics.read_parks());
@@ -75,26 +98,39 @@ impl PartitionReader {
             drop(parked);
             arrived(read);
         });
+        if let Some(loading) = self.loading.take() {
+            let partition = Arc::clone(&self.partition);
+            self.waiter.insert(JoinSet::new()).spawn(async move {
+                loading.await;
+                partition.replica.read(request, reply);
+            });
+            return 0;
+        }
         self.partition.replica.read(request, reply);
         if parks { 0 } else { request.max_bytes }
     }
 
     /// Reads from the current position without waiting for new records. The read starts immediately, even before the
-    /// future is polled.
+    /// future is polled. Below the local start, the answer has no batches until it is passed to [`Self::finish`].
     pub(crate) fn read_now(&self, bytes_max: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
         read_now(&self.partition, self.request(bytes_max, false))
     }
 
     /// Reads like [`Self::read_now`]. If that finds only offsets without records, continues after them, also in the next
     /// segments. So the result may begin after the reader's position.
-    pub(crate) fn read_past_gaps(
+    /// Takes offloaded records from memory, or starts to load them.
+    pub(crate) fn read_past_gaps<'a>(
         &self,
+        node: &'a Node,
         bytes_max: usize,
-    ) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
+    ) -> impl Future<Output = Result<Attempt, Error>> + Send + use<'a> {
         let (partition, request) = (Arc::clone(&self.partition), self.request(bytes_max, false));
         let first = self.read_now(bytes_max);
         async move {
-            let mut answer = first.await?;
+            let mut answer = match complete(node, first.await?, request.max_bytes)? {
+                Attempt::Read(answer) => answer,
+                loading @ Attempt::Loading(_) => return Ok(loading),
+            };
             for _ in 0..GAP_READS_MAX {
                 let end = if request.committed { answer.last_stable_offset } else { answer.high_watermark };
                 if answer.bytes.next >= end || !is_intact_gap(&answer) {
@@ -102,11 +138,18 @@ impl PartitionReader {
                 }
                 // If this read fails, the client moves past the gap, and gets the error for its next request.
                 let after = read_now(&partition, ReadRequest { from: answer.bytes.next, ..request }).await;
-                let Some(after) = after.ok().filter(|after| !after.bytes.is_empty()) else { break };
-                answer = after;
+                match after.and_then(|after| complete(node, after, request.max_bytes)) {
+                    Ok(Attempt::Read(after)) if !after.bytes.is_empty() => answer = after,
+                    _ => break,
+                }
             }
-            Ok(answer)
+            Ok(Attempt::Read(answer))
         }
+    }
+
+    /// Returns whether [`Self::finish`] has found that the records are still being loaded from the archive.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loading.is_some()
     }
 
     fn request(&self, bytes_max: usize, wait: bool) -> ReadRequest {
@@ -116,22 +159,30 @@ impl PartitionReader {
     }
 
     /// Verifies the checksums of a completed read, and advances the reader's position past the returned batches.
-    /// Returns `None` if a batch is corrupt and the read must be repeated one batch at a time. A large Kafka fetch
-    /// verifies its reads itself, and calls this only for damaged ones.
+    /// Returns `None` if the read must be repeated: after a load from the archive, or one batch at a time because one
+    /// is corrupt. A large Kafka fetch verifies its reads itself, and calls this only for damaged ones.
     ///
     /// # Errors
     /// Fails if the partition cannot be read at the reader's position.
     pub fn finish(&mut self, node: &Node, read: Result<ReadAnswer, Error>) -> Result<Option<ReadAnswer>, Error> {
-        let mut answer = read.map_err(|error| node.explain(error, &self.partition))?;
+        let attempt = read.and_then(|answer| complete(node, answer, self.bytes_max));
+        let mut answer = match attempt.map_err(|error| node.explain(error, &self.partition))? {
+            Attempt::Read(answer) => answer,
+            Attempt::Loading(loading) => {
+                self.loading = Some(loading);
+                return Ok(None);
+            }
+        };
         if let Err(damage) = answer.bytes.verify() {
-            let has_peers = self.partition.has_peers();
-            if let (true, ReadError::Corrupt { offset, .. }) = (has_peers, &damage) {
+            let is_local = answer.bytes.next > self.partition.replica.status().local_start();
+            let is_repairable = is_local && self.partition.has_peers();
+            if let (true, ReadError::Corrupt { offset, .. }) = (is_repairable, &damage) {
                 self.partition.replica.found_corrupt(*offset);
             }
             if !std::mem::replace(&mut self.one_by_one, true) {
                 return Ok(None);
             }
-            let error = if has_peers { being_repaired(&damage) } else { corrupt(&damage) };
+            let error = if is_repairable { being_repaired(&damage) } else { corrupt(&damage) };
             return Err(node.explain(error, &self.partition));
         }
         if self.from.any_replica {
@@ -159,6 +210,16 @@ pub(super) fn read_now(
     async move { receiver.await.map_err(|_| Error::shutting_down())? }
 }
 
+/// Adds the batches to a replica's answer below the local start. Returns other answers as they are.
+fn complete(node: &Node, mut answer: ReadAnswer, bytes_max: usize) -> Result<Attempt, Error> {
+    if answer.archived.is_some()
+        && let Some(loading) = node.archived_reads.get().ok_or_else(no_archive)?.complete(&mut answer, bytes_max)?
+    {
+        return Ok(Attempt::Loading(loading));
+    }
+    Ok(Attempt::Read(answer))
+}
+
 /// Returns whether the batches of a read only fill offsets, and pass their checks. A damaged batch must not be skipped.
 fn is_intact_gap(answer: &ReadAnswer) -> bool {
     let mut batches = answer.bytes.chunks.iter().cloned().flat_map(split_batches);
@@ -176,8 +237,8 @@ fn corrupt(damage: &ReadError) -> Error {
     Error::new(
         ErrorCode::CorruptLog,
         format!(
-            "{damage}; restore that file from a backup or another replica, or continue reading after the damage: other \
-             partitions, and offsets after the damage, are not affected"
+            "{damage}; continue reading after the damage, or read the records from a backup with `flowstone topic \
+             restore --as`: other partitions, and offsets after the damage, are not affected"
         ),
     )
 }

@@ -4,15 +4,18 @@ use std::sync::Arc;
 
 use flowstone_protocol::{BrokerId, Error, LeaderEpoch, Offset, ProducerId, TopicPartition};
 use flowstone_replication::{OffsetQuery, ReadAnswer, ReadBytes, ReplicaStatus};
+use futures::FutureExt;
 
 use super::PollSettings;
 use crate::access::{Caller, Operation};
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
+use crate::records::archived::Loading;
 use crate::records::leader_epoch::{Refusal, check};
-use crate::records::offsets::{confirm_leadership, query_replica};
+use crate::records::lookup::find_offset;
+use crate::records::offsets::confirm_leadership;
 use crate::records::preferred_replica::preferred_replica;
-use crate::records::read::{PartitionReader, ReadFrom};
+use crate::records::read::{Attempt, PartitionReader, ReadFrom};
 use crate::routing::find;
 
 /// A client's position in a partition.
@@ -47,7 +50,8 @@ impl Polled {
 /// What a fetch has found in one partition at the offset that the client requested.
 #[derive(Debug)]
 pub enum Content {
-    /// No records are returned: the partition has no new ones, or the fetch response has no space left for them.
+    /// No records are returned: the partition has no new ones, they are still being loaded from the archive, or the
+    /// fetch response has no space left for them.
     Nothing,
     /// Record batches whose checksums have been verified. `aborted` lists the aborted transactions in these batches,
     /// each with its producer id and first offset. `from` is the offset that the client requested.
@@ -75,6 +79,8 @@ pub(super) struct PolledPartition {
     is_verified: bool,
     /// Result to return instead of records, if the client must continue at another offset or at another broker.
     redirect: Option<Box<Content>>,
+    /// The load from the archive for which the last read must be repeated.
+    loading: Option<Loading>,
 }
 
 impl PolledPartition {
@@ -98,6 +104,7 @@ impl PolledPartition {
             answer: None,
             is_verified: false,
             redirect: None,
+            loading: None,
         })
     }
 
@@ -134,7 +141,7 @@ impl PolledPartition {
             confirm_leadership(node, &self.partition).await?;
         }
         if let Some(epoch) = self.doubtful_epoch() {
-            let end = query_replica(node, &self.partition, OffsetQuery::EpochEnd(epoch)).await?;
+            let end = find_offset(node, &self.partition, OffsetQuery::EpochEnd(epoch)).await?;
             let end = end.ok_or(Refusal::NewerEpoch)?;
             if end.leader_epoch < epoch || end.offset < self.from.offset {
                 self.redirect = Some(Box::new(Content::Diverged { epoch: end.leader_epoch, end: end.offset }));
@@ -154,6 +161,19 @@ impl PolledPartition {
     /// Waits until the replica's status, such as its high watermark, differs from the status that this fetch last read.
     pub(super) fn progressed(&self) -> impl Future<Output = ()> + Send + use<> {
         self.partition.replica.progressed(self.status.clone())
+    }
+
+    /// Waits until another read may return more: until the load from the archive has ended, if there is one.
+    pub(super) fn changed(&mut self) -> impl Future<Output = ()> + Send + use<> {
+        match self.loading.take() {
+            Some(loading) => loading.left_future(),
+            None => self.progressed().right_future(),
+        }
+    }
+
+    /// Notes that a read has found its records missing in memory.
+    pub(super) fn wait_for(&mut self, loading: Loading) {
+        self.loading = Some(loading);
     }
 
     /// Reads the replica's status again, and checks that the replica may still serve this fetch.
@@ -199,8 +219,12 @@ impl PolledPartition {
 
     /// Starts a new read of the partition, from the offset that the client requested. The size limit of the new read is
     /// the size of the previous read's result plus `more` bytes.
-    pub(super) fn read(&self, more: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
-        self.reader.read_past_gaps(self.bytes() + more)
+    pub(super) fn read<'a>(
+        &self,
+        node: &'a Node,
+        more: usize,
+    ) -> impl Future<Output = Result<Attempt, Error>> + Send + use<'a> {
+        self.reader.read_past_gaps(node, self.bytes() + more)
     }
 
     /// Stores the result of a log read as this partition's batches for the fetch response, replacing any earlier
@@ -218,8 +242,8 @@ impl PolledPartition {
 
     /// Returns the partition's part of the fetch response. Verifies the checksums, unless that is done already.
     pub(super) async fn finish(mut self, node: &Node) -> Result<Polled, Refusal> {
+        let ReplicaStatus { log_start, high_watermark, last_stable_offset, .. } = self.status;
         let Some(answer) = self.answer else {
-            let ReplicaStatus { log_start, high_watermark, last_stable_offset, .. } = self.status;
             if self.is_ahead_of_follower() {
                 return Err(Refusal::FollowerBehind);
             }
@@ -236,6 +260,10 @@ impl PolledPartition {
         loop {
             if let Some(answer) = self.reader.finish(node, read)? {
                 return Ok(Polled::new(self.from.offset, answer));
+            }
+            if self.reader.is_loading() {
+                // The damaged segment was offloaded meanwhile.
+                return Ok(Polled { log_start, high_watermark, last_stable_offset, content: Content::Nothing });
             }
             read = self.reader.read_now(bytes_max).await;
         }
