@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
-use flowstone_coordination::metadata::commands::unknown_topic;
+use flowstone_coordination::metadata::commands::{being_restored, unknown_topic};
 use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable, Topic};
 use flowstone_protocol::{
     BrokerId, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, TopicId, TopicName, TopicPartition,
@@ -30,6 +30,8 @@ pub struct ClusterView {
     topics: Vec<Arc<Topic>>,
     /// Brokers that the controller considers dead, because their heartbeats have stopped.
     dead: HashSet<BrokerId>,
+    /// Whether the cluster is being restored, so that more topics may appear.
+    is_restoring: bool,
 }
 
 /// A partition and its leader, as far as this broker knows.
@@ -67,6 +69,7 @@ impl ClusterView {
             dead: table.brokers().filter(|broker| broker.fenced).map(|broker| broker.id).collect(),
             applied: table.applied(),
             recovery: table.recovery(),
+            is_restoring: table.archive().is_restoring(),
         }
     }
 
@@ -82,13 +85,14 @@ impl ClusterView {
     ///
     /// # Errors
     /// - `INVALID_TOPIC_NAME` if `name` is not a valid topic name;
-    /// - `UNKNOWN_TOPIC` if no topic has this name;
+    /// - `UNKNOWN_TOPIC` if no topic has this name, or `LEADER_NOT_READY` while the cluster is being restored;
     /// - the error of the permission check if the caller may not see the topic.
     pub fn topic(&self, caller: &Caller, name: &str) -> Result<&Arc<Topic>, Error> {
         caller.check(Operation::Describe, Resource::Topic(name))?;
         match self.topics.binary_search_by(|topic| topic.name.as_str().cmp(name)) {
             Ok(at) => Ok(&self.topics[at]),
             Err(_) => Err(match TopicName::new(name) {
+                Ok(_) if self.is_restoring => being_restored().with_topic(name),
                 Ok(_) => unknown_topic(name),
                 Err(malformed) => {
                     Error::new(ErrorCode::InvalidTopicName, malformed.to_string()).with_topic(repeated(name))

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::metadata::commands::being_restored;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, Term, TopicId, TopicPartition};
 use flowstone_replication::{Reply, Role};
@@ -84,9 +85,13 @@ pub(crate) fn elected_here(node: &Node, kind: InternalTopic) -> impl Iterator<It
 ///
 /// # Errors
 /// - `NOT_COORDINATOR` if another broker is the coordinator, with its address if this broker knows it;
-/// - `LEADER_NOT_READY` if this broker is about to become the coordinator;
+/// - `LEADER_NOT_READY` if this broker is about to become the coordinator, or the cluster is being restored;
 /// - the error with which the replica on this broker failed to open.
 pub(crate) fn coordinator(node: &Node, kind: InternalTopic, key: &str) -> Result<Arc<OpenPartition>, Error> {
+    // A consumer must not find its offsets missing.
+    if node.table.with(|table| table.archive().is_restoring()) {
+        return Err(being_restored());
+    }
     let Some(known) = known(node, kind) else {
         let what = "no coordinator yet: call `FindCoordinators` first";
         return Err(Error::new(ErrorCode::NotCoordinator, what));

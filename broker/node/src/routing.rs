@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_coordination::metadata::change::Leader;
+use flowstone_coordination::metadata::commands::being_restored;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use flowstone_replication::Role;
 
@@ -117,7 +118,8 @@ impl Node {
 /// replica is the leader; the replica does so itself when it handles the request.
 ///
 /// # Errors
-/// The error of the permission check; otherwise the errors of [`local_replica`].
+/// The error of the permission check; `LEADER_NOT_READY` while the cluster is being restored; otherwise the errors of
+/// [`local_replica`].
 pub fn find(
     node: &Node,
     caller: &Caller,
@@ -138,7 +140,7 @@ pub fn find(
             }
         }
     }
-    found
+    if node.replicas.is_restoring() { Err(being_restored()) } else { found }
 }
 
 /// Returns this broker's replica of `tp`, without checking permissions.

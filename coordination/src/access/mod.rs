@@ -18,6 +18,7 @@ mod principal;
 mod quota;
 mod records;
 mod resource;
+mod restore;
 mod rules;
 
 #[cfg(test)]

@@ -6,9 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_protocol::{Error, ErrorCode};
 
+use super::archive::{BACKUP_INTERVAL, BACKUP_RETENTION, INTERVALS, Interval, SWEEP_INTERVAL};
 use super::log_level;
 use super::topic::{self, TOPIC_KEYS, TopicOverrides, topic_key};
 use super::units::did_you_mean;
@@ -80,6 +82,25 @@ impl ClusterConfig {
         self.settings.get(REPLICATION_FACTOR)?.parse().ok()
     }
 
+    /// Returns the time between two backups.
+    pub fn backup_interval(&self) -> Duration {
+        self.interval(&BACKUP_INTERVAL)
+    }
+
+    /// Returns how long backups are kept.
+    pub fn backup_retention(&self) -> Duration {
+        self.interval(&BACKUP_RETENTION)
+    }
+
+    /// Returns the time between two sweeps of the archive.
+    pub fn sweep_interval(&self) -> Duration {
+        self.interval(&SWEEP_INTERVAL)
+    }
+
+    fn interval(&self, key: &Interval) -> Duration {
+        key.value(self.settings.get(key.name))
+    }
+
     /// Returns all cluster settings, sorted by key. Each item holds the key, its effective value, and whether it is set
     /// explicitly. The value of an unset `log.level` is empty. `security.access` and [`SIZES`] are listed only if they
     /// are set.
@@ -119,6 +140,7 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
         .into_iter()
         .chain(topics)
         .chain(SIZES.map(|key| (key.to_owned(), "")))
+        .chain(INTERVALS.iter().map(|key| (key.name.to_owned(), key.default)))
 }
 
 /// Checks that `key` is a setting of the cluster.
@@ -163,6 +185,10 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     }
     if SIZES.contains(&key) {
         return canonical_size(key, value.trim());
+    }
+    if let Some(interval) = Interval::named(key) {
+        topic::check_length(key, value)?;
+        return interval.canonical(value.trim());
     }
     let level = value.trim();
     topic::check_length(key, level)?;
@@ -217,14 +243,15 @@ mod tests {
         assert_eq!(**config.topic_defaults(), overrides(&[("flowstone.flush", "relaxed")]));
         assert_eq!(config.log_level(), Some("debug"));
         let entries: Vec<_> = config.entries().collect();
-        assert_eq!(entries.len(), 1 + TOPIC_KEYS.len());
+        assert_eq!(entries.len(), 1 + TOPIC_KEYS.len() + INTERVALS.len());
         assert!(entries.is_sorted());
         let of =
             |key: &str| entries.iter().find(|(known, ..)| known == key).map(|(_, value, is_set)| (*value, *is_set));
         assert_eq!(of("topic.flowstone.flush"), Some(("relaxed", true)));
         assert_eq!(of("topic.retention.ms"), Some(("604800000", false)));
         assert_eq!(of("log.level"), Some(("debug", true)));
-        assert_eq!(ClusterConfig::default().entries().next(), Some(("log.level".to_owned(), "", false)));
+        assert!(ClusterConfig::default().entries().any(|entry| entry == ("log.level".to_owned(), "", false)));
+        assert_eq!((of("backup.interval"), config.backup_interval().as_secs()), (Some(("5m", false)), 300));
         for (key, ..) in entries {
             assert_eq!(check_key(&key, &[]), Ok(()));
         }
@@ -267,6 +294,9 @@ mod tests {
         check("num.partition", "4", "did you mean `num.partitions`?");
         check("num.partitions", "0", "a number from 1");
         check("default.replication.factor", "40000", "from 1 to 32767");
+        check("backup.interval", "999ms", "at least 1s");
+        check("backup.retention", "5", "not a duration");
+        check("archive.sweep_interval", "9999999w", "at most 36500d");
         check("limits.topics", "5", "is a broker setting");
         check("topic.retention.ms", "soon", "not a duration");
         check("log.level", "", "unset log.level");

@@ -10,6 +10,7 @@ use std::time::Duration;
 use flowstone_protocol::{Compression, Error, ErrorCode};
 use flowstone_storage::{CompactionConfig, feature_level};
 
+use crate::config::archive::{self, AS_RETENTION, ENABLE, LOCAL_BYTES, LOCAL_MS};
 use crate::config::units;
 
 /// Smallest valid `segment.bytes`. Smaller segments would lead to too many files.
@@ -61,6 +62,12 @@ pub struct TopicConfig {
     pub retention: Option<Duration>,
     /// Size of one partition's log above which its oldest segments are deleted; `None` for no limit.
     pub retention_bytes: Option<u64>,
+    /// Whether the records go to the archive.
+    pub is_archived: bool,
+    /// Age after which archived records may leave the disks; `None` if they stay, or if the topic is not archived.
+    pub local_retention: Option<Duration>,
+    /// Size of one partition's files above which archived records leave the disks; `None` like `local_retention`.
+    pub local_retention_bytes: Option<u64>,
     /// Size at which a segment file is closed.
     pub segment_bytes: u64,
     /// Age at which a segment file is closed; `None` for no limit.
@@ -132,6 +139,20 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         canonical: flush,
     },
     TopicKey {
+        name: LOCAL_BYTES,
+        default: AS_RETENTION,
+        doc: "Bytes per partition that stay on the brokers' disks; older records are read from the archive. -2 means \
+              as `retention.bytes`. No effect without `remote.storage.enable`.",
+        canonical: local_bytes,
+    },
+    TopicKey {
+        name: LOCAL_MS,
+        default: AS_RETENTION,
+        doc: "How long records stay on the brokers' disks; older ones are read from the archive. -2 means as \
+              `retention.ms`. No effect without `remote.storage.enable`.",
+        canonical: local_milliseconds,
+    },
+    TopicKey {
         name: "max.compaction.lag.ms",
         default: "9223372036854775807",
         doc: "A compacted topic's segments are closed at this age, and compacted once they have records this old, \
@@ -174,6 +195,13 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         default: "1",
         doc: "Replicas that must have a record before `acks=quorum` is answered; at most the majority.",
         canonical: positive_count,
+    },
+    TopicKey {
+        name: ENABLE,
+        default: "false",
+        doc: "Whether the records go to the archive, and so into backups. `flowstone archive enable` makes `true` the \
+              cluster's default.",
+        canonical: boolean,
     },
     TopicKey {
         name: "retention.bytes",
@@ -250,21 +278,37 @@ pub fn canonical_value(key: &str, value: &str) -> Result<String, Error> {
         .map_err(|why| Error::new(ErrorCode::InvalidConfig, format!("topic config {key} = `{value}`: {why}")))
 }
 
+/// Returns the value of a setting: the topic's own, or else the cluster's default, or else the built-in one.
+pub fn effective<'a>(defaults: &'a TopicOverrides, overrides: &'a TopicOverrides, name: &str) -> &'a str {
+    let set = overrides.get(name).or_else(|| defaults.get(name));
+    set.map(String::as_str).or_else(|| topic_key(name).map(|key| key.default)).unwrap_or_default()
+}
+
+/// Returns whether the records of a topic with these settings go to the archive.
+pub fn is_archived(defaults: &TopicOverrides, overrides: &TopicOverrides) -> bool {
+    effective(defaults, overrides, ENABLE) == "true"
+}
+
+/// Returns whether these settings let the brokers delete records that only the archive then has.
+pub(crate) fn has_local_limit(defaults: &TopicOverrides, overrides: &TopicOverrides) -> bool {
+    let is_set = |key| effective(defaults, overrides, key).parse::<u64>().is_ok();
+    is_archived(defaults, overrides) && (is_set(LOCAL_MS) || is_set(LOCAL_BYTES))
+}
+
 impl TopicConfig {
     /// Merges a topic's overrides, the cluster's defaults and the built-in defaults, in this order of precedence.
     ///
     /// # Errors
     /// `INVALID_CONFIG` if a value is malformed or two values contradict each other.
     pub fn resolve(defaults: &TopicOverrides, overrides: &TopicOverrides) -> Result<TopicConfig, Error> {
-        let value = |name: &str| -> &str {
-            overrides
-                .get(name)
-                .or_else(|| defaults.get(name))
-                .map(String::as_str)
-                .or_else(|| topic_key(name).map(|key| key.default))
-                .unwrap_or_default()
-        };
+        let value = |name: &str| effective(defaults, overrides, name);
         let cleanup = value("cleanup.policy");
+        let (deletes, is_archived) = (cleanup.contains("delete"), is_archived(defaults, overrides));
+        let local = |key: &str, total_key: &str| {
+            let total = unlimited_number(total_key, value(total_key))?.filter(|_| deletes);
+            let total = total.map(|total| (total_key, total));
+            if is_archived { archive::local_limit(key, value(key), total) } else { Ok(None) }
+        };
         let compacts = cleanup.contains("compact");
         let lag_max: u64 = number("max.compaction.lag.ms", value("max.compaction.lag.ms"))?;
         let lag_max = (lag_max < i64::MAX as u64).then(|| Duration::from_millis(lag_max));
@@ -278,7 +322,10 @@ impl TopicConfig {
         // Only closed segments can be compacted.
         let segment_age_max = if compacts { lag_max } else { None };
         let config = TopicConfig {
-            deletes: cleanup.contains("delete"),
+            deletes,
+            is_archived,
+            local_retention: local(LOCAL_MS, "retention.ms")?.map(Duration::from_millis),
+            local_retention_bytes: local(LOCAL_BYTES, "retention.bytes")?,
             compaction: compacts.then_some(compaction),
             retention: unlimited_duration("retention.ms", value("retention.ms"))?,
             retention_bytes: unlimited_number("retention.bytes", value("retention.bytes"))?,
@@ -406,6 +453,18 @@ fn segment_ms(value: &str) -> Result<String, String> {
 
 fn milliseconds_or_unlimited(value: &str) -> Result<String, String> {
     if value == "-1" { Ok(value.to_owned()) } else { milliseconds(value) }
+}
+
+fn local_milliseconds(value: &str) -> Result<String, String> {
+    if value == AS_RETENTION { Ok(value.to_owned()) } else { milliseconds_or_unlimited(value) }
+}
+
+fn local_bytes(value: &str) -> Result<String, String> {
+    if value == AS_RETENTION { Ok(value.to_owned()) } else { bytes_or_unlimited(value) }
+}
+
+fn boolean(value: &str) -> Result<String, String> {
+    one_of(value, &["true", "false"])
 }
 
 fn bytes(value: &str) -> Result<u64, String> {

@@ -92,6 +92,9 @@ pub enum GroupCommand {
     /// Resets the committed offsets of a consumer group that has no members. A partition paired with `None` loses its
     /// committed offset.
     Reset { group: Arc<str>, offsets: Vec<(TopicPartition, Option<NewOffset>)>, dry_run: bool },
+    /// Gives groups their offsets from a backup, even if they have members. Offsets that a group has are kept, so a late
+    /// repetition cannot undo a commit.
+    Restore(Vec<RestoredGroup>),
     /// Deletes a consumer group, provided that it has no members.
     Delete { group: Arc<str> },
     /// Removes the committed offsets of deleted topics.
@@ -199,6 +202,9 @@ pub struct Commit {
     pub transaction: Option<Owner>,
 }
 
+/// A group's name and its committed offsets in a backup.
+pub type RestoredGroup = (Arc<str>, Vec<(TopicPartition, NewOffset)>);
+
 /// Reply to a [`GroupCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupReply {
@@ -242,6 +248,7 @@ pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Resu
             Ok(offsets::end_pending(table, producer, TransactionEnd { epoch, number }, commit, now))
         }
         GroupCommand::Reset { group, offsets, dry_run } => offsets::reset(table, &group, offsets, dry_run, now),
+        GroupCommand::Restore(groups) => Ok(offsets::restore(table, groups, now)),
         GroupCommand::Delete { group } => offsets::delete(table, &group),
         GroupCommand::ForgetTopics(topics) => Ok(offsets::forget_topics(table, &topics)),
         GroupCommand::Expire { records_max, unread, by } => {

@@ -19,6 +19,8 @@ use std::collections::BTreeSet;
 
 use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId};
 
+use super::archive::CutSource;
+
 /// Location of a replica: its broker, its data directory and its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaLocation {
@@ -73,6 +75,8 @@ pub struct Assignment {
     /// cannot be cancelled.
     pub may_remove: bool,
     pub recovered: Option<Recovered>,
+    /// The state from a backup with which the initial voters begin; `None` if they begin with an empty log.
+    pub restored: Option<CutSource>,
 }
 
 /// State of a partition in the metadata. It is small while no reassignment is in progress, because a cluster has
@@ -95,18 +99,21 @@ struct Unsettled {
     before: Box<[ReplicaId]>,
     may_remove: bool,
     recovered: Option<Recovered>,
+    restored: Option<Box<CutSource>>,
 }
 
 impl PartitionEntry {
     pub fn new(assignment: Assignment) -> Self {
-        let Assignment { replicas, initial_voters, leaving, before, may_remove, recovered } = assignment;
+        let Assignment { replicas, initial_voters, leaving, before, may_remove, recovered, restored } = assignment;
         let (leaving, before) = (leaving.into_boxed_slice(), before.into_boxed_slice());
-        let unsettled = Unsettled { initial_voters, leaving, before, may_remove, recovered };
+        let unsettled =
+            Unsettled { initial_voters, leaving, before, may_remove, recovered, restored: restored.map(Box::new) };
         let at_rest = unsettled.initial_voters == InitialVoters::Replicas
             && unsettled.leaving.is_empty()
             && unsettled.before.is_empty()
             && !unsettled.may_remove
-            && unsettled.recovered.is_none();
+            && unsettled.recovered.is_none()
+            && unsettled.restored.is_none();
         let unsettled = if at_rest { None } else { Some(Box::new(unsettled)) };
         Self { replicas: replicas.into_boxed_slice(), leader: Leader::NONE, unsettled }
     }
@@ -157,6 +164,11 @@ impl PartitionEntry {
 
     pub fn recovered(&self) -> Option<Recovered> {
         self.unsettled.as_ref().and_then(|unsettled| unsettled.recovered)
+    }
+
+    /// Returns the state from a backup with which the initial voters begin; `None` if they begin with an empty log.
+    pub fn restored(&self) -> Option<CutSource> {
+        self.unsettled.as_ref()?.restored.as_deref().copied()
     }
 
     /// Returns the sorted ids of the Raft group's initial voters. A voter that has left the group stays listed until
@@ -235,13 +247,14 @@ impl PartitionEntry {
         let replicas = self.replicas.to_vec();
         match self.unsettled.as_deref().cloned() {
             None => Assignment::new(replicas),
-            Some(Unsettled { initial_voters, leaving, before, may_remove, recovered }) => Assignment {
+            Some(Unsettled { initial_voters, leaving, before, may_remove, recovered, restored }) => Assignment {
                 replicas,
                 initial_voters,
                 leaving: leaving.into_vec(),
                 before: before.into_vec(),
                 may_remove,
                 recovered,
+                restored: restored.map(|cut| *cut),
             },
         }
     }
@@ -266,6 +279,7 @@ impl Assignment {
             before: Vec::new(),
             may_remove: false,
             recovered: None,
+            restored: None,
         }
     }
 
@@ -350,6 +364,15 @@ impl Assignment {
         }
     }
 
+    /// Returns the replica assignment that recovers a partition from a backup. `first` begins with the state `cut`, and
+    /// is the only voter. `others` are new replicas that copy its log.
+    #[must_use]
+    pub fn restored(first: ReplicaLocation, cut: CutSource, others: Vec<ReplicaLocation>) -> Self {
+        let replicas = std::iter::once(first).chain(others).collect();
+        let initial_voters = InitialVoters::These(vec![first.replica]);
+        Self { initial_voters, restored: Some(cut), ..Self::new(replicas) }.normal()
+    }
+
     /// Returns a copy of the partition's replica assignment, for a reassignment to modify. The copy lists the Raft
     /// group's initial voters explicitly, so that the initial voters stay the same when the field `replicas` changes.
     fn of_changed(entry: &PartitionEntry) -> Self {
@@ -370,6 +393,7 @@ impl Assignment {
         if let InitialVoters::These(initial_voters) = &mut self.initial_voters {
             if !initial_voters.iter().any(|initial_voter| members.contains(initial_voter)) {
                 initial_voters.clear();
+                self.restored = None;
             }
             if self.leaving.is_empty() && *initial_voters == sorted(&self.replicas) {
                 self.initial_voters = InitialVoters::Replicas;

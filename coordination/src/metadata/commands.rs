@@ -2,11 +2,13 @@
 //!
 //! Every error states what is wrong and what to do about it.
 
+mod archive;
 mod assigned;
 mod brokers;
 mod config;
 mod partitions;
 mod replica_count;
+mod restore;
 mod topics;
 
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use flowstone_protocol::{
     TopicPartition,
 };
 
+use super::archive::BackupId;
 use super::table::{KafkaListener, MetadataTable, ReplicaLocation, Topic};
 use crate::access::{self, AccessCommand, Authority};
 use crate::config::cluster::ClusterConfig;
@@ -24,9 +27,11 @@ use crate::internal_topics::InternalTopic;
 
 pub use super::placement::PlannedMove;
 pub use super::table::MetadataRules;
+pub use archive::ArchiveCommand;
 pub use brokers::{feature_level_due, maybe_copy};
 pub use partitions::can_replace;
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, automatic_replicas, default_replicas};
+pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic};
 
 /// A requested change of the cluster metadata. A command draws no random numbers itself: the caller passes either the
 /// random values or a seed for them.
@@ -89,6 +94,10 @@ pub enum MetadataCommand {
     LeadersChanged { broker: BrokerId, leaders: Vec<Leadership> },
     /// Recovers a partition whose majority is lost for good: the log of one replica becomes the partition's log.
     RecoverPartition(RecoverPartition),
+    /// Changes what the metadata knows about the archive.
+    Archive(ArchiveCommand),
+    /// Takes a step in a restore from a backup.
+    Restore(RestoreCommand),
 }
 
 /// Data with which a broker registers when it starts.
@@ -255,6 +264,10 @@ pub enum MetadataReply {
     /// A partition that had lost its majority was recovered from one surviving replica. `given_up` lists the replicas
     /// that were discarded. It includes the surviving replica's old id, since that replica continues under a new id.
     Recovered { given_up: Vec<ReplicaLocation> },
+    /// The backup with this id has begun.
+    BackupBegan(BackupId),
+    /// The command was carried out in part. The caller must submit it again.
+    More,
 }
 
 type Decided = (Vec<Kind>, MetadataReply);
@@ -263,6 +276,17 @@ type Decided = (Vec<Kind>, MetadataReply);
 /// log, and the reply for the caller.
 pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -> Result<Decided, Error> {
     match command {
+        MetadataCommand::CreateTopic(_)
+        | MetadataCommand::CreateAssignedTopic { .. }
+        | MetadataCommand::AddPartitions(_)
+        | MetadataCommand::AlterTopic(_)
+        | MetadataCommand::DeleteTopic { .. }
+        | MetadataCommand::DeleteTopicById(_)
+        | MetadataCommand::AlterClusterConfig(_)
+            if table.archive().is_restoring() =>
+        {
+            Err(being_restored())
+        }
         MetadataCommand::Found { cluster, voters, feature_level } => {
             Ok(brokers::found(table, cluster, &voters, feature_level))
         }
@@ -299,7 +323,17 @@ pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -
         MetadataCommand::MoveProgress(progress) => Ok(partitions::progress(table, &progress)),
         MetadataCommand::LeadersChanged { broker, leaders } => Ok(partitions::leaders_changed(table, broker, &leaders)),
         MetadataCommand::RecoverPartition(recover) => partitions::recover(table, recover, now),
+        MetadataCommand::Archive(command) => archive::decide(table, command),
+        MetadataCommand::Restore(command) => restore::decide(table, command, now),
     }
+}
+
+/// Returns the retriable error for clients of a cluster that is being restored.
+pub fn being_restored() -> Error {
+    Error::new(
+        ErrorCode::LeaderNotReady,
+        "the cluster is being restored from a backup; try again when that is done: `flowstone archive status` shows it",
+    )
 }
 
 /// Returns the error for a topic name that does not exist.

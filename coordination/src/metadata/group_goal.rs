@@ -165,6 +165,7 @@ mod tests {
             change_is_known: true,
             commit: RaftIndex::new(1),
             last: RaftIndex::new(1),
+            last_term: Term::new(1),
             pulled: None,
         }
     }

@@ -1,7 +1,7 @@
 //! The cluster's metadata, and the controller's logic for changing it.
 //!
 //! - [`commands`]: the changes that can be requested.
-//! - [`table`]: the state.
+//! - [`table`]: the state. [`archive`] is its part about backups and restores.
 //! - [`placement`] and [`balance`]: which brokers hold and lead which replicas.
 //! - [`change`]: the steps in which a partition's replicas change.
 //! - [`liveness`], [`upkeep`] and [`lost`]: commands that the controller issues on its own.
@@ -10,6 +10,7 @@
 //!
 //! All modules are pure: time and random seeds are arguments.
 
+pub mod archive;
 pub mod balance;
 pub mod change;
 pub mod chunked;
@@ -23,6 +24,8 @@ pub mod table;
 pub mod upkeep;
 pub mod wanted_replica;
 
+#[cfg(test)]
+mod archive_tests;
 #[cfg(test)]
 mod command_tests;
 #[cfg(test)]

@@ -13,8 +13,11 @@ use flowstone_protocol::{
     TopicId, TopicPartition,
 };
 
+use super::archive::{CutSource, Origin};
 use super::change::{Assignment, InitialVoters, Leader, PartitionEntry, Recovered};
-use super::table::{BrokerEntry, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Recovery, ReplicaLocation};
+use super::table::{
+    BrokerEntry, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Recovery, ReplicaLocation, Topic,
+};
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::TopicOverrides;
 
@@ -42,16 +45,8 @@ impl MetadataTable {
                 assignment: Some(self.show_entry(entry)),
             })
         });
-        let topics = self.topics().filter(|topic| topic.id != METADATA_TOPIC_ID).map(|topic| {
-            Kind::TopicCreated(TopicCreated {
-                topic_id: show_topic(topic.id),
-                name: topic.name.clone(),
-                replication_factor: topic.replication_factor as i32,
-                configs: show_configs(&topic.overrides),
-                partitions: topic.partitions.iter().map(|entry| self.show_entry(entry)).collect(),
-                control_format: show_control_format(topic.control_format),
-            })
-        });
+        let topics = self.topics().filter(|topic| topic.id != METADATA_TOPIC_ID);
+        let topics = topics.map(|topic| show_created_with(topic, |entry| self.show_entry(entry)));
         bootstrap_record
             .into_iter()
             .chain(show_config(self.config()))
@@ -60,6 +55,7 @@ impl MetadataTable {
             .chain(metadata)
             .chain(topics)
             .chain(self.access().checkpoint_records())
+            .chain(self.archive().checkpoint_records())
             .map(|record| MetadataRecord { record: Some(record) })
             .collect()
     }
@@ -111,6 +107,7 @@ impl MetadataTable {
             replica: ReplicaId::new(shown.recovered_replica),
             from: ReplicaId::new(shown.recovered_from),
         });
+        let restored = shown.restored.as_ref().map(CutSource::parse).transpose();
         let assignment = Assignment {
             replicas: places(&shown.replicas)?,
             initial_voters,
@@ -118,6 +115,7 @@ impl MetadataTable {
             before: ids(&shown.before),
             may_remove: shown.may_remove,
             recovered,
+            restored: restored.map_err(|field| malformed(at, field))?,
         };
         let leader = shown.leader.map(|leader| Leader {
             broker: BrokerId::new(leader.broker_id),
@@ -135,13 +133,31 @@ impl MetadataTable {
             given_up: given_up.collect::<Result<Vec<_>, Error>>()?,
             at: Timestamp::new(shown.at),
             reason: shown.reason.clone(),
+            backup: shown.backup,
         })
     }
 }
 
+pub(super) fn show_created(topic: &Topic) -> Kind {
+    show_created_with(topic, |entry| show_assignment(&entry.assignment()))
+}
+
+fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> PartitionAssignment) -> Kind {
+    Kind::TopicCreated(TopicCreated {
+        topic_id: show_topic(topic.id),
+        name: topic.name.clone(),
+        replication_factor: topic.replication_factor as i32,
+        configs: show_configs(&topic.overrides),
+        partitions: topic.partitions.iter().map(show_entry).collect(),
+        control_format: show_control_format(topic.control_format),
+        had_local_limit: topic.had_local_limit,
+        origins: topic.origins.iter().map(Origin::show).collect(),
+    })
+}
+
 /// Encodes a topic's `ControlFormat` as a number for a metadata record. The format says whether control batches take up
 /// offsets. The oldest format is encoded as 0, because older releases leave this field of the record unset.
-pub(super) fn show_control_format(format: ControlFormat) -> i32 {
+fn show_control_format(format: ControlFormat) -> i32 {
     match format {
         ControlFormat::WithOffset => 0,
         ControlFormat::WithoutOffset => format.version().into(),
@@ -191,6 +207,7 @@ fn show_assignment_with(
         recovered_replica: assignment.recovered.map_or(0, |recovered| recovered.replica.get()),
         recovered_from: assignment.recovered.map_or(0, |recovered| recovered.from.get()),
         leader: None,
+        restored: assignment.restored.map(CutSource::show),
     }
 }
 
@@ -213,7 +230,16 @@ pub(super) fn show_recovery(recovery: &Recovery) -> PartitionRecovered {
         at: recovery.at.get(),
         reason: recovery.reason.clone(),
         assignment: None,
+        backup: recovery.backup,
     }
+}
+
+/// Builds the metadata record for a forced recovery, with the partition's new replicas.
+pub(super) fn show_recovered(recovery: &Recovery, assignment: &Assignment) -> Kind {
+    Kind::PartitionRecovered(PartitionRecovered {
+        assignment: Some(show_assignment(assignment)),
+        ..show_recovery(recovery)
+    })
 }
 
 pub(super) fn show_broker(broker: &BrokerEntry) -> Kind {

@@ -11,11 +11,12 @@ use flowstone_protocol::{
     TopicId, TopicPartition,
 };
 
+use super::archive::{ArchiveState, Origin};
 use super::change::PartitionEntry;
 use super::chunked::Chunked;
 use crate::access::AccessRules;
 use crate::config::cluster::ClusterConfig;
-use crate::config::topic::TopicOverrides;
+use crate::config::topic::{self, TopicOverrides};
 
 pub use super::change::ReplicaLocation;
 pub use crate::internal_topics::METADATA_TOPIC;
@@ -111,6 +112,10 @@ pub struct Topic {
     pub partitions: Chunked<PartitionEntry>,
     /// Offset of the last metadata record that changed the topic. Changes of partition leaders do not count.
     pub changed_at: Offset,
+    /// Whether the archive may have the only copy of some records: the topic was restored, or has had a local limit.
+    pub had_local_limit: bool,
+    /// The topics that this one continues, newest first. Empty unless it was restored from a backup.
+    pub origins: Arc<[Origin]>,
 }
 
 impl Topic {
@@ -145,6 +150,9 @@ pub struct Recovery {
     pub given_up: Vec<ReplicaLocation>,
     pub at: Timestamp,
     pub reason: String,
+    /// Number of the backup from which the partition continues; 0 if a replica was kept. With a backup, `survivor` is a
+    /// new replica.
+    pub backup: u64,
 }
 
 /// Limits and defaults that the controller applies to metadata commands. They come from the local broker's
@@ -176,6 +184,7 @@ pub struct MetadataTable {
     bootstrap_record: Option<BootstrapEntry>,
     config: ClusterConfig,
     access: Arc<AccessRules>,
+    archive: Arc<ArchiveState>,
     brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
     /// Data directories of decommissioned brokers. No broker may register with one of these directories again.
     removed: BTreeMap<DirectoryId, BrokerId>,
@@ -219,6 +228,7 @@ impl MetadataTable {
             bootstrap_record: None,
             config: ClusterConfig::default(),
             access: Arc::default(),
+            archive: Arc::default(),
             brokers: BTreeMap::new(),
             removed: BTreeMap::new(),
             topics: HashMap::new(),
@@ -270,6 +280,20 @@ impl MetadataTable {
 
     pub fn bootstrap_record(&self) -> Option<&BootstrapEntry> {
         self.bootstrap_record.as_ref()
+    }
+
+    /// Returns the cluster's id; `None` before the cluster is bootstrapped.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.bootstrap_record.as_ref().map(|record| record.cluster)
+    }
+
+    pub fn archive(&self) -> &ArchiveState {
+        &self.archive
+    }
+
+    /// Returns whether the records of `topic` go to the archive.
+    pub fn is_archived(&self, topic: &Topic) -> bool {
+        !topic.internal && topic::is_archived(self.config.topic_defaults(), &topic.overrides)
     }
 
     pub fn config(&self) -> &ClusterConfig {

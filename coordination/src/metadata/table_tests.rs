@@ -551,5 +551,6 @@ fn kind(record: &MetadataRecord) -> &'static str {
         | Kind::AclsChanged(_)
         | Kind::QuotaChanged(_)
         | Kind::DecoyKeyCreated(_) => "access changed",
+        _ => "archive changed",
     }
 }

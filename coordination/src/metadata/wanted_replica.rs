@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flowstone_protocol::{BrokerId, DirectoryId, ReplicaId, TopicPartition};
 use flowstone_replication::Start;
 
+use super::archive::CutSource;
 use super::change::{PartitionEntry, Recovered};
 
 /// Replicas of a Raft group, with their brokers.
@@ -17,6 +18,18 @@ pub struct WantedReplica {
     pub replica: ReplicaId,
     pub peers: Peers,
     pub start: Start,
+    /// Set for an initial voter of a restored partition. `start` then applies only if the replica's files exist.
+    pub restored: Option<Arc<RestoredVoter>>,
+}
+
+/// What an initial voter of a restored partition needs to create its files.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RestoredVoter {
+    pub cut: CutSource,
+    /// Ids of all initial voters. The first one starts the first election.
+    pub voters: Arc<[ReplicaId]>,
+    /// Whether the partition has had a leader, from whose log the replica could copy instead.
+    pub was_led: bool,
 }
 
 impl WantedReplica {
@@ -28,13 +41,18 @@ impl WantedReplica {
     }
 
     pub fn of(tp: TopicPartition, entry: &PartitionEntry, replica: ReplicaId) -> Self {
+        let restored = entry.restored().filter(|_| entry.is_initial_voter(replica)).map(|cut| {
+            Arc::new(RestoredVoter { cut, voters: preferred_first(entry).into(), was_led: entry.leader().is_some() })
+        });
         let start = match entry.recovered() {
+            // An empty log would lose the restored records.
+            _ if restored.is_some() => Start::Learner,
             Some(Recovered { replica: survivor, from }) if survivor == replica => Start::Recovered { from },
             _ if entry.is_initial_voter(replica) => Start::FirstVoter { voters: preferred_first(entry).into() },
             _ => Start::Learner,
         };
         let peers = entry.places().map(|place| (place.replica, place.broker)).collect();
-        Self { tp, replica, peers, start }
+        Self { tp, replica, peers, start, restored }
     }
 }
 

@@ -187,6 +187,8 @@ mod tests {
             control_format: ControlFormat::WithoutOffset,
             partitions: (0..partitions).map(|_| PartitionEntry::new(Assignment::new(Vec::new()))).collect(),
             changed_at: Offset::ZERO,
+            had_local_limit: false,
+            origins: Arc::default(),
         };
         (name.into(), Ok(Arc::new(topic)))
     }

@@ -93,7 +93,10 @@ impl<'a> ClientView<'a> {
     pub(super) fn topic(&self, topic: &TopicName) -> Result<&Arc<Topic>, ErrorCode> {
         let Call { node, caller, .. } = self.call;
         if topic.id.is_nil() {
-            let found = self.cluster.topic(caller, &topic.name).map_err(|error: Error| self.call.code(&error))?;
+            let found = self.cluster.topic(caller, &topic.name).map_err(|error: Error| match error.code {
+                flowstone_protocol::ErrorCode::LeaderNotReady => ErrorCode::LEADER_NOT_AVAILABLE,
+                _ => self.call.code(&error),
+            })?;
             return if is_hidden(found) { Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) } else { Ok(found) };
         }
         let known = self.call.permitted_topic(Operation::Describe, topic).ok();

@@ -55,7 +55,7 @@ pub fn broker_message(broker: &BrokerEntry) -> pb::Broker {
 }
 
 fn show_recovery(table: &MetadataTable, recovery: &Recovery) -> pb::PartitionRecovery {
-    let survivor = recovery.survivor.broker;
+    let survivor = if recovery.backup == 0 { recovery.survivor.broker } else { BrokerId::new(-1) };
     let given_up = recovery.given_up.iter().map(|place| place.broker).filter(|broker| *broker != survivor);
     pb::PartitionRecovery {
         topic: table.topic(recovery.tp.topic).map_or_else(|| recovery.tp.topic.to_string(), |topic| topic.name.clone()),

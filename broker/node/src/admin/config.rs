@@ -1,5 +1,6 @@
 //! Reads and changes the settings of the cluster and of topics.
 
+use flowstone_coordination::config::archive::Interval;
 use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, TOPIC, check_key};
 use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{TopicOverrides, topic_key};
@@ -143,6 +144,9 @@ fn show(config: &ClusterConfig) -> Vec<pb::ConfigValue> {
 
 /// Returns the default and the description of a setting that is listed even while it is not set.
 fn about(key: &str) -> (&'static str, &'static str) {
+    if let Some(interval) = Interval::named(key) {
+        return (interval.default, interval.doc);
+    }
     match key {
         "log.level" => ("", "Log level of all brokers. If unset, each broker uses its own setting."),
         _ => key.strip_prefix(TOPIC).and_then(topic_key).map_or(("", ""), |key| (key.default, key.doc)),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flowstone_coordination::config::topic::TOPIC_KEYS;
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
-use flowstone_coordination::metadata::commands::unknown_topic;
+use flowstone_coordination::metadata::commands::{being_restored, unknown_topic};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::peer::ReplicaReport;
 use flowstone_protocol::{
@@ -238,7 +238,7 @@ pub(super) async fn named(node: &Node, name: &str) -> Result<Arc<Topic>, Error> 
         return Ok(topic);
     }
     node.control.caught_up_soon().await;
-    look().ok_or_else(|| unknown_topic(name))
+    look().ok_or_else(|| if node.replicas.is_restoring() { being_restored() } else { unknown_topic(name) })
 }
 
 /// Checks whether `name` is a valid topic name.

@@ -18,6 +18,7 @@ pub mod health;
 mod moves;
 pub mod partitions;
 pub mod reassignments;
+mod recovery;
 pub mod replica_sizes;
 pub mod security;
 mod spread;

@@ -8,4 +8,5 @@ pub mod metadata_replica;
 pub mod open;
 pub mod reconcile;
 mod replica_settings;
+pub mod restored;
 pub(crate) mod unassigned_files;

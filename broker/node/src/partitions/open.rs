@@ -1,6 +1,7 @@
 //! Registry of the replicas on this broker, in which request handlers look up partitions.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -121,9 +122,20 @@ pub struct LocalReplicas {
     slots: Arc<RwLock<HashMap<TopicPartition, LocalReplica>>>,
     /// Counter that is incremented to notify watchers when a replica is added or removed, or its status changes.
     changes: Arc<watch::Sender<u64>>,
+    /// Whether the cluster is being restored. The reconciler sets it before it opens a restored replica.
+    is_restoring: Arc<AtomicBool>,
 }
 
 impl LocalReplicas {
+    /// Returns whether clients must wait, because the cluster is being restored. Takes no lock.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.is_restoring.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_restoring(&self, is_restoring: bool) {
+        self.is_restoring.store(is_restoring, Ordering::Relaxed);
+    }
+
     pub fn get(&self, tp: TopicPartition) -> Option<LocalReplica> {
         self.slots.read().get(&tp).cloned()
     }

@@ -28,6 +28,7 @@ use super::calls::{close, open_handle, settled};
 use super::metadata_replica::{MetadataReplacement, metadata_places};
 use super::open::{LocalReplica, LocalReplicas, OpenPartition};
 use super::replica_settings::{apply_settings, flush_mode, log_config, retention};
+use super::restored::{RestoredStarts, start_of};
 use super::unassigned_files::{may_use_files, remove_unassigned, set_aside};
 use crate::cluster::controller_client::MetadataRecovery;
 use crate::log_names;
@@ -35,6 +36,8 @@ use crate::log_names;
 /// Maximum time for which a starting broker waits until its replicas are open. Replicas that take longer continue to
 /// open while the broker serves clients.
 const START_OPENINGS_MAX: Duration = Duration::from_secs(120);
+/// Time after which a restored replica that could not be created is tried again.
+const RESTORE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Reads the committed metadata and makes this broker's replicas match it.
 #[derive(Debug)]
@@ -47,6 +50,8 @@ pub struct Reconciler {
     pub directory: DirectoryId,
     /// Settings for the state machines of the internal topics.
     pub machine_rules: MachineRules,
+    /// Reads the first state of restored replicas; `None` if this broker has no archive.
+    pub restored_starts: Option<Arc<dyn RestoredStarts>>,
     /// Metadata offset up to which the local replicas have been reconciled. `None` before the first reconciliation.
     done: Option<Offset>,
     /// Id of the last forced recovery of the metadata log that the reconciler has seen. When the id changes, all
@@ -62,6 +67,8 @@ pub struct Reconciler {
     /// not opened until the old one is closed.
     clearings: JoinSet<()>,
     clearing: HashMap<TopicPartition, task::Id>,
+    /// Pauses before restored replicas that could not be created are tried again.
+    retries: JoinSet<TopicPartition>,
     /// The task that notifies watchers when the leadership or health of a replica changes.
     _watch: JoinSet<()>,
     /// State needed to replace this broker's replica of the metadata log when the controller assigns a new one. `None`
@@ -121,6 +128,8 @@ impl Reconciler {
             replicas,
             directory,
             machine_rules: MachineRules::default(),
+            restored_starts: None,
+            retries: JoinSet::new(),
             done: None,
             recovery: 0,
             openings: JoinSet::new(),
@@ -175,6 +184,7 @@ impl Reconciler {
                     },
                     Some(opened) = self.openings.join_next_with_id() => self.on_opened(opened),
                     Some(cleared) = self.clearings.join_next_with_id() => self.on_cleared(cleared),
+                    Some(Ok(tp)) = self.retries.join_next() => self.reconcile_partition(tp),
                     () = metadata_replica_changed(&mut wanted) => self.replace_metadata_replica(),
                     recovery = next_recovery(&mut recoveries) => self.recover(recovery),
                 }
@@ -187,6 +197,7 @@ impl Reconciler {
         let Differences { applied, recovery, wanted, gone, removal } = self.compare();
         let Some(shards) = self.shards.upgrade() else { return };
         shards.set_feature_level(self.table.with(MetadataTable::feature_level).unsigned_abs());
+        self.replicas.set_restoring(self.table.with(|table| table.archive().is_restoring()));
         for wanted in &wanted {
             log_names::learn(wanted.topic.id, &wanted.topic.name);
         }
@@ -207,6 +218,10 @@ impl Reconciler {
             return;
         };
         self.clearing.remove(&tp);
+        self.reconcile_partition(tp);
+    }
+
+    fn reconcile_partition(&mut self, tp: TopicPartition) {
         let Some(shards) = self.shards.upgrade() else { return };
         if let Some(wanted) = self.wanted_of(tp) {
             self.reconcile_topic(&shards, &wanted);
@@ -235,6 +250,12 @@ impl Reconciler {
         let is_open = matches!(slot, LocalReplica::Open(_));
         self.replicas.set(tp, slot);
         if !is_open {
+            if self.table.with(|table| table.partition(tp).and_then(PartitionEntry::restored).is_some()) {
+                self.retries.spawn(async move {
+                    tokio::time::sleep(RESTORE_AGAIN_AFTER).await;
+                    tp
+                });
+            }
             return;
         }
         if tp == METADATA_PARTITION {
@@ -454,7 +475,7 @@ impl Reconciler {
         config: Arc<TopicConfig>,
         earlier: Option<Arc<OpenPartition>>,
     ) {
-        let WantedReplica { tp, replica: replica_id, peers, start } = wanted.clone();
+        let WantedReplica { tp, replica: replica_id, peers, start, .. } = wanted.clone();
         self.replicas.set(tp, LocalReplica::Opening);
         // The cluster works without its audit log. So that topic gets no reserved disk space, and cannot fail `/readyz`.
         let is_vital = topic.internal && topic.name != AUDIT_TOPIC;
@@ -478,6 +499,7 @@ impl Reconciler {
         // An earlier replica of the partition must be closed first, and its deletion must have ended. While the broker
         // starts, there is no earlier replica.
         let is_first = self.done.is_none();
+        let (wanted, data_dir, starts) = (wanted.clone(), Arc::clone(&self.data_dir), self.restored_starts.clone());
         let opening = self.openings.spawn(async move {
             if !is_first {
                 // The earlier replica's files are kept until the new replica has data that replaces them.
@@ -485,7 +507,14 @@ impl Reconciler {
             }
             drop(earlier);
             let (machine, view) = PartitionMachine::behind(&topic.name, &rules);
-            let opened = open_handle(&shards, spec, machine).await;
+            let opened = match start_of(&wanted, data_dir, starts).await {
+                Ok(start) => open_handle(&shards, ReplicaSpec { start, ..spec }, machine).await,
+                // The reader of the archive has logged it, once for all partitions.
+                Err(error) => {
+                    let error = error.with_topic(topic.name.as_str()).with_partition(tp.partition);
+                    return (tp, LocalReplica::Failed(Box::new(error)));
+                }
+            };
             let slot = match opened {
                 Ok(replica) => {
                     let partition = OpenPartition::new((tp, replica_id), &topic.name, is_vital, replica, peers, config)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flowstone_coordination::config::topic::{FlushPolicy, TopicConfig};
 use flowstone_replication::{FlushMode, LogConfig, Reconfigure, RetentionConfig};
+use flowstone_storage::ArchiveConfig;
 
 use super::open::OpenPartition;
 
@@ -25,7 +26,9 @@ fn reconfigure(config: &TopicConfig) -> Reconfigure {
 }
 
 pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
+    let local = RetentionConfig { time: config.local_retention, bytes: config.local_retention_bytes };
     LogConfig {
+        archive: config.is_archived.then_some(ArchiveConfig { local }),
         segment_bytes: config.segment_bytes,
         segment_age: config.segment_age,
         compaction: config.compaction,

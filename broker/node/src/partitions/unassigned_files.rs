@@ -130,7 +130,7 @@ pub(super) fn set_aside(data_dir: &DataDir, tp: TopicPartition) -> std::io::Resu
 
 /// Returns the id of the replica whose files are stored for partition `tp`. Returns `None` if the id cannot be read;
 /// opening the replica then reports the reason.
-fn held(data_dir: &DataDir, tp: TopicPartition) -> Option<ReplicaId> {
+pub(super) fn held(data_dir: &DataDir, tp: TopicPartition) -> Option<ReplicaId> {
     ReplicaIdentity::read(data_dir.disk(), &data_dir.replica_dir(tp)).ok().map(|identity| identity.replica)
 }
 

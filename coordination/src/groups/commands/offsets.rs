@@ -10,8 +10,8 @@ use super::super::records::{GroupLogRecord, show_ended, show_group, show_member,
 use super::super::state::{CommittedOffset, Group, GroupTable, Member, PendingOffset, TransactionEnd};
 use super::super::unread::ExpiredTopics;
 use super::{
-    Commit, Decided, GroupReply, METADATA_BYTES_MAX, NegativeOffsets, NewOffset, check_group_limit, find, stale,
-    unknown_group,
+    Commit, Decided, GroupReply, METADATA_BYTES_MAX, NegativeOffsets, NewOffset, RestoredGroup, check_group_limit,
+    find, stale, unknown_group,
 };
 use crate::coordinator::PIECE_BYTES;
 use crate::transactions::state::Owner;
@@ -315,6 +315,20 @@ pub(super) fn reset(
         records.clear();
     }
     Ok((records, GroupReply::Offsets(errors)))
+}
+
+/// The limits on groups and offsets do not apply: a consumer must not find its offsets missing after a restore.
+pub(super) fn restore(table: &GroupTable, groups: Vec<RestoredGroup>, now: Timestamp) -> Decided {
+    let mut records = Vec::new();
+    for (name, offsets) in groups {
+        let group = table.group(&name);
+        if group.is_none() {
+            records.push(show_group(&name, Some(&Group::new(&table.rules().assignor, now))));
+        }
+        let missing = offsets.into_iter().filter(|(tp, _)| group.is_none_or(|group| !group.offsets.contains_key(tp)));
+        records.extend(missing.map(|(tp, offset)| show_offset(&name, tp, Some(&committed(offset, now)))));
+    }
+    (records, GroupReply::Done)
 }
 
 pub(super) fn delete(table: &GroupTable, name: &Arc<str>) -> Result<Decided, Error> {

@@ -6,13 +6,15 @@ use flowstone_protocol::{Error, ErrorCode};
 use flowstone_storage::feature_level;
 
 use super::super::records::show_configs;
-use super::super::table::MetadataTable;
+use super::super::table::{MetadataTable, Topic};
 use super::replica_count::{default_replicas, fewest_replicas, replicas_under};
 use super::{AlterClusterConfig, Decided, MetadataReply};
 use crate::access;
-use crate::config::cluster::{ClusterConfig, NUM_PARTITIONS, SECURITY_ACCESS, SIZES, canonical_value, check_key};
-use crate::config::given;
-use crate::config::topic::{TopicConfig, TopicOverrides};
+use crate::config::cluster::{
+    ClusterConfig, NUM_PARTITIONS, SECURITY_ACCESS, SIZES, TOPIC, canonical_value, check_key,
+};
+use crate::config::topic::{TopicConfig, TopicOverrides, is_archived};
+use crate::config::{archive, given};
 
 pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result<Decided, Error> {
     let before = table.config();
@@ -26,6 +28,7 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
     }
     check_sizes(table, &set, &after)?;
     if after.topic_defaults() != before.topic_defaults() || after.replication_factor() != before.replication_factor() {
+        table.topics().try_for_each(|topic| check_stays_archived(topic, after.topic_defaults(), &topic.overrides))?;
         check_heirs(table, &after)?;
     }
     let mut records = Vec::new();
@@ -101,7 +104,43 @@ pub(super) fn check_config(
 ) -> Result<(), Error> {
     let config = TopicConfig::resolve(defaults, overrides)?;
     config.check_level(table.feature_level())?;
+    if config.is_archived && table.archive().id().is_none() {
+        // The retention of such a topic is meant for the archive, and would fill the disks. Kafka has the same words.
+        let text = "Tiered Storage functionality is disabled: `remote.storage.enable` needs an archive; run `flowstone \
+                    archive enable` first";
+        return Err(Error::new(ErrorCode::InvalidConfig, text));
+    }
     config.check(replicas, table.rules().batch_bytes_max)
+}
+
+/// Refuses settings that take `topic` out of the archive, if the archive may have the only copy of its records.
+pub(super) fn check_stays_archived(
+    topic: &Topic,
+    defaults: &TopicOverrides,
+    overrides: &TopicOverrides,
+) -> Result<(), Error> {
+    if !topic.had_local_limit || is_archived(defaults, overrides) {
+        return Ok(());
+    }
+    let text = format!(
+        "`remote.storage.enable` must stay true for topic `{}`: it was restored or has had a local limit, so the \
+         archive may have the only copy of its records; copy them to a new topic, and delete this one",
+        topic.name
+    );
+    Err(Error::new(ErrorCode::InvalidConfig, text).with_topic(topic.name.as_str()))
+}
+
+/// Refuses a setting of the archive while older brokers, which do not know it, may be in the cluster.
+fn check_archive_key(table: &MetadataTable, key: &str) -> Result<(), Error> {
+    let is_of_topics = archive::OF_TOPICS.contains(&key.strip_prefix(TOPIC).unwrap_or(key));
+    let level = feature_level::ARCHIVE;
+    if table.feature_level() >= level.cast_signed() || !is_of_topics && archive::Interval::named(key).is_none() {
+        return Ok(());
+    }
+    let text = format!(
+        "`{key}` can be set once all brokers run a release that supports feature level {level}; see flowstone cluster info"
+    );
+    Err(Error::new(ErrorCode::InvalidConfig, text))
 }
 
 /// Collects the requested key-value settings, normalizing each value with the closure `canonical`. Fails if a key is
@@ -113,6 +152,7 @@ pub(super) fn canonical(
 ) -> Result<TopicOverrides, Error> {
     let mut set = TopicOverrides::new();
     for (key, value) in asked {
+        check_archive_key(table, key)?;
         // An empty list is valid only as the value of a given text: Kafka has `cleanup.policy=` for "keep everything".
         let is_empty_list =
             || value.is_empty() && asked.iter().any(|(text, _)| is_given(table, text) && *text == given::key_of(key));

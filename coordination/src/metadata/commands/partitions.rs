@@ -2,12 +2,12 @@
 //! replicas.
 
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{LeadersChanged, PartitionLeader, PartitionRecovered};
+use flowstone_protocol::internal::{LeadersChanged, PartitionLeader};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, Timestamp, TopicPartition};
 
 use super::super::change::{Assignment, NotCancelled, PartitionEntry};
 use super::super::placement::{Placement, SeededRandom};
-use super::super::records::{show_assignment, show_broker, show_fenced, show_reassigned, show_recovery, show_topic};
+use super::super::records::{show_broker, show_fenced, show_reassigned, show_recovered, show_topic};
 use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, Recovery, ReplicaLocation, Topic};
 use super::config::check_config;
 use super::{
@@ -303,50 +303,14 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
     if host.fenced && !is_done {
         return refuse(format!("broker {} is down and cannot recover the partition; start it first", host.id));
     }
-    let voters = entry.voters();
-    let alive = |voter: &&ReplicaLocation| {
-        let lives = table.broker(voter.broker).is_some_and(|broker| !broker.fenced);
-        lives && !known_lost.contains(&voter.replica) && !is_gone(table, entry, voter)
-    };
-    // While a change is under way, the Raft group may have one of several sets of voters. A majority is alive for
-    // certain only if each of these sets has one.
-    let majority_lives =
-        entry.possible_voter_sets().iter().all(|voters| voters.iter().filter(alive).count() > voters.len() / 2);
-    let alive: Vec<String> = voters.iter().filter(alive).map(|voter| voter.broker.to_string()).collect();
-    if majority_lives && !is_done {
-        return refuse(format!(
-            "a majority of topic `{}` partition {} seems to be alive (brokers {}), and recovering would discard \
-             acknowledged records; wait until it has a leader, or find out why it has none: flowstone cluster health",
-            topic.name,
-            tp.partition,
-            alive.join(", ")
-        ));
+    if !is_done {
+        check_majority_lost(table, topic, tp, entry, &known_lost)?;
     }
 
-    let (mut draws, mut placement) = (SeededRandom::from_seed(seed), Placement::of(table));
+    let mut draws = SeededRandom::from_seed(seed);
     let replica = survives_as.unwrap_or_else(|| draws.replica());
     let survives = ReplicaLocation { replica, ..survived };
-    let mut brokers = vec![host.id];
-    // The survivor may not be one of the target replicas. The number of replicas stays the same.
-    let others = entry.replicas().len() - 1;
-    for place in entry.replicas().iter().filter(|place| place.broker != host.id).take(others) {
-        let is_up = table.broker(place.broker).is_some_and(|broker| broker.takes_replicas());
-        let excluded: Vec<BrokerId> = brokers.iter().copied().chain(entry.places().map(|place| place.broker)).collect();
-        if is_up {
-            brokers.push(place.broker);
-        } else if let Some(other) = placement.choose(&brokers, &excluded, false, &mut draws) {
-            brokers.push(other.broker);
-        } else if table.broker(place.broker).is_some() {
-            // No other broker is available. The replica starts empty when its broker is back.
-            brokers.push(place.broker);
-        }
-    }
-    let others = brokers[1..].iter().filter_map(|broker| table.broker(*broker)).map(|broker| ReplicaLocation {
-        broker: broker.id,
-        directory: broker.directory,
-        replica: draws.replica(),
-    });
-    let others: Vec<ReplicaLocation> = others.collect();
+    let others = companions(table, entry, host.id, &mut draws);
     let given_up: Vec<ReplicaLocation> = entry.places().copied().collect();
     let mut records = Vec::new();
     if tp == METADATA_PARTITION {
@@ -362,14 +326,66 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
             records.extend(with_metadata_replica(broker, id));
         }
     }
-    let recovery = Recovery { tp, survivor: survives, given_up: given_up.clone(), at: now, reason };
-    let assignment = Assignment::recovered(survives, survivor, others);
-    records.push(Kind::PartitionRecovered(PartitionRecovered {
-        assignment: Some(show_assignment(&assignment)),
-        ..show_recovery(&recovery)
-    }));
+    let recovery = Recovery { tp, survivor: survives, given_up: given_up.clone(), at: now, reason, backup: 0 };
+    records.push(show_recovered(&recovery, &Assignment::recovered(survives, survivor, others)));
     if validate_only {
         records.clear();
     }
     Ok((records, MetadataReply::Recovered { given_up }))
+}
+
+/// Refuses a forced recovery if a majority of the partition's voters seems to be alive.
+pub(super) fn check_majority_lost(
+    table: &MetadataTable,
+    topic: &Topic,
+    tp: TopicPartition,
+    entry: &PartitionEntry,
+    known_lost: &[ReplicaId],
+) -> Result<(), Error> {
+    let alive = |voter: &&ReplicaLocation| {
+        let lives = table.broker(voter.broker).is_some_and(|broker| !broker.fenced);
+        lives && !known_lost.contains(&voter.replica) && !is_gone(table, entry, voter)
+    };
+    // While a change is under way, the Raft group may have one of several sets of voters. A majority is alive for
+    // certain only if each of these sets has one.
+    if !entry.possible_voter_sets().iter().all(|voters| voters.iter().filter(alive).count() > voters.len() / 2) {
+        return Ok(());
+    }
+    let alive: Vec<String> = entry.voters().iter().filter(alive).map(|voter| voter.broker.to_string()).collect();
+    let text = format!(
+        "a majority of topic `{}` partition {} seems to be alive (brokers {}), and recovering would discard \
+         acknowledged records; wait until it has a leader, or find out why it has none: flowstone cluster health",
+        topic.name,
+        tp.partition,
+        alive.join(", ")
+    );
+    Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()).with_partition(tp.partition))
+}
+
+/// Places the other replicas of a recovered partition whose only voter is on the broker `host`.
+pub(super) fn companions(
+    table: &MetadataTable,
+    entry: &PartitionEntry,
+    host: BrokerId,
+    draws: &mut SeededRandom,
+) -> Vec<ReplicaLocation> {
+    let (mut placement, mut brokers) = (Placement::of(table), vec![host]);
+    // The host may not have one of the target replicas. The number of replicas stays the same.
+    let others = entry.replicas().len() - 1;
+    for place in entry.replicas().iter().filter(|place| place.broker != host).take(others) {
+        let is_up = table.broker(place.broker).is_some_and(|broker| broker.takes_replicas());
+        let excluded: Vec<BrokerId> = brokers.iter().copied().chain(entry.places().map(|place| place.broker)).collect();
+        if is_up {
+            brokers.push(place.broker);
+        } else if let Some(other) = placement.choose(&brokers, &excluded, false, draws) {
+            brokers.push(other.broker);
+        } else if table.broker(place.broker).is_some() {
+            // No other broker is available. The replica starts empty when its broker is back.
+            brokers.push(place.broker);
+        }
+    }
+    let others = brokers[1..].iter().filter_map(|broker| table.broker(*broker));
+    let place =
+        |broker: &BrokerEntry, replica| ReplicaLocation { broker: broker.id, directory: broker.directory, replica };
+    others.map(|broker| place(broker, draws.replica())).collect()
 }

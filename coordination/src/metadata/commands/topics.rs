@@ -3,26 +3,24 @@
 use std::sync::Arc;
 
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{
-    PartitionAssignment, PartitionsAdded, TopicConfigChanged, TopicCreated, TopicDeleted,
-};
+use flowstone_protocol::internal::{PartitionAssignment, PartitionsAdded, TopicConfigChanged, TopicDeleted};
 use flowstone_protocol::{BrokerId, ControlFormat, Error, ErrorCode, TopicId, TopicName};
 use flowstone_storage::feature_level;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::super::change::{Assignment, PartitionEntry};
 use super::super::placement::{Placement, SeededRandom};
-use super::super::records::{show_assignment, show_configs, show_control_format, show_topic};
+use super::super::records::{show_assignment, show_configs, show_created, show_topic};
 use super::super::table::{MetadataTable, Topic};
 use super::assigned::place_assigned;
-use super::config::{canonical, changed, check_config};
+use super::config::{canonical, changed, check_config, check_stays_archived};
 use super::replica_count::{automatic_replicas, check_replicas, fewest_replicas};
 use super::{
     AddPartitions, AlterTopic, CreateTopic, Decided, MetadataReply, internal_topic, unknown_topic, unknown_topic_id,
 };
 use crate::access;
 use crate::config::given;
-use crate::config::topic::{TopicOverrides, canonical_value, known_key};
+use crate::config::topic::{TopicOverrides, canonical_value, has_local_limit, known_key};
 use crate::internal_topics::{AUDIT_TOPIC, InternalTopic, audit_overrides};
 
 pub(super) fn create(
@@ -30,6 +28,22 @@ pub(super) fn create(
     create: CreateTopic,
     assigned: Option<&[Vec<BrokerId>]>,
 ) -> Result<Decided, Error> {
+    let validate_only = create.validate_only;
+    // The client repeats its request, because the reply was lost.
+    if let Some(existing) = table.topic_named(&create.name).filter(|it| it.id == create.topic_id && !validate_only) {
+        return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
+    }
+    let topic = planned(table, create, assigned)?;
+    let records = if validate_only { Vec::new() } else { vec![show_created(&topic)] };
+    Ok((records, MetadataReply::Topic(Arc::new(topic))))
+}
+
+/// Checks a new topic, and places its replicas.
+pub(super) fn planned(
+    table: &MetadataTable,
+    create: CreateTopic,
+    assigned: Option<&[Vec<BrokerId>]>,
+) -> Result<Topic, Error> {
     let name = TopicName::new(create.name.as_str())
         .map_err(|error| Error::new(ErrorCode::InvalidTopicName, error.to_string()).with_topic(create.name.clone()))?;
     let level = table.feature_level().unsigned_abs();
@@ -39,11 +53,7 @@ pub(super) fn create(
     if name.as_str().starts_with("__") && level < feature_level::UNDERSCORE_NAMES {
         return Err(underscore_name(name.as_str()));
     }
-    if let Some(existing) = table.topic_named(name.as_str()) {
-        // The client repeats its request, because the reply was lost.
-        if existing.id == create.topic_id && !create.validate_only {
-            return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
-        }
+    if table.topic_named(name.as_str()).is_some() {
         return Err(Error::new(
             ErrorCode::TopicAlreadyExists,
             format!("topic `{name}` exists already; choose another name, or delete that one first"),
@@ -76,22 +86,22 @@ pub(super) fn create(
         Some(assigned) => place_assigned(table, assigned, partitions, replicas, &mut draws).map_err(in_topic)?,
         None => (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect(),
     };
-    let topic = Topic {
+    Ok(Topic {
         id: create.topic_id,
         name: name.as_str().to_owned(),
         replication_factor: replicas,
         internal: false,
         partitions: partitions.into_iter().collect(),
         changed_at: table.applied(),
+        had_local_limit: has_local_limit(table.config().topic_defaults(), &overrides),
+        origins: Arc::default(),
         overrides,
         control_format: if level < feature_level::CONTROL_WITHOUT_OFFSET && !is_injected(Bug::CreateTooNewLogs) {
             ControlFormat::WithOffset
         } else {
             rules.control_format
         },
-    };
-    let records = if create.validate_only { Vec::new() } else { vec![show_created(&topic)] };
-    Ok((records, MetadataReply::Topic(Arc::new(topic))))
+    })
 }
 
 /// Creates the internal topic `wanted`, in which group or transaction coordinators store their state, unless it exists.
@@ -149,19 +159,10 @@ fn ensure_internal(
         changed_at: table.applied(),
         overrides,
         control_format,
+        had_local_limit: false,
+        origins: Arc::default(),
     };
     Ok((vec![show_created(&topic)], MetadataReply::Topic(Arc::new(topic))))
-}
-
-fn show_created(topic: &Topic) -> Kind {
-    Kind::TopicCreated(TopicCreated {
-        topic_id: show_topic(topic.id),
-        name: topic.name.clone(),
-        replication_factor: topic.replication_factor as i32,
-        configs: show_configs(&topic.overrides),
-        partitions: topic.partitions.iter().map(show_new).collect(),
-        control_format: show_control_format(topic.control_format),
-    })
 }
 
 /// Returns the error that refuses a topic name beginning with `__`. Such names are refused as long as any broker runs a
@@ -186,6 +187,7 @@ pub(super) fn alter(table: &MetadataTable, alter: AlterTopic) -> Result<Decided,
     altered.overrides =
         changed(table, &topic.overrides, &set, &unset, |key| known_key(key).map(|_| ())).map_err(in_topic)?;
     if altered.overrides != topic.overrides {
+        check_stays_archived(topic, &table.inherited(topic), &altered.overrides)?;
         check_config(table, &table.inherited(topic), &altered.overrides, fewest_replicas(topic)).map_err(in_topic)?;
         records.push(Kind::TopicConfigChanged(TopicConfigChanged {
             topic_id: show_topic(topic.id),

@@ -12,6 +12,7 @@ use flowstone_protocol::{
     TopicName, TopicPartition,
 };
 
+use super::super::archive::Origin;
 use super::super::change::{Assignment, Leader, PartitionEntry};
 use super::super::chunked::Chunked;
 use super::super::records::{self, contradiction, malformed};
@@ -20,7 +21,7 @@ use super::{
     METADATA_TOPIC_ID, MetadataTable, RECOVERIES_MAX, Recovery, Topic,
 };
 use crate::config::cluster::ClusterConfig;
-use crate::config::topic::TopicOverrides;
+use crate::config::topic::{TopicOverrides, has_local_limit};
 
 impl MetadataTable {
     fn found(&mut self, record: &ClusterFounded, at: Offset) -> Result<(), Error> {
@@ -40,6 +41,8 @@ impl MetadataTable {
             control_format: ControlFormat::WithOffset,
             partitions: [PartitionEntry::new(Assignment::new(voters.clone()))].into_iter().collect(),
             changed_at: at,
+            had_local_limit: false,
+            origins: Arc::default(),
         });
         self.bootstrap_record = Some(BootstrapEntry { cluster, feature_level: record.feature_level, voters });
         Ok(())
@@ -84,7 +87,15 @@ impl MetadataTable {
         // Marks the topics that inherit the defaults as changed, so that readers of changes update their configuration.
         let heirs = self.topics.values().filter(|topic| !topic.internal).map(|topic| topic.id);
         let heirs: Vec<TopicId> = heirs.collect();
-        heirs.into_iter().try_for_each(|topic| self.touch(topic, at))
+        heirs.into_iter().try_for_each(|topic| self.reconfigured(topic, at))
+    }
+
+    /// Notes that the settings of a topic have changed, and whether they give it a local limit.
+    fn reconfigured(&mut self, id: TopicId, at: Offset) -> Result<(), Error> {
+        let defaults = Arc::clone(self.config.topic_defaults());
+        let topic = self.topic_mut(id, at)?;
+        topic.had_local_limit |= has_local_limit(&defaults, &topic.overrides);
+        self.touch(id, at)
     }
 
     fn change_broker(&mut self, id: i32, at: Offset, change: impl FnOnce(&mut BrokerEntry)) -> Result<(), Error> {
@@ -103,8 +114,11 @@ impl MetadataTable {
             return Err(contradiction(at, "it creates a topic that exists"));
         }
         let partitions = record.partitions.iter().map(|partition| self.parse_entry(partition, at));
+        let origins = record.origins.iter().map(Origin::parse).collect::<Result<_, _>>();
         let topic = Topic {
             id,
+            had_local_limit: record.had_local_limit,
+            origins: origins.map_err(|field| malformed(at, field))?,
             replication_factor: record.replication_factor as u32,
             internal: TopicName::is_reserved(&record.name),
             control_format: records::parse_control_format(record.control_format, at)?,
@@ -231,6 +245,8 @@ impl MetadataTable {
         let entry = self.parse_entry(assignment, at)?.with_leader(None);
         let tp = recovery.tp;
         self.set_entry(tp, entry, at)?;
+        // The records of a backup are only in the archive.
+        self.topic_mut(tp.topic, at)?.had_local_limit |= recovery.backup != 0;
         self.touch(tp.topic, at)?;
         if tp == METADATA_PARTITION {
             self.recovery = recovery.at.get().max(self.recovery + 1);
@@ -338,7 +354,7 @@ impl MetadataTable {
             Kind::TopicConfigChanged(record) => {
                 let id = records::parse_topic(&record.topic_id, at)?;
                 records::change_configs(&mut self.topic_mut(id, at)?.overrides, record.set, &record.unset);
-                self.touch(id, at)
+                self.reconfigured(id, at)
             }
             Kind::TopicDeleted(record) => self.delete(&record.topic_id, at),
             Kind::PartitionReassigned(record) => self.reassign(&record, at),
@@ -361,6 +377,16 @@ impl MetadataTable {
             Kind::DecoyKeyCreated(record) => {
                 Arc::make_mut(&mut self.access).set_decoy_key(&record.key);
                 Ok(())
+            }
+            Kind::ArchiveEnabled(_)
+            | Kind::BackupBegan(_)
+            | Kind::BackupsAccepted(_)
+            | Kind::AdoptionChanged(_)
+            | Kind::HoldTaken(_)
+            | Kind::HoldForgotten(_)
+            | Kind::RestoreBegan(_)
+            | Kind::RestoreEnded(_) => {
+                Arc::make_mut(&mut self.archive).apply(record).map_err(|field| malformed(at, field))
             }
         }
     }

@@ -12,6 +12,18 @@ use super::super::records;
 use super::{MetadataRules, MetadataTable};
 use crate::coordinator::StateMachine;
 
+impl MetadataTable {
+    /// Decodes the metadata that [`StateMachine::checkpoint`] has encoded, such as that of a backup.
+    ///
+    /// # Errors
+    /// `CORRUPT_LOG` if the bytes are malformed; `UNSUPPORTED` if a newer release wrote them.
+    pub fn from_checkpoint(bytes: &[u8]) -> Result<Self, Error> {
+        let mut table = Self::new(MetadataRules::default());
+        table.restore(bytes)?;
+        Ok(table)
+    }
+}
+
 impl StateMachine for MetadataTable {
     type Command = MetadataCommand;
     type Reply = MetadataReply;

@@ -75,6 +75,15 @@ impl<'a> Translator<'a> {
                     Refusal::invalid_request(text)
                 }
             })?;
+            // The level of given texts is also that of the archive. Below it, its settings are checked and dropped.
+            if key.is_of_archive() && !self.stores_texts {
+                if checked.effective.as_deref() == Some("true") {
+                    return Err(Refusal::invalid_config(
+                        "Tiered Storage functionality is disabled until all brokers run a release that has an archive",
+                    ));
+                }
+                continue;
+            }
             if checked.keeps_text {
                 changes.set.insert(given::key_of(&setting), text);
             }
@@ -93,8 +102,8 @@ impl<'a> Translator<'a> {
     fn removal(&self, key: &Key) -> Option<String> {
         let setting = key.stored_name(self.stored.place)?;
         match key.has_effect() {
-            // Older controllers do not know the settings that only the cluster has.
-            true => (self.stores_texts || key.in_topic.is_some()).then_some(setting),
+            // Older controllers know neither the settings that only the cluster has, nor those of the archive.
+            true => (self.stores_texts || key.in_topic.is_some() && !key.is_of_archive()).then_some(setting),
             false => self.stores_texts.then(|| given::key_of(&setting)),
         }
     }

@@ -50,7 +50,7 @@ fn describe(key: &Key, stored: &Stored, default: Option<&str>, form: Form) -> Op
         synonyms.push(match place {
             Place::Topic => synonym(Source::Topic, name, &value),
             Place::Broker(_) => synonym(Source::Broker, key.in_broker?, &key.value_type.fit(text)),
-            Place::Cluster => synonym(Source::Cluster, key.in_broker?, &key.value_type.fit(text)),
+            Place::Cluster => synonym(Source::Cluster, key.in_broker.unwrap_or(name), &key.value_type.fit(text)),
         });
     }
     if let (Some(in_broker), Some(default)) = (key.in_broker, default) {

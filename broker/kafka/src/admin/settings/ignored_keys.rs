@@ -16,7 +16,7 @@ const FORMAT: &str = "No effect: records always have format 2.";
 const PAST: &str = "No effect: only `message.timestamp.after.max.ms` limits timestamps.";
 const RAFT: &str = "No effect: only a replica with all committed records can be elected.";
 const THROTTLE: &str = "No effect: `limits.pull_bytes_per_second` limits the copying of replicas.";
-const TIERS: &str = "No effect: there is no remote storage.";
+const TIERS: &str = "No effect: only `remote.storage.enable` starts and stops archiving.";
 
 /// Defines a setting by its names for topics and for brokers. An empty name means that there is no such setting.
 const fn key(
@@ -39,7 +39,7 @@ const fn from(min: i64) -> RangeInclusive<i64> {
     min..=i64::MAX
 }
 
-pub(super) static IGNORED_KEYS: [Key; 25] = [
+pub(super) static IGNORED_KEYS: [Key; 22] = [
     key(("compression.gzip.level", "compression.gzip.level"), (Int, 1..=9), Some("-1"), CODEC),
     key(("compression.lz4.level", "compression.lz4.level"), (Int, 1..=17), Some("9"), CODEC),
     key(("compression.zstd.level", "compression.zstd.level"), (Int, -131_072..=22), Some("3"), CODEC),
@@ -49,8 +49,6 @@ pub(super) static IGNORED_KEYS: [Key; 25] = [
     key(("follower.replication.throttled.replicas", ""), (List, ANY), Some(""), THROTTLE),
     key(("index.interval.bytes", "log.index.interval.bytes"), (Int, from(0)), Some("4096"), FILES),
     key(("leader.replication.throttled.replicas", ""), (List, ANY), Some(""), THROTTLE),
-    key(("local.retention.bytes", "log.local.retention.bytes"), (Long, from(-2)), Some("-2"), TIERS),
-    key(("local.retention.ms", "log.local.retention.ms"), (Long, from(-2)), Some("-2"), TIERS),
     key(
         ("message.timestamp.before.max.ms", "log.message.timestamp.before.max.ms"),
         (Long, from(0)),
@@ -60,7 +58,6 @@ pub(super) static IGNORED_KEYS: [Key; 25] = [
     key(("preallocate", "log.preallocate"), (Boolean, ANY), Some("false"), FILES),
     key(("remote.log.copy.disable", ""), (Boolean, ANY), Some("false"), TIERS),
     key(("remote.log.delete.on.disable", ""), (Boolean, ANY), Some("false"), TIERS),
-    key(("remote.storage.enable", ""), (Boolean, ANY), Some("false"), TIERS),
     key(("segment.index.bytes", "log.index.size.max.bytes"), (Int, from(4)), Some("10485760"), FILES),
     key(("segment.jitter.ms", "log.roll.jitter.ms"), (Long, from(0)), Some("0"), FILES),
     key(("unclean.leader.election.enable", "unclean.leader.election.enable"), (Boolean, ANY), Some("false"), RAFT),

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Once;
 
+use flowstone_coordination::config::archive;
 use flowstone_coordination::config::cluster::{self, TOPIC};
 use flowstone_coordination::config::topic::{SEGMENT_MS_MIN, TopicKey, check_length};
 use flowstone_protocol::BrokerId;
@@ -59,6 +60,11 @@ impl Key {
         !matches!(self.effect, Effect::None { .. })
     }
 
+    /// Returns whether this is a setting of the archive, which older brokers accept but do not store.
+    pub(super) fn is_of_archive(&self) -> bool {
+        self.in_topic.is_some_and(|name| archive::OF_TOPICS.contains(&name))
+    }
+
     /// Returns the setting's key among the stored settings of the topic, or else of the cluster. Returns `None` if the
     /// setting cannot be set at `place`.
     pub(super) fn stored_name(&self, place: Place) -> Option<String> {
@@ -68,6 +74,15 @@ impl Key {
             (Place::Topic | Place::Cluster, _) => Some(name.to_owned()),
             (Place::Broker(id), Effect::None { .. }) => Some(format!("broker.{id}.{name}")),
             (Place::Broker(_), _) => None,
+        }
+    }
+
+    /// Returns the key under which `place` may hold the setting. Unlike [`Self::stored_name`], includes the cluster's
+    /// defaults that Kafka's clients cannot set.
+    pub(super) fn read_name(&self, place: Place) -> Option<String> {
+        match (place, &self.effect) {
+            (Place::Cluster, Effect::Topic(key)) => Some(format!("{TOPIC}{}", key.name)),
+            _ => self.stored_name(place),
         }
     }
 
@@ -125,10 +140,6 @@ impl Key {
                     true => format!("Value must be at least {}", range.start()),
                     false => format!("Value must be no more than {}", range.end()),
                 })
-            }
-            // The retention of such a topic is meant for remote storage, and would fill the disks.
-            _ if self.in_topic == Some("remote.storage.enable") && value == "true" => {
-                Err("Tiered Storage functionality is disabled: there is no remote storage; leave it out".to_owned())
             }
             _ => Ok(()),
         }

@@ -34,7 +34,7 @@ impl Stored {
         let places = [Place::Topic, Place::Broker(self.broker), Place::Cluster];
         places.into_iter().skip_while(|place| *place != self.place).filter_map(move |place| {
             let settings = if place == Place::Topic { &self.topic } else { self.cluster.settings() };
-            Some((place, given::text(settings, &key.stored_name(place)?)?))
+            Some((place, given::text(settings, &key.read_name(place)?)?))
         })
     }
 }

@@ -2,12 +2,13 @@
 
 use std::sync::LazyLock;
 
+use flowstone_coordination::config::archive::{ENABLE, LOCAL_BYTES, LOCAL_MS};
 use flowstone_coordination::config::cluster::{NUM_PARTITIONS, REPLICATION_FACTOR};
 use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicKey};
 
 use super::ignored_keys::IGNORED_KEYS;
 use super::key::{Effect, Key, Place};
-use super::value::ValueType::{Double, Int, List, Long, Text};
+use super::value::ValueType::{Boolean, Double, Int, List, Long, Text};
 
 static WITH_EFFECT: LazyLock<Vec<Key>> = LazyLock::new(|| {
     let sizes = [
@@ -33,6 +34,9 @@ fn of_topics(key: &'static TopicKey) -> Key {
     let (in_broker, value_type) = match key.name {
         "cleanup.policy" => ("log.cleanup.policy", List),
         "delete.retention.ms" => ("log.cleaner.delete.retention.ms", Long),
+        LOCAL_BYTES => ("log.local.retention.bytes", Long),
+        LOCAL_MS => ("log.local.retention.ms", Long),
+        ENABLE => (ENABLE, Boolean),
         "max.compaction.lag.ms" => ("log.cleaner.max.compaction.lag.ms", Long),
         "max.message.bytes" => ("message.max.bytes", Int),
         "message.timestamp.after.max.ms" => ("log.message.timestamp.after.max.ms", Long),
@@ -48,7 +52,8 @@ fn of_topics(key: &'static TopicKey) -> Key {
     };
     Key {
         in_topic: Some(key.name),
-        in_broker: Some(in_broker),
+        // Kafka has no default of brokers for it. A client that replaces their settings must not stop the archiving.
+        in_broker: (key.name != ENABLE).then_some(in_broker),
         value_type,
         default: Some(key.default),
         doc: key.doc,

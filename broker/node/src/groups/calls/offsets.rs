@@ -12,7 +12,7 @@ use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
 use flowstone_coordination::transactions::commands::{Addition, AdditionKind};
-use flowstone_protocol::{Error, ErrorCode, ProducerId, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, PartitionId, ProducerId, TopicPartition};
 
 pub use super::earliest::Fetched;
 use super::earliest::replace_earliest;
@@ -21,9 +21,10 @@ use super::{
     stores_kafka_values, well_named,
 };
 use crate::access::{Caller, Operation, Resource};
-use crate::coordinator_routing::submit;
+use crate::coordinator_routing::{known, submit};
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
+use crate::routing::local_replica;
 use crate::transactions::add_partitions;
 use crate::transactions::calls::OpenTransaction;
 
@@ -342,6 +343,15 @@ fn all_of(group: Option<&Group>, with_pending: bool) -> Vec<TopicPartition> {
     all.sort_unstable();
     all.dedup();
     all
+}
+
+/// Submits `command`, which has offsets from a backup, to this broker's replica of a partition of `__consumer_offsets`.
+pub async fn restore(node: &Node, partition: PartitionId, command: GroupCommand) -> Result<(), Error> {
+    // A coordinator removes the offsets of topics that its broker does not know.
+    node.control.caught_up().await?;
+    let (topic, _) = known(node, InternalTopic::Groups).ok_or_else(odd_answer)?;
+    let partition = local_replica(node, TopicPartition { topic, partition })?;
+    decided(node, &partition, command).await.map(drop)
 }
 
 /// Request to set or remove committed offsets of a group that has no members.

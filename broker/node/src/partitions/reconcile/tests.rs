@@ -184,7 +184,7 @@ async fn aborted_opening_leaves_no_open_replica() {
     let mut world = World::new().await;
     let topic = world.create("orders").await;
     let AssignedTopic { replicas, .. } = world.reconciler.table.with(|table| world.reconciler.wanted(table, &topic));
-    let WantedReplica { tp, replica, peers, start } = replicas[0].clone();
+    let WantedReplica { tp, replica, peers, start, .. } = replicas[0].clone();
     let dir = world.reconciler.data_dir.replica_dir(tp);
     let spec = |start: Start| ReplicaSpec {
         tp,

@@ -1,0 +1,202 @@
+//! Commands that restore a cluster, a topic or a partition from a backup. Each of them may be repeated.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{ClusterConfigChanged, RestoreBegan, RestoreEnded};
+use flowstone_protocol::{
+    ControlFormat, Error, ErrorCode, LeaderEpoch, RaftIndex, ReplicaId, Term, Timestamp, TopicPartition,
+};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+
+use super::super::archive::{CutSource, Hold, HoldId, Origin};
+use super::super::change::{Assignment, PartitionEntry};
+use super::super::placement::{Placement, SeededRandom};
+use super::super::records::{show_configs, show_created, show_recovered};
+use super::super::table::{MetadataTable, Recovery, Topic};
+use super::archive::check_enabled;
+use super::partitions::{check_majority_lost, companions};
+use super::{CreateTopic, Decided, MetadataReply, being_restored, topics, unknown_partition, unknown_topic_id};
+use crate::access::{AccessRules, Mode};
+use crate::config::cluster::SECURITY_ACCESS;
+
+/// Maximum number of holds that the cluster needs at one time.
+const HOLDS_MAX: usize = 10_000;
+
+/// A step of a restore.
+#[derive(Clone, Debug)]
+pub enum RestoreCommand {
+    /// Begins to restore the whole cluster, which must have no topics.
+    Begin { hold: HoldId },
+    /// Replaces the cluster's settings, except `security.access`.
+    Settings(BTreeMap<String, String>),
+    /// Adds the users, ACLs and quotas of the backup. If the reply is [`MetadataReply::More`], the caller must repeat it.
+    Access(Arc<AccessRules>),
+    /// Creates a topic that continues one in a backup. The reply is [`MetadataReply::Topic`].
+    Topic(Box<RestoreTopic>),
+    /// Ends the restore of the whole cluster, and raises `security.access` to at least `access`.
+    End { access: Mode },
+    /// Replaces all replicas of a partition that has lost its majority. The reply is [`MetadataReply::Recovered`].
+    Partition(RestorePartition),
+}
+
+/// Arguments of [`RestoreCommand::Topic`].
+#[derive(Clone, Debug)]
+pub struct RestoreTopic {
+    pub create: CreateTopic,
+    pub control_format: ControlFormat,
+    /// The topic in the backup first, then those that it continued itself.
+    pub origins: Vec<Origin>,
+    /// The first state of each partition; `None` for a partition that no backup has, and that begins empty.
+    pub cuts: Vec<Option<CutSource>>,
+    /// Whether a partition begins with records, which only the archive has.
+    pub has_records: bool,
+    /// The topic's own hold; `None` if the whole cluster is being restored.
+    pub hold: Option<HoldId>,
+}
+
+/// Arguments of [`RestoreCommand::Partition`].
+#[derive(Clone, Debug)]
+pub struct RestorePartition {
+    pub tp: TopicPartition,
+    pub cut: CutSource,
+    pub hold: HoldId,
+    /// Replicas that have lost data and so can never vote again, although their brokers are alive.
+    pub known_lost: Vec<ReplicaId>,
+    pub seed: u64,
+}
+
+/// A partition that has lost its majority, and that an operator wants to recover.
+#[derive(Clone, Debug)]
+pub struct LostMajority {
+    pub tp: TopicPartition,
+    /// Term and index of the last entry of the replica that the operator has named, if any.
+    pub survivor: Option<(Term, RaftIndex)>,
+    /// Replicas that can never vote again, although their brokers are alive.
+    pub known_lost: Vec<ReplicaId>,
+    /// The highest epoch that a replica has reported.
+    pub epoch: LeaderEpoch,
+    pub validate_only: bool,
+}
+
+pub(super) fn decide(table: &MetadataTable, command: RestoreCommand, now: Timestamp) -> Result<Decided, Error> {
+    check_enabled(table)?;
+    let is_restoring = table.archive().is_restoring() || is_injected(Bug::TopicsBeforeRestoreBegan);
+    let done = |records| Ok((records, MetadataReply::Done));
+    match command {
+        RestoreCommand::Begin { hold } => done(begin(table, hold)?),
+        RestoreCommand::Topic(topic) if topic.hold.is_some() && table.archive().is_restoring() => Err(being_restored()),
+        RestoreCommand::Topic(topic) if topic.hold.is_some() || is_restoring => create(table, *topic),
+        RestoreCommand::Partition(partition) => recover(table, partition, now),
+        RestoreCommand::Settings(wanted) if is_restoring => done(Vec::from_iter(settings(table, wanted))),
+        RestoreCommand::Access(old) if is_restoring => {
+            let records = table.access().missing_from(&old, table.applied());
+            let reply = if records.is_empty() { MetadataReply::Done } else { MetadataReply::More };
+            Ok((records, reply))
+        }
+        RestoreCommand::End { access } if is_restoring => {
+            let stricter = (access > table.config().access_mode())
+                .then(|| changed(&BTreeMap::from([(SECURITY_ACCESS.to_owned(), access.to_string())]), Vec::new()));
+            done(stricter.into_iter().chain([Kind::RestoreEnded(RestoreEnded {})]).collect())
+        }
+        RestoreCommand::End { .. } => done(Vec::new()),
+        _ => Err(Error::new(ErrorCode::InvalidRequest, "the restore of the cluster has ended; nothing is left to do")),
+    }
+}
+
+fn begin(table: &MetadataTable, hold: HoldId) -> Result<Vec<Kind>, Error> {
+    let refuse = |text: String| Err(Error::new(ErrorCode::InvalidRequest, text));
+    match table.archive().restore() {
+        Some(restore) if restore.hold == hold => return Ok(Vec::new()),
+        Some(restore) if !restore.is_done => {
+            let backup = restore.hold.backup;
+            return refuse(format!(
+                "this cluster is already being restored, from backup {} of cluster {}; follow it with `flowstone \
+                 archive status`",
+                backup.number, backup.cluster
+            ));
+        }
+        _ => {}
+    }
+    if let Some(topic) = table.topics().find(|topic| !topic.internal)
+        && !is_injected(Bug::TopicsBeforeRestoreBegan)
+    {
+        return refuse(format!(
+            "this cluster has {} topic(s), such as `{}`, and only a cluster without topics can be restored; start a \
+             new cluster, or restore single topics with `flowstone topic restore`",
+            table.topic_count(),
+            topic.name
+        ));
+    }
+    Ok(vec![held(table, hold)?, Kind::RestoreBegan(RestoreBegan { hold: Some(hold.show()) })])
+}
+
+fn held(table: &MetadataTable, id: HoldId) -> Result<Kind, Error> {
+    if table.archive().holds().count() >= HOLDS_MAX {
+        let text = format!(
+            "this cluster has {HOLDS_MAX} holds, which is the limit; they go after a complete backup, or once the \
+             cluster that they belong to is adopted: `flowstone archive adopt`"
+        );
+        return Err(Error::new(ErrorCode::InvalidRequest, text));
+    }
+    Ok(Hold { id, after_backup: table.archive().last_backup() }.show())
+}
+
+fn settings(table: &MetadataTable, mut wanted: BTreeMap<String, String>) -> Option<Kind> {
+    let before = table.config().settings();
+    let unset = before.keys().filter(|key| *key != SECURITY_ACCESS && !wanted.contains_key(*key));
+    let unset: Vec<String> = unset.cloned().collect();
+    wanted.retain(|key, value| key != SECURITY_ACCESS && before.get(key) != Some(value));
+    (!wanted.is_empty() || !unset.is_empty()).then(|| changed(&wanted, unset))
+}
+
+fn changed(set: &BTreeMap<String, String>, unset: Vec<String>) -> Kind {
+    Kind::ClusterConfigChanged(ClusterConfigChanged { set: show_configs(set), unset })
+}
+
+fn create(table: &MetadataTable, restore: RestoreTopic) -> Result<Decided, Error> {
+    let RestoreTopic { create, control_format, origins, cuts, has_records, hold } = restore;
+    if let Some(existing) = table.topic_named(&create.name).filter(|it| it.id == create.topic_id) {
+        return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
+    }
+    let empty = topics::planned(table, create, None)?;
+    let partitions = empty.partitions.iter().enumerate().map(|(number, entry)| {
+        PartitionEntry::new(Assignment { restored: cuts.get(number).copied().flatten(), ..entry.assignment() })
+    });
+    let partitions = partitions.collect();
+    let had_local_limit = has_records || empty.had_local_limit;
+    let topic = Topic { partitions, control_format, had_local_limit, origins: origins.into(), ..empty };
+    let mut records = Vec::from_iter(hold.map(|hold| held(table, hold)).transpose()?);
+    records.push(show_created(&topic));
+    Ok((records, MetadataReply::Topic(Arc::new(topic))))
+}
+
+/// Gives the partition one new voter, which begins with the backup's state. The other replicas copy from that one.
+fn recover(table: &MetadataTable, restore: RestorePartition, now: Timestamp) -> Result<Decided, Error> {
+    let RestorePartition { tp, mut cut, hold, known_lost, seed } = restore;
+    let topic = table.topic(tp.topic).ok_or_else(|| unknown_topic_id(tp.topic))?;
+    let entry = topic.partition(tp.partition).ok_or_else(|| unknown_partition(topic, tp.partition.get()))?;
+    let refuse = |text: &str| {
+        Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()).with_partition(tp.partition)
+    };
+    if !table.is_archived(topic) {
+        return Err(refuse("the topic is not archived, so backups lack its records; name a broker that has a replica"));
+    }
+    check_majority_lost(table, topic, tp, entry, &known_lost)?;
+    let mut draws = SeededRandom::from_seed(seed);
+    let former = entry.replicas().iter().filter_map(|place| table.broker(place.broker));
+    let host = former.filter(|broker| broker.takes_replicas()).map(|broker| (broker.id, broker.directory)).next();
+    let other = || Placement::of(table).choose(&[], &[], false, &mut draws).map(|it| (it.broker, it.directory));
+    let (broker, directory) = host.or_else(other).ok_or_else(|| refuse("no broker can take a replica; start one"))?;
+    let first = super::ReplicaLocation { broker, directory, replica: draws.replica() };
+    let others = companions(table, entry, broker, &mut draws);
+    cut.after = entry.leader().map_or(cut.after, |leader| leader.epoch.max(cut.after));
+
+    let given_up: Vec<_> = entry.places().copied().collect();
+    let backup = cut.backup.number;
+    let reason = format!("an operator asked to recover the partition, and it continues from backup {backup}");
+    let recovery = Recovery { tp, survivor: first, given_up: given_up.clone(), at: now, reason, backup };
+    let records = vec![held(table, hold)?, show_recovered(&recovery, &Assignment::restored(first, cut, others))];
+    Ok((records, MetadataReply::Recovered { given_up }))
+}
