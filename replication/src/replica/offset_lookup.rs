@@ -83,9 +83,11 @@ impl<M: Machine> Replica<M> {
             OffsetQuery::RecordsFrom(from) | OffsetQuery::UncommittedFrom(from) => {
                 let from = from.clamp(log.log_start(), end);
                 let counted = log.records_between(from, end);
-                // One more than can be counted shows that there are too many.
-                let count_max = if matches!(query, OffsetQuery::RecordsFrom(_)) { WALKED_BATCHES_MAX + 1 } else { 0 };
-                let aborted = self.machine.aborted_transactions(from, end, count_max);
+                let aborted = match query {
+                    OffsetQuery::UncommittedFrom(_) => Vec::new(),
+                    // One more than can be counted shows that there are too many.
+                    _ => self.machine.aborted_transactions(from, end, WALKED_BATCHES_MAX + 1),
+                };
                 let aborted_records = log.aborted_records(from, end, aborted, WALKED_BATCHES_MAX);
                 match counted {
                     Ok(RecordCount::Exact(records)) if aborted_records.is_empty() => {

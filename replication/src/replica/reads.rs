@@ -187,7 +187,7 @@ impl<M: Machine> Replica<M> {
                 // The whole object may have a million aborted transactions.
                 if request.committed {
                     let offsets = u32::try_from(request.max_bytes / RECORD_BYTES_MIN).unwrap_or(u32::MAX).max(1);
-                    read.below = read.below.min(from.plus(offsets.into()));
+                    read.below = read.below.min(dirty_from.plus(offsets.into()));
                 }
                 let (bytes, aborted) = (ReadBytes::archived(Vec::new(), from, from), aborted(read.below));
                 fx.answers.push(Answer::Read { reply, result: answer(bytes, aborted, Some(read)) });

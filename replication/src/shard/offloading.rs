@@ -18,12 +18,13 @@ const NEARLY_FULL_RESERVES: u64 = 64;
 impl<M: Machine> Shard<M> {
     /// Returns which archived segments the replica at `index` may delete now.
     pub(super) fn offloading(&self, index: u32) -> Offloading {
-        let log = &self.slots[index as usize].spec.log;
-        if log.archive.is_none() || !self.may_offload() {
+        if !self.may_offload() {
             return Offloading::Forbidden;
         }
+        let log = &self.slots[index as usize].spec.log;
         let wanted = log.headroom_bytes.saturating_mul(NEARLY_FULL_RESERVES).saturating_add(log.segment_bytes);
-        let is_short = self.timers.available_bytes < wanted.saturating_add(log.headroom_on(&*self.disk));
+        let is_short =
+            log.archive.is_some() && self.timers.available_bytes < wanted.saturating_add(log.headroom_on(&*self.disk));
         if is_short { Offloading::Early } else { Offloading::ByLimits }
     }
 

@@ -24,7 +24,6 @@ use crate::shell::{Answer, Place, Shell, answered, config, create, reply, unansw
 #[derive(Debug, Default)]
 struct OneProducer {
     open: Option<Offset>,
-    aborted: Vec<(ProducerId, Offset)>,
     ends: Vec<AbortedTransaction>,
     last: Option<(Marker, RaftIndex)>,
     forgotten: Vec<Bytes>,
@@ -75,8 +74,8 @@ impl Machine for OneProducer {
         self.open.map_or(high_watermark, |open| open.min(high_watermark))
     }
 
-    fn aborted_between(&self, _from: Offset, to: Offset) -> Vec<(ProducerId, Offset)> {
-        self.aborted.iter().filter(|(_, first)| *first < to).copied().collect()
+    fn aborted_between(&self, from: Offset, to: Offset) -> Vec<(ProducerId, Offset)> {
+        self.aborted_transactions(from, to, usize::MAX).iter().map(|it| (it.producer, it.first)).collect()
     }
 
     fn aborted_transactions(&self, from: Offset, to: Offset, _count_max: usize) -> Vec<AbortedTransaction> {
@@ -85,7 +84,6 @@ impl Machine for OneProducer {
 
     fn forget_aborts(&mut self, clean_to: Offset) {
         while self.ends.first().is_some_and(|it| it.marker < clean_to) {
-            self.aborted.remove(0);
             self.aborts_forgotten_to = self.ends.remove(0).marker.next();
         }
     }
@@ -119,7 +117,6 @@ impl Machine for OneProducer {
         } else if let Some(marker) = Self::marker(entry) {
             self.last = Some((marker, entry.index));
             if let (Some(first), false) = (self.open.take(), marker.commit) {
-                self.aborted.push((marker.producer_id, first));
                 self.ends.push(AbortedTransaction { producer: marker.producer_id, first, marker: entry.base_offset });
             }
         } else if entry.header.attributes.is_transactional() {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_protocol::{BatchHeader, ErrorCode, LeaderEpoch, Offset, Term};
-use flowstone_replication::{Health, LogConfig, ReadRequest, RetentionConfig, ShardsConfig, Start};
+use flowstone_replication::{
+    Health, LogConfig, PullRequest, PullWhat, ReadRequest, RetentionConfig, ShardsConfig, Start,
+};
 use flowstone_storage::data_dir::SET_ASIDE_NAME;
 use flowstone_storage::{ArchiveConfig, Checkpoint, feature_level};
 
@@ -36,25 +38,45 @@ fn roomy() -> LogConfig {
 }
 
 impl Cluster {
-    /// Starts a partition with 20 batches, which are all in the catalog. Also returns the catalog's end.
+    /// Starts a partition with 10 batches, which are all in the catalog. Also returns the catalog's end.
     fn with_catalog(log: LogConfig) -> (Self, Offset) {
-        let has_local_limit = log.archive.is_some_and(|archive| archive.has_local_limit());
         let mut cluster = Self::bootstrapped(quick(), log);
-        cluster.write_many(20);
-        let end = until("the object is in the catalog", || {
-            let leader = cluster.handle(cluster.leader());
-            let state = block_on(leader.archive_state()).ok()?;
-            if state.catalog.is_empty() && state.catalog.is_needed() == has_local_limit {
-                drop(block_on(leader.change_catalog(state.term, append(0..state.high_watermark.get()))));
-            }
-            state.catalog.end()
-        });
-        until("all replicas have it", || (0..3).all(|at| cluster.status(at).archived_end().is_some()).then_some(()));
+        // One by one, because a segment is closed only between appends.
+        for _ in 0..10 {
+            cluster.write();
+        }
+        let end = cluster.upload(Offset::ZERO);
         (cluster, end)
+    }
+
+    /// Adds an object with all offsets from `from` on, and waits until all running replicas have it. Returns its end.
+    fn upload(&self, from: Offset) -> Offset {
+        let has_local_limit = self.log.archive.is_some_and(|archive| archive.has_local_limit());
+        let end = until("the object is in the catalog", || {
+            let leader = self.handle(self.leader());
+            let state = block_on(leader.archive_state()).ok()?;
+            if state.upload_from == from && state.catalog.is_needed() == has_local_limit {
+                drop(block_on(leader.change_catalog(state.term, append(from.get()..state.high_watermark.get()))));
+            }
+            state.catalog.end().filter(|&end| end > from)
+        });
+        let has_it = |at: usize| self.brokers[at].is_none() || self.status(at).archived_end() == Some(end);
+        until("all replicas have it", || (0..3).all(has_it).then_some(()));
+        end
     }
 
     fn allow_offloading(&self, at: usize, time: Duration) {
         self.brokers[at].as_ref().unwrap().shards.allow_offloading(time);
+    }
+
+    /// Waits until a checkpoint of the replica lists objects up to `end`.
+    fn until_catalog_is_durable(&self, at: usize, end: Offset) {
+        let shards = &self.brokers[at].as_ref().unwrap().shards;
+        let request = PullRequest { tp: TP, of: replica_id(11 + at as u64), what: PullWhat::Checkpoint };
+        until("a checkpoint has the catalog", || {
+            let answer = ask(|reply| shards.serve_pull(request, reply)).ok()?;
+            (Checkpoint::decode(answer.bytes()).unwrap().catalog.end() == Some(end)).then_some(())
+        });
     }
 
     fn until_offloaded(&self, at: usize) {
@@ -109,17 +131,12 @@ fn new_replica_begins_at_the_catalogs_end_only_with_a_local_limit_and_permission
         [(roomy(), HOUR, true), (roomy(), Duration::ZERO, false), (archived(false), HOUR, false)]
     {
         let (mut cluster, end) = Cluster::with_catalog(log);
-        // A clean stop waits for the checkpoint that lists the object.
-        for at in 0..3 {
-            cluster.kill(at, true);
-            cluster.restart(at);
-        }
+        cluster.close(2, true);
         for at in 0..2 {
-            cluster.open_initial_voter(at);
+            cluster.until_catalog_is_durable(at, end);
             cluster.allow_offloading(at, time);
         }
         cluster.write_many(5);
-        std::fs::remove_dir_all(cluster.brokers[2].as_ref().unwrap().data_dir.replica_dir(TP)).unwrap();
         let mut peers = initial_voters();
         peers[2].0 = replica_id(99);
         for at in 0..2 {
@@ -139,28 +156,47 @@ fn new_replica_begins_at_the_catalogs_end_only_with_a_local_limit_and_permission
 }
 
 #[test]
-fn upload_that_finds_damage_fails_and_the_archived_segment_is_offloaded() {
-    let (cluster, end) = Cluster::with_catalog(roomy());
-    let at = cluster.leader();
-    let read = || block_on(cluster.handle(at).read_offsets(Offset::ZERO, end, 1 << 20));
-    let range = read().unwrap();
-    assert!(BatchHeader::parse(&range.bytes).unwrap().base_offset == Offset::ZERO && range.next < end);
+fn damage_that_an_upload_finds_is_offloaded_with_permission_and_repaired_without() {
+    for time in [HOUR, Duration::ZERO] {
+        let (cluster, end) = Cluster::with_catalog(roomy());
+        let at = cluster.leader();
+        cluster.until_catalog_is_durable(at, end);
+        cluster.allow_offloading(at, time);
+        let read = || block_on(cluster.handle(at).read_offsets(Offset::ZERO, end, 1 << 20));
+        let intact = read().unwrap();
+        assert!(BatchHeader::parse(&intact.bytes).unwrap().base_offset == Offset::ZERO && intact.next < end);
 
-    let dir = cluster.brokers[at].as_ref().unwrap().data_dir.replica_dir(TP);
-    let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let first = files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).min().unwrap();
-    let damage = || std::fs::OpenOptions::new().write(true).open(&first).unwrap().write_all_at(b"?", 600).unwrap();
-    damage();
-    assert_eq!(read().unwrap_err().code, ErrorCode::CorruptLog);
-    until("it is repaired", || read().ok());
-    assert_eq!(cluster.status(at).local_start(), Offset::ZERO, "without permission, it asks the other replicas");
+        let dir = cluster.brokers[at].as_ref().unwrap().data_dir.replica_dir(TP);
+        let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        let first = files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).min().unwrap();
+        std::fs::OpenOptions::new().write(true).open(first).unwrap().write_all_at(b"?", 600).unwrap();
+        assert_eq!(read().unwrap_err().code, ErrorCode::CorruptLog);
+        if time.is_zero() {
+            assert_eq!(until("it is repaired", || read().ok()), intact);
+        } else {
+            cluster.until_offloaded(at);
+            assert_eq!(cluster.status(at).local_start(), intact.next);
+        }
+    }
+}
 
-    cluster.allow_offloading(at, HOUR);
-    until("the repair has ended", || (cluster.metrics(at).repaired_ranges == 1).then_some(()));
-    damage();
-    assert_eq!(read().unwrap_err().code, ErrorCode::CorruptLog);
-    cluster.until_offloaded(at);
-    assert_eq!(cluster.status(at).local_start(), range.next);
+#[test]
+fn follower_whose_next_entries_are_offloaded_everywhere_continues_above_them() {
+    let (mut cluster, first) = Cluster::with_catalog(archived(true));
+    cluster.kill(2, true);
+    for at in 0..2 {
+        cluster.allow_offloading(at, HOUR);
+    }
+    let missed = cluster.write_many_of(1, 5_000)[0];
+    cluster.write_many_of(1, 5_000);
+    let end = cluster.upload(first);
+    until("both have offloaded", || (0..2).all(|at| cluster.status(at).local_start() > missed).then_some(()));
+    cluster.restart(2);
+    cluster.open_initial_voter(2);
+    let written = cluster.write();
+    until("it has caught up", || (cluster.status(2).high_watermark > written).then_some(()));
+    let status = cluster.status(2);
+    assert_eq!((status.log_start, status.local_start(), status.is_voter), (Offset::ZERO, end, true));
 }
 
 #[test]
@@ -232,4 +268,18 @@ fn cut_without_all_objects_is_refused_unless_it_begins_empty() {
     restore(&mut cluster, Checkpoint { log_start: end, ..cut });
     assert_eq!(cluster.write(), end.next());
     assert_eq!((cluster.status(0).log_start, cluster.status(0).archived_end()), (end, None));
+}
+
+#[test]
+fn recovered_survivor_keeps_its_catalog() {
+    let (mut cluster, end) = Cluster::with_catalog(archived(true));
+    cluster.allow_offloading(0, HOUR);
+    cluster.until_offloaded(0);
+    for at in 0..3 {
+        cluster.close(at, false);
+    }
+    cluster.open(0, 50, Start::Recovered { from: replica_id(11) }, &[(replica_id(50), broker_id(0))]);
+    cluster.write();
+    assert_eq!((cluster.status(0).log_start, cluster.status(0).archived_end()), (Offset::ZERO, Some(end)));
+    assert!(cluster.read(0, ReadRequest::new(Offset::ZERO, 1)).unwrap().archived.is_some());
 }
