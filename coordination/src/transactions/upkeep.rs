@@ -12,6 +12,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use super::commands::TransactionCommand;
 use super::endings::{Ending, Endings, Turn};
 use super::open_times::OpenTimes;
+use super::pause::Pause;
 use super::state::{Decision, TransactionTable};
 
 /// Limit on the coordinator's background work in one call of [`due_of`]. A call aborts at most this many timed-out
@@ -63,7 +64,8 @@ pub fn due_of(
 
 /// Starts the first attempt to write markers for each transaction in `table` whose commit or abort was newly decided.
 /// `endings` tracks the transactions whose markers are being written, and limits their number. `tp` is the
-/// coordinator's partition of `__transaction_state`, and `epoch` is that partition's leader epoch.
+/// coordinator's partition of `__transaction_state`, and `epoch` is that partition's leader epoch. Commits wait while
+/// a backup's `pause` lasts.
 ///
 /// Returns the started attempts, which the caller must carry out. Also returns whether the limit makes any transaction
 /// wait.
@@ -71,11 +73,12 @@ pub fn begin_decided(
     endings: &mut Endings,
     (tp, epoch): (TopicPartition, LeaderEpoch),
     table: &TransactionTable,
+    (pause, now): (&Pause, Instant),
 ) -> (Vec<Turn>, bool) {
     let free_places = endings.free_places();
     let preparing = table.preparing().filter_map(|(id, transaction)| {
         let key: Ending = (tp, epoch, Arc::clone(id), transaction.decision()?);
-        (!endings.is_known(&key)).then(|| (key, transaction.partitions.clone()))
+        (!endings.is_known(&key) && pause.admits(&key, now)).then(|| (key, transaction.partitions.clone()))
     });
     let decided: Vec<(Ending, BTreeSet<TopicPartition>)> = preparing.take(free_places + 1).collect();
     let is_short = decided.len() > free_places;

@@ -126,8 +126,9 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
                             Done::Looked(partition.tp)
                         });
                     }
+                    let pause = (&node.transactions.pause, Instant::now());
                     let (begun, were_too_few) =
-                        view.with(|table| begin_decided(&mut endings, (partition.tp, epoch), table));
+                        view.with(|table| begin_decided(&mut endings, (partition.tp, epoch), table, pause));
                     is_short |= were_too_few;
                     turns.extend(begun);
                 }

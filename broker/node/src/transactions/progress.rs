@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::transactions::open_times::OpenTimes;
+use flowstone_coordination::transactions::pause::Pause;
 use flowstone_coordination::transactions::state::TransactionTable;
 use flowstone_protocol::{LeaderEpoch, TopicPartition};
 use parking_lot::Mutex;
@@ -23,6 +24,8 @@ pub struct Transactions {
     pub(super) early: EarlyAdditions,
     /// Wakes the background task that ends transactions, when a transaction coordinated by this broker may need ending.
     pub(super) decided: Notify,
+    /// Holds back commit markers while a backup captures the partitions.
+    pub pause: Pause,
     /// Maps the transactional id of each transaction being ended to the partitions that still need its marker. Locked
     /// only briefly.
     pub(super) pending: Mutex<HashMap<Arc<str>, BTreeSet<TopicPartition>>>,
