@@ -3,6 +3,8 @@
 //! Brokers of different releases forward calls to each other during a rolling upgrade. So the name of a call never
 //! changes, and neither do the meanings of its request and response.
 
+use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +53,12 @@ pub trait Runs<C: BrokerCall> {
     ///
     /// The future is boxed, so that it is not compiled again in the crate of each protocol.
     fn run<'a>(&'a self, caller: &'a Caller, call: C) -> BoxFuture<'a, Result<C::Response, Error>>;
+}
+
+/// Handler for the calls that crates above this one define.
+pub trait FeatureCalls: Debug + Send + Sync {
+    /// Executes the call with the name `method`. Returns `None` if no feature knows that name.
+    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>>;
 }
 
 /// The response of a [`BrokerCall`].
@@ -169,6 +177,11 @@ macro_rules! declare {
 macro_rules! forwarded {
     ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;)*) => {
         declare! { $($(#[$doc])* $name($request) -> $response, $again, $wire $(, id = $id)?;)* }
+
+        /// Returns whether [`run_forwarded`] knows the call with this name.
+        pub(crate) fn is_forwarded(method: &str) -> bool {
+            matches!(method, $($wire)|*)
+        }
 
         /// Executes a call that another broker has forwarded, and returns the encoded response. `me` is this broker's
         /// id, and `here` has the handlers of all calls.

@@ -141,7 +141,7 @@ impl ControllerClient {
     }
 
     /// Returns whether this broker is the controller.
-    pub(crate) fn leads(&self) -> bool {
+    pub fn leads(&self) -> bool {
         self.metadata().status().is_ready()
     }
 
@@ -225,7 +225,7 @@ impl ControllerClient {
     /// # Errors
     /// `NOT_LEADER` if another broker is the controller; `LEADER_NOT_READY` or `NO_LEADER` if there is none at the
     /// moment.
-    pub(crate) async fn command(&self, command: MetadataCommand) -> Result<MetadataReply, Error> {
+    pub async fn command(&self, command: MetadataCommand) -> Result<MetadataReply, Error> {
         if !self.leads() {
             return Err(self.not_controller());
         }
@@ -240,7 +240,7 @@ impl ControllerClient {
 
     /// Returns the error for a call that only the controller can answer. The error names the controller if this broker
     /// knows it.
-    pub(crate) fn not_controller(&self) -> Error {
+    pub fn not_controller(&self) -> Error {
         match self.controller().filter(|controller| *controller != self.me) {
             Some(controller) => {
                 let error = Error::new(

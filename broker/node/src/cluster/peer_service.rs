@@ -18,11 +18,12 @@ use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
 
 use super::broker_calls::{
-    BrokerCall, HandOnHeartbeat, MetadataEnd, MetadataPosition, RecoverMetadata, Response, Runs, pass_on, run_forwarded,
+    BrokerCall, HandOnHeartbeat, MetadataEnd, MetadataPosition, RecoverMetadata, Response, Runs, is_forwarded, pass_on,
+    run_forwarded,
 };
 use super::controller_client::ControllerClient;
 use super::joined_cluster::JoinedCluster;
-use super::{broker_sessions, forwarded_clients, recovery};
+use super::{broker_sessions, feature_calls, forwarded_clients, recovery};
 use crate::access::Caller;
 use crate::node::Node;
 use crate::partitions::calls::transfer;
@@ -192,6 +193,9 @@ impl PeerCalls for PeerService {
             RecoverMetadata::NAME => {
                 let RecoverMetadata(request) = RecoverMetadata::from_message(request)?;
                 recovery::recover(&self.joined.control()?, request).await?.to_bytes()
+            }
+            method if request.client.is_none() && !is_forwarded(method) => {
+                feature_calls::answer(self.node()?, method, request.request).await?
             }
             _ => {
                 let node = self.node()?;
