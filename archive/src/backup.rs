@@ -1,0 +1,44 @@
+//! Backups: consistent states of the whole cluster. A backup names the objects that the partitions have uploaded, and
+//! adds only the newest records.
+//!
+//! ```text
+//!   <cluster>/backups/<number>-<random>/metadata      topics, users, ACLs and settings
+//!                                       broker-<id>   the cuts and group offsets of the partitions that a broker led
+//!                                       manifest      written last: the file of each partition, and the earlier backups
+//!   <cluster>/holds/<number>-<random>                 keeps a backup's objects for a restored cluster or topic
+//! ```
+//!
+//! The newest manifest is the index of all backups. A manifest that it does not list has expired, or was written late
+//! by a deposed controller. Such a backup is never offered, because a sweep may have deleted its objects.
+
+mod adoption;
+pub(crate) mod broker_file;
+mod calls;
+mod capture;
+mod cluster;
+mod compose;
+pub(crate) mod controller;
+mod expiry;
+#[cfg(test)]
+mod format_tests;
+pub(crate) mod hold;
+pub(crate) mod keys;
+pub(crate) mod manifest;
+mod participant;
+pub(crate) mod reading;
+mod save;
+mod schedule;
+mod timed_store;
+mod verify;
+mod wire;
+
+pub use adoption::describe_cluster;
+pub use broker_file::{BrokerFile, GroupOffsets, SavedCut};
+pub use cluster::{Cluster, Led, Report, Timing};
+pub use controller::Status;
+pub use hold::{HoldFile, delete_hold, delete_hold_in, holds, read_hold, write_hold};
+pub use manifest::{Manifest, Part, Summary};
+pub use reading::{Loaded, check_kept, clusters, cuts_of, list, load, manifest};
+pub use schedule::Backups;
+pub use timed_store::TimedStore;
+pub use verify::{Verified, verify, verify_backup};

@@ -1,0 +1,141 @@
+//! The controller's calls to the brokers for one backup, in the order that makes the backup consistent.
+//!
+//! 1. `Pause`: every commit is now in all its partitions or in none, and stays so.
+//! 2. `Offsets`, and the metadata. An offset was committed after its record, so the cuts will have the record.
+//! 3. `Cut`.
+//! 4. `Resume`.
+//! 5. `Save`: the slow work, while the cluster goes on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::metadata::archive::BackupId;
+use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+use futures::future::join_all;
+use prost::Message;
+
+use super::calls::{Entry, Request, Response, Step};
+use super::cluster::{Report, report};
+use super::participant::Participant;
+use super::save::Saver;
+use super::wire;
+use crate::env::timeout;
+
+/// What the brokers have done for a backup.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    /// The transaction coordinators that led and paused throughout.
+    pub(super) paused: Vec<Entry>,
+    /// The content of each file that was written.
+    pub(super) saved: BTreeMap<BrokerId, Vec<Entry>>,
+    /// Why a broker has left out partitions, or has written no file.
+    pub(super) failures: BTreeMap<BrokerId, String>,
+}
+
+/// The brokers that take part in one backup. A broker that fails a step takes no further part: its call may still
+/// arrive, out of order.
+pub(super) struct Round<'a> {
+    here: &'a Participant,
+    backup: BackupId,
+    /// Each broker with its session, which is 0 before the first step.
+    sessions: BTreeMap<BrokerId, u64>,
+    answers: Answers,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new(here: &'a Participant, backup: BackupId) -> Self {
+        let (mut sessions, mut answers) = (BTreeMap::new(), Answers::default());
+        here.saver.cluster.table().with(|table| {
+            for broker in table.brokers() {
+                // Waiting for a broker that is down would use up the pause.
+                if broker.fenced && broker.id != here.saver.cluster.me() {
+                    answers.failures.insert(broker.id, "it is down".to_owned());
+                } else {
+                    sessions.insert(broker.id, 0);
+                }
+            }
+        });
+        Self { here, backup, sessions, answers }
+    }
+
+    /// Runs the steps up to `Resume`, and returns the metadata that belongs to the cuts.
+    pub(super) async fn capture(&mut self, with_objects: &BTreeSet<TopicPartition>) -> MetadataTable {
+        let published = self.here.saver.cluster.table();
+        let pauses = published.with(|table| table.topic_named(InternalTopic::Transactions.name()).is_some());
+        if pauses {
+            self.step(Step::Pause, &BTreeSet::new()).await;
+        }
+        let table = published.with(MetadataTable::clone);
+        if is_injected(Bug::CutBeforeOffsets) {
+            self.step(Step::Cut, with_objects).await;
+            self.step(Step::Offsets, &BTreeSet::new()).await;
+        } else {
+            self.step(Step::Offsets, &BTreeSet::new()).await;
+            self.step(Step::Cut, with_objects).await;
+        }
+        if pauses {
+            let resumed = self.step(Step::Resume, &BTreeSet::new()).await;
+            self.answers.paused = resumed.into_iter().flat_map(|(_, response)| response.entries).collect();
+        }
+        table
+    }
+
+    /// Waits until every broker has written its file, or has failed.
+    pub(super) async fn save(mut self, progress: &Report) -> Answers {
+        let Saver { env, timing, .. } = &self.here.saver;
+        let until = env.elapsed() + timing.part + timing.store + timing.call;
+        let mut counts = BTreeMap::new();
+        while !self.sessions.is_empty() && env.elapsed() < until {
+            for (broker, response) in self.step(Step::Save, &BTreeSet::new()).await {
+                counts.insert(broker, (response.done as usize, response.total as usize));
+                if response.is_saved {
+                    self.sessions.remove(&broker);
+                    self.answers.saved.insert(broker, response.entries);
+                    self.answers.failures.extend((!response.failure.is_empty()).then_some((broker, response.failure)));
+                }
+            }
+            let (done, total) = counts.values().fold((0, 0), |sum, next| (sum.0 + next.0, sum.1 + next.1));
+            report(progress, "uploading the partitions' newest records", done, total);
+        }
+        self.answers.failures.extend(self.sessions.keys().map(|broker| (*broker, "it took too long".to_owned())));
+        self.answers
+    }
+
+    /// Calls all brokers at once, and returns the responses of those that succeed.
+    async fn step(&mut self, step: Step, with_objects: &BTreeSet<TopicPartition>) -> Vec<(BrokerId, Response)> {
+        let calls = self.sessions.iter().map(|(broker, session)| {
+            let request = Request {
+                backup: wire::show_backup(self.backup),
+                step: step.into(),
+                with_objects: with_objects.iter().map(|tp| (*tp).into()).collect(),
+                session: *session,
+            };
+            call(self.here, *broker, request.encode_to_vec().into())
+        });
+        let results = join_all(calls).await;
+        let mut responses = Vec::new();
+        for (broker, result) in std::mem::take(&mut self.sessions).into_keys().zip(results) {
+            match result {
+                Ok(response) => {
+                    self.sessions.insert(broker, response.session);
+                    responses.push((broker, response));
+                }
+                Err(error) => drop(self.answers.failures.insert(broker, error.message)),
+            }
+        }
+        responses
+    }
+}
+
+async fn call(here: &Participant, to: BrokerId, request: Bytes) -> Result<Response, Error> {
+    let Saver { env, cluster, timing, .. } = &here.saver;
+    let answered =
+        async { if to == cluster.me() { here.answer(request).await } else { cluster.call(to, request).await } };
+    let answer = timeout(&**env, timing.call, answered).await;
+    let answer = answer.ok_or_else(|| Error::new(ErrorCode::TimedOut, "it did not answer in time"))??;
+    Response::decode(answer)
+        .map_err(|error| Error::new(ErrorCode::Internal, format!("its answer is malformed: {error}")))
+}

@@ -1,0 +1,290 @@
+//! Takes one backup on the controller: gives it a number, has the brokers write their files, and writes the manifest.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flowstone_coordination::metadata::archive::BackupId;
+use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand, MetadataReply};
+use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
+use flowstone_protocol::{ClusterId, Error, ErrorCode, Term, Timestamp, TopicPartition};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+use futures::future::join;
+use parking_lot::Mutex;
+
+use super::broker_file::encode_metadata;
+use super::capture::Round;
+use super::cluster::{Report, report};
+use super::compose::{compose, wanted};
+use super::manifest::{Manifest, Summary};
+use super::participant::Participant;
+use super::reading::{find_manifests, read_index};
+use super::save::Saver;
+use super::{expiry, keys};
+use crate::env::{Env, blocking, timeout};
+use crate::store::Store;
+
+/// What a controller knows of its backups and sweeps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// Since when this broker has been the controller of a cluster with an archive; `None` if it is not.
+    pub since: Option<Timestamp>,
+    /// The newest backup.
+    pub newest: Option<Summary>,
+    /// The newest backup that is complete.
+    pub newest_complete: Option<Summary>,
+    /// Number of the newest backup that this process has taken and no partition has missed; 0 if there is none.
+    pub newest_whole: u64,
+    /// Why the latest attempt at a backup has failed.
+    pub backup_error: Option<String>,
+    /// When the latest sweep ended.
+    pub swept_at: Option<Timestamp>,
+    /// Why the latest sweep has failed, or why sweeps are stopped, with the remedy.
+    pub sweep_error: Option<String>,
+    /// Number of objects that a backup names, and that the latest sweep did not find.
+    pub objects_missing: u64,
+    /// Size of the objects that the latest sweep has left.
+    pub stored_bytes: u64,
+    /// Size of all objects that this process has deleted.
+    pub swept_bytes: u64,
+}
+
+/// The latest attempt at a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Attempt {
+    /// Its start, by [`Env::elapsed`].
+    pub(super) began: Duration,
+    /// Number of attempts in a row, up to this one, that have failed or were partial.
+    pub(super) failures: u32,
+}
+
+/// A backup that has ended.
+#[derive(Debug)]
+pub(crate) struct Taken {
+    pub(crate) manifest: Manifest,
+    /// The metadata in the backup.
+    pub(crate) table: MetadataTable,
+    /// Keys of all files that brokers have written for the backup.
+    pub(crate) files: Vec<String>,
+    /// Partitions of which these files name every object that is in use.
+    pub(crate) confirmed: BTreeSet<TopicPartition>,
+    /// Partitions of archived topics that missed the backup.
+    pub(crate) missing: Vec<TopicPartition>,
+    /// The controller's term.
+    term: Term,
+}
+
+/// Proof that no other backup of this process runs.
+pub(crate) type Turn<'a> = tokio::sync::MutexGuard<'a, ()>;
+
+pub(crate) struct Controller {
+    pub(super) here: Participant,
+    turn: tokio::sync::Mutex<()>,
+    /// Nothing awaits while this or a lock below is held.
+    pub(crate) status: Mutex<Status>,
+    pub(super) attempt: Mutex<Option<Attempt>>,
+    /// A backup in the archive that this cluster has not begun.
+    pub(super) stranger: Mutex<Option<BackupId>>,
+}
+
+impl Controller {
+    pub(super) fn new(saver: Saver) -> Self {
+        let (turn, status, attempt, stranger) = Default::default();
+        Self { here: Participant::new(saver), turn, status, attempt, stranger }
+    }
+
+    pub(crate) fn store(&self) -> &dyn Store {
+        &*self.here.saver.store
+    }
+
+    pub(crate) fn env(&self) -> &dyn Env {
+        &*self.here.saver.env
+    }
+
+    pub(crate) fn with_table<T>(&self, read: impl FnOnce(&MetadataTable) -> T) -> T {
+        self.here.saver.cluster.table().with(read)
+    }
+
+    /// Returns the cluster's id, if this broker is its controller and sees its archive.
+    pub(crate) fn check(&self) -> Result<ClusterId, Error> {
+        if !self.here.saver.cluster.is_controller() {
+            return Err(deposed());
+        }
+        let cluster = self.with_table(|table| table.archive().id().and(table.cluster_id())).ok_or_else(|| {
+            Error::new(ErrorCode::InvalidConfig, "the archive is not enabled; run `flowstone archive enable` first")
+        })?;
+        self.here.saver.cluster.check_store().map(|()| cluster)
+    }
+
+    /// Waits until no backup of this process runs.
+    pub(crate) async fn turn(&self) -> Turn<'_> {
+        self.turn.lock().await
+    }
+
+    /// Takes a backup. `with_objects` are partitions that are not archived, and whose objects a sweep wants to judge.
+    pub(crate) async fn take(
+        &self,
+        _turn: &Turn<'_>,
+        with_objects: &BTreeSet<TopicPartition>,
+        progress: &Report,
+    ) -> Result<Taken, Error> {
+        let began = self.env().elapsed();
+        let taken = self.try_take(with_objects, progress).await;
+        let mut attempt = self.attempt.lock();
+        let is_complete = taken.as_ref().is_ok_and(|taken| taken.manifest.summary.is_complete());
+        let failures = if is_complete { 0 } else { attempt.map_or(0, |it| it.failures).saturating_add(1) };
+        *attempt = Some(Attempt { began, failures });
+        self.status.lock().backup_error = taken.as_ref().err().map(|error| error.message.clone());
+        match &taken {
+            Ok(Taken { manifest, .. }) => {
+                self.show(manifest.index());
+                let Summary { id, partial, missing, .. } = &manifest.summary;
+                if *missing == 0 {
+                    self.status.lock().newest_whole = id.number;
+                }
+                match is_complete {
+                    true => tracing::debug!(number = id.number, "took a backup"),
+                    false => tracing::info!(number = id.number, why = partial, "took a partial backup"),
+                }
+            }
+            Err(error) if failures == 1 => tracing::warn!(%error, "a backup has failed; it is tried again"),
+            Err(error) => tracing::debug!(%error, "a backup has failed again"),
+        }
+        taken
+    }
+
+    async fn try_take(&self, with_objects: &BTreeSet<TopicPartition>, progress: &Report) -> Result<Taken, Error> {
+        let (store, env, timing) = (self.store(), self.env(), self.here.saver.timing);
+        let (id, manifests) = self.begin().await?;
+        let index = read_index(store, &manifests).await?;
+        self.show(index.backups.iter());
+        let term = self.confirm(id, None).await?;
+
+        report(progress, "capturing the partitions", 0, 0);
+        let at = env.now();
+        let mut round = Round::new(&self.here, id);
+        let table = round.capture(with_objects).await;
+        let write_metadata = async || {
+            let table = table.clone();
+            let file = blocking(env, move || encode_metadata(&table)).await;
+            store.put(&keys::metadata(id), vec![file]).await
+        };
+        let is_late = is_injected(Bug::ManifestFirst);
+        let (answers, written) =
+            join(round.save(progress), async { if is_late { Ok(()) } else { write_metadata().await } }).await;
+        written?;
+        self.confirm(id, Some(term)).await?;
+        if table.archive().is_restoring() {
+            return Err(Error::new(ErrorCode::LeaderNotReady, "the cluster is being restored; try again afterwards"));
+        }
+
+        let wanted = wanted(&table, &self.with_table(MetadataTable::clone));
+        let composed = compose(id, &wanted, &answers, index.newest.as_ref().map_or(&[], |it| &it.parts));
+        let (interval, retention) = (table.config().backup_interval(), table.config().backup_retention());
+        let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        let summary = Summary {
+            id,
+            at,
+            clock: expiry::clock_after(index.backups.first(), at, interval, timing.recent),
+            interval,
+            partial: composed.partial(&table, &answers),
+            topics: count(table.topic_count()),
+            partitions: count(table.partition_count()),
+            missing: count(composed.missing.len()),
+            bytes: composed.parts.iter().flat_map(|part| part.partitions.values()).sum(),
+        };
+        let earlier = match self.check_no_stranger() {
+            Ok(()) => expiry::kept(&summary, index.backups, retention, timing.recent),
+            // A stranger's backups may have the only copy of topics that this cluster has forgotten.
+            Err(_) => index.backups,
+        };
+        let manifest = Manifest { summary, parts: composed.parts, earlier };
+        // Never repeated: the first put could arrive after a sweep has deleted the second.
+        store.put(&manifest.key(), vec![manifest.encode()]).await?;
+        if is_late {
+            write_metadata().await?;
+        }
+        let files = answers.saved.keys().map(|broker| keys::broker(id, *broker)).collect();
+        let taken = Taken { manifest, table, files, confirmed: composed.confirmed, missing: composed.missing, term };
+        self.confirm_newest(&taken).await?;
+        Ok(taken)
+    }
+
+    /// Commits the number of a new backup. Then lists the backups with a manifest, newest first, which are all older.
+    async fn begin(&self) -> Result<(BackupId, Vec<BackupId>), Error> {
+        let cluster = self.check()?;
+        let mut above = 0;
+        // A copy of this cluster may have used the number. The second try is above all that the first has listed.
+        for _ in 0..2 {
+            let random = self.env().random() as u64;
+            let id = if is_injected(Bug::BackupWithoutBegan) {
+                BackupId { cluster, number: above + 1, random }
+            } else {
+                match self.command(ArchiveCommand::BeginBackup { random, above }).await? {
+                    MetadataReply::BackupBegan(id) => id,
+                    other => return Err(Error::new(ErrorCode::Internal, format!("unexpected reply: {other:?}"))),
+                }
+            };
+            let manifests = find_manifests(self.store(), cluster).await?;
+            self.look_for_stranger(&manifests);
+            match manifests.first() {
+                Some(newest) if newest.number >= id.number => above = newest.number,
+                _ => return Ok((id, manifests)),
+            }
+        }
+        Err(deposed())
+    }
+
+    /// Succeeds if no later backup has begun. Every later backup then builds on `taken`, and takes later cuts.
+    pub(crate) async fn confirm_newest(&self, taken: &Taken) -> Result<(), Error> {
+        self.confirm(taken.manifest.summary.id, Some(taken.term)).await.map(drop)
+    }
+
+    /// Confirms with a majority that this broker is the controller, in the term `term` if that is given, and that `id`
+    /// is the last backup that has begun. Returns the term.
+    async fn confirm(&self, id: BackupId, term: Option<Term>) -> Result<Term, Error> {
+        if is_injected(Bug::BackupWithoutBegan) {
+            return Ok(Term::default());
+        }
+        let Saver { cluster, timing, .. } = &self.here.saver;
+        let now = timeout(self.env(), timing.call, cluster.confirm(METADATA_PARTITION)).await.ok_or_else(deposed)??;
+        let is_last = self.with_table(|table| table.archive().begun().last() == Some((id.number, id.random)));
+        if is_last && term.is_none_or(|term| term == now) { Ok(now) } else { Err(deposed()) }
+    }
+
+    pub(crate) async fn command(&self, command: ArchiveCommand) -> Result<MetadataReply, Error> {
+        let Saver { cluster, timing, .. } = &self.here.saver;
+        let committed = cluster.command(MetadataCommand::Archive(command));
+        timeout(self.env(), timing.call, committed).await.ok_or_else(deposed)?
+    }
+
+    /// Remembers whether one of `manifests` was not begun by this cluster.
+    pub(crate) fn look_for_stranger(&self, manifests: &[BackupId]) {
+        let is_known = |table: &MetadataTable, id: &BackupId| table.archive().knows_backup(id.number, id.random);
+        let stranger = self.with_table(|table| manifests.iter().find(|id| !is_known(table, id)).copied());
+        *self.stranger.lock() = stranger.filter(|_| !is_injected(Bug::BackupWithoutBegan));
+    }
+
+    /// Fails if the latest listing had a backup that this cluster has not begun. Its cluster has objects that no
+    /// partition of this one knows, so nothing may be deleted.
+    pub(crate) fn check_no_stranger(&self) -> Result<(), Error> {
+        let Some(BackupId { cluster, .. }) = *self.stranger.lock() else { return Ok(()) };
+        let text = format!(
+            "sweeps are stopped, because the archive has a backup that this cluster has not begun: a copy of the \
+             cluster uses the archive, or the metadata was recovered. Stop the copy, restore any topics that are lost, \
+             and run `flowstone archive adopt {cluster}`"
+        );
+        Err(Error::new(ErrorCode::InvalidRequest, text))
+    }
+
+    /// Updates the status from the backups, newest first.
+    fn show<'a>(&self, backups: impl Iterator<Item = &'a Summary>) {
+        let mut backups = backups.peekable();
+        let mut status = self.status.lock();
+        status.newest = backups.peek().copied().cloned();
+        status.newest_complete = backups.find(|it| it.is_complete()).cloned();
+    }
+}
+
+pub(crate) fn deposed() -> Error {
+    Error::new(ErrorCode::NotLeader, "the controller has changed; try again")
+}

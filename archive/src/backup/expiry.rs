@@ -1,0 +1,100 @@
+//! Decides which backups expire.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flowstone_protocol::Timestamp;
+
+use super::manifest::Summary;
+
+/// Maximum number of backups that are kept because they are recent.
+const RECENT_MAX: usize = 60;
+/// Age, in periods, up to which one backup per period is kept.
+const SHORT_PERIODS: u32 = 48;
+/// Length of the periods after that, in periods.
+const LONG_PERIOD: u32 = 24;
+
+/// Returns the [`Summary::clock`] of a backup at the time `at` that follows `previous`.
+pub(super) fn clock_after(previous: Option<&Summary>, at: Timestamp, interval: Duration, period: Duration) -> Duration {
+    previous.map_or(Duration::ZERO, |previous| {
+        let gap = Duration::from_millis(at.get().saturating_sub(previous.at.get()).max(0).unsigned_abs());
+        previous.clock.saturating_add(gap.min(interval.saturating_mul(2).saturating_add(period)))
+    })
+}
+
+/// Returns which of the backups `earlier`, newest first, are kept beside the backup `newest`. With a `period` of one
+/// hour, these are:
+/// - the newest complete backup, at any age;
+/// - within `retention`: those of the last hour, then one per hour, and after two days one per day.
+pub(super) fn kept(newest: &Summary, earlier: Vec<Summary>, retention: Duration, period: Duration) -> Vec<Summary> {
+    let age = |it: &Summary| newest.clock.saturating_sub(it.clock);
+    let period_of = |it: &Summary| {
+        let is_short = age(it) <= period.saturating_mul(SHORT_PERIODS);
+        let length = if is_short { period } else { period.saturating_mul(LONG_PERIOD) };
+        (is_short, it.clock.as_millis() / length.as_millis().max(1))
+    };
+    // A period keeps its first complete backup. Later backups do not change that choice.
+    let mut firsts = BTreeMap::new();
+    for it in earlier.iter().filter(|it| age(it) <= retention) {
+        let rank = (!it.is_complete(), it.id);
+        firsts.entry(period_of(it)).and_modify(|first| *first = rank.min(*first)).or_insert(rank);
+    }
+    let complete = [newest].into_iter().chain(&earlier).find(|it| it.is_complete()).map(|it| it.id);
+    let is_kept = |(place, it): &(usize, Summary)| {
+        let is_recent = age(it) <= period.min(retention) && place + 1 < RECENT_MAX;
+        is_recent || Some(it.id) == complete || firsts.get(&period_of(it)).is_some_and(|(_, first)| *first == it.id)
+    };
+    earlier.into_iter().enumerate().filter(is_kept).map(|(_, it)| it).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::format_tests::summary;
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    /// Takes the backups 0 to `last`, one per `interval`, and returns the numbers of those that are left.
+    fn left(last: u32, interval: Duration, retention: Duration, is_complete: impl Fn(u32) -> bool) -> Vec<u64> {
+        let mut index = Vec::new();
+        for number in 0..=last {
+            let partial = if is_complete(number) { String::new() } else { "why".to_owned() };
+            let newest = Summary { clock: interval * number, partial, ..summary(number.into()) };
+            index = kept(&newest, index, retention, HOUR);
+            index.insert(0, newest);
+        }
+        index.iter().rev().map(|it| it.id.number).collect()
+    }
+
+    #[test]
+    fn backups_thin_out_with_age() {
+        let expected: Vec<u64> = (12..=276).step_by(12).chain(283..=295).collect();
+        assert_eq!(left(295, MINUTE * 5, DAY, |_| true), expected);
+        let expected: Vec<u64> = [0, 24, 48].into_iter().chain(52..=100).collect();
+        assert_eq!(left(100, HOUR, DAY * 30, |_| true), expected);
+        let expected: Vec<u64> = [0].into_iter().chain(441..=500).collect();
+        assert_eq!(left(500, Duration::from_secs(1), DAY, |_| true), expected);
+    }
+
+    #[test]
+    fn newest_complete_backup_never_expires() {
+        assert_eq!(left(50, HOUR, Duration::ZERO, |_| true), [50]);
+        assert_eq!(left(50, HOUR, Duration::ZERO, |number| number <= 7), [7, 50]);
+    }
+
+    #[test]
+    fn hour_keeps_a_complete_backup_rather_than_a_partial_one() {
+        assert_eq!(left(40, MINUTE * 5, DAY, |number| number != 12)[..3], [0, 13, 24]);
+    }
+
+    #[test]
+    fn jump_of_the_wall_clock_ages_backups_only_a_little() {
+        let previous = Summary { at: Timestamp::new(0).after(DAY), clock: HOUR, ..summary(1) };
+        let clock = |at: Timestamp| clock_after(Some(&previous), at, MINUTE, HOUR);
+        assert_eq!(clock(previous.at.after(MINUTE)), HOUR + MINUTE);
+        assert_eq!(clock(previous.at.after(DAY * 365)), HOUR * 2 + MINUTE * 2);
+        assert_eq!(clock(previous.at.before(HOUR)), HOUR);
+    }
+}

@@ -1,0 +1,156 @@
+//! Holds: files that keep sweeps from deleting what a restored cluster, topic or partition reads.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use flowstone_coordination::metadata::archive::HoldId;
+use flowstone_protocol::{ClusterId, Error, Timestamp, pb};
+use prost::Message;
+
+use super::keys;
+use super::manifest::{Manifest, ManifestMessage};
+use super::wire;
+use crate::names;
+use crate::store::{Store, StoreError};
+
+const MAGIC: [u8; 8] = *b"FLOWHOLD";
+
+/// The content of a hold. It names all that it keeps, so a sweep needs no other file to respect it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HoldFile {
+    /// The held backup, and the random part of the hold's name.
+    pub id: HoldId,
+    /// The cluster that needs the hold.
+    pub holder: ClusterId,
+    /// Name of the restored topic; empty if the whole cluster was restored.
+    pub topic: String,
+    /// When the hold was written.
+    pub at: Timestamp,
+    /// The backup's manifest, whose files are kept. They can be loaded after the backup has expired.
+    pub manifest: Manifest,
+    /// Keys of the objects that are kept.
+    pub objects: Vec<String>,
+}
+
+impl HoldFile {
+    /// Returns the name by which operators know the hold.
+    pub fn name(&self) -> String {
+        keys::name(self.id.backup.number, self.id.random)
+    }
+
+    /// Converts the hold for the public API.
+    pub fn to_pb(&self) -> pb::Hold {
+        pb::Hold {
+            name: self.name(),
+            cluster_id: self.id.backup.cluster.to_string(),
+            backup: self.id.backup.number,
+            holder_id: self.holder.to_string(),
+            topic: self.topic.clone(),
+            at_ms: self.at.get(),
+        }
+    }
+
+    /// Returns the content of the file.
+    pub fn encode(&self) -> Bytes {
+        let message = HoldMessage {
+            random: self.id.random,
+            holder: self.holder.to_bytes().to_vec(),
+            topic: self.topic.clone(),
+            at_ms: self.at.get(),
+            manifest: Some(self.manifest.show()),
+            objects: self.objects.clone(),
+        };
+        wire::encode(MAGIC, &message)
+    }
+
+    /// Decodes the file with the key `key`.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` if a newer release wrote the file; `CORRUPT_LOG` if it is damaged.
+    pub fn decode(key: &str, file: &Bytes) -> Result<Self, Error> {
+        wire::decode(MAGIC, key, file, |message: HoldMessage| {
+            let manifest = Manifest::parse(message.manifest.ok_or("manifest")?)?;
+            Ok(Self {
+                id: HoldId { backup: manifest.summary.id, random: message.random },
+                holder: ClusterId::from_slice(&message.holder).ok_or("holder")?,
+                topic: message.topic,
+                at: Timestamp::new(message.at_ms),
+                manifest,
+                objects: message.objects,
+            })
+        })
+    }
+
+    /// Returns the clusters that get a copy of the hold. The backup's own cluster is last. The others are those from
+    /// which that cluster was restored: their sweeps read only the holds in their own prefix.
+    pub(super) fn clusters(&self) -> Vec<ClusterId> {
+        let own = self.id.backup.cluster;
+        let named = self.objects.iter().filter_map(|key| names::parse_object(key)).map(|name| name.cluster);
+        named.filter(|cluster| *cluster != own).collect::<BTreeSet<_>>().into_iter().chain([own]).collect()
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct HoldMessage {
+    #[prost(fixed64, tag = "1")]
+    random: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    holder: Vec<u8>,
+    #[prost(string, tag = "3")]
+    topic: String,
+    #[prost(int64, tag = "4")]
+    at_ms: i64,
+    #[prost(message, optional, tag = "5")]
+    manifest: Option<ManifestMessage>,
+    #[prost(string, repeated, tag = "6")]
+    objects: Vec<String>,
+}
+
+/// Writes a hold into every prefix in which it keeps something. The hold counts only once
+/// [`check_kept`](super::check_kept) has succeeded afterwards.
+pub async fn write_hold(store: &dyn Store, hold: &HoldFile) -> Result<(), Error> {
+    let file = hold.encode();
+    for cluster in hold.clusters() {
+        store.put(&keys::hold(cluster, hold.id), vec![file.clone()]).await?;
+    }
+    Ok(())
+}
+
+/// Reads a hold. Returns `None` if it does not exist.
+pub async fn read_hold(store: &dyn Store, id: HoldId) -> Result<Option<HoldFile>, Error> {
+    read(store, &keys::hold(id.backup.cluster, id)).await
+}
+
+/// Deletes all copies of a hold. Succeeds if there is none.
+pub async fn delete_hold(store: &dyn Store, id: HoldId) -> Result<(), Error> {
+    for cluster in read_hold(store, id).await?.iter().flat_map(HoldFile::clusters) {
+        delete_hold_in(store, cluster, id).await?;
+    }
+    Ok(())
+}
+
+/// Deletes only the copy of a hold that is in the prefix of `cluster`.
+pub async fn delete_hold_in(store: &dyn Store, cluster: ClusterId, id: HoldId) -> Result<(), Error> {
+    Ok(store.delete(&keys::hold(cluster, id)).await?)
+}
+
+/// Returns the holds in the prefix of `cluster`: the key of each, and its content or why it cannot be read.
+pub async fn holds(store: &dyn Store, cluster: ClusterId) -> Result<Vec<(String, Result<HoldFile, Error>)>, Error> {
+    let mut holds = Vec::new();
+    let prefix = names::holds(cluster);
+    for file in store.list(&prefix).await? {
+        if file.key.strip_prefix(&prefix).and_then(keys::parse_name).is_some()
+            && let Some(hold) = read(store, &file.key).await.transpose()
+        {
+            holds.push((file.key, hold));
+        }
+    }
+    Ok(holds)
+}
+
+pub(super) async fn read(store: &dyn Store, key: &str) -> Result<Option<HoldFile>, Error> {
+    match store.get(key).await {
+        Err(StoreError::NotFound(_)) => Ok(None),
+        file => HoldFile::decode(key, &file?).map(Some),
+    }
+}

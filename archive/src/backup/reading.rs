@@ -1,0 +1,230 @@
+//! Finds and loads backups. All that is needed is the store, so this works for the backups of any cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_coordination::metadata::archive::{BackupId, HoldId};
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp, TopicId, TopicPartition};
+use flowstone_storage::ArchivedObject;
+
+use super::broker_file::{BrokerFile, GroupOffsets, SavedCut, decode_metadata};
+use super::hold::{HoldFile, holds};
+use super::manifest::{Manifest, Part, Summary};
+use super::{keys, wire};
+use crate::names;
+use crate::store::{Store, StoreError};
+
+/// All that a backup has, apart from the records.
+#[derive(Clone, Debug)]
+pub struct Loaded {
+    /// The manifest from which it was loaded.
+    pub manifest: Manifest,
+    /// The cluster's metadata.
+    pub table: MetadataTable,
+    /// The partitions of users' topics. A partition that has missed every backup is absent.
+    pub cuts: BTreeMap<TopicPartition, SavedCut>,
+    /// The consumer groups that have offsets, sorted by name.
+    pub groups: Vec<GroupOffsets>,
+}
+
+impl Loaded {
+    /// Returns the objects of a topic, or of all topics, each with its partition.
+    pub fn objects(&self, topic: Option<TopicId>) -> impl Iterator<Item = (TopicPartition, &ArchivedObject)> {
+        let cuts = self.cuts.iter().filter(move |(tp, _)| topic.is_none_or(|topic| tp.topic == topic));
+        cuts.flat_map(|(tp, cut)| cut.objects().iter().map(|object| (*tp, object)))
+    }
+
+    /// Returns the keys of all objects.
+    pub fn keys(&self) -> BTreeSet<String> {
+        self.objects(None).map(|(_, object)| names::object(&object.name)).collect()
+    }
+}
+
+impl HoldFile {
+    /// Returns a hold on a backup's objects: those of `topic`, or all. `random` becomes part of its name.
+    pub fn new(loaded: &Loaded, random: u64, holder: ClusterId, topic: Option<&Topic>, at: Timestamp) -> Self {
+        let objects = loaded.objects(topic.map(|topic| topic.id));
+        Self {
+            id: HoldId { backup: loaded.manifest.summary.id, random },
+            holder,
+            topic: topic.map(|topic| topic.name.clone()).unwrap_or_default(),
+            at,
+            manifest: Manifest { earlier: Vec::new(), ..loaded.manifest.clone() },
+            objects: objects.map(|(_, object)| names::object(&object.name)).collect(),
+        }
+    }
+}
+
+/// Returns the clusters that have a folder in the archive, sorted by id.
+pub async fn clusters(store: &dyn Store) -> Result<Vec<ClusterId>, Error> {
+    let mut clusters: Vec<ClusterId> = store.folders("").await?.iter().filter_map(|name| name.parse().ok()).collect();
+    clusters.sort_unstable();
+    Ok(clusters)
+}
+
+/// Returns the backups of a cluster, newest first.
+pub async fn list(store: &dyn Store, cluster: ClusterId) -> Result<Vec<Summary>, Error> {
+    Ok(read_index(store, &find_manifests(store, cluster).await?).await?.backups)
+}
+
+/// Reads the manifest of the backup with the number `number`, or of the newest backup.
+///
+/// # Errors
+/// `INVALID_REQUEST` if there is no such backup; `UNSUPPORTED` if a newer release wrote it; `CORRUPT_LOG` if the
+/// manifest is damaged.
+pub async fn manifest(store: &dyn Store, cluster: ClusterId, number: Option<u64>) -> Result<Manifest, Error> {
+    read_manifest(store, find(store, cluster, number).await?.id).await
+}
+
+/// Returns the backup with the number `number`, or the newest one.
+pub(super) async fn find(store: &dyn Store, cluster: ClusterId, number: Option<u64>) -> Result<Summary, Error> {
+    let backups = list(store, cluster).await?;
+    let Some(found) = backups.into_iter().find(|it| number.is_none_or(|number| it.id.number == number)) else {
+        let which = number.map_or_else(String::new, |number| format!(" {number}"));
+        let text = format!(
+            "the archive has no backup{which} of cluster {cluster}; `flowstone backup list` shows the backups and clusters"
+        );
+        return Err(Error::new(ErrorCode::InvalidRequest, text));
+    };
+    Ok(found)
+}
+
+/// Reads the files that a manifest names.
+pub async fn load(store: &dyn Store, manifest: Manifest) -> Result<Loaded, Error> {
+    let table = read_metadata(store, manifest.summary.id).await?;
+    let (mut cuts, mut groups) = (BTreeMap::new(), Vec::new());
+    for part in &manifest.parts {
+        let file = read_part(store, part).await?;
+        cuts.extend(file.cuts);
+        groups.extend(file.groups.into_values().flatten());
+    }
+    groups.sort_by(|a, b| a.group.cmp(&b.group));
+    Ok(Loaded { manifest, table, cuts, groups })
+}
+
+/// Returns the cuts that were taken for `backup`. It may have expired, as long as a hold keeps these cuts.
+pub async fn cuts_of(store: &dyn Store, backup: BackupId) -> Result<BTreeMap<TopicPartition, SavedCut>, Error> {
+    // Two brokers' files may have a cut of the same partition. Only a manifest says which one counts.
+    let parts: Vec<Part> = match read_manifest(store, backup).await {
+        Ok(manifest) => manifest.parts,
+        Err(error) if error.code == ErrorCode::CorruptLog => {
+            let mut parts = Vec::new();
+            for (_, hold) in holds(store, backup.cluster).await? {
+                match hold {
+                    Ok(hold) => parts.extend(hold.manifest.parts),
+                    Err(error) if error.is_retriable() => return Err(error),
+                    Err(_) => {}
+                }
+            }
+            if parts.iter().all(|part| part.backup != backup) {
+                return Err(error);
+            }
+            parts
+        }
+        Err(error) => return Err(error),
+    };
+    let mut cuts = BTreeMap::new();
+    for part in parts.iter().filter(|part| part.backup == backup) {
+        if part.partitions.keys().any(|tp| !cuts.contains_key(tp)) {
+            cuts.extend(read_part(store, part).await?.cuts);
+        }
+    }
+    Ok(cuts)
+}
+
+/// Checks that a backup's manifest still exists. Call this after writing a hold on the backup. A sweep deletes the
+/// manifest before it reads the holds, so every sweep that could delete the backup's objects then sees the hold.
+///
+/// # Errors
+/// `INVALID_REQUEST` if the backup has expired.
+pub async fn check_kept(store: &dyn Store, manifest: &Manifest) -> Result<(), Error> {
+    match store.get_range(&manifest.key(), 0..1).await {
+        Ok(_) => Ok(()),
+        Err(StoreError::NotFound(_)) => {
+            let text = format!("backup {} has just expired; choose a newer one", manifest.summary.id.number);
+            Err(Error::new(ErrorCode::InvalidRequest, text))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The backups of a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Index {
+    /// The newest manifest that can be read.
+    pub(crate) newest: Option<Manifest>,
+    /// Newest first.
+    pub(crate) backups: Vec<Summary>,
+}
+
+/// Returns the backups of `cluster` that have a manifest, newest first. It need not have a folder.
+pub(crate) async fn find_manifests(store: &dyn Store, cluster: ClusterId) -> Result<Vec<BackupId>, Error> {
+    match store.list(&names::backups(cluster)).await {
+        Ok(files) => Ok(keys::manifests(cluster, &files)),
+        Err(error) if clusters(store).await?.contains(&cluster) => Err(error.into()),
+        Err(_) => Ok(Vec::new()),
+    }
+}
+
+/// Reads the index from the newest of `manifests`, which are sorted newest first. If that manifest is damaged, the next
+/// one serves. The damaged backup stays in the index, so that sweeps do not take its objects for garbage.
+pub(crate) async fn read_index(store: &dyn Store, manifests: &[BackupId]) -> Result<Index, Error> {
+    let mut backups = Vec::new();
+    for id in manifests {
+        let key = keys::manifest(*id);
+        let file = match store.get(&key).await {
+            Ok(file) => file,
+            // A sweep has deleted it since the listing, so there is a newer one.
+            Err(error) => return Err(Error::new(ErrorCode::StorageFailed, format!("{error}; try again"))),
+        };
+        match Manifest::decode(&key, &file) {
+            Ok(newest) => {
+                let like = &newest.summary;
+                backups.iter_mut().for_each(|it: &mut Summary| (it.at, it.clock) = (like.at, like.clock));
+                let exists = |it: &&Summary| manifests.binary_search_by(|id| it.id.cmp(id)).is_ok();
+                backups.extend(newest.index().filter(exists).cloned());
+                return Ok(Index { newest: Some(newest), backups });
+            }
+            Err(error) if error.code == ErrorCode::CorruptLog => backups.push(unreadable(*id)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Index { newest: None, backups })
+}
+
+fn unreadable(id: BackupId) -> Summary {
+    Summary {
+        id,
+        at: Timestamp::new(0),
+        clock: Default::default(),
+        interval: Default::default(),
+        partial: "its manifest is damaged".to_owned(),
+        topics: 0,
+        partitions: 0,
+        // Nothing may rely on this backup having every partition.
+        missing: 1,
+        bytes: 0,
+    }
+}
+
+pub(crate) async fn read_manifest(store: &dyn Store, id: BackupId) -> Result<Manifest, Error> {
+    let key = keys::manifest(id);
+    Manifest::decode(&key, &store.get(&key).await?)
+}
+
+pub(super) async fn read_metadata(store: &dyn Store, id: BackupId) -> Result<MetadataTable, Error> {
+    let key = keys::metadata(id);
+    decode_metadata(&key, &store.get(&key).await?)
+}
+
+/// Reads a broker's file, and returns only the partitions that `part` takes from it.
+pub(super) async fn read_part(store: &dyn Store, part: &Part) -> Result<BrokerFile, Error> {
+    let key = part.key();
+    let mut file = BrokerFile::decode(&key, &store.get(&key).await?)?;
+    file.cuts.retain(|tp, _| part.partitions.contains_key(tp));
+    file.groups.retain(|tp, _| part.partitions.contains_key(tp));
+    if file.cuts.len() + file.groups.len() != part.partitions.len() {
+        return Err(wire::damaged(&key, "it lacks partitions that the manifest lists"));
+    }
+    Ok(file)
+}

@@ -1,0 +1,67 @@
+//! [`TimedStore`]: a store whose requests fail if they hang.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::env::{Env, timeout};
+use crate::store::{Listed, Request, Store, StoreError};
+
+/// A put gets the time limit once more for each piece of this size.
+const PUT_PIECE_BYTES: usize = 16 << 20;
+/// A listing of objects, of which there may be millions, gets the time limit this many times.
+const OBJECT_LIST_FACTOR: u32 = 30;
+
+/// Passes requests on to another store, and limits their duration.
+#[derive(Debug)]
+pub struct TimedStore {
+    store: Arc<dyn Store>,
+    env: Arc<dyn Env>,
+    limit: Duration,
+}
+
+impl TimedStore {
+    /// Gives each request to `store` the time `limit`. Large puts and listings of objects get more.
+    pub fn new(store: Arc<dyn Store>, env: Arc<dyn Env>, limit: Duration) -> Self {
+        Self { store, env, limit }
+    }
+
+    fn timed<'a, T: 'a>(&'a self, key: &'a str, factor: u32, request: Request<'a, T>) -> Request<'a, T> {
+        let limit = self.limit.saturating_mul(factor);
+        Box::pin(async move {
+            let late =
+                || StoreError::Failed(format!("the archive did not answer a request for `{key}` within {limit:?}"));
+            timeout(&*self.env, limit, request).await.unwrap_or_else(|| Err(late()))
+        })
+    }
+}
+
+impl Store for TimedStore {
+    fn put<'a>(&'a self, key: &'a str, parts: Vec<Bytes>) -> Request<'a, ()> {
+        let pieces = parts.iter().map(Bytes::len).sum::<usize>() / PUT_PIECE_BYTES + 1;
+        self.timed(key, u32::try_from(pieces).unwrap_or(u32::MAX), self.store.put(key, parts))
+    }
+
+    fn get<'a>(&'a self, key: &'a str) -> Request<'a, Bytes> {
+        self.timed(key, 1, self.store.get(key))
+    }
+
+    fn get_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Request<'a, Bytes> {
+        self.timed(key, 1, self.store.get_range(key, range))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<Listed>> {
+        let factor = if prefix.contains("/objects/") { OBJECT_LIST_FACTOR } else { 1 };
+        self.timed(prefix, factor, self.store.list(prefix))
+    }
+
+    fn folders<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<String>> {
+        self.timed(prefix, 1, self.store.folders(prefix))
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()> {
+        self.timed(key, 1, self.store.delete(key))
+    }
+}

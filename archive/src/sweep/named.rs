@@ -1,0 +1,79 @@
+//! [`Named`]: the objects and files that backups and holds name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_coordination::metadata::archive::BackupId;
+use flowstone_protocol::{Error, TopicPartition};
+use flowstone_storage::ObjectName;
+
+use crate::backup::broker_file::BrokerFile;
+use crate::backup::reading::read_manifest;
+use crate::env::{Env, blocking};
+use crate::names;
+use crate::store::Store;
+
+#[derive(Debug, Default)]
+pub(crate) struct Named {
+    /// The objects of backups, which must exist. The value says whether an old backup names the object.
+    pub(super) objects: BTreeMap<ObjectName, bool>,
+    /// Further objects, which need not exist.
+    pub(super) noted: BTreeSet<ObjectName>,
+    /// Keys of the backups' files, without manifests.
+    pub(super) files: BTreeSet<String>,
+}
+
+impl Named {
+    /// Reads all that `backups` name. `is_old` says which of them count for [`Self::is_old`].
+    pub(crate) async fn of_backups(
+        store: &dyn Store,
+        env: &dyn Env,
+        backups: Vec<BackupId>,
+        is_old: impl Fn(BackupId) -> bool,
+    ) -> Result<Self, Error> {
+        let mut named = Self::default();
+        // Backups share files, and each file is read once.
+        let mut parts: BTreeMap<String, (bool, BTreeSet<TopicPartition>)> = BTreeMap::new();
+        for id in backups {
+            let manifest = read_manifest(store, id).await?;
+            named.files.extend(manifest.files());
+            for part in manifest.parts {
+                let (_, partitions) = parts.entry(part.key()).or_insert((is_old(part.backup), BTreeSet::new()));
+                partitions.extend(part.partitions.into_keys());
+            }
+        }
+        for (key, (is_old, partitions)) in parts {
+            let file = store.get(&key).await?;
+            let add = move || {
+                let cuts = BrokerFile::decode(&key, &file)?.cuts;
+                for object in partitions.iter().filter_map(|tp| cuts.get(tp)).flat_map(|cut| cut.objects()) {
+                    *named.objects.entry(object.name).or_default() |= is_old;
+                }
+                Ok::<_, Error>(named)
+            };
+            named = blocking(env, add).await?;
+        }
+        Ok(named)
+    }
+
+    /// Adds all that the leaders in a broker's file use, whether the backup takes their partitions from it or not.
+    pub(super) async fn add_leaders_file(&mut self, store: &dyn Store, env: &dyn Env, key: &str) -> Result<(), Error> {
+        let (file, key) = (store.get(key).await?, key.to_owned());
+        let file = blocking(env, move || BrokerFile::decode(&key, &file)).await?;
+        let in_catalogs = file.cuts.values().flat_map(|cut| cut.objects()).map(|object| object.name);
+        self.noted.extend(in_catalogs.filter(|name| !self.objects.contains_key(name)));
+        self.add_keys(&file.noted);
+        Ok(())
+    }
+
+    pub(super) fn add_keys(&mut self, keys: &[String]) {
+        self.noted.extend(keys.iter().filter_map(|key| names::parse_object(key)));
+    }
+
+    pub(crate) fn contains(&self, name: &ObjectName) -> bool {
+        self.objects.contains_key(name) || self.noted.contains(name)
+    }
+
+    pub(super) fn is_old(&self, name: &ObjectName) -> bool {
+        self.objects.get(name) == Some(&true)
+    }
+}

@@ -1,0 +1,112 @@
+//! The backups and holds in the prefix of one cluster, as a sweep finds them.
+
+use flowstone_coordination::metadata::archive::BackupId;
+use flowstone_protocol::{ClusterId, Error, ErrorCode};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+use futures::{StreamExt, stream};
+
+use super::named::Named;
+use crate::backup::controller::{Controller, Taken, deposed};
+use crate::backup::hold::{HoldFile, holds};
+use crate::backup::keys;
+use crate::backup::reading::read_index;
+use crate::names;
+use crate::store::{Listed, Store};
+
+pub(super) struct Prefix {
+    pub(super) cluster: ClusterId,
+    /// The backups that have not expired.
+    pub(super) kept: Vec<BackupId>,
+    pub(super) holds: Vec<HoldFile>,
+    /// The files of all backups.
+    files: Vec<Listed>,
+}
+
+impl Prefix {
+    /// Deletes the manifests of the backups of `cluster` that have expired, and then reads its holds. `taken` is the
+    /// sweep's own backup.
+    pub(super) async fn expire(controller: &Controller, cluster: ClusterId, taken: &Taken) -> Result<Self, Error> {
+        let store = controller.store();
+        let early = if is_injected(Bug::HoldsBeforeExpiry) { Some(read_holds(store, cluster).await?) } else { None };
+        let files = store.list(&names::backups(cluster)).await?;
+        let manifests = keys::manifests(cluster, &files);
+        let kept = if cluster == taken.manifest.summary.id.cluster {
+            controller.look_for_stranger(&manifests);
+            controller.check_no_stranger()?;
+            if manifests.first() != Some(&taken.manifest.summary.id) {
+                return Err(deposed());
+            }
+            taken.manifest.index().map(|it| it.id).collect()
+        } else {
+            kept_of_adopted(controller, cluster, &manifests, taken).await?
+        };
+        // Oldest first, and one at a time: an old manifest that outlasted the newest would become the index.
+        let expired = manifests.iter().rev().filter(|id| !kept.contains(id)).map(|id| keys::manifest(*id));
+        delete_all(store, expired.collect(), 1).await?;
+        let holds = match early {
+            Some(holds) => holds,
+            None => read_holds(store, cluster).await?,
+        };
+        Ok(Self { cluster, kept, holds, files })
+    }
+
+    /// Returns the keys of the files that belong to older backups, and that no kept backup or hold names.
+    pub(super) fn needless_files(&self, named: &Named, taken: &Taken) -> Vec<String> {
+        let newest = taken.manifest.summary.id;
+        let is_needless = |file: &&Listed| {
+            keys::parse_file(self.cluster, &file.key).is_some_and(|(id, _)| {
+                let is_older = id.cluster != newest.cluster || id.number < newest.number;
+                is_older && file.key != keys::manifest(id) && !named.files.contains(&file.key)
+            })
+        };
+        self.files.iter().filter(is_needless).map(|file| file.key.clone()).collect()
+    }
+}
+
+/// Returns the backups of an adopted cluster that are younger than `backup.retention`.
+async fn kept_of_adopted(
+    controller: &Controller,
+    cluster: ClusterId,
+    manifests: &[BackupId],
+    taken: &Taken,
+) -> Result<Vec<BackupId>, Error> {
+    let through = taken.table.archive().adopted().find(|(adopted, _)| *adopted == cluster).ok_or_else(deposed)?.1;
+    if manifests.first().is_some_and(|newest| newest.number > through) {
+        let text = format!(
+            "sweeps are stopped, because the adopted cluster {cluster} has made a backup since; stop it and adopt it \
+             again, or run `flowstone archive adopt {}` to leave it alone",
+            taken.manifest.summary.id.cluster
+        );
+        return Err(Error::new(ErrorCode::InvalidRequest, text));
+    }
+    let oldest = taken.manifest.summary.at.before(taken.table.config().backup_retention());
+    let index = read_index(controller.store(), manifests).await?;
+    Ok(index.backups.iter().take_while(|it| it.at >= oldest).map(|it| it.id).collect())
+}
+
+async fn read_holds(store: &dyn Store, cluster: ClusterId) -> Result<Vec<HoldFile>, Error> {
+    let read = holds(store, cluster).await?.into_iter().map(|(key, hold)| {
+        hold.map_err(|error| {
+            let remedy = match error.is_retriable() {
+                true => "the next sweep tries again".to_owned(),
+                false => {
+                    let name = key.rsplit('/').next().unwrap_or_default();
+                    format!("if no cluster needs it, run `flowstone backup release {name} --force`")
+                }
+            };
+            let text = format!("no object was deleted, because a hold cannot be read: {}; {remedy}", error.message);
+            Error::new(error.code, text)
+        })
+    });
+    read.collect()
+}
+
+/// Deletes the files with the keys `keys`, `at_once` at a time. Stops at the first failure.
+pub(super) async fn delete_all(store: &dyn Store, keys: Vec<String>, at_once: usize) -> Result<(), Error> {
+    let delete = |key: String| async move { store.delete(&key).await };
+    let mut deletions = stream::iter(keys).map(delete).buffer_unordered(at_once);
+    while let Some(deleted) = deletions.next().await {
+        deleted?;
+    }
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! Runs backups and sweeps on this broker, and answers administrators' calls about them.
+
+mod gauges;
+mod node_cluster;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_archive::backup::{self, Summary, TimedStore, Timing};
+use flowstone_archive::restore::parse_cluster;
+use flowstone_archive::{Env, Store, Uploads};
+use flowstone_broker_node::node::Node;
+use flowstone_protocol::{Error, ErrorCode, pb};
+use futures::future::BoxFuture;
+
+use self::gauges::Gauges;
+use self::node_cluster::{NodeCluster, STEP};
+use crate::absent::Absent;
+use crate::jobs::Reporter;
+use crate::state::Archive;
+
+/// This broker's backups and sweeps.
+pub(crate) struct Backups(Arc<backup::Backups>);
+
+impl Backups {
+    pub(crate) fn new(
+        node: &Arc<Node>,
+        env: &Arc<dyn Env>,
+        store: Option<Arc<dyn Store>>,
+        uploads: &Arc<Uploads>,
+        check_store: Arc<dyn Fn() -> Result<(), Error> + Send + Sync>,
+    ) -> Self {
+        let (store, cluster) =
+            (store.unwrap_or_else(|| Arc::new(Absent)), NodeCluster { node: Arc::clone(node), check_store });
+        Self(Arc::new(backup::Backups::new(
+            store,
+            Arc::clone(env),
+            Arc::new(cluster),
+            Arc::clone(uploads),
+            Timing::default(),
+        )))
+    }
+}
+
+pub(crate) fn register_metrics(archive: &Archive) {
+    archive.node.metrics.watch(Gauges { backups: Arc::downgrade(&archive.backups.0), env: Arc::clone(&archive.env) });
+}
+
+pub(crate) async fn run(archive: Arc<Archive>) {
+    archive.backups.0.run().await;
+}
+
+/// Answers a call of the controller. Returns `None` if `method` is no call of backups.
+pub(crate) fn answer(
+    archive: &Archive,
+    method: &str,
+    request: Bytes,
+) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
+    let backups = (method == STEP).then(|| Arc::clone(&archive.backups.0))?;
+    Some(Box::pin(async move { backups.answer(request).await }))
+}
+
+/// Fills in what the controller knows of backups and sweeps.
+pub(crate) fn status(archive: &Archive, shown: &mut pb::ArchiveStatus) {
+    let status = archive.backups.0.status();
+    shown.newest = status.newest.as_ref().map(Summary::to_pb);
+    shown.newest_complete = status.newest_complete.as_ref().map(Summary::to_pb);
+    shown.backup_error = status.backup_error.unwrap_or_default();
+    shown.swept_at_ms = status.swept_at.map_or(0, |at| at.get());
+    shown.sweep_error = status.sweep_error.unwrap_or_default();
+    shown.objects_missing = status.objects_missing;
+}
+
+/// Returns the number of the newest backup that this controller has taken and no partition has missed; 0 for none.
+pub(crate) fn newest_whole(archive: &Archive) -> u64 {
+    archive.backups.0.status().newest_whole
+}
+
+pub(crate) async fn create(
+    archive: Arc<Archive>,
+    _request: pb::CreateBackupRequest,
+    progress: Reporter,
+) -> Result<pb::CreateBackupResponse, Error> {
+    archive.store()?;
+    Ok(pb::CreateBackupResponse { progress: None, backup: Some(archive.backups.0.create(&*progress).await?.to_pb()) })
+}
+
+pub(crate) async fn list(
+    archive: Arc<Archive>,
+    request: pb::ListBackupsRequest,
+    _progress: Reporter,
+) -> Result<pb::ListBackupsResponse, Error> {
+    let (store, own) = (timed_store(&archive)?, archive.node.cluster);
+    let (asked, clusters) = (parse_cluster(&request.cluster_id, own)?, backup::clusters(&store).await?);
+    if asked != own && !clusters.contains(&asked) {
+        let text = format!("the archive has no cluster {asked}; `flowstone backup list` shows its clusters");
+        return Err(Error::new(ErrorCode::InvalidRequest, text));
+    }
+    let mut response = pb::ListBackupsResponse { cluster_id: asked.to_string(), ..Default::default() };
+    for cluster in clusters {
+        let backups = match backup::list(&store, cluster).await {
+            Ok(backups) => backups,
+            Err(error) if error.is_retriable() => return Err(error),
+            Err(error) => {
+                response.unreadable.push(error.message);
+                Vec::new()
+            }
+        };
+        response.clusters.push(backup::describe_cluster(cluster, &backups));
+        if cluster == asked {
+            response.backups = backups.iter().map(Summary::to_pb).collect();
+            for (_, hold) in backup::holds(&store, cluster).await? {
+                match hold {
+                    Ok(hold) => response.holds.push(hold.to_pb()),
+                    Err(error) => response.unreadable.push(error.message),
+                }
+            }
+        }
+    }
+    Ok(response)
+}
+
+pub(crate) async fn verify(
+    archive: Arc<Archive>,
+    request: pb::VerifyBackupRequest,
+    progress: Reporter,
+) -> Result<pb::VerifyBackupResponse, Error> {
+    let cluster = parse_cluster(&request.cluster_id, archive.node.cluster)?;
+    let number = Some(request.backup).filter(|number| *number != 0);
+    backup::verify_backup(&timed_store(&archive)?, &*archive.env, (cluster, number), request.read, &*progress).await
+}
+
+pub(crate) async fn release(
+    archive: Arc<Archive>,
+    request: pb::ReleaseHoldRequest,
+    _progress: Reporter,
+) -> Result<pb::ReleaseHoldResponse, Error> {
+    archive.store()?;
+    archive.backups.0.release(&request).await
+}
+
+pub(crate) async fn adopt(
+    archive: Arc<Archive>,
+    request: pb::AdoptClusterRequest,
+    _progress: Reporter,
+) -> Result<pb::AdoptClusterResponse, Error> {
+    archive.store()?;
+    archive.backups.0.adopt(parse_cluster(&request.cluster_id, archive.node.cluster)?, request.validate_only).await
+}
+
+fn timed_store(archive: &Archive) -> Result<TimedStore, Error> {
+    Ok(TimedStore::new(Arc::clone(archive.store()?), Arc::clone(&archive.env), Timing::default().store))
+}
