@@ -63,6 +63,6 @@ pub const JOURNAL: u32 = 3;
 /// Minimum feature level at which a broker stores the file `history` in its data directory.
 pub const HISTORY: u32 = 3;
 
-/// Minimum feature level for the archive: its settings, its records in the metadata, `Archived` entries, and checkpoints
-/// with a [`Catalog`](crate::Catalog). Older brokers cannot read them.
+/// Minimum feature level for the archive: its settings, its records in the metadata, `Archived` entries, and
+/// checkpoints with a [`Catalog`](crate::Catalog). Older brokers cannot read them.
 pub const ARCHIVE: u32 = 3;

@@ -35,6 +35,9 @@ impl Catalog {
         if !is_chain(&objects) {
             return Err(FrameError::Invalid("an object is inconsistent with itself or with the previous one"));
         }
+        if objects.is_empty() && (!is_needed || cleaning != CatalogCleaning::NONE) {
+            return Err(FrameError::Invalid("an empty catalog is stored only to mark it as needed"));
+        }
         Ok(Self { listed: None, is_needed }.with(objects, cleaning))
     }
 }

@@ -36,7 +36,8 @@ impl RetentionConfig {
 
 impl Log {
     /// Returns the new log start offset that retention requires; `None` if the log start need not advance. Retention
-    /// deletes only whole sealed segments whose entries are committed. In an offloaded log it deletes whole objects first.
+    /// deletes only whole sealed segments whose entries are committed. In an offloaded log it begins with whole
+    /// objects.
     ///
     /// The caller proposes the new log start to the Raft group in a control batch. This way all replicas use the same
     /// log start, whatever their own clocks say.

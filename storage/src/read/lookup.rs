@@ -41,7 +41,8 @@ pub(crate) enum Which {
 
 impl Log {
     /// Reads committed batches, beginning with the batch that contains `from`. Returns whole batches of one segment: at
-    /// least one, and as many as fit in `max_bytes`. Returns no batches if `from` equals the high watermark.
+    /// least one, and as many as fit in `max_bytes`. Returns no batches if `from` equals the high watermark. If the
+    /// segment is offloaded, returns the object that has `from`.
     ///
     /// Fails with [`ReadError::OutOfRange`] if `from` is below the log start or above the high watermark. CRCs are not
     /// checked here: the caller must call [`ReadBytes::verify`].
@@ -270,9 +271,9 @@ impl Log {
 
     // ---- lookups: they search the segments, from the first local offset on, and not the archive ----
 
-    /// Finds the first committed local record whose timestamp is at least `timestamp`. The result has
-    /// the timestamp of that record. Finding the exact record requires reading and decompressing a batch, so that work
-    /// is returned as a job that the caller runs on a thread pool.
+    /// Finds the first committed local record whose timestamp is at least `timestamp`. The result has the timestamp of
+    /// that record. Finding the exact record requires reading and decompressing a batch, so that work is returned as a
+    /// job that the caller runs on a thread pool.
     pub fn find_timestamp(&mut self, timestamp: Timestamp) -> Result<Lookup, ReadError> {
         let from = self.first_local_offset();
         let mut spans = Vec::new();
@@ -502,9 +503,9 @@ impl Log {
         bytes - before.map_or_else(|_| share(), u64::from)
     }
 
-    /// Returns the base offset and Raft index of the batch that contains `offset`, or of the first of the control batches
-    /// without an offset before it. A compacted batch has no index. An offset outside of the segments gives their start
-    /// or their end. Waits for the disk if an index is not cached.
+    /// Returns the base offset and Raft index of the batch that contains `offset`, or of the first of the control
+    /// batches without an offset before it. A compacted batch has no index. An offset outside of the segments gives
+    /// their start or their end. Waits for the disk if an index is not cached.
     pub fn batch_at(&mut self, offset: Offset) -> Result<(Offset, Option<RaftIndex>), StorageError> {
         let offset = offset.max(self.oldest_segment().base_offset);
         if offset >= self.end_offset {

@@ -675,7 +675,7 @@ impl LogWalk<'_> {
                     self.dropped.extend(names);
                     return Ok(true);
                 }
-                // A power failure has interrupted offloading and left a gap after this segment, or the segment is damaged.
+                // A power failure during offloading has left a gap after this segment, or the segment is damaged.
                 SegmentDecision::Quarantine if next.is_some_and(|next| self.may_begin_at(next)) => {
                     tracing::info!(
                         path = %name.log_path(self.dir).display(), detail,

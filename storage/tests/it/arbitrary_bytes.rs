@@ -21,7 +21,7 @@ use rand::{Rng, RngCore, SeedableRng};
 
 /// Calls `target` with random bytes, with the valid input `whole`, and with truncated, extended or corrupted copies of
 /// `whole`. `rounds` is the number of random or modified inputs.
-fn check(target: fn(&[u8]), whole: &[u8], rounds: u64) {
+pub(crate) fn check(target: fn(&[u8]), whole: &[u8], rounds: u64) {
     target(&[]);
     target(whole);
     for seed in 0..rounds {

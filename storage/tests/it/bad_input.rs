@@ -119,7 +119,7 @@ fn reopened(disk: &Arc<dyn Disk>, flushed: u64) -> Vec<u8> {
 fn quarantined(opened: Result<Log, OpenError>) -> (Offset, String) {
     match opened {
         Err(OpenError::Quarantine { offset, detail, remedy, .. }) => {
-            assert!(remedy.contains("restore"), "it says what to do: {remedy}");
+            assert!(remedy.contains("restore") || remedy.contains("recover"), "it says what to do: {remedy}");
             (offset, detail)
         }
         other => panic!("quarantine expected, found {other:?}"),

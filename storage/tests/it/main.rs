@@ -7,6 +7,8 @@
 mod arbitrary_bytes;
 // Damaged files, failing disks and wrong directories.
 mod bad_input;
+// The list of a log's objects in the archive.
+mod catalog;
 // Compaction, compared with a model.
 mod compaction;
 // Copies of compacted logs.
@@ -21,6 +23,10 @@ mod install;
 mod journal;
 // The log, compared with a model.
 mod log_model;
+// Deleting segments that the archive has.
+mod offloading;
+// The same, with crashes and damage.
+mod offloading_crashes;
 // What opening makes durable, and which batches fit into a segment.
 mod opening;
 // Who may read a data directory.
@@ -35,6 +41,7 @@ mod retaining;
 mod scrub;
 
 // These have no tests: the models of logs, and the logs that tests start from.
+mod archived_log;
 mod journal_model;
 mod model;
 mod source;
