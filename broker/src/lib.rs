@@ -9,6 +9,7 @@
 //!
 //! ```text
 //!   grpc, kafka, http   decode a request, call `node`, encode the result. They take no decisions
+//!   archive, history    a feature's state and tasks
 //!   node                the broker's state, operations and background tasks
 //!   net                 sockets, TLS, other brokers
 //!   config              the keys, their sources and their checks
@@ -25,6 +26,8 @@ mod running;
 mod start;
 
 pub use config::{Config, ConfigError, Explained, Origin};
+/// The archive's crate, re-exported for programs that give a broker its [`Store`](archive::Store).
+pub use flowstone_archive as archive;
 #[doc(hidden)]
 pub use flowstone_broker_net::peer;
 /// The storage crate, re-exported for tools that inspect the files of a data directory.

@@ -15,6 +15,7 @@
 
 #![forbid(unsafe_code)]
 
+mod bucket;
 mod command_line;
 mod commands;
 mod connect;
@@ -30,8 +31,8 @@ use command_line::args::Common;
 use command_line::{Cli, Command, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
-    acl, apply, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor, export,
-    group, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
+    acl, apply, archive, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
+    export, group, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};
@@ -85,6 +86,8 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Cluster(command) => ask(cluster::run(command, common)),
         Command::BrokerAdmin(command) => ask(broker_admin::run(command, common)),
         Command::Partition(command) => ask(partition::run(command, common)),
+        Command::Archive(command) => ask(archive::run(command, common)),
+        Command::Backup(command) => ask(archive::backup::run(command, common)),
         Command::Group(command) => ask(group::run(command, common)),
         Command::Txn(command) => ask(txn::run(command, common)),
         Command::User(command) => ask(user::run(command, common)),

@@ -7,13 +7,17 @@ use flowstone_web::{Limits, Sharing, Web};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// Starts a broker like `Broker::start`, with the API and the console on `listen.http`.
+/// Starts a broker like `Broker::start`, with the API and the console on `listen.http`, and with buckets.
 pub(crate) async fn start_broker(config: Config) -> Result<RunningBroker, StartError> {
     config.check()?;
     let (streams, searches) = (config.http.streams, config.http.searches);
     let web = Web::new(Limits { request_bytes: config.limits.request_bytes, streams, searches });
     let site = http::Site::new(move |visitor, request| web.answer(Arc::new(Visitor(visitor)), request));
-    let listeners = Listeners::bind(&config).await?.with_site(site);
+    let bucket = crate::bucket::open(&config)?;
+    let mut listeners = Listeners::bind(&config).await?.with_site(site);
+    if let Some(bucket) = bucket {
+        listeners = listeners.with_store(bucket);
+    }
     Broker::start_on(config, listeners).await
 }
 

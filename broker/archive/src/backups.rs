@@ -93,7 +93,7 @@ pub(crate) async fn list(
     let (store, own) = (timed_store(&archive)?, archive.node.cluster);
     let (asked, clusters) = (parse_cluster(&request.cluster_id, own)?, backup::clusters(&store).await?);
     if asked != own && !clusters.contains(&asked) {
-        let text = format!("the archive has no cluster {asked}; `flowstone backup list` shows its clusters");
+        let text = format!("the archive has no cluster {asked}; `flowstone cluster restore` lists its clusters");
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
     let mut response = pb::ListBackupsResponse { cluster_id: asked.to_string(), ..Default::default() };

@@ -4,6 +4,7 @@ use std::fmt;
 
 use flowstone_coordination::config::units::{parse_bytes, parse_duration};
 
+use super::archive::{archive_url, credentials, endpoint};
 use super::http::{http_addresses, list, origins, scopes};
 use super::kafka_addresses::{listened, shown as shown_addresses, told};
 use super::settings::Config;
@@ -92,6 +93,14 @@ pub const NEW_KEYS: &[&str] = &[
     "limits.http_streams",
     "limits.http_searches",
     "limits.history_bytes",
+    "archive.url",
+    "archive.endpoint",
+    "archive.region",
+    "archive.ca",
+    "archive.credentials",
+    "limits.archive_cache_bytes",
+    "limits.archive_upload_bytes",
+    "limits.archive_bytes_per_second",
 ];
 
 /// All configuration keys of the broker, except those that set topic defaults (`topic.retention.ms`, for example, is
@@ -376,6 +385,41 @@ pub const KEYS: &[Key] = &[
          `groups`."
     ),
     key!(
+        "archive.url",
+        "",
+        archive.url,
+        archive_url,
+        shown,
+        "Where [backups and old records](backup.md) go, the same on all brokers: a directory that they share, \
+         `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`."
+    ),
+    key!(
+        "archive.endpoint",
+        "",
+        archive.endpoint,
+        endpoint,
+        shown,
+        "URL of the bucket's server, if it is not the cloud's own."
+    ),
+    key!("archive.region", "", archive.region, text, shown, "Region of an S3 bucket."),
+    key!(
+        "archive.ca",
+        "",
+        archive.ca,
+        optional_path,
+        shown_path,
+        "PEM file with the CAs to trust for the bucket's server, instead of the system's."
+    ),
+    key!(
+        "archive.credentials",
+        "",
+        archive.credentials,
+        credentials,
+        shown,
+        "Required for a bucket: a file with its keys, which is read again when it changes; `environment`; or \
+         `platform`, the identity that the cloud gives this machine."
+    ),
+    key!(
         "storage.shards",
         "0",
         storage.shards,
@@ -508,6 +552,30 @@ pub const KEYS: &[Key] = &[
         size_or_zero,
         size_usize,
         "Memory for the history that the console's charts show. 0 turns it off."
+    ),
+    key!(
+        "limits.archive_cache_bytes",
+        "256 MiB",
+        archive.cache_bytes,
+        size,
+        size_usize,
+        "Memory for reading records from the archive, for all readers together; at least 32 MiB."
+    ),
+    key!(
+        "limits.archive_upload_bytes",
+        "256 MiB",
+        archive.upload_bytes,
+        size,
+        size_usize,
+        "Memory for the objects that are being uploaded to the archive; at least 32 MiB."
+    ),
+    key!(
+        "limits.archive_bytes_per_second",
+        "0",
+        archive.bytes_per_second,
+        parse_bytes,
+        size_u64,
+        "Highest rate at which this broker uploads to the archive; 0: no limit."
     ),
     key!(
         "limits.streams_per_connection",

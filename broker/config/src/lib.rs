@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod archive;
 mod check;
 mod check_security;
 mod clock;
@@ -25,6 +26,7 @@ mod tls_files;
 mod values;
 mod windows;
 
+pub use self::archive::ArchiveConfig;
 pub use self::check_security::is_off_loopback;
 pub use self::clock::now;
 pub use self::http::{HttpConfig, Network, WebAddress};

@@ -7,6 +7,7 @@ use std::time::Duration;
 use flowstone_coordination::config::topic::TopicOverrides;
 use flowstone_protocol::BrokerId;
 
+use super::archive::ArchiveConfig;
 use super::http::HttpConfig;
 use super::origin::Origin;
 
@@ -29,6 +30,8 @@ pub struct Config {
     pub http: HttpConfig,
     /// Settings of the history that the console's charts show.
     pub history: HistoryConfig,
+    /// Section `[archive]`, plus related limits: where backups and old records go.
+    pub archive: ArchiveConfig,
     /// Section `[cluster]`: settings that concern the whole cluster.
     pub cluster: ClusterConfig,
     /// Section `[security]`: who may reach the broker.

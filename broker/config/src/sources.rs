@@ -8,6 +8,7 @@ use flowstone_coordination::config::topic::{self, TOPIC_KEYS, TopicOverrides};
 use flowstone_coordination::config::units::did_you_mean;
 use flowstone_protocol::BrokerId;
 
+use super::archive::ArchiveConfig;
 use super::file::read_file;
 use super::http::HttpConfig;
 use super::keys::KEYS;
@@ -157,6 +158,7 @@ impl Config {
             },
             http: HttpConfig::default(),
             history: HistoryConfig::default(),
+            archive: ArchiveConfig::default(),
             cluster: ClusterConfig {
                 seeds: Vec::new(),
                 preferred_leaders: false,

@@ -4,6 +4,7 @@
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
 mod admin;
+mod archive;
 mod auth;
 mod callers;
 mod coordinators;

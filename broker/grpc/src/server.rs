@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
+use flowstone_broker_archive::Archive;
 use flowstone_broker_config::{Config, LimitsConfig};
 use flowstone_broker_history::Recorder;
 use flowstone_broker_net::peer::wrong_port::{OnlyOn, Port};
@@ -21,6 +22,7 @@ use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::readiness::Readiness;
 use flowstone_protocol::pb::admin_server::AdminServer;
+use flowstone_protocol::pb::archive_server::ArchiveServer;
 use flowstone_protocol::pb::auth_server::AuthServer;
 use flowstone_protocol::pb::coordinators_server::CoordinatorsServer;
 use flowstone_protocol::pb::groups_server::GroupsServer;
@@ -38,6 +40,7 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use super::archive::ArchiveService;
 use super::auth::AuthService;
 use super::callers::{authenticate, check_headers, check_transport};
 use super::security::SecurityService;
@@ -52,7 +55,7 @@ const FRAME_BYTES: u32 = (1 << 20) + (1 << 10);
 /// Maximum size of a response of any call except `Produce` and `Fetch`. The metadata of very many partitions comes close to it.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 8] = [
+const SERVICES: [&str; 9] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
@@ -61,6 +64,7 @@ const SERVICES: [&str; 8] = [
     "flowstone.v1.Groups",
     "flowstone.v1.Auth",
     "flowstone.v1.Security",
+    "flowstone.v1.Archive",
 ];
 
 /// Prevents client calls from reaching the gRPC services until the broker has joined its cluster. Until then, calls get
@@ -82,8 +86,8 @@ impl Gate {
     }
 
     /// Starts passing client calls to the gRPC services. Calling it again has no effect.
-    pub fn open(&self, node: &Arc<Node>, history: &Arc<Recorder>) {
-        self.routes.get_or_init(|| routes(node, history, &node.config.limits));
+    pub fn open(&self, node: &Arc<Node>, history: &Arc<Recorder>, archive: &Arc<Archive>) {
+        self.routes.get_or_init(|| routes(node, history, archive, &node.config.limits));
     }
 
     /// Starts accepting requests to recover the metadata log, while all other client calls are still refused.
@@ -167,7 +171,7 @@ pub fn serve_incoming(
     })
 }
 
-fn routes(node: &Arc<Node>, history: &Arc<Recorder>, limits: &LimitsConfig) -> Routes {
+fn routes(node: &Arc<Node>, history: &Arc<Recorder>, archive: &Arc<Archive>, limits: &LimitsConfig) -> Routes {
     let log = LogServer::new(LogService::new(Arc::clone(node)))
         .max_decoding_message_size(limits.admin_request_bytes)
         .max_encoding_message_size(RESPONSE_BYTES_MAX);
@@ -183,6 +187,8 @@ fn routes(node: &Arc<Node>, history: &Arc<Recorder>, limits: &LimitsConfig) -> R
     let auth = AuthServer::new(AuthService { node: Arc::clone(node) }).max_decoding_message_size(PUBLIC_BYTES_MAX);
     let security = SecurityServer::new(SecurityService { node: Arc::clone(node) })
         .max_decoding_message_size(limits.admin_request_bytes);
+    let archive = ArchiveServer::new(ArchiveService { node: Arc::clone(node), archive: Arc::clone(archive) })
+        .max_decoding_message_size(limits.admin_request_bytes);
     let (health, health_service) = tonic_health::server::health_reporter();
     tokio::spawn(tell_health(health, node.drain.clone(), node.stops.clone()));
     let mut routes = Routes::new(log)
@@ -192,6 +198,7 @@ fn routes(node: &Arc<Node>, history: &Arc<Recorder>, limits: &LimitsConfig) -> R
         .add_service(groups)
         .add_service(auth)
         .add_service(security)
+        .add_service(archive)
         .add_service(health_service.max_decoding_message_size(PUBLIC_BYTES_MAX));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)

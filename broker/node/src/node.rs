@@ -1,7 +1,7 @@
 //! State shared by all services of one broker.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use flowstone_broker_config::Config;
@@ -12,13 +12,17 @@ use flowstone_protocol::{BrokerId, ClusterId};
 use tokio::sync::{Semaphore, watch};
 
 use crate::access::Access;
+use crate::admin::archive_health::ArchiveWatch;
 use crate::clock::ExpiryClock;
+use crate::cluster::broker_calls::FeatureCalls;
 use crate::cluster::controller_client::ControllerClient;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::metrics::Metrics;
 use crate::metrics::topics::TopicCounters;
 use crate::partitions::open::{LocalReplicas, OpenPartition};
+use crate::partitions::restored::BackupRecovery;
+use crate::records::archived::ArchivedReads;
 use crate::topic_creations::TopicCreations;
 use crate::transactions::progress::Transactions;
 
@@ -59,6 +63,14 @@ pub struct Node {
     pub checks: Arc<Semaphore>,
     /// Keeps a socket thread awake between small writes; `None` if `storage.busy_poll` is off.
     pub poller: Option<Arc<Poller>>,
+    /// Supplies the state of the archive for the cluster's health. Set during the start.
+    pub archive_watch: OnceLock<Weak<dyn ArchiveWatch>>,
+    /// Answers the calls that crates above this one make between brokers. Set during the start.
+    pub feature_calls: OnceLock<Weak<dyn FeatureCalls>>,
+    /// Recovers partitions from backups. Set during the start.
+    pub backup_recovery: OnceLock<Weak<dyn BackupRecovery>>,
+    /// Loads offloaded records. Set during the start, if the broker has an archive.
+    pub archived_reads: OnceLock<Box<dyn ArchivedReads>>,
     pub ready_since: Instant,
 }
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use flowstone_archive::Store;
 use flowstone_broker_config::{Config, KafkaAddress, KafkaConfig, LocalSocket, split_address};
 use flowstone_broker_http::api::Site;
 use flowstone_broker_net::sockets::listener::LocalListener;
@@ -23,6 +24,7 @@ pub struct Listeners {
     pub(super) kafka: Vec<(Arc<str>, TcpListener)>,
     pub(super) http: Vec<TcpListener>,
     pub(super) site: Option<Site>,
+    pub(super) store: Option<Arc<dyn Store>>,
     /// Address on which the broker listens for clients.
     pub client_addr: SocketAddr,
     /// Address on which the broker listens for other brokers.
@@ -68,6 +70,7 @@ impl Listeners {
             kafka,
             http,
             site: None,
+            store: None,
             client_addr,
             peer_addr,
             admin_addr,
@@ -80,6 +83,12 @@ impl Listeners {
     #[must_use]
     pub fn with_site(self, site: Site) -> Self {
         Self { site: Some(site), ..self }
+    }
+
+    /// Makes `store` the broker's archive. A bucket needs this; the broker opens a directory by itself.
+    #[must_use]
+    pub fn with_store(self, store: Arc<dyn Store>) -> Self {
+        Self { store: Some(store), ..self }
     }
 }
 

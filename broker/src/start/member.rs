@@ -25,6 +25,7 @@ use flowstone_broker_node::partitions::membership_exchange::MembershipExchange;
 use flowstone_broker_node::partitions::metadata_replica::MetadataReplacement;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::partitions::reconcile::Reconciler;
+use flowstone_broker_node::partitions::restored::RestoredStarts;
 use flowstone_broker_node::topic_creations::TopicCreations;
 use flowstone_broker_node::transactions::progress::Transactions;
 use flowstone_coordination::config::topic::{TopicConfig, TopicOverrides};
@@ -61,7 +62,7 @@ pub(super) struct Member {
     pub(super) data_dir: Arc<DataDir>,
     identity: ClusterIdentity,
     soft_state: SoftStateFile,
-    shards: Arc<Shards<PartitionMachine>>,
+    pub(super) shards: Arc<Shards<PartitionMachine>>,
     busy_poll: bool,
     metadata: OpenMetadata,
     control: Arc<ControllerClient>,
@@ -161,6 +162,7 @@ impl Starting {
         &mut self,
         member: Member,
         disk: Arc<dyn Disk>,
+        backups: Option<Arc<dyn RestoredStarts>>,
         admin_address: String,
     ) -> Result<Arc<Node>, StartError> {
         let Member {
@@ -201,6 +203,7 @@ impl Starting {
         let own = OpenPartition::new(key, METADATA_TOPIC, true, metadata.replica, metadata.peers, own);
         let mut reconciler = Reconciler::new(&shards, Arc::clone(&data_dir), table.clone(), self.replicas.clone());
         reconciler.machine_rules = machine_rules(config);
+        reconciler.restored_starts = backups;
         reconciler.adopt(&Arc::new(own), replacement, recoveries);
         // Metrics are available from here on, so that they show the progress while many replicas are opened.
         let groups = GroupCoordinators::default();
@@ -247,6 +250,10 @@ impl Starting {
             disk_space,
             checks: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             poller: busy_poll.then(Arc::default),
+            archive_watch: std::sync::OnceLock::new(),
+            archived_reads: std::sync::OnceLock::new(),
+            backup_recovery: std::sync::OnceLock::new(),
+            feature_calls: std::sync::OnceLock::new(),
             ready_since: Instant::now(),
         }))
     }

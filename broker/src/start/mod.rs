@@ -21,6 +21,7 @@ mod starting;
 
 use std::sync::Arc;
 
+use flowstone_broker_archive::{Archive, Connection};
 use flowstone_broker_config::{Config, ConfigError};
 use flowstone_broker_history::Recorder;
 use flowstone_broker_node::access::{Oidc, Provider, audit};
@@ -107,12 +108,17 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         kafka,
         http,
         site,
+        store,
         client_addr,
         peer_addr,
         admin_addr,
         kafka_addrs,
         http_addrs,
     } = listeners;
+    if config.archive.is_bucket() && store.is_none() {
+        let text = "archive.url names a bucket, but this program was built without buckets; name a directory";
+        return Err(ConfigError::Conflict(text.to_owned()).into());
+    }
     starting.serve_admin(admin);
     let http_port = starting.serve_http(http, site)?;
     let addresses = Advertised {
@@ -131,7 +137,11 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let member = starting.join(data_dir, peer, addresses, feature_level).await?;
     let (peer_service, data_dir) = (Arc::clone(&member.peer_service), Arc::clone(&member.data_dir));
     let admin_address = advertised(&config.advertise.admin, &config.listen.admin, admin_addr);
-    let node = starting.open_replicas(member, disk, admin_address).await?;
+    let connection = Connection::new(&config.archive, store, Arc::clone(&disk), &starting.metrics);
+    let shards = Arc::downgrade(&member.shards);
+    let node = starting.open_replicas(member, disk, connection.backups(), admin_address).await?;
+    let (archive, tasks) = Archive::start(&node, connection, shards);
+    tasks.into_iter().for_each(|task| starting.spawn(task));
 
     starting.spawn(groups::driver::run(Arc::clone(&node)));
     starting.spawn(transactions::driver::run(Arc::clone(&node)));
@@ -141,7 +151,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     // A shutdown waits for this task as it does for the servers, so that the last write is completed.
     starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
     peer_service.serve_all(&node);
-    starting.gate.open(&node, &history);
+    starting.gate.open(&node, &history, &archive);
     http_port.open(&node, starting.serve_relayed(&node, &peer_service));
     starting.serve_kafka(&node, kafka);
     starting.spawn(catching_up::hold(Arc::clone(&node), starting.readiness.clone()));

@@ -75,7 +75,9 @@ pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
         say(format_args!("warning: {warning}"));
     }
     if matches!(command, ConfigCommand::Check(_)) {
-        Broker::check(&config).map_err(|error| Failure::usage(chain(&error)))?;
+        Broker::check(&config)
+            .and_then(|()| crate::bucket::open(&config))
+            .map_err(|error| Failure::usage(chain(&error)))?;
     }
     let explained: Vec<_> = config
         .explain()

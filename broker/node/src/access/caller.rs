@@ -154,7 +154,7 @@ impl Caller {
 
     /// Checks that the caller may perform `operation`, which changes `resource`. If so, also writes `request` to the
     /// audit log, unless permission checks are off (access mode `open`). Fails like [`Self::check`].
-    pub(crate) fn check_change(
+    pub fn check_change(
         &self,
         operation: Operation,
         resource: Resource<'_>,
@@ -199,6 +199,19 @@ impl Caller {
         } else {
             Authority::Operator
         }
+    }
+
+    /// Checks that the caller may alter the cluster, and has the role `admin` if permissions are enforced.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`. The denial is written to the audit log.
+    pub fn check_admin(&self) -> Result<(), Error> {
+        self.check(Operation::Alter, Resource::Cluster)?;
+        let Some(client) = self.as_client().filter(|_| self.authority() == Authority::Operator) else { return Ok(()) };
+        let principal = client.identity.principal();
+        client.policy.audit.denied(principal, client.origin.ip(), Operation::Alter, Resource::Cluster, None, true);
+        let text = format!("{principal} may not do this, because it needs the role admin; ask an administrator");
+        Err(Error::new(ErrorCode::PermissionDenied, text))
     }
 
     /// Checks that the caller may send requests at all.

@@ -128,6 +128,7 @@ pub(super) async fn run(
     port: u16,
     mut signals: StopSignals,
     data_dir: &Path,
+    archive: Option<&Path>,
     greeting: Greeting,
 ) -> Outcome {
     let planned = plan(args, port, data_dir)?;
@@ -138,7 +139,7 @@ pub(super) async fn run(
         if let Some(secure) = &secure {
             planned.socket = secure.socket(planned.id, &planned.data_dir);
         }
-        write_config(&planned, &seeds.join(", "), &args.log, secure.as_ref())?;
+        write_config(&planned, &seeds.join(", "), &args.log, secure.as_ref(), archive)?;
         let child = start(&planned)?;
         processes.0.push(Process { planned, child, ended: None });
     }
@@ -246,18 +247,20 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
     Ok(planned)
 }
 
-fn write_config(planned: &Planned, seeds: &str, log: &str, secure: Option<&Secure>) -> Outcome {
+fn write_config(planned: &Planned, seeds: &str, log: &str, secure: Option<&Secure>, archive: Option<&Path>) -> Outcome {
     let data_dir = planned.data_dir.to_string_lossy();
     let mut security = String::new();
     if let Some(secure) = secure {
         security = format!("local = {}\n[tls]\n", toml_string(&planned.socket.to_string_lossy()));
         security.extend(secure.tls_section().map(|(key, value)| format!("{key} = {}\n", toml_string(&value))));
     }
+    let section = |path: &Path| format!("[archive]\nurl = {}\n", toml_string(&path.to_string_lossy()));
+    let archive = archive.map(section).unwrap_or_default();
     let text = format!(
         "# Written by `flowstone dev -n`.\n[node]\nid = {}\ndata_dir = {}\n[listen]\nclient = {:?}\npeer = {:?}\n\
          admin = {:?}\nkafka = {:?}\nhttp = {:?}\n{security}[advertise]\nclient = {}\nkafka = {}\nhttp = {}\n\
          [kafka]\nauto_create_topics = true\n[cluster]\nseeds = [{seeds}]\n[security]\ninsecure = {}\n\
-         [group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n",
+         [group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n{archive}",
         planned.id,
         toml_string(&data_dir),
         planned.listens.to_string(),

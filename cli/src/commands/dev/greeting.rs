@@ -41,6 +41,7 @@ pub(super) struct Greeting {
     data_dir: PathBuf,
     /// Whether the data directory is removed when the command ends.
     is_temporary: bool,
+    archive: Option<PathBuf>,
     format: Format,
     began: Instant,
 }
@@ -58,14 +59,22 @@ struct Ready<'a> {
     data_dir: String,
     temporary: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    archive: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     security: Option<&'a Access>,
     #[serde(skip)]
     took_ms: u128,
 }
 
 impl Greeting {
-    pub(super) fn new(data_dir: &Path, is_temporary: bool, format: Format, began: Instant) -> Self {
-        Greeting { data_dir: data_dir.to_owned(), is_temporary, format, began }
+    pub(super) fn new(
+        data_dir: &Path,
+        is_temporary: bool,
+        archive: Option<&Path>,
+        format: Format,
+        began: Instant,
+    ) -> Self {
+        Greeting { data_dir: data_dir.to_owned(), is_temporary, archive: archive.map(Path::to_owned), format, began }
     }
 
     pub(super) fn is_temporary(&self) -> bool {
@@ -85,6 +94,11 @@ impl Greeting {
             }
             (None, _) => None,
         };
+        if self.archive.is_some() {
+            // The local socket needs no login.
+            let socket = brokers.iter().find_map(|broker| broker.socket.as_deref()).filter(|_| secure.is_some());
+            super::archive::enable(&socket.map_or_else(|| server.clone(), |socket| format!("unix:{socket}"))).await?;
+        }
         let ready = Ready {
             server,
             kafka,
@@ -93,6 +107,7 @@ impl Greeting {
             brokers,
             data_dir: self.data_dir.display().to_string(),
             temporary: self.is_temporary,
+            archive: self.archive.as_ref().map(|path| path.display().to_string()),
             took_ms: self.began.elapsed().as_millis(),
         };
         let _ = output::print(self.format, &ready);
@@ -148,7 +163,7 @@ impl Shown for Ready<'_> {
              \n  clients     {clients}\
              \n  Kafka       {kafka}{listening}\
              \n  console     {consoles}\
-             \n  data        {data} ({kept}){login}\n\
+             \n  data        {data} ({kept}){archive}{login}\n\
              \nTry, in another terminal:\n\
              \n  {binary} topic create greetings{server}\
              \n  {binary} produce greetings /etc/hosts{server}\
@@ -157,6 +172,7 @@ impl Shown for Ready<'_> {
              \n  kcat {kcat} -C -t greetings -e\n\
              \n{last}\n",
             took = self.took_ms,
+            archive = self.archive.as_ref().map(|path| format!("\n  archive     {path}")).unwrap_or_default(),
             consoles = self.brokers.iter().map(|broker| broker.console.as_str()).collect::<Vec<_>>().join("  "),
             clients = self.server,
             kafka = self.kafka,

@@ -1,5 +1,6 @@
 //! `flowstone dev`: starts one or several brokers for development, without any configuration.
 
+mod archive;
 mod cluster;
 mod greeting;
 mod http_port;
@@ -35,6 +36,7 @@ Examples:
   flowstone dev --data-dir ./data        One broker, whose data are kept
   flowstone dev -n 3                     A cluster of three
   flowstone dev --secure                 With TLS, a login and permissions, and a profile to connect
+  flowstone dev --archive                With backups, in a folder beside the data
   flowstone dev --listen 0.0.0.0         Reachable from outside of a container, as with docker run -p 7070:7070";
 
 /// Run a broker or a small cluster for development, without any setup; Ctrl-C stops it
@@ -53,6 +55,11 @@ pub(crate) struct DevArgs {
     /// Folder for the data. Without this flag, the data goes to a temporary folder that is removed at the end
     #[arg(long, value_name = "DIR", env = "FLOWSTONE_DEV_DATA_DIR")]
     data_dir: Option<PathBuf>,
+
+    /// Back up to this folder, which can also hold old records. Without DIR: a folder beside the data, which is kept
+    /// if they are
+    #[arg(long, value_name = "DIR", num_args = 0..=1)]
+    archive: Option<Option<PathBuf>>,
 
     /// Port for clients. The next three ports are for peers, admin HTTP and the console. Each further broker adds 100
     /// to all four. With 0, any free ports are used [env: FLOWSTONE_DEV_PORT] [default: 7070]
@@ -172,9 +179,12 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
             temporary.path().to_owned()
         }
     };
-    let greeting = Greeting::new(&data_dir, args.data_dir.is_none(), common.output, began);
+    let create = |given: &Option<PathBuf>| archive::Directory::create(given.as_deref(), args.data_dir.as_deref());
+    let archive = args.archive.as_ref().map(create).transpose()?;
+    let archive = archive.as_ref().map(|directory| directory.path.as_path());
+    let greeting = Greeting::new(&data_dir, args.data_dir.is_none(), archive, common.output, began);
     if args.brokers > 1 {
-        return cluster::run(&args, port, signals, &data_dir, greeting).await;
+        return cluster::run(&args, port, signals, &data_dir, archive, greeting).await;
     }
     if data_dir.join("broker-1.toml").exists() {
         return Err(Failure::failed(format!(
@@ -183,6 +193,7 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         )));
     }
     let mut config = Config::dev(&data_dir, port);
+    config.archive.url = archive.map(|path| path.display().to_string()).unwrap_or_default();
     let kafka_port = kafka_port::choose(args.listen, args.kafka_port, port == PORT, 0)?;
     let is_told = args.advertised().is_some();
     // The advertised address needs the port before the broker starts. So a free port is chosen here if the port is 0.
@@ -284,6 +295,7 @@ mod tests {
             brokers: 1,
             secure: false,
             data_dir: None,
+            archive: None,
             port: None,
             kafka_port: None,
             listen: Ipv4Addr::UNSPECIFIED.into(),

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_broker::archive::Store;
 use flowstone_broker::{Broker, Config, Listeners, RunningBroker, StartError};
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::pb::admin_client::AdminClient;
@@ -55,6 +57,8 @@ pub struct World {
     pub places: BTreeMap<i32, BrokerSetup>,
     pub running: BTreeMap<i32, RunningBroker>,
     pub seeds: Vec<String>,
+    /// Stores that brokers get as their archive.
+    pub stores: BTreeMap<i32, Arc<dyn Store>>,
     next_folder: u32,
 }
 
@@ -66,6 +70,7 @@ impl World {
             places: BTreeMap::new(),
             running: BTreeMap::new(),
             seeds: Vec::new(),
+            stores: BTreeMap::new(),
             next_folder: 0,
         };
         for id in 1..=brokers {
@@ -134,7 +139,7 @@ impl World {
 
     /// Starts a broker. The future completes when the broker is ready, or has failed to start.
     pub fn starting(&self, id: i32) -> impl Future<Output = Result<RunningBroker, StartError>> + use<> {
-        let (config, release) = (self.config(id), self.places[&id].release);
+        let (config, release, store) = (self.config(id), self.places[&id].release, self.stores.get(&id).cloned());
         async move {
             let began = Instant::now();
             let listeners = loop {
@@ -144,6 +149,10 @@ impl World {
                     Err(_) if began.elapsed() < PATIENCE => tokio::time::sleep(Duration::from_millis(20)).await,
                     Err(error) => return Err(error),
                 }
+            };
+            let listeners = match store {
+                Some(store) => listeners.with_store(store),
+                None => listeners,
             };
             Broker::start_as(config, listeners, release).await
         }

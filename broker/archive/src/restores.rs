@@ -1,0 +1,200 @@
+//! Connects the restores of `flowstone_archive` to the node.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_archive::restore::{Controller, Cuts, Restorer, group_command};
+use flowstone_archive::{Env, Store};
+use flowstone_broker_node::admin::creation::{Created, wait_for_leaders};
+use flowstone_broker_node::cluster::feature_calls;
+use flowstone_broker_node::groups::calls::offsets;
+use flowstone_broker_node::partitions::restored::{BackupRecovery, RestoredStarts};
+use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, MetadataReply};
+use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_coordination::metadata::wanted_replica::RestoredVoter;
+use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicPartition, pb};
+use flowstone_replication::Start;
+use futures::future::BoxFuture;
+
+use crate::jobs::Reporter;
+use crate::state::Archive;
+use crate::{backups, enable};
+
+/// Name of the call that gives a group coordinator the offsets of a backup.
+const RESTORE_OFFSETS: &str = "RestoreOffsets";
+const CALL_MAX: Duration = Duration::from_secs(10);
+/// Interval at which the controller looks for an unfinished restore, and for holds to drop.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const REPORT_EVERY: Duration = Duration::from_millis(200);
+/// Maximum time that the recovery of a partition waits for the archive. The operator's call has 30 s.
+const RECOVER_MAX: Duration = Duration::from_secs(20);
+
+/// The broker's [`Restorer`], which is created when it is first needed.
+#[derive(Default)]
+pub(crate) struct Restores(OnceLock<Restorer>);
+
+fn restorer(archive: &Arc<Archive>) -> Result<&Restorer, Error> {
+    let (store, env) = (Arc::clone(archive.store()?), Arc::clone(&archive.env));
+    Ok(archive.restores.0.get_or_init(|| Restorer::new(store, env, Arc::new(OfNode(Arc::downgrade(archive))))))
+}
+
+/// Does the controller's background work, whenever this broker is the controller. Runs until it is aborted.
+pub(crate) async fn run(archive: Arc<Archive>) {
+    let Ok(restorer) = restorer(&archive) else { return };
+    let mut last_error = None;
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let has_work = |table: &MetadataTable| {
+            let is_own = |cluster| cluster == archive.node.cluster;
+            table.archive().is_restoring() || table.archive().holds().any(|hold| is_own(hold.id.backup.cluster))
+        };
+        if !archive.node.control.leads() || !archive.node.table.with(has_work) {
+            continue;
+        }
+        let error = restorer.upkeep(backups::newest_whole(&archive)).await.err();
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(%error, "cannot finish a restore; trying again");
+        }
+        last_error = error;
+    }
+}
+
+/// Returns the progress of the cluster's restore, if there is one.
+pub(crate) fn progress(archive: &Archive) -> Option<pb::Progress> {
+    let is_restoring = archive.node.table.with(|table| table.archive().is_restoring());
+    is_restoring.then(|| archive.restores.0.get().map(Restorer::progress).unwrap_or_default())
+}
+
+pub(crate) async fn restore_cluster(
+    archive: Arc<Archive>,
+    request: pb::RestoreClusterRequest,
+    progress: Reporter,
+) -> Result<pb::RestoreClusterResponse, Error> {
+    let restorer = restorer(&archive)?;
+    let restore = restorer.begin_cluster(&request, &*progress).await?;
+    if !request.validate_only {
+        let reports = async {
+            loop {
+                progress(restorer.progress());
+                tokio::time::sleep(REPORT_EVERY).await;
+            }
+        };
+        let finished = tokio::select! {
+            finished = restorer.finish_cluster() => finished,
+            never = reports => never,
+        };
+        finished.map_err(|mut error| {
+            error
+                .message
+                .push_str(". The restore has begun, and the controller keeps trying; see `flowstone archive status`");
+            error
+        })?;
+    }
+    Ok(pb::RestoreClusterResponse { progress: None, restore: Some(restore) })
+}
+
+pub(crate) async fn restore_topic(
+    archive: Arc<Archive>,
+    request: pb::RestoreTopicRequest,
+    progress: Reporter,
+) -> Result<pb::RestoreTopicResponse, Error> {
+    let restore = restorer(&archive)?.topic(&request, &*progress).await?;
+    if let Some(id) = TopicId::from_slice(&request.request_id).filter(|_| !request.validate_only) {
+        progress(pb::Progress { step: "opening partitions".to_owned(), ..pb::Progress::default() });
+        wait_for_leaders(&archive.node, vec![Created { id, partitions: 1 }], CALL_MAX).await;
+    }
+    Ok(pb::RestoreTopicResponse { progress: None, restore: Some(restore) })
+}
+
+/// Answers the call [`RESTORE_OFFSETS`]; returns `None` for any other.
+pub(crate) fn answer(
+    archive: &Arc<Archive>,
+    method: &str,
+    request: Bytes,
+) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
+    if method != RESTORE_OFFSETS {
+        return None;
+    }
+    let node = Arc::clone(&archive.node);
+    Some(Box::pin(async move {
+        let (partition, command) = group_command(request)?;
+        offsets::restore(&node, partition, command).await.map(|()| Bytes::new())
+    }))
+}
+
+impl BackupRecovery for Archive {
+    fn recover(
+        self: Arc<Self>,
+        lost: LostMajority,
+    ) -> BoxFuture<'static, Result<Option<pb::RecoverPartitionResponse>, Error>> {
+        Box::pin(async move {
+            self.marker.confirmed()?;
+            let recovered = restorer(&self)?.partition(lost);
+            let text =
+                "the archive does not answer, and its backups may have more than the survivor; mend it, and try again";
+            let late = |_| Err(Error::new(ErrorCode::StorageFailed, text));
+            tokio::time::timeout(RECOVER_MAX, recovered).await.unwrap_or_else(late)
+        })
+    }
+}
+
+/// The cluster, as a restore on this broker sees it.
+struct OfNode(Weak<Archive>);
+
+impl OfNode {
+    fn archive(&self) -> Result<Arc<Archive>, Error> {
+        self.0.upgrade().ok_or_else(Error::shutting_down)
+    }
+}
+
+impl Controller for OfNode {
+    fn table(&self) -> MetadataTable {
+        let table = self.archive().map(|archive| archive.node.table.with(MetadataTable::clone));
+        table.expect("the restorer is a part of the archive")
+    }
+
+    fn command(&self, command: MetadataCommand) -> BoxFuture<'_, Result<MetadataReply, Error>> {
+        Box::pin(async move { self.archive()?.node.control.command(command).await })
+    }
+
+    fn enable(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { enable::enable(&self.archive()?, false).await.map(drop) })
+    }
+
+    fn restore_offsets(&self, tp: TopicPartition, request: Bytes) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let node = Arc::clone(&self.archive()?.node);
+            let no_leader = || Error::new(ErrorCode::NoLeader, "a partition of `__consumer_offsets` has no leader yet");
+            let leader = node.leader(tp).by.ok_or_else(no_leader)?;
+            feature_calls::call(&node, leader, RESTORE_OFFSETS, request, CALL_MAX).await.map(drop)
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Starts {
+    cuts: Arc<Cuts>,
+    /// Whether the task that frees the memory of `cuts` was started.
+    is_watched: OnceLock<()>,
+}
+
+/// Returns the source from which restored replicas get their first state.
+pub(crate) fn starts(store: Arc<dyn Store>, env: Arc<dyn Env>) -> Arc<dyn RestoredStarts> {
+    Arc::new(Starts { cuts: Arc::new(Cuts::new(store, env)), is_watched: OnceLock::new() })
+}
+
+impl RestoredStarts for Starts {
+    fn start<'a>(&'a self, partition: PartitionId, voter: &'a RestoredVoter) -> BoxFuture<'a, Result<Start, Error>> {
+        self.is_watched.get_or_init(|| drop(tokio::spawn(forget_unused(Arc::downgrade(&self.cuts)))));
+        Box::pin(self.cuts.start(partition, voter))
+    }
+}
+
+async fn forget_unused(cuts: Weak<Cuts>) {
+    while let Some(cuts) = cuts.upgrade() {
+        let pause = cuts.forget_unused().await;
+        drop(cuts);
+        tokio::time::sleep(pause).await;
+    }
+}
