@@ -1,1 +1,33 @@
-//! Records in a directory or a bucket: uploads, backups, sweeps and restores, without a runtime.
+//! Records in a directory or a bucket: uploads, backups, sweeps and restores.
+//!
+//! Guarantees:
+//! - An object is durable before a catalog or a backup names it, and is never changed.
+//! - Only a sweep deletes objects, and none that a catalog, a backup or a hold names or may come to name.
+//!
+//! This crate must not depend on a runtime, sockets, threads or clocks. Its procedures reach the outside through
+//! [`Store`], [`Env`] and the replicas' handles, so the simulator runs the same code as a broker.
+//!
+//! Reading order: [`store`] and [`names`] (the files), [`object`] (their format), [`upload`] (what a partition's leader
+//! does), [`read`]; then backups, sweeps and restores. `docs/internals/archive.md` explains the design.
+
+#![forbid(unsafe_code)]
+
+pub mod backup;
+pub mod cache;
+mod directory;
+pub mod env;
+pub mod inspect;
+pub mod names;
+pub mod object;
+pub mod read;
+pub mod restore;
+pub mod store;
+mod sweep;
+#[cfg(test)]
+mod testing;
+pub mod upload;
+
+pub use directory::DirectoryStore;
+pub use env::Env;
+pub use store::{Listed, Request, Store, StoreError};
+pub use upload::{Leader, PartitionBackup, PartitionCut, UploadSettings, UploadStatus, Uploads};
