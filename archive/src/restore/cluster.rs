@@ -1,0 +1,204 @@
+//! Restores a whole cluster.
+//!
+//! `RestoreBegan` names the hold, and the hold has the backup's manifest. Every later step skips what is done, so any
+//! controller can run all of them again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_coordination::access::Mode;
+use flowstone_coordination::metadata::archive::HoldId;
+use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand, MetadataReply, RestoreCommand};
+use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+use futures::{StreamExt, stream};
+
+use super::plan::{self, Plan};
+use super::{Restorer, is_of_request, offsets, own_cluster, parse_cluster, source, step};
+use crate::backup::{self, HoldFile, Loaded, Report};
+use crate::env::blocking;
+
+/// Number of topics that are submitted at once, so that they share a flush of the metadata log.
+const TOPICS_AT_ONCE: usize = 32;
+/// Time without a new leader after which the restore ends nevertheless. One dead broker must not block all clients.
+const LEADERS_WAIT_MAX: Duration = Duration::from_secs(30);
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+
+/// The commands of a restore, and their description.
+struct Steps {
+    settings: RestoreCommand,
+    /// One command for each topic that does not exist yet.
+    topics: Vec<RestoreCommand>,
+    summary: pb::Restore,
+}
+
+impl Restorer {
+    /// Checks the request, holds the backup, and commits `RestoreBegan`. [`Self::finish_cluster`] does the rest. If the
+    /// same restore has begun already, only describes it.
+    ///
+    /// # Errors
+    /// Why the backup cannot be restored here. Nothing has changed then, unless the error is retriable.
+    pub async fn begin_cluster(
+        &self,
+        request: &pb::RestoreClusterRequest,
+        progress: &Report,
+    ) -> Result<pb::Restore, Error> {
+        let table = self.controller.table();
+        let me = own_cluster(&table)?;
+        let old = parse_cluster(&request.cluster_id, me)?;
+        if old == me {
+            let text = "a cluster cannot be restored from its own backup; start a new cluster with the same `archive.url`, \
+                        or restore single topics with `flowstone topic restore`";
+            return Err(Error::new(ErrorCode::InvalidRequest, text));
+        }
+        if let Some(begun) = table.archive().restore().filter(|_| !request.validate_only)
+            && begun.hold.backup.cluster == old
+            && [0, begun.hold.backup.number].contains(&request.backup)
+            && (!begun.is_done || is_of_request(begun.hold.random, &request.request_id))
+        {
+            let (hold, loaded) = self.load_held(begun.hold).await?;
+            return Ok(pb::Restore { hold: hold.name(), ..self.steps(&table, &loaded).summary });
+        }
+
+        let loaded = self.load(old, request.backup, progress).await?;
+        let hold = HoldFile::new(&loaded, self.hold_random(&request.request_id), me, None, self.env.now());
+        let Steps { settings, topics, summary } = self.steps(&table, &loaded);
+        let enable = ArchiveCommand::Enable { id: table.archive().id().unwrap_or(0), validate_only: false };
+        let early = if is_injected(Bug::TopicsBeforeRestoreBegan) { topics.clone() } else { Vec::new() };
+        let commands = [RestoreCommand::Begin { hold: hold.id }, settings].into_iter().chain(topics);
+        let commands = [MetadataCommand::Archive(enable)].into_iter().chain(commands.map(MetadataCommand::Restore));
+        let commands = commands.collect();
+        blocking(&*self.env, move || plan::rehearse(table, commands)).await?;
+        if request.validate_only {
+            source::check(&*self.store, &*self.env, (&loaded, None), progress).await?;
+            return Ok(summary);
+        }
+
+        source::hold_and_check(&*self.store, &*self.env, (&loaded, None), &hold, progress).await?;
+        progress(step("testing the archive", 0, 0));
+        if let Err(error) = self.controller.enable().await {
+            source::abandon(&*self.store, &hold).await;
+            return Err(error);
+        }
+        self.create_topics(early).await?;
+        self.submit_held(RestoreCommand::Begin { hold: hold.id }, &hold).await?;
+        tracing::info!(cluster = %old, backup = hold.id.backup.number, "restoring the cluster from a backup");
+        Ok(pb::Restore { hold: hold.name(), ..summary })
+    }
+
+    /// Runs the remaining steps of the restore that has begun, if there is one.
+    ///
+    /// # Errors
+    /// Why a step has failed. The restore then stays unfinished, and this may be called again.
+    pub async fn finish_cluster(&self) -> Result<(), Error> {
+        let _alone = self.finishing.lock().await;
+        let table = self.controller.table();
+        let Some(restore) = table.archive().restore().filter(|restore| !restore.is_done) else { return Ok(()) };
+        let finished = self.run_steps(&table, restore.hold).await;
+        if let Err(error) = &finished {
+            self.report(&format!("trying again after an error: {}", error.message), 0, 0);
+        }
+        finished
+    }
+
+    async fn run_steps(&self, table: &MetadataTable, hold: HoldId) -> Result<(), Error> {
+        let (_, loaded) = self.load_held(hold).await?;
+        let Steps { settings, topics, .. } = self.steps(table, &loaded);
+        self.report("restoring settings, users and permissions", 0, 0);
+        self.submit(settings).await?;
+        let access = RestoreCommand::Access(Arc::clone(loaded.table.access()));
+        while matches!(self.submit(access.clone()).await?, MetadataReply::More) {}
+        self.create_topics(topics).await?;
+        self.restore_offsets(&loaded).await?;
+        self.wait_for_leaders().await;
+        // Permissions are enforced last, so that whoever began the restore can follow it.
+        self.submit(RestoreCommand::End { access: loaded.table.config().access_mode() }).await?;
+        tracing::info!(cluster = %hold.backup.cluster, backup = hold.backup.number, "the cluster is restored");
+        Ok(())
+    }
+
+    pub(super) async fn load_held(&self, id: HoldId) -> Result<(HoldFile, Loaded), Error> {
+        let hold = backup::read_hold(&*self.store, id).await?.ok_or_else(|| {
+            let text = format!(
+                "the archive no longer has the hold on backup {} of cluster {}; check `archive.url`, or restore into a \
+                 new cluster",
+                id.backup.number, id.backup.cluster
+            );
+            Error::new(ErrorCode::CorruptLog, text)
+        })?;
+        let loaded = backup::load(&*self.store, hold.manifest.clone()).await?;
+        Ok((hold, loaded))
+    }
+
+    fn steps(&self, table: &MetadataTable, loaded: &Loaded) -> Steps {
+        let (old, settings) = (&loaded.table, plan::settings(table, &loaded.table));
+        let mut plan = Plan::new(table, settings.topic_defaults(), loaded, self.env.now());
+        let mut topics = Vec::new();
+        for topic in old.topics().filter(|topic| !topic.internal) {
+            let id = self.controller.topic_id(&topic.name, TopicId::new(self.env.random()));
+            let command = plan.topic(topic, &topic.name, id, self.env.random() as u64);
+            if table.topic_named(&topic.name).is_none() {
+                topics.push(RestoreCommand::Topic(Box::new(command)));
+            }
+        }
+        let access = old.access();
+        let mut summary = pb::Restore {
+            groups: offsets::restored_groups(loaded) as u32,
+            users: access.principals().filter(|(name, _)| name.starts_with("User:")).count() as u32,
+            acls: access.acls().count() as u32,
+            quotas: access.quotas().len() as u32,
+            settings: old.config().entries().filter(|(.., is_set)| *is_set).count() as u32,
+            ..plan.summary()
+        };
+        if access.mode() == Mode::Enforce && table.access().mode() != Mode::Enforce {
+            summary
+                .warnings
+                .push("permissions are enforced after the restore: log in as one of the old users".to_owned());
+        }
+        let exists = |(name, _): &(&str, _)| name.starts_with("User:") && access.principal(name).is_some();
+        if let Some((name, _)) =
+            table.access().principals().find(exists).filter(|_| table.archive().restore().is_none())
+        {
+            summary.warnings.push(format!("users that exist here already, such as `{name}`, keep their new passwords"));
+        }
+        Steps { settings: RestoreCommand::Settings(settings.settings().clone()), topics, summary }
+    }
+
+    async fn create_topics(&self, topics: Vec<RestoreCommand>) -> Result<(), Error> {
+        let total = topics.len();
+        let submitted: Vec<_> = topics.into_iter().map(|topic| self.submit(topic)).collect();
+        let mut created = stream::iter(submitted).buffered(TOPICS_AT_ONCE);
+        for done in 0..total {
+            self.report("creating topics", done, total);
+            match created.next().await {
+                // An earlier attempt has created it meanwhile. Clients cannot create topics during a restore.
+                Some(Err(error)) if error.code == ErrorCode::TopicAlreadyExists => {}
+                Some(Err(error)) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for_leaders(&self) {
+        let (mut most, mut since) = (0, self.env.elapsed());
+        while self.env.elapsed().saturating_sub(since) < LEADERS_WAIT_MAX {
+            let table = self.controller.table();
+            let led = table.entries().filter(|(topic, _, entry)| !topic.internal && entry.leader().is_some()).count();
+            if led == table.partition_count() {
+                return;
+            }
+            if led > most {
+                (most, since) = (led, self.env.elapsed());
+            }
+            self.report("opening partitions", led, table.partition_count());
+            self.env.sleep(LOOK_EVERY).await;
+        }
+        tracing::warn!("some restored partitions have no leader yet; see `flowstone cluster health`");
+    }
+
+    pub(super) fn report(&self, what: &str, done: usize, total: usize) {
+        *self.progress.lock() = step(what, done, total);
+    }
+}

@@ -1,0 +1,177 @@
+//! Decides which settings and topics a restore creates, and what differs from the old cluster. Pure.
+
+use std::collections::BTreeMap;
+
+use flowstone_coordination::config::archive::ENABLE;
+use flowstone_coordination::config::cluster::{ClusterConfig, REPLICATION_FACTOR, TOPIC};
+use flowstone_coordination::config::given;
+use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicConfig, TopicOverrides, effective};
+use flowstone_coordination::coordinator::StateMachine;
+use flowstone_coordination::metadata::archive::{CutSource, ORIGINS_MAX, Origin};
+use flowstone_coordination::metadata::commands::{CreateTopic, MetadataCommand, RestoreTopic, automatic_replicas};
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp, TopicId, pb};
+
+use crate::backup::{Loaded, SavedCut};
+
+const MIN_INSYNC: &str = "min.insync.replicas";
+/// Number of topics that a warning names.
+const NAMED_MAX: usize = 5;
+
+/// The topics of a restore, and what an operator must know about them.
+pub(super) struct Plan<'a> {
+    loaded: &'a Loaded,
+    /// The settings that the new topics inherit.
+    defaults: &'a TopicOverrides,
+    brokers: u32,
+    now: Timestamp,
+    topics: Vec<pb::RestoredTopic>,
+    /// The names of the topics that each warning applies to.
+    warnings: BTreeMap<&'static str, Vec<String>>,
+}
+
+/// Returns the settings of the cluster `table` after the restore.
+///
+/// The defaults of topics are exactly the old ones, since a shorter retention would delete restored records. Of the
+/// other settings, the new cluster keeps those that the old one had not set.
+pub(super) fn settings(table: &MetadataTable, old: &MetadataTable) -> ClusterConfig {
+    let mut settings = table.config().settings().clone();
+    settings.retain(|key, _| !key.starts_with(TOPIC) && !given::is_key(key));
+    settings.extend(old.config().settings().clone());
+    let mut limit = |key: &str, max: u32| {
+        let value = settings.get(key)?.parse::<u32>().ok()?;
+        if value > max {
+            settings.insert(key.to_owned(), max.to_string());
+            settings.remove(&given::key_of(key));
+        }
+        Some(value.min(max))
+    };
+    let replicas = limit(REPLICATION_FACTOR, brokers(table)).unwrap_or_else(|| automatic_replicas(table));
+    limit(&format!("{TOPIC}{MIN_INSYNC}"), replicas / 2 + 1);
+    ClusterConfig::new(settings)
+}
+
+fn brokers(table: &MetadataTable) -> u32 {
+    table.brokers().filter(|broker| !broker.draining).count().max(1) as u32
+}
+
+/// Applies `commands` to a copy of the metadata, and returns the first refusal.
+pub(super) fn rehearse(mut table: MetadataTable, commands: Vec<MetadataCommand>) -> Result<(), Error> {
+    for command in commands {
+        let (records, reply) = table.decide(command, Timestamp::NONE);
+        reply?;
+        records.into_iter().try_for_each(|record| table.apply(record, table.applied().next()))?;
+    }
+    Ok(())
+}
+
+impl<'a> Plan<'a> {
+    /// Begins a plan for the cluster `table`, whose topics will inherit `defaults`.
+    pub(super) fn new(table: &MetadataTable, defaults: &'a TopicOverrides, loaded: &'a Loaded, now: Timestamp) -> Self {
+        Self { loaded, defaults, brokers: brokers(table), now, topics: Vec::new(), warnings: BTreeMap::new() }
+    }
+
+    /// Adds the topic `old` of the backup under the name `name`, and returns the command that creates it.
+    pub(super) fn topic(&mut self, old: &Topic, name: &str, topic_id: TopicId, seed: u64) -> RestoreTopic {
+        let loaded = self.loaded;
+        let (backup, was_archived) = (loaded.manifest.summary.id, loaded.table.is_archived(old));
+        let cuts: Vec<Option<&SavedCut>> = old.entries().map(|(tp, _)| loaded.cuts.get(&tp)).collect();
+        let checkpoints = || cuts.iter().flatten().filter_map(|cut| cut.checkpoint.as_deref());
+        let has_records = checkpoints().next().is_some();
+        let is_archived = was_archived && cuts.iter().flatten().all(|cut| cut.checkpoint.is_some());
+        let replicas = old.replicas().min(self.brokers);
+        let overrides = self.overrides(old, replicas, has_records);
+
+        let retention = TopicConfig::resolve(self.defaults, &overrides).ok().filter(|it| it.deletes);
+        let expired_before = retention.and_then(|config| config.retention).map(|time| self.now.before(time));
+        let is_expired = |at: Timestamp| at != Timestamp::NONE && expired_before.is_some_and(|before| at < before);
+        let mut objects = checkpoints().flat_map(|cut| cut.catalog.objects());
+        let warnings = [
+            (!was_archived, "not archived, and so empty from the old end on"),
+            (replicas < old.replicas(), "fewer replicas than before, for lack of brokers"),
+            (cuts.iter().flatten().any(|cut| cut.backup != backup), "partitions come from an earlier backup"),
+            (cuts.iter().any(Option::is_none), "partitions that no backup has begin empty at offset 0"),
+            (was_archived && !is_archived, "partitions that were not archived yet are empty from their old end on"),
+            (objects.any(|it| is_expired(it.max_timestamp)), "records older than `retention.ms` are deleted again"),
+        ];
+        for (_, warning) in warnings.into_iter().filter(|(applies, _)| *applies) {
+            self.warnings.entry(warning).or_default().push(format!("`{name}`"));
+        }
+        self.topics.push(pb::RestoredTopic {
+            name: name.to_owned(),
+            partitions: cuts.len() as i32,
+            replication_factor: replicas as i32,
+            archived: has_records || was_archived,
+            records: checkpoints().map(|it| it.catalog.records_between(it.log_start, it.end_offset_at_applied)).sum(),
+            bytes: checkpoints().map(|cut| cut.catalog.bytes()).sum(),
+        });
+
+        let ends: Vec<Offset> = cuts.iter().map(|cut| cut.map_or(Offset::ZERO, |cut| cut.end)).collect();
+        let earlier = old.origins.iter().map(|origin| {
+            let ends = origin.ends.iter().zip(&ends).map(|(earlier, end)| *earlier.min(end));
+            Origin { ends: ends.collect(), ..origin.clone() }
+        });
+        let origin = Origin { topic: old.id, ends: ends.clone(), is_archived, backup };
+        let source = |cut: &SavedCut| CutSource { backup: cut.backup, topic: old.id, after: LeaderEpoch::NONE };
+        RestoreTopic {
+            create: CreateTopic {
+                name: name.to_owned(),
+                partitions: cuts.len() as i32,
+                replication_factor: replicas as i32,
+                configs: overrides.into_iter().collect(),
+                topic_id,
+                seed,
+                validate_only: false,
+            },
+            control_format: old.control_format,
+            origins: std::iter::once(origin).chain(earlier).take(ORIGINS_MAX).collect(),
+            cuts: cuts.iter().map(|cut| cut.map(source)).collect(),
+            has_records,
+            hold: None,
+        }
+    }
+
+    /// Returns the topic's own settings, and also those that it would now inherit with another value.
+    fn overrides(&self, old: &Topic, replicas: u32, has_records: bool) -> TopicOverrides {
+        let (inherited, mut overrides) = (self.loaded.table.inherited(old), old.overrides.clone());
+        let majority = replicas / 2 + 1;
+        for key in TOPIC_KEYS {
+            let before = effective(&inherited, &old.overrides, key.name);
+            let wanted = match key.name {
+                MIN_INSYNC if before.parse().is_ok_and(|count: u32| count > majority) => majority.to_string(),
+                ENABLE if has_records => "true".to_owned(),
+                _ => before.to_owned(),
+            };
+            if wanted != effective(self.defaults, &old.overrides, key.name) {
+                let text = given::key_of(key.name);
+                match inherited.get(&text).filter(|_| wanted == before) {
+                    Some(given) => overrides.insert(text, given.clone()),
+                    None => overrides.remove(&text),
+                };
+                overrides.insert(key.name.to_owned(), wanted);
+            }
+        }
+        overrides
+    }
+
+    /// Describes the backup and the topics that were added.
+    pub(super) fn summary(self) -> pb::Restore {
+        let backup = &self.loaded.manifest.summary;
+        let partial = (!backup.is_complete()).then(|| {
+            format!("backup {} is partial, so transactions may be torn: {}", backup.id.number, backup.partial)
+        });
+        let warnings = self.warnings.into_iter().map(|(warning, names)| {
+            let more = names.len().saturating_sub(NAMED_MAX);
+            let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+            let topics = if names.len() == 1 { "topic" } else { "topics" };
+            format!("{topics} {}{more}: {warning}", names[..names.len().min(NAMED_MAX)].join(", "))
+        });
+        pb::Restore {
+            cluster_id: backup.id.cluster.to_string(),
+            backup: Some(backup.to_pb()),
+            topics: self.topics,
+            warnings: partial.into_iter().chain(warnings).collect(),
+            ..pb::Restore::default()
+        }
+    }
+}
