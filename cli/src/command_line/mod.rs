@@ -9,8 +9,8 @@ pub(crate) mod tips;
 
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
-    acl, apply, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor, export,
-    group, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
+    acl, apply, archive, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
+    export, group, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -64,6 +64,10 @@ pub(crate) enum Command {
     BrokerAdmin(broker_admin::BrokerAdminCommand),
     #[command(subcommand, alias = "partitions")]
     Partition(partition::PartitionCommand),
+    #[command(subcommand)]
+    Archive(archive::ArchiveCommand),
+    #[command(subcommand, alias = "backups")]
+    Backup(archive::backup::BackupCommand),
     #[command(subcommand, alias = "users")]
     User(user::UserCommand),
     #[command(subcommand, alias = "roles")]

@@ -61,6 +61,16 @@ const TIPS: &[Tip] = &[
         &["configs", "kafka-configs"],
         "`flowstone topic alter` changes a topic's configuration, `flowstone cluster config` that of the cluster",
     ),
+    Tip(
+        "",
+        &["restore"],
+        "`flowstone topic restore NAME` restores a topic, `flowstone cluster restore` a whole cluster",
+    ),
+    Tip(
+        "",
+        &["snapshot", "tiering", "tiered-storage"],
+        "`flowstone archive` and `flowstone backup` manage the archive",
+    ),
     Tip("", &["check", "diagnose"], "`flowstone doctor` checks a cluster from this machine"),
     Tip("", &["bundle"], "`flowstone debug bundle` collects what a maintainer needs"),
     Tip(
@@ -96,6 +106,22 @@ const TIPS: &[Tip] = &[
         "write principal and operations without flags, as in `flowstone acl allow billing produce --topic orders`",
     ),
     Tip("acl", &["--resource-pattern-type", "--prefix"], "a `*` at the end makes a prefix, as in --topic 'orders-*'"),
+    Tip(
+        "backup",
+        &["restore"],
+        "`flowstone topic restore NAME` restores a topic, `flowstone cluster restore` a whole cluster",
+    ),
+    Tip(
+        "backup",
+        &["enable", "status"],
+        "`flowstone archive enable` starts backups, `flowstone archive status` checks them",
+    ),
+    Tip(
+        "backup",
+        &["delete", "rm"],
+        "backups expire by themselves; see `backup.retention` in `flowstone cluster config list`",
+    ),
+    Tip("archive", &["disable"], "`flowstone topic alter NAME -c remote.storage.enable=false` stops archiving a topic"),
     Tip("topic", &["--list"], "`flowstone topic list`"),
     Tip("topic", &["--create"], "`flowstone topic create NAME`"),
     Tip("topic", &["--describe"], "`flowstone topic describe NAME`"),

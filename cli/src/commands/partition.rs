@@ -54,13 +54,15 @@ Examples:
   flowstone partition rebalance --dry-run    # what would move
   flowstone partition rebalance --yes        # begins up to 100 moves; repeat until --dry-run shows none")]
     Rebalance(RebalanceArgs),
-    /// Restore a partition from one broker's copy after its other copies are permanently lost; records may be lost
+    /// Restore a partition from one broker's copy, or a backup, after its other copies are lost; records may be lost
     #[command(after_help = "\
-Only for a partition that has lost most of its replicas. Records that the named broker lacks are lost.
+Only for a partition that has lost most of its replicas. Records that the named broker lacks are lost. If the newest
+backup has more than that broker, the backup is used.
 
 Examples:
   flowstone partition recover orders 0 --from 2 --dry-run    # what broker 2 has; compare the other remaining brokers
-  flowstone partition recover orders 0 --from 2")]
+  flowstone partition recover orders 0 --from 2
+  flowstone partition recover orders 0 --from-backup         # no broker has a copy")]
     Recover(RecoverArgs),
 }
 
@@ -131,8 +133,12 @@ pub(crate) struct RecoverArgs {
     #[command(flatten)]
     place: PlaceArgs,
     /// Id of the broker whose copy the partition continues with
-    #[arg(long, value_name = "BROKER")]
-    from: i32,
+    #[arg(long, value_name = "BROKER", required_unless_present = "from_backup",
+          value_parser = clap::value_parser!(i32).range(0..))]
+    from: Option<i32>,
+    /// Continue with the partition's newest backup, because no broker has a copy
+    #[arg(long, conflicts_with = "from")]
+    from_backup: bool,
     /// Change nothing, and show which records would be kept
     #[arg(long)]
     dry_run: bool,
@@ -372,20 +378,30 @@ async fn single_copies(admin: &Admin) -> flowstone_client::Result<(Vec<i32>, Vec
 }
 
 async fn recover(admin: &Admin, args: &RecoverArgs, format: Format) -> Outcome {
-    let (topic, partition, from) = (args.place.topic.as_str(), args.place.partition, args.from);
-    let planned = admin.plan_recovery(topic, partition, from).await?;
+    let (topic, partition) = (args.place.topic.as_str(), args.place.partition);
+    let planned = match args.from {
+        Some(from) => admin.plan_recovery(topic, partition, from).await?,
+        None => admin.plan_recovery_from_backup(topic, partition).await?,
+    };
+    let source = match (&planned.backup, args.from) {
+        (Some(backup), _) => format!("backup {}", backup.number),
+        (None, from) => format!("broker {}", output::or_none(from)),
+    };
     if args.dry_run {
-        say(format_args!("{topic}/{partition} would continue with the records of broker {from}: {}", planned.detail));
+        say(format_args!("{topic}/{partition} would continue with the records of {source}: {}", planned.detail));
         return output::print(format, &planned);
     }
-    say(format_args!("what broker {from} has of {topic}/{partition}: {}", planned.detail));
+    say(format_args!("what {source} has of {topic}/{partition}: {}", planned.detail));
     let kept = match planned.end_offset {
-        Some(end) => format!("offsets below {end} of broker {from}"),
-        None => format!("what the files of broker {from} hold"),
+        Some(end) => format!("offsets below {end} of {source}"),
+        None => format!("what the files of {source} hold"),
     };
     let question = format!("Continue with {kept}? All other acknowledged records are lost permanently.");
     confirm(&question, args.yes)?;
-    let recovered = admin.recover_partition(topic, partition, from).await?;
+    let recovered = match args.from {
+        Some(from) => admin.recover_partition(topic, partition, from).await?,
+        None => admin.recover_partition_from_backup(topic, partition).await?,
+    };
     say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail));
     output::print_done(format, &recovered)
 }

@@ -200,6 +200,11 @@ pub(crate) fn words(names: &[String]) -> String {
     if names.is_empty() { "-".to_owned() } else { names.join(",") }
 }
 
+/// Formats a number with its noun, such as `1 topic` or `3 topics`.
+pub(crate) fn counted(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// Formats the id of a broker. Returns `none` if there is no id.
 pub(crate) fn or_none(id: Option<i32>) -> String {
     id.map_or_else(|| "none".to_owned(), |id| id.to_string())

@@ -160,7 +160,7 @@ fn progress(partitions: usize, (done, total): (u64, u64), left: i32) -> String {
 
 /// Returns the number followed by the word "partition" or "partitions".
 pub(crate) fn counted(partitions: usize) -> String {
-    if partitions == 1 { "1 partition".to_owned() } else { format!("{partitions} partitions") }
+    output::counted(partitions as u64, "partition")
 }
 
 /// Returns the number of replicas that are still on a broker that is being drained.

@@ -46,12 +46,17 @@ pub(crate) async fn waiting_for<F: Future>(what: impl FnOnce() -> String, future
     future.await
 }
 
+/// Returns whether [`confirm`] would ask.
+pub(crate) fn would_ask(yes: bool) -> bool {
+    !yes && io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Asks the user to confirm an action. Succeeds without asking if `yes` is set or there is no terminal.
 ///
 /// # Errors
 /// Fails if the answer was not yes.
 pub(crate) fn confirm(question: &str, yes: bool) -> Outcome {
-    if yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !would_ask(yes) {
         return Ok(());
     }
     let _ = write!(io::stderr(), "{question} [y/N] ");

@@ -1,6 +1,7 @@
 //! `flowstone cluster health`: shows whether the cluster is healthy, and the causes if it is not.
 
 use crate::command_line::args::Common;
+use crate::commands::archive;
 use crate::connect::{connect, connect_lazy, wrong_port};
 use crate::failure::{Exit, Failure, Outcome, chain, exit_of};
 use crate::output::status::LongWait;
@@ -20,7 +21,8 @@ const WAIT_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Exit codes: 0 healthy, 1 not healthy, 4 no broker answers.
+Exit codes: 0 healthy, 1 not healthy, 4 no broker answers. Problems with backups are shown, but only `flowstone archive status`
+fails for them.
 
 Examples:
   flowstone cluster health                # the causes, one line each, with what to do
@@ -182,15 +184,16 @@ impl Row for ProblemGroup<'_> {
 impl Shown for ClusterHealth {
     fn table(&self, wide: bool) -> String {
         let alive = self.brokers.iter().filter(|broker| broker.state == BrokerState::Alive).count();
-        let pairs = output::pairs([
+        let mut pairs = vec![
             ("healthy", if self.is_healthy() { "yes" } else { "no" }.to_owned()),
             ("controller", output::or_none(self.controller)),
             ("brokers", format!("{alive} of {} alive", self.brokers.len())),
             ("partitions", self.partitions_total.to_string()),
             ("under-replicated", self.under_replicated.to_string()),
             ("leaderless", self.leaderless.to_string()),
-        ]);
-        let mut text = format!("{pairs}\n{}", output::table_of(&self.brokers, wide));
+        ];
+        pairs.extend(self.archive.iter().flat_map(archive::view::headline));
+        let mut text = format!("{}\n{}", output::pairs(pairs), output::table_of(&self.brokers, wide));
         // Leave out details that are shown elsewhere: the wide table has a column for them, and a cause has more
         // detail.
         let has_cause = |id: i32| self.causes.iter().any(|cause| cause.broker == Some(id));
@@ -198,7 +201,7 @@ impl Shown for ClusterHealth {
         let ailing = ailing.map(|broker| format!("broker {}: {}\n", broker.id, broker.detail));
         let causes = self.causes.iter();
         let causes = causes.map(|cause| format!("{}: {}\n", concerning(&cause.what, cause.partitions), cause.remedy));
-        let lines: String = causes.chain(ailing).collect();
+        let lines: String = causes.chain(ailing).chain(self.archive.iter().map(archive::view::problems)).collect();
         if !lines.is_empty() {
             text.push('\n');
             text.push_str(&lines);
@@ -317,7 +320,7 @@ async fn watch(admin: &Admin, format: Format) -> Outcome {
     last.as_ref().map_or_else(|| Err(Failure::failed("interrupted before the first answer")), verdict)
 }
 
-/// Returns whether two health reports differ, ignoring free disk space and heartbeat ages, which change all the time.
+/// Returns whether two health reports differ, ignoring free disk space, ages and uploads, which change all the time.
 fn changed(last: &ClusterHealth, now: &ClusterHealth) -> bool {
     let steady = |health: &ClusterHealth| {
         let brokers = health.brokers.iter().map(|broker| {
@@ -328,8 +331,9 @@ fn changed(last: &ClusterHealth, now: &ClusterHealth) -> bool {
             .iter()
             .map(|partition| (Row::name(partition), partition.problem, partition.leader, partition.in_sync.clone()));
         let causes: Vec<_> = health.causes.iter().map(|cause| (cause.what.clone(), cause.partitions)).collect();
+        let archive = health.archive.as_ref().map(|archive| archive.problems.clone());
         (
-            (health.controller, health.partitions_total, causes),
+            (health.controller, health.partitions_total, causes, archive),
             brokers.collect::<Vec<_>>(),
             partitions.collect::<Vec<_>>(),
         )

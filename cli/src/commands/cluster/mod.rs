@@ -1,8 +1,9 @@
-//! `flowstone cluster`: shows the state of the cluster, and shows and changes its configuration.
+//! `flowstone cluster`: shows the state of the cluster, and shows and changes its configuration, and restores it.
 
 mod health;
 
 use crate::command_line::args::{Common, key_value};
+use crate::commands::archive::restore;
 use crate::commands::topic::retention;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
@@ -12,7 +13,7 @@ use crate::values::moment;
 use clap::{Args, Subcommand};
 use flowstone_client::{AlterClusterConfig, BrokerDescription, ClusterDescription, PartitionRecovery};
 
-/// Show the state of the cluster, and configure it
+/// Show the state of the cluster, configure it, or restore it
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -31,6 +32,8 @@ Examples:
     /// Show or change the configuration of all topics and brokers
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Fill a new cluster from a backup of an old one
+    Restore(restore::ClusterArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -99,7 +102,7 @@ impl Row for PartitionRecovery {
             self.topic.clone(),
             self.partition.to_string(),
             moment::rfc3339(self.at),
-            self.survivor.to_string(),
+            self.backup.map_or_else(|| self.survivor.to_string(), |backup| format!("backup-{backup}")),
             output::numbers(&self.given_up),
             self.reason.clone(),
         ]
@@ -143,6 +146,7 @@ pub(crate) async fn run(command: ClusterCommand, common: &Common) -> Outcome {
         }
         ClusterCommand::Health(args) => health::run(&args, common).await,
         ClusterCommand::Config(command) => configure(command, common).await,
+        ClusterCommand::Restore(args) => restore::cluster(&args, common).await,
     }
 }
 

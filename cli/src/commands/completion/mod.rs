@@ -20,7 +20,7 @@ Examples:
   source <(flowstone completion zsh)      in ~/.zshrc, below `compinit`
   flowstone completion fish | source      in ~/.config/fish/config.fish
 
-It completes the names of topics, groups, transactional ids, users and profiles too.";
+It completes the names of topics, groups, transactional ids, users, profiles and archived clusters too.";
 
 /// Print a script with which a shell completes commands, flags and names
 #[derive(Args, Debug)]
@@ -57,7 +57,7 @@ pub(crate) fn answer_shell(model: fn() -> Command) {
     CompleteEnv::with_factory(model).var(VARIABLE).complete();
 }
 
-/// Enables tab completion for every argument that takes a topic, group, transactional id, user or profile.
+/// Enables tab completion for every argument that takes the name of something that exists, such as a topic.
 pub(crate) fn with_names(command: Command) -> Command {
     let group = command.get_name().to_owned();
     command.mut_subcommands(|subcommand| {
@@ -81,6 +81,8 @@ pub(crate) fn kind_of(group: &str, command: &str, id: &str) -> Option<Kind> {
         ("txn", _, "id") | (_, _, "transactional_id" | "transactional_ids") => Kind::TransactionalId,
         (_, _, "principal" | "principals" | "entity") => Kind::User,
         (_, _, "profile" | "profile_name") => Kind::Profile,
+        ("archive" | "backup", _, "cluster") | (_, "restore", "cluster") => Kind::ArchivedCluster,
+        ("backup", _, "hold") => Kind::Hold,
         _ => return None,
     })
 }
@@ -108,6 +110,9 @@ mod tests {
             (&["acl", "allow"], "topics"),
             (&["quota", "set"], "entity"),
             (&["profile", "use"], "profile_name"),
+            (&["cluster", "restore"], "cluster"),
+            (&["backup", "list"], "cluster"),
+            (&["backup", "release"], "hold"),
         ] {
             let command = path.iter().fold(&model, |at, word| at.find_subcommand(word).expect("a command"));
             let arg = command.get_arguments().find(|arg| arg.get_id() == id).unwrap_or_else(|| panic!("{path:?} {id}"));

@@ -22,6 +22,8 @@ pub(crate) enum Kind {
     TransactionalId,
     User,
     Profile,
+    ArchivedCluster,
+    Hold,
 }
 
 /// Returns the names of one kind, such as topics, that begin with the typed text.
@@ -38,8 +40,7 @@ fn is_plain(name: &str) -> bool {
     !name.starts_with('-') && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-/".contains(letter))
 }
 
-/// Fetches names of one `kind` from the cluster for tab completion: topics, consumer groups, transactional ids or
-/// users. Returns `None` on an error or a timeout.
+/// Fetches names of one `kind` from the cluster for tab completion. Returns `None` on an error or a timeout.
 fn asked(kind: Kind) -> Option<Vec<String>> {
     let common = profile::settle_quietly(common(std::env::args_os())?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
@@ -65,6 +66,10 @@ pub(crate) async fn listed(kind: Kind, common: &Common, timeout: Duration) -> Op
                 let principals = client.security().list_principals().await?;
                 principals.iter().map(|it| principal::bare(&it.principal).to_owned()).collect()
             }
+            Kind::ArchivedCluster => {
+                client.archive().list_backups(None).await?.clusters.into_iter().map(|it| it.cluster_id).collect()
+            }
+            Kind::Hold => client.archive().list_backups(None).await?.holds.into_iter().map(|hold| hold.name).collect(),
             Kind::Profile => Vec::new(),
         })
     };

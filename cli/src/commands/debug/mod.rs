@@ -1,4 +1,4 @@
-//! `flowstone debug`: collects data for a bug report, and shows the contents of segment files.
+//! `flowstone debug`: collects data for a bug report, and shows the contents of segment files and objects.
 
 mod bundle;
 mod segment;
@@ -14,8 +14,9 @@ Examples:
   flowstone debug segment DATA_DIR/topics/ID/0/FILE.log     the batches in a data file";
 
 const SEGMENT_EXAMPLES: &str = "\
-Example:
+Examples:
   flowstone debug segment /var/lib/flowstone/topics/ID/0/FILE.log
+  flowstone debug segment ARCHIVE/CLUSTER_ID/objects/ID/0/FILE    # from a bucket, download the object first
 
 The exit code is 1 if the file is damaged: the batches before the damage are shown.";
 
@@ -25,10 +26,10 @@ The exit code is 1 if the file is damaged: the batches before the damage are sho
 pub(crate) enum DebugCommand {
     /// Collect versions, configuration, health and metrics in a .tar.gz file; no records, no secrets
     Bundle(bundle::BundleArgs),
-    /// List the batches of a segment file, up to the first that is damaged
+    /// List the batches of a segment file or an archive's object, up to the first that is damaged
     #[command(after_help = SEGMENT_EXAMPLES)]
     Segment {
-        /// The file: `<base offset>-<first index>.log` in a broker's data directory
+        /// The file: `<base offset>-<first index>.log` in a broker's data directory, or an object
         file: PathBuf,
     },
 }

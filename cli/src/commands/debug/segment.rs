@@ -1,14 +1,19 @@
-//! `flowstone debug segment`: shows the batches of a segment file without a broker.
+//! `flowstone debug segment`: shows the batches of a segment file, or of an archive's object, without a broker.
 
 use crate::command_line::args::Common;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Row, Shown};
 use crate::values::moment;
+use flowstone_broker::archive::inspect::{ObjectBatch, inspect};
 use flowstone_broker::storage::disk::{Disk, RealDisk};
 use flowstone_broker::storage::inspect::{InspectedBatch, InspectedEnd, SegmentInspector};
 use serde::Serialize;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
+
+/// Maximum size of a file that is read as an object. An object has at most 64 MiB, or one larger batch.
+const OBJECT_BYTES_MAX: u64 = 512 << 20;
 
 #[derive(Serialize)]
 struct Segment {
@@ -20,6 +25,18 @@ struct Segment {
     zeros: u64,
     /// Description of the corrupt data that follows the last valid batch. `None` if nothing but zeros follows.
     fault: Option<String>,
+    /// What the index of an object says. `None` for a segment, and if the index is damaged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    object: Option<Object>,
+}
+
+#[derive(Serialize)]
+struct Object {
+    topic_id: String,
+    partition: i32,
+    first_offset: i64,
+    end_offset: i64,
+    blocks: usize,
 }
 
 #[derive(Serialize)]
@@ -27,8 +44,8 @@ struct Batch {
     /// Position of the batch in the file, in bytes.
     position: u64,
     bytes: u64,
-    /// Raft index of the batch.
-    index: u64,
+    /// Raft index of the batch; `None` in an object.
+    index: Option<u64>,
     base_offset: i64,
     last_offset: i64,
     leader_epoch: i32,
@@ -48,13 +65,17 @@ struct Batch {
 }
 
 impl Batch {
-    fn new(batch: &InspectedBatch) -> Batch {
+    fn of_segment(&InspectedBatch { position, index, header, control }: &InspectedBatch) -> Batch {
+        Batch { index: Some(index.get()), ..Batch::new(&ObjectBatch { position, header, control }) }
+    }
+
+    fn new(batch: &ObjectBatch) -> Batch {
         let header = &batch.header;
         let control = header.attributes.is_control();
         Batch {
             position: batch.position,
             bytes: header.total_bytes() as u64,
-            index: batch.index.get(),
+            index: None,
             base_offset: header.base_offset.get(),
             last_offset: header.last_offset().get(),
             leader_epoch: header.leader_epoch.get(),
@@ -103,7 +124,7 @@ impl Row for Batch {
         vec![
             self.position.to_string(),
             self.bytes.to_string(),
-            self.index.to_string(),
+            self.index.map_or_else(|| "-".to_owned(), |index| index.to_string()),
             // Some control batches use no offset.
             if self.last_offset < self.base_offset {
                 "-".to_owned()
@@ -130,15 +151,17 @@ impl Shown for Segment {
     fn table(&self, wide: bool) -> String {
         let records: i64 =
             self.batches.iter().filter(|batch| !batch.control).map(|batch| i64::from(batch.records)).sum();
-        format!(
-            "{}\n{}",
-            output::table_of(&self.batches, wide),
-            output::pairs([
-                ("batches", self.batches.len().to_string()),
-                ("records", records.to_string()),
-                ("end", format!("{}, zeros behind it: {}", self.end_position, self.zeros)),
-            ])
-        )
+        let mut pairs = vec![("batches", self.batches.len().to_string()), ("records", records.to_string())];
+        pairs.push(match &self.object {
+            Some(Object { topic_id, partition, first_offset, end_offset, blocks }) => (
+                "object",
+                format!(
+                    "topic {topic_id}, partition {partition}, offsets {first_offset}..{end_offset}, blocks: {blocks}"
+                ),
+            ),
+            None => ("end", format!("{}, zeros behind it: {}", self.end_position, self.zeros)),
+        });
+        format!("{}\n{}", output::table_of(&self.batches, wide), output::pairs(pairs))
     }
 
     fn name(&self) -> String {
@@ -158,17 +181,51 @@ pub(crate) fn run(file: &Path, common: &Common) -> Outcome {
     }
 }
 
-fn read(file: &Path) -> std::io::Result<Segment> {
+fn read(file: &Path) -> io::Result<Segment> {
+    if file.extension().is_some_and(|extension| extension == "log") { read_segment(file) } else { read_object(file) }
+}
+
+fn read_object(file: &Path) -> io::Result<Segment> {
+    let neither = || io::Error::other("it is neither an object nor a segment file, whose name ends with .log");
+    let opened = std::fs::File::open(file)?;
+    if opened.metadata()?.len() > OBJECT_BYTES_MAX {
+        return Err(neither());
+    }
+    let mut bytes = Vec::new();
+    opened.take(OBJECT_BYTES_MAX).read_to_end(&mut bytes)?;
+    let found = inspect(&bytes);
+    if found.index.is_err() && found.batches.is_empty() {
+        return Err(neither());
+    }
+    let object = found.index.ok().map(|index| Object {
+        topic_id: index.tp.topic.to_string(),
+        partition: index.tp.partition.get(),
+        first_offset: index.offsets(0).start.get(),
+        end_offset: index.end.get(),
+        blocks: index.blocks.len(),
+    });
+    let batches = found.batches.iter().map(Batch::new).collect();
+    Ok(Segment {
+        file: file.display().to_string(),
+        batches,
+        end_position: found.end,
+        zeros: 0,
+        fault: found.fault,
+        object,
+    })
+}
+
+fn read_segment(file: &Path) -> io::Result<Segment> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(1));
     let mut inspector = SegmentInspector::open(&disk, file)?;
     let mut batches = Vec::new();
     for batch in inspector.by_ref() {
-        batches.push(Batch::new(&batch?));
+        batches.push(Batch::of_segment(&batch?));
     }
     let (end_position, zeros, fault) = match inspector.end() {
         Some(InspectedEnd::Bad { position, detail }) => (*position, 0, Some(detail.clone())),
         Some(InspectedEnd::Clean { position, zeros }) => (*position, *zeros, None),
         None => (0, 0, None),
     };
-    Ok(Segment { file: file.display().to_string(), batches, end_position, zeros, fault })
+    Ok(Segment { file: file.display().to_string(), batches, end_position, zeros, fault, object: None })
 }

@@ -53,6 +53,8 @@ pub(crate) struct Facts {
 /// What the controller knows about the cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
+    /// Descriptions of the archive's problems; `None` if it is not enabled.
+    pub(crate) archive_problems: Option<Vec<String>>,
     pub(crate) controller: Option<i32>,
     pub(crate) partitions: i32,
     pub(crate) leaderless: i32,
@@ -191,6 +193,7 @@ impl From<flowstone_client::ClusterHealth> for Health {
             leaderless: health.leaderless,
             under_replicated: health.under_replicated,
             brokers: health.brokers.into_iter().map(heard).collect(),
+            archive_problems: health.archive.map(|archive| archive.problems.into_iter().map(|it| it.what).collect()),
         }
     }
 }

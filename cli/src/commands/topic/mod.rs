@@ -8,6 +8,7 @@ pub(crate) mod retention;
 mod view;
 
 use crate::command_line::args::{Common, key_value};
+use crate::commands::archive::restore;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::stdio::say;
@@ -86,6 +87,8 @@ pub(crate) enum TopicCommand {
     Delete(DeleteArgs),
     /// Remove the oldest records of partitions
     Trim(TrimArgs),
+    /// Bring a topic back from a backup, under its own name or another
+    Restore(restore::TopicArgs),
 }
 
 #[derive(Args, Debug)]
@@ -221,6 +224,7 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
         TopicCommand::Alter(args) => alter::run(&client, &args, common.output).await,
         TopicCommand::Delete(args) => remove::delete(&client, &args, common.output).await,
         TopicCommand::Trim(args) => remove::trim(&client, &args, common.output).await,
+        TopicCommand::Restore(args) => restore::topic(&client, args, common.output).await,
     }
 }
 

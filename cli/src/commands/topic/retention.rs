@@ -92,8 +92,9 @@ async fn beyond(admin: &Admin, topic: &TopicDescription, retention: Retention) -
     let lost = topic.partitions.iter().zip(found).map(|(partition, found)| {
         let from_start = |offset: i64| u64::try_from(offset - found.log_start).unwrap_or(0);
         let too_old = share(partition.records, from_start(found.offset), from_start(found.high_watermark));
-        let excess = partition.log_bytes.saturating_sub(retention.bytes);
-        too_old.max(share(partition.records, excess, partition.log_bytes))
+        // The disk and the archive overlap, so the larger of the two is the closest lower bound.
+        let bytes = partition.log_bytes.max(partition.archived_bytes);
+        too_old.max(share(partition.records, bytes.saturating_sub(retention.bytes), bytes))
     });
     Ok(lost.sum())
 }

@@ -2,6 +2,7 @@
 
 use crate::output::{self, Row, Shown};
 use flowstone_client::{ConfigSource, ConfigValue, PartitionDescription, TopicDescription, TopicSummary};
+use serde::Serialize;
 
 impl Row for TopicSummary {
     const HEADINGS: &'static [&'static str] = &["NAME", "PARTITIONS", "REPLICAS", "ID", "INTERNAL"];
@@ -61,6 +62,24 @@ impl Row for PartitionDescription {
     }
 }
 
+/// Where the records of an archived partition are.
+#[derive(Serialize)]
+struct Tiers<'a>(&'a PartitionDescription);
+
+impl Row for Tiers<'_> {
+    const HEADINGS: &'static [&'static str] = &["PARTITION", "LOCAL-START", "ARCHIVED-END", "ARCHIVED-SIZE"];
+    const NARROW: usize = 4;
+
+    fn cells(&self) -> Vec<String> {
+        let offset = |offset: Option<i64>| offset.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
+        vec![self.name(), offset(self.0.local_start), offset(self.0.archived_end), output::bytes(self.0.archived_bytes)]
+    }
+
+    fn name(&self) -> String {
+        self.0.name()
+    }
+}
+
 impl Row for ConfigValue {
     const HEADINGS: &'static [&'static str] = &["KEY", "VALUE", "FROM"];
     const NARROW: usize = 3;
@@ -89,7 +108,15 @@ impl Shown for TopicDescription {
         }
         pairs.push(("partitions", self.partitions.len().to_string()));
         pairs.push(("replicas", self.replication_factor.to_string()));
-        output::pairs_and_tables(pairs, (&self.partitions, &self.configs), wide)
+        if let Some(origin) = self.origins.first() {
+            pairs.push(("restored", format!("from backup {} of cluster {}", origin.backup, origin.cluster_id)));
+        }
+        let mut parts = vec![output::pairs(pairs), output::table_of(&self.partitions, wide)];
+        if self.partitions.iter().any(|partition| partition.local_start.is_some()) {
+            parts.push(output::table_of(&self.partitions.iter().map(Tiers).collect::<Vec<_>>(), wide));
+        }
+        parts.push(output::table_of(&self.configs, wide));
+        parts.join("\n")
     }
 
     fn name(&self) -> String {

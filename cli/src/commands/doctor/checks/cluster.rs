@@ -77,6 +77,16 @@ pub(super) fn partitions(facts: &Facts, findings: &mut Findings) {
     findings.ok_unless_found(CHECK, format!("all {} have a leader and all replicas", health.partitions));
 }
 
+/// Checks the backups. Adds no finding if the archive is not enabled.
+pub(super) fn backups(facts: &Facts, findings: &mut Findings) {
+    const CHECK: &str = "backups";
+    let Some(problems) = facts.health.as_ref().ok().and_then(|health| health.archive_problems.as_ref()) else { return };
+    for what in problems {
+        findings.warning(CHECK, None, what.clone(), "`flowstone archive status` says what to do");
+    }
+    findings.ok_unless_found(CHECK, "the archive has no problem".to_owned());
+}
+
 /// Checks for topics with two replicas, which in Kafka survive the loss of one. Adds no finding if there are none.
 pub(super) fn replicas(facts: &Facts, findings: &mut Findings) {
     if !facts.two_replicas.is_empty() {

@@ -25,6 +25,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     cluster::controller(facts, &mut findings);
     cluster::partitions(facts, &mut findings);
     cluster::replicas(facts, &mut findings);
+    cluster::backups(facts, &mut findings);
     brokers::restores(facts, &mut findings);
     brokers::readiness(facts, &mut findings);
     cluster::versions(facts, &mut findings);

@@ -1,0 +1,182 @@
+//! `flowstone backup`: takes, lists and verifies backups, and releases the holds on them.
+
+use super::{showing, view};
+use crate::command_line::args::Common;
+use crate::connect::connect;
+use crate::failure::{Failure, Outcome};
+use crate::output::stdio::{confirm, say};
+use crate::output::{self, List, counted};
+use crate::values::moment;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use flowstone_client::Client;
+use flowstone_client::archive::{BackupList, ReleaseHold, VerifyBackup};
+
+/// Take, list and verify backups
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  flowstone backup create
+  flowstone backup list
+  flowstone backup verify --read
+
+`flowstone archive enable` starts regular backups. `flowstone topic restore` and `flowstone cluster restore` use them.")]
+pub(crate) enum BackupCommand {
+    /// Take a backup now; exits with 0 only if it is complete
+    #[command(after_help = "\
+Examples:
+  flowstone backup create && flowstone topic delete orders
+  flowstone backup create -o name    # prints its number")]
+    Create,
+    /// List backups, the newest first
+    #[command(after_help = "\
+Examples:
+  flowstone backup list
+  flowstone backup list --cluster OLD_ID")]
+    List(OfCluster),
+    /// Check that the archive has all that a backup needs; exits with 0 only if it has
+    #[command(after_help = "\
+Examples:
+  flowstone backup verify               # names and sizes of the newest backup's objects
+  flowstone backup verify 412 --read    # downloads every object, and compares its checksums")]
+    Verify(VerifyArgs),
+    /// List the holds, which keep backups that restored clusters and topics still read
+    #[command(after_help = "\
+Examples:
+  flowstone backup holds
+  flowstone backup holds --cluster OLD_ID")]
+    Holds(OfCluster),
+    /// Release the hold of a restored cluster that is gone, such as that of a drill
+    #[command(after_help = "\
+If the holder still runs, it loses the records that it has restored.
+
+Examples:
+  flowstone backup release HOLD --dry-run    # whose hold it is, and when that cluster made its last backup
+  flowstone backup release HOLD")]
+    Release(ReleaseArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct OfCluster {
+    /// Use the backups of another cluster in the archive; `flowstone cluster restore` lists the clusters
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) cluster: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VerifyArgs {
+    /// Number of the backup [default: the newest]
+    #[arg(value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    backup: Option<u64>,
+    /// Also read every object and compare its checksums
+    #[arg(long)]
+    read: bool,
+    #[command(flatten)]
+    of: OfCluster,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ReleaseArgs {
+    /// Name of the hold, as `flowstone backup holds` shows it
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    hold: String,
+    /// Release it even though its holder has made a backup lately
+    #[arg(long)]
+    force: bool,
+    /// Only show whose hold it is
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation; scripts are never asked
+    #[arg(short, long)]
+    yes: bool,
+}
+
+pub(crate) async fn run(command: BackupCommand, common: &Common) -> Outcome {
+    let client = connect(common).await?;
+    match command {
+        BackupCommand::Create => create(&client, common).await,
+        BackupCommand::List(of) => list(&client, &of, common).await,
+        BackupCommand::Verify(args) => verify(&client, args, common).await,
+        BackupCommand::Holds(of) => {
+            output::print(common.output, &List(listed(&client, of.cluster.as_deref()).await?.holds))
+        }
+        BackupCommand::Release(args) => release(&client, &args, common).await,
+    }
+}
+
+/// Lists what the archive has of a cluster, and warns of files that cannot be read.
+pub(super) async fn listed(client: &Client, cluster: Option<&str>) -> Outcome<BackupList> {
+    let listed = showing(client, "the list of backups").list_backups(cluster).await?;
+    for unreadable in &listed.unreadable {
+        say(format_args!("warning: {unreadable}"));
+    }
+    Ok(listed)
+}
+
+async fn create(client: &Client, common: &Common) -> Outcome {
+    let backup = showing(client, "the backup").create_backup().await?;
+    let (number, partial) = (backup.number, backup.partial.clone());
+    if partial.is_none() {
+        say(format_args!("backup {number} is complete: {}", view::content(&backup)));
+    }
+    output::print_done(common.output, &backup)?;
+    partial.map_or(Ok(()), |why| {
+        Err(Failure::failed(format!(
+            "backup {number} is only partial: {why}; see `flowstone cluster health`, then try again"
+        )))
+    })
+}
+
+async fn list(client: &Client, of: &OfCluster, common: &Common) -> Outcome {
+    let BackupList { cluster_id, backups, clusters, .. } = listed(client, of.cluster.as_deref()).await?;
+    let others = clusters.iter().filter(|other| other.cluster_id != cluster_id && other.backups > 0).count();
+    if backups.is_empty() && others > 0 {
+        say(format_args!(
+            "note: cluster {cluster_id} has no backups, but the archive has some of {}; `flowstone cluster restore{}` \
+             lists their ids",
+            counted(others as u64, "other cluster"),
+            common.typed_flags()
+        ));
+    }
+    output::print(common.output, &List(backups))
+}
+
+async fn verify(client: &Client, args: VerifyArgs, common: &Common) -> Outcome {
+    let which = args.backup.into_iter().fold(VerifyBackup::new().read(args.read), VerifyBackup::backup);
+    let which = args.of.cluster.into_iter().fold(which, VerifyBackup::cluster);
+    let found = showing(client, "the check").verify_backup(which).await?;
+    output::print(common.output, &found)?;
+    let number = found.backup.number;
+    if found.faults_total > 0 {
+        return Err(Failure::failed(format!(
+            "backup {number} is not intact: the archive lacks or has damaged {}; put them back from a copy or from the \
+             bucket's earlier versions, or verify an older backup",
+            counted(found.faults_total, "object")
+        )));
+    }
+    match args.read {
+        true => say(format_args!("backup {number} is intact: all its objects were read")),
+        false => say(format_args!("all objects of backup {number} exist; --read also compares their checksums")),
+    }
+    Ok(())
+}
+
+async fn release(client: &Client, args: &ReleaseArgs, common: &Common) -> Outcome {
+    let request = ReleaseHold::new(&args.hold).force(args.force);
+    let planned = showing(client, "the hold").release_hold(request.clone().validate_only(true)).await?;
+    let hold = &planned.hold;
+    let seen = match planned.holder_backup_at {
+        Some(at) => format!("whose last backup is from {}", moment::rfc3339(at)),
+        None => "which has no backups".to_owned(),
+    };
+    let whose = format!("hold {} keeps backup {} for cluster {}, {seen}", hold.name, hold.backup, hold.holder_id);
+    if args.dry_run {
+        say(format_args!("dry run: {whose}; it would be released"));
+        return output::print_done(common.output, &planned);
+    }
+    say(format_args!("{whose}"));
+    confirm("Release it? If that cluster still runs, it loses the records that it has restored.", args.yes)?;
+    let released = showing(client, "the hold").release_hold(request).await?;
+    say(format_args!("hold {} is released", hold.name));
+    output::print_done(common.output, &released)
+}

@@ -1,0 +1,150 @@
+//! `flowstone topic restore` and `flowstone cluster restore`: bring back what a backup has.
+
+use super::backup::{OfCluster, listed};
+use super::showing;
+use crate::command_line::args::Common;
+use crate::connect::connect;
+use crate::failure::{Failure, Outcome};
+use crate::output::stdio::{confirm, say, would_ask};
+use crate::output::{self, Format, List, Shown, counted};
+use crate::values::moment;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use flowstone_client::archive::{Restore, RestoreCluster, RestoreTopic};
+use flowstone_client::{Client, ErrorCode};
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+No records are copied: readers get them from the archive. The offsets of consumer groups are not restored.
+
+Examples:
+  flowstone topic restore orders --dry-run                         # a deleted topic: what the backups have of it
+  flowstone topic restore orders
+  flowstone topic restore orders --backup 412 --as orders-before   # an earlier state, beside the present one")]
+pub(crate) struct TopicArgs {
+    /// Name of the topic in the backup
+    topic: String,
+    /// Number of the backup [default: the newest that has the topic]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    backup: Option<u64>,
+    /// Name of the new topic, which must not exist [default: the same name]
+    #[arg(long = "as", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    new_name: Option<String>,
+    #[command(flatten)]
+    of: OfCluster,
+    /// Only check the backup, and show what would be restored
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Run it against a new cluster of any size, without topics, whose brokers have the old cluster's `archive.url`. It restores topics,
+the offsets of groups, users, permissions, quotas and settings. The old cluster may still run: it loses nothing.
+
+Examples:
+  flowstone cluster restore                      # list the clusters in the archive
+  flowstone cluster restore OLD_ID --dry-run     # what its newest backup has
+  flowstone cluster restore OLD_ID
+  flowstone cluster restore OLD_ID --backup 412")]
+pub(crate) struct ClusterArgs {
+    /// Id of the cluster that made the backup; without it, the archive's clusters are listed
+    #[arg(value_name = "OLD_ID", value_parser = NonEmptyStringValueParser::new())]
+    cluster: Option<String>,
+    /// Number of the backup [default: the newest]
+    #[arg(long, value_name = "NUMBER", requires = "cluster", value_parser = clap::value_parser!(u64).range(1..))]
+    backup: Option<u64>,
+    /// Only check the backup, and show what would be restored
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation; scripts are never asked
+    #[arg(short, long, requires = "cluster")]
+    yes: bool,
+}
+
+pub(crate) async fn topic(client: &Client, args: TopicArgs, format: Format) -> Outcome {
+    let name = args.new_name.clone().unwrap_or_else(|| args.topic.clone());
+    let request = RestoreTopic::new(args.topic).new_name(&name).validate_only(args.dry_run);
+    let request = args.backup.into_iter().fold(request, RestoreTopic::backup);
+    let request = args.of.cluster.into_iter().fold(request, RestoreTopic::cluster);
+    let restored = showing(client, "the restore").restore_topic(request).await.map_err(|error| match error.code() {
+        ErrorCode::TopicAlreadyExists => Failure::failed(format!(
+            "topic {name} exists, and a restore never replaces records; choose another name with --as NAME, or delete \
+             that topic first"
+        )),
+        _ => error.into(),
+    })?;
+    output::print(format, &restored)?;
+    warn(&restored);
+    match args.dry_run {
+        true => say(format_args!("dry run: topic {name} would be restored {}", source(&restored))),
+        false => say(format_args!("topic {name} was restored {}", source(&restored))),
+    }
+    Ok(())
+}
+
+pub(crate) async fn cluster(args: &ClusterArgs, common: &Common) -> Outcome {
+    let client = connect(common).await?;
+    let Some(old_id) = &args.cluster else { return list_clusters(&client, common).await };
+    let mut request = args.backup.into_iter().fold(RestoreCluster::new(old_id), RestoreCluster::backup);
+    // A plan lists all objects, which may take minutes. A script that is not asked does without it.
+    if args.dry_run || would_ask(args.yes) {
+        let planned = showing(&client, "the check").restore_cluster(request.clone().validate_only(true)).await?;
+        if args.dry_run {
+            output::print(common.output, &planned)?;
+            warn(&planned);
+            say(format_args!("dry run: cluster {old_id} would be restored {}", source(&planned)));
+            return Ok(());
+        }
+        say(format_args!("{}", planned.table(false)));
+        warn(&planned);
+        let topics = counted(planned.topics.len() as u64, "topic");
+        confirm(&format!("Restore {topics} into cluster {}, at {}?", client.cluster_id(), common.server), args.yes)?;
+        // The old cluster may take further backups while the user reads.
+        request = request.backup(planned.backup.number);
+    }
+    let restored = showing(&client, "the restore").restore_cluster(request).await?;
+    output::print(common.output, &restored)?;
+    warn(&restored);
+    say(format_args!("cluster {old_id} was restored {}; clients can connect now", source(&restored)));
+    if let Some(hold) = &restored.hold {
+        say(format_args!(
+            "if the old cluster is gone for good, run `flowstone archive adopt {old_id}` after the next backup"
+        ));
+        say(format_args!(
+            "if this is a drill, stop this cluster, then run `flowstone backup release {hold}` on the old one"
+        ));
+    }
+    Ok(())
+}
+
+async fn list_clusters(client: &Client, common: &Common) -> Outcome {
+    let mut clusters = listed(client, None).await?.clusters;
+    clusters.sort_by_key(|cluster| std::cmp::Reverse(cluster.newest.as_ref().map(|backup| backup.at)));
+    let own = client.cluster_id();
+    let has_other = clusters.iter().any(|cluster| cluster.cluster_id != own && cluster.backups > 0);
+    output::print(common.output, &List(clusters))?;
+    match has_other {
+        true => say(format_args!(
+            "nothing was restored; this cluster is {own}, and `flowstone cluster restore OLD_ID --dry-run{}` shows what \
+             another one's backup has",
+            common.typed_flags()
+        )),
+        false => say(format_args!(
+            "the archive has no backups of a cluster other than this one, {own}; check that `archive.url` is that of \
+             the old cluster"
+        )),
+    }
+    Ok(())
+}
+
+/// Names the backup of a restore, with its time.
+fn source(restore: &Restore) -> String {
+    format!("from backup {}, as it was at {}", restore.backup.number, moment::rfc3339(restore.backup.at))
+}
+
+fn warn(restore: &Restore) {
+    for warning in &restore.warnings {
+        say(format_args!("warning: {warning}"));
+    }
+}
