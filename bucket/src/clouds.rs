@@ -1,0 +1,196 @@
+//! Builds the library's client for each cloud.
+//!
+//! A builder that gets no keys asks the cloud's metadata service. So each function here gives it keys or fails, unless
+//! the source is [`Source::Platform`]. None uses `from_env`, by which a stray variable could redirect the archive.
+
+use std::sync::Arc;
+
+use flowstone_broker_config::ArchiveConfig;
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::path::Path;
+use object_store::{ObjectStore, RetryConfig};
+
+use crate::credentials::{self, Environment, Keys, Source};
+use crate::transport::Transport;
+
+/// Variables by which AWS gives a container its role. Without them, the library asks for the role of the machine.
+const AWS_PLATFORM: [&str; 7] = [
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_ROLE_ARN",
+    "AWS_ROLE_SESSION_NAME",
+    "AWS_ENDPOINT_URL_STS",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+];
+/// The same for Azure.
+const AZURE_PLATFORM: [&str; 5] =
+    ["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE", "AZURE_AUTHORITY_HOST", "IDENTITY_ENDPOINT"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cloud {
+    S3,
+    Google,
+    Azure,
+}
+
+/// Where the archive is.
+#[derive(Clone, Debug)]
+pub(crate) struct Location {
+    cloud: Cloud,
+    bucket: String,
+    /// Empty, or ends with `/`.
+    pub(crate) prefix: String,
+    endpoint: Option<String>,
+    region: Option<String>,
+}
+
+/// What a client is built from, apart from the location.
+pub(crate) struct Access<'a> {
+    pub(crate) source: &'a Source,
+    /// Content of the file of [`Source::File`].
+    pub(crate) file: Option<&'a str>,
+    pub(crate) environment: &'a Environment,
+    pub(crate) transport: &'a Transport,
+}
+
+impl Location {
+    pub(crate) fn parse(config: &ArchiveConfig) -> Result<Self, String> {
+        let invalid = |why: &str| format!("archive.url = `{}`: {why}", config.url);
+        let (cloud, rest) = match config.url.split_once("://") {
+            Some(("s3", rest)) => (Cloud::S3, rest),
+            Some(("gs", rest)) => (Cloud::Google, rest),
+            Some(("az", rest)) => (Cloud::Azure, rest),
+            _ => return Err(invalid("a bucket's URL begins with s3://, gs:// or az://")),
+        };
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        if !is_label(bucket) {
+            return Err(invalid("a bucket's name has only letters, digits, `-`, `_` and `.`"));
+        }
+        let prefix = Path::parse(prefix).map_err(|_| invalid("no part of the prefix may be empty, `.` or `..`"))?;
+        let prefix = if prefix.as_ref().is_empty() { String::new() } else { format!("{prefix}/") };
+        let given = |text: &str| (!text.is_empty()).then(|| text.trim_end_matches('/').to_owned());
+        let region = given(&config.region);
+        match &region {
+            Some(_) if cloud != Cloud::S3 => return Err("archive.region is only for s3://; remove it".to_owned()),
+            Some(region) if !is_label(region) => {
+                return Err(format!("archive.region = `{region}` is no name of a region, such as eu-west-1"));
+            }
+            _ => {}
+        }
+        Ok(Self { cloud, bucket: bucket.to_owned(), prefix, endpoint: given(&config.endpoint), region })
+    }
+
+    /// Builds a client. Sends no request.
+    pub(crate) fn client(&self, access: &Access<'_>) -> Result<Arc<dyn ObjectStore>, String> {
+        match self.cloud {
+            Cloud::S3 => self.s3(access),
+            Cloud::Google => self.google(access),
+            Cloud::Azure => self.azure(access),
+        }
+    }
+
+    fn s3(&self, access: &Access<'_>) -> Result<Arc<dyn ObjectStore>, String> {
+        let keys = access.keys()?;
+        let region = self.region.clone().or_else(|| keys.get("AWS_REGION").filter(|region| is_label(region)));
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(&self.bucket)
+            .with_region(region.as_deref().unwrap_or("us-east-1"))
+            // Some servers lack the request for many deletes, or fail it for an object that is gone.
+            .with_disable_bulk_delete(true)
+            .with_retry(no_retries())
+            .with_http_connector(access.transport.clone());
+        if let Some(endpoint) = &self.endpoint {
+            builder = builder.with_endpoint(endpoint);
+        }
+        if *access.source == Source::Platform {
+            for (key, value) in settings(&keys, &AWS_PLATFORM) {
+                builder = builder.with_config(key, value);
+            }
+        } else {
+            builder = builder
+                .with_access_key_id(keys.require("AWS_ACCESS_KEY_ID")?)
+                .with_secret_access_key(keys.require("AWS_SECRET_ACCESS_KEY")?);
+            if let Some(token) = keys.token("AWS_SESSION_TOKEN")? {
+                builder = builder.with_token(token);
+            }
+        }
+        Ok(Arc::new(builder.build().map_err(|error| error.to_string())?))
+    }
+
+    fn google(&self, access: &Access<'_>) -> Result<Arc<dyn ObjectStore>, String> {
+        const VARIABLE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+        let mut builder = GoogleCloudStorageBuilder::new()
+            .with_bucket_name(&self.bucket)
+            .with_base_url(self.endpoint.as_deref().unwrap_or("https://storage.googleapis.com"))
+            .with_disable_bulk_delete(true)
+            .with_retry(no_retries())
+            .with_http_connector(access.transport.clone());
+        if *access.source == Source::Platform {
+            return Ok(Arc::new(builder.build().map_err(|error| error.to_string())?));
+        }
+        builder = builder.with_service_account_key(match access.file {
+            Some(text) => text.to_owned(),
+            None => {
+                let keys = access.keys()?;
+                let path = keys.get(VARIABLE).ok_or_else(|| keys.missing(VARIABLE))?;
+                credentials::read(&path).map_err(|why| format!("{VARIABLE} = `{path}`: {why}"))?
+            }
+        });
+        // The library's message may quote the file.
+        let invalid = "the file is not the JSON key of a service account; create such a key, and name its file";
+        Ok(Arc::new(builder.build().map_err(|_| invalid)?))
+    }
+
+    fn azure(&self, access: &Access<'_>) -> Result<Arc<dyn ObjectStore>, String> {
+        let keys = access.keys()?;
+        let account = keys.require("AZURE_STORAGE_ACCOUNT_NAME")?;
+        if !account.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            return Err("AZURE_STORAGE_ACCOUNT_NAME has other characters than letters and digits".to_owned());
+        }
+        let mut builder = MicrosoftAzureBuilder::new()
+            .with_account(account)
+            .with_container_name(&self.bucket)
+            .with_retry(no_retries())
+            .with_http_connector(access.transport.clone());
+        if let Some(endpoint) = &self.endpoint {
+            builder = builder.with_endpoint(endpoint.clone());
+        }
+        if *access.source == Source::Platform {
+            for (key, value) in settings(&keys, &AZURE_PLATFORM) {
+                builder = builder.with_config(key, value);
+            }
+            return Ok(Arc::new(builder.build().map_err(|error| error.to_string())?));
+        }
+        let (name, builder) = match (keys.token("AZURE_STORAGE_ACCOUNT_KEY")?, keys.token("AZURE_STORAGE_SAS_TOKEN")?) {
+            (Some(key), _) => ("AZURE_STORAGE_ACCOUNT_KEY", builder.with_access_key(key)),
+            (None, Some(token)) => ("AZURE_STORAGE_SAS_TOKEN", builder.with_config(AzureConfigKey::SasKey, token)),
+            (None, None) => return Err(keys.missing("AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN")),
+        };
+        // The library's message may quote the key.
+        Ok(Arc::new(builder.build().map_err(|_| format!("{name} is not valid; copy it again"))?))
+    }
+}
+
+impl Access<'_> {
+    fn keys(&self) -> Result<Keys, String> {
+        self.file.map_or_else(|| Ok(Keys::Environment(Arc::clone(self.environment))), Keys::parse)
+    }
+}
+
+/// Returns the library's setting and the value of each of `names` that has a value.
+fn settings<K: std::str::FromStr>(keys: &Keys, names: &[&str]) -> Vec<(K, String)> {
+    names.iter().filter_map(|name| Some((name.to_ascii_lowercase().parse().ok()?, keys.get(name)?))).collect()
+}
+
+fn no_retries() -> RetryConfig {
+    RetryConfig { max_retries: 0, ..RetryConfig::default() }
+}
+
+/// Returns whether `text` can be a part of a host name or a path as it is.
+fn is_label(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}

@@ -1,0 +1,192 @@
+//! [`Bucket`]: the archive's [`Store`] on the library's client.
+
+use std::error::Error;
+use std::ops::Range;
+use std::sync::Arc;
+use std::{fmt, iter};
+
+use bytes::Bytes;
+use flowstone_archive::store::{FILE_BYTES_MAX, Listed, Request, Store, StoreError};
+use futures::TryStreamExt;
+use http::StatusCode;
+use object_store::path::Path;
+use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutPayload};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinSet;
+
+use crate::refusal::Refusal;
+use crate::session::Session;
+
+/// Limits of the number of threads that sign, encrypt and send requests.
+const THREADS: (usize, usize) = (2, 4);
+
+/// A bucket, or the part of it below a prefix.
+///
+/// Its requests run on threads of its own. Signing a put hashes the whole object in one step, and would hold up the
+/// clients that share a thread with it.
+pub(crate) struct Bucket {
+    session: Arc<Session>,
+    threads: Handle,
+    /// `None` only while the bucket is dropped.
+    runtime: Option<Runtime>,
+}
+
+/// What a request does, for its error.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    Put,
+    Get,
+    List,
+    Delete,
+}
+
+impl Bucket {
+    pub(crate) fn new(session: Session) -> Result<Self, String> {
+        let count = std::thread::available_parallelism().map_or(1, usize::from).clamp(THREADS.0, THREADS.1);
+        let runtime = Builder::new_multi_thread().worker_threads(count).thread_name("bucket").enable_all().build();
+        let runtime = runtime.map_err(|error| format!("cannot start the threads for archive.url: {error}"))?;
+        Ok(Self { session: Arc::new(session), threads: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+
+    /// Runs `work` with the client and the path of `key`. Dropping the result cancels it.
+    fn run<'a, T, F>(
+        &'a self,
+        verb: Verb,
+        key: &'a str,
+        work: impl FnOnce(Arc<dyn ObjectStore>, Path) -> F + Send + 'static,
+    ) -> Request<'a, T>
+    where
+        T: Send + 'static,
+        F: Future<Output = object_store::Result<T>> + Send,
+    {
+        Box::pin(async move {
+            let path = Path::parse(format!("{}{key}", self.session.location.prefix));
+            let path = path.map_err(|error| failed(verb, key, &error))?;
+            let (session, mut task) = (Arc::clone(&self.session), JoinSet::new());
+            task.spawn_on(async move { work(session.client(), path).await }, &self.threads);
+            match task.join_next().await.expect("one task was started") {
+                Ok(result) => result.map_err(|error| explain(verb, key, &error)),
+                Err(error) => Err(failed(verb, key, &error)),
+            }
+        })
+    }
+}
+
+impl Store for Bucket {
+    fn put<'a>(&'a self, key: &'a str, parts: Vec<Bytes>) -> Request<'a, ()> {
+        self.run(Verb::Put, key, |client, path| async move {
+            client.put(&path, PutPayload::from_iter(parts)).await.map(drop)
+        })
+    }
+
+    fn get<'a>(&'a self, key: &'a str) -> Request<'a, Bytes> {
+        self.run(Verb::Get, key, |client, path| async move { collect(client.get(&path).await?).await })
+    }
+
+    fn get_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Request<'a, Bytes> {
+        let wanted = range.end.saturating_sub(range.start);
+        let request = self.run(Verb::Get, key, |client, path| async move {
+            collect(client.get_opts(&path, GetOptions::new().with_range(Some(range))).await?).await
+        });
+        Box::pin(async move {
+            let bytes = request.await?;
+            if bytes.len() as u64 == wanted { Ok(bytes) } else { Err(StoreError::TooShort(key.to_owned())) }
+        })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<Listed>> {
+        let (root, asked) = (self.session.location.prefix.clone(), prefix.to_owned());
+        self.run(Verb::List, prefix, |client, path| async move {
+            let (mut files, mut found) = (client.list(Some(&path)), Vec::new());
+            while let Some(file) = files.try_next().await? {
+                // Some tools mark a folder by an object with the folder's own name.
+                let key = file.location.as_ref().strip_prefix(&root).filter(|key| key.starts_with(&asked));
+                found.extend(key.map(|key| Listed { key: key.to_owned(), bytes: file.size }));
+            }
+            found.sort_unstable();
+            Ok(found)
+        })
+    }
+
+    fn folders<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<String>> {
+        self.run(Verb::List, prefix, |client, path| async move {
+            let folders = client.list_with_delimiter(Some(&path)).await?.common_prefixes;
+            let mut names: Vec<_> = folders.iter().filter_map(Path::filename).map(str::to_owned).collect();
+            names.sort_unstable();
+            Ok(names)
+        })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()> {
+        let request = self.run(Verb::Delete, key, |client, path| async move { client.delete(&path).await });
+        Box::pin(async move {
+            match request.await {
+                Err(StoreError::NotFound(_)) => Ok(()),
+                result => result,
+            }
+        })
+    }
+}
+
+impl Drop for Bucket {
+    fn drop(&mut self) {
+        // Dropping the runtime would wait for its threads, which a task must not do.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Bucket").field(&self.session.location).finish()
+    }
+}
+
+/// Reads a body into memory of exactly its size. A slice of the connection's buffer would keep all of that buffer.
+async fn collect(result: GetResult) -> object_store::Result<Bytes> {
+    let invalid = |why: String| object_store::Error::Generic { store: "bucket", source: why.into() };
+    let expected = result.range.end - result.range.start;
+    if expected > FILE_BYTES_MAX {
+        return Err(invalid(format!("it has {expected} bytes, and the limit is {FILE_BYTES_MAX}")));
+    }
+    let (mut pieces, mut bytes) = (result.into_stream(), Vec::with_capacity(expected as usize));
+    while let Some(piece) = pieces.try_next().await? {
+        if (bytes.len() + piece.len()) as u64 > expected {
+            return Err(invalid(format!("the server sent more than the {expected} bytes that it announced")));
+        }
+        bytes.extend_from_slice(&piece);
+    }
+    if (bytes.len() as u64) < expected {
+        return Err(invalid(format!("the server sent {} of {expected} bytes", bytes.len())));
+    }
+    Ok(bytes.into())
+}
+
+fn explain(verb: Verb, key: &str, error: &object_store::Error) -> StoreError {
+    let causes = || iter::successors(Some(error as &(dyn Error + 'static)), |error| (*error).source());
+    match (verb, causes().find_map(|cause| cause.downcast_ref::<Refusal>())) {
+        (Verb::Get | Verb::Delete, Some(refusal)) if refusal.is_missing_object() => {
+            StoreError::NotFound(key.to_owned())
+        }
+        (Verb::Get, Some(refusal)) if refusal.status == StatusCode::RANGE_NOT_SATISFIABLE => {
+            StoreError::TooShort(key.to_owned())
+        }
+        // Azure reports this inside a successful answer.
+        (Verb::Delete, None) if matches!(error, object_store::Error::NotFound { .. }) => {
+            StoreError::NotFound(key.to_owned())
+        }
+        // The outer errors only repeat the innermost one, and add the URL.
+        _ => failed(verb, key, causes().last().unwrap_or(error)),
+    }
+}
+
+fn failed(verb: Verb, key: &str, cause: &dyn Error) -> StoreError {
+    let verb = match verb {
+        Verb::Put => "write",
+        Verb::Get => "read",
+        Verb::List => "list",
+        Verb::Delete => "delete",
+    };
+    StoreError::Failed(format!("cannot {verb} `{key}` in the archive's bucket: {cause}"))
+}
