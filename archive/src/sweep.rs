@@ -24,15 +24,12 @@ use futures::{StreamExt, stream};
 
 use self::garbage::{Judged, Listing, is_covered};
 use self::named::Named;
-use self::prefix::{Prefix, delete_all};
+use self::prefix::{DELETES_AT_ONCE, Prefix, delete_all};
 use crate::backup::controller::{Controller, Taken};
 use crate::backup::hold::delete_hold_in;
 use crate::backup::reading::clusters;
 use crate::env::blocking;
 use crate::names;
-
-/// Maximum number of deletions that run at once.
-const DELETES_AT_ONCE: usize = 16;
 
 /// What one process remembers between its sweeps.
 #[derive(Debug, Default)]
@@ -136,8 +133,12 @@ async fn list_objects(controller: &Controller, clusters: &[ClusterId]) -> Result
 /// that had ended before the listing.
 async fn read_named(controller: &Controller, prefixes: &[Prefix], taken: &Taken, before: u64) -> Result<Named, Error> {
     let (store, env, own) = (controller.store(), controller.env(), taken.manifest.summary.id.cluster);
-    let kept = prefixes.iter().flat_map(|prefix| &prefix.kept).copied().collect();
-    let mut named = Named::of_backups(store, env, kept, |id| id.cluster != own || id.number <= before).await?;
+    let (kept, adopted) = prefixes.iter().flat_map(|prefix| &prefix.kept).partition(|id| id.cluster == own);
+    let mut named = Named::of_backups(store, env, kept, before).await?;
+    // An adopted cluster's objects may be gone for good reason: it was a drill, and its hold was released.
+    let Named { objects, files, .. } = Named::of_backups(store, env, adopted, 0).await?;
+    named.noted.extend(objects.into_keys());
+    named.files.extend(files);
     for key in &taken.files {
         named.add_leaders_file(store, env, key).await?;
     }

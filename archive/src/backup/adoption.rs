@@ -45,7 +45,7 @@ pub(super) async fn adopt(
     let (own, store) = (controller.check()?, controller.store());
     if !clusters(store).await?.contains(&cluster) {
         return Err(refused(format!(
-            "the archive has no cluster {cluster}; `flowstone backup list` shows its clusters"
+            "the archive has no cluster {cluster}; `flowstone cluster restore` lists its clusters"
         )));
     }
     let objects = store.list(&names::objects(cluster)).await?;
@@ -131,7 +131,7 @@ pub(super) async fn release(
     request: &pb::ReleaseHoldRequest,
 ) -> Result<pb::ReleaseHoldResponse, Error> {
     let (own, store, name) = (controller.check()?, controller.store(), request.hold.trim());
-    let unknown = || refused(format!("the archive has no hold {name:?}; `flowstone backup list` shows the holds"));
+    let unknown = || refused(format!("the archive has no hold {name:?}; `flowstone backup holds` shows the holds"));
     let (number, random) = keys::parse_name(name).ok_or_else(unknown)?;
     let (mut copies, mut hold) = (Vec::new(), None);
     for cluster in clusters(store).await? {
@@ -204,7 +204,7 @@ async fn check_needless(
     }
     // This cluster's backups keep objects only from its own sweeps.
     let ids = backups.iter().map(|it| it.id).collect();
-    let named = Named::of_backups(controller.store(), controller.env(), ids, |_| false).await?;
+    let named = Named::of_backups(controller.store(), controller.env(), ids, 0).await?;
     let held = file.iter().flat_map(|file| &file.objects).filter_map(|key| names::parse_object(key));
     match held.filter(|name| name.cluster != own).find(|name| named.contains(name)) {
         Some(name) => Err(refused(format!(

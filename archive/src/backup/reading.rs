@@ -82,7 +82,7 @@ pub(super) async fn find(store: &dyn Store, cluster: ClusterId, number: Option<u
     let Some(found) = backups.into_iter().find(|it| number.is_none_or(|number| it.id.number == number)) else {
         let which = number.map_or_else(String::new, |number| format!(" {number}"));
         let text = format!(
-            "the archive has no backup{which} of cluster {cluster}; `flowstone backup list` shows the backups and clusters"
+            "the archive has no backup{which} of cluster {cluster}; see `flowstone backup list` and `flowstone cluster restore`"
         );
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     };

@@ -23,12 +23,12 @@ pub(crate) struct Named {
 }
 
 impl Named {
-    /// Reads all that `backups` name. `is_old` says which of them count for [`Self::is_old`].
+    /// Reads all that `backups` name. Backups up to the number `old` count as old.
     pub(crate) async fn of_backups(
         store: &dyn Store,
         env: &dyn Env,
         backups: Vec<BackupId>,
-        is_old: impl Fn(BackupId) -> bool,
+        old: u64,
     ) -> Result<Self, Error> {
         let mut named = Self::default();
         // Backups share files, and each file is read once.
@@ -37,7 +37,7 @@ impl Named {
             let manifest = read_manifest(store, id).await?;
             named.files.extend(manifest.files());
             for part in manifest.parts {
-                let (_, partitions) = parts.entry(part.key()).or_insert((is_old(part.backup), BTreeSet::new()));
+                let (_, partitions) = parts.entry(part.key()).or_insert((part.backup.number <= old, BTreeSet::new()));
                 partitions.extend(part.partitions.into_keys());
             }
         }

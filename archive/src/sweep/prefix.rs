@@ -13,6 +13,9 @@ use crate::backup::reading::read_index;
 use crate::names;
 use crate::store::{Listed, Store};
 
+/// Maximum number of deletions that run at once.
+pub(super) const DELETES_AT_ONCE: usize = 16;
+
 pub(super) struct Prefix {
     pub(super) cluster: ClusterId,
     /// The backups that have not expired.
@@ -40,9 +43,10 @@ impl Prefix {
         } else {
             kept_of_adopted(controller, cluster, &manifests, taken).await?
         };
-        // Oldest first, and one at a time: an old manifest that outlasted the newest would become the index.
+        // If all expire, the newest goes last. An older manifest that outlasted it would become the index.
+        let at_once = if kept.is_empty() { 1 } else { DELETES_AT_ONCE };
         let expired = manifests.iter().rev().filter(|id| !kept.contains(id)).map(|id| keys::manifest(*id));
-        delete_all(store, expired.collect(), 1).await?;
+        delete_all(store, expired.collect(), at_once).await?;
         let holds = match early {
             Some(holds) => holds,
             None => read_holds(store, cluster).await?,
