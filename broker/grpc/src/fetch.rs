@@ -35,7 +35,7 @@ use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, Operation, Usage};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
-use flowstone_broker_node::records::read::{PartitionReader, ReadFrom};
+use flowstone_broker_node::records::read::{PartitionReader, ReadFrom, Turns};
 use flowstone_broker_node::routing::{find, parse_tp};
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, TopicPartition, pb};
 use flowstone_replication::ReadAnswer;
@@ -83,6 +83,7 @@ pub(crate) struct FetchSession {
     /// partition again.
     waiting: VecDeque<(u32, Generation)>,
     arrivals: Arc<Arrivals>,
+    turns: Turns,
     /// Responses that wait for flow control credit, oldest first. Their checksums are already verified. A response may
     /// be outdated: the client may since have removed its partition from the stream, or requested that partition again.
     ready: VecDeque<Ready>,
@@ -192,6 +193,7 @@ impl FetchSession {
             failed: HashMap::new(),
             waiting: VecDeque::new(),
             arrivals: Arc::default(),
+            turns: Turns::default(),
             ready: VecDeque::new(),
             ready_bytes: 0,
             errors: VecDeque::new(),
@@ -454,7 +456,7 @@ impl FetchSession {
             let since = Instant::now();
             let arrivals = Arc::downgrade(&self.arrivals);
             // A read at the end of the log reserves no buffer space, so that it does not delay others.
-            let bytes = position.reader.start(&self.node, response_bytes, move |read| {
+            let bytes = position.reader.start(&self.node, &self.turns, response_bytes, move |read| {
                 if let Some(arrivals) = arrivals.upgrade() {
                     arrivals.queue.lock().push(Arrival { fetch_id, number, read });
                     arrivals.session.wake();

@@ -59,9 +59,6 @@ async fn with_offloaded(
     let wanted = match query {
         OffsetQuery::Timestamp(timestamp) => Wanted::Timestamp(timestamp),
         OffsetQuery::RecordsFromEnd(records) | OffsetQuery::UncommittedFromEnd(records) => {
-            if local.is_some_and(|local| local.offset > state.local_start) {
-                return Ok(local);
-            }
             let committed = matches!(query, OffsetQuery::RecordsFromEnd(_));
             let records = records.saturating_sub(count_from(partition, state.local_start, committed).await?);
             if records == 0 {

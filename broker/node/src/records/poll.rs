@@ -8,8 +8,8 @@
 //! A partition that grows during the wait is read again from the client's offset, so that its batches remain one slice
 //! of the log. Checksums are verified once, at the end.
 //!
-//! Offloaded records that are not in memory are loaded for all partitions at the same time. The poll waits for them as
-//! for new records, so never beyond its limit. A load outlasts the poll, and serves the client's next one.
+//! Offloaded records that are not in memory are loaded for many partitions at the same time. The poll waits for them
+//! as for new records, so never beyond its limit. A load outlasts the poll, and serves the client's next one.
 
 mod partition;
 mod two_threads;
@@ -50,6 +50,9 @@ const SMALL_READS_AT_ONCE: usize = 128;
 const SMALL_BYTES: usize = 64 << 10;
 /// Limit of a read that is expected to be small. If there is more, the client gets it with its next fetch.
 const SMALL_READ_BYTES_MAX: usize = 1 << 20;
+/// Number of partitions that wait for the archive, after which a fetch leaves its other offloaded partitions out. Their
+/// blocks would fill the cache long before the client reads them, and other clients would wait behind it.
+const LOADING_MAX: usize = 64;
 /// A second thread helps to verify a response that has at least this many bytes outside its largest partition. One
 /// partition is never split between threads.
 const SHARED_BYTES_MIN: usize = 2 << 20;
@@ -153,13 +156,15 @@ struct LongPoll<'a> {
     partitions: Vec<Result<PolledPartition, Refusal>>,
     /// Total size in bytes of the batches that this fetch has read so far.
     bytes: usize,
+    /// Number of partitions that have had to wait for the archive.
+    loading: usize,
     /// Whether the fetch must be answered now, without waiting for more records.
     is_due: bool,
 }
 
 impl<'a> LongPoll<'a> {
     fn new(node: &'a Node, caller: &'a Caller, settings: &'a PollSettings) -> Self {
-        Self { node, caller, settings, partitions: Vec::new(), bytes: 0, is_due: false }
+        Self { node, caller, settings, partitions: Vec::new(), bytes: 0, loading: 0, is_due: false }
     }
 
     fn add(&mut self, positions: Vec<Result<PollFrom, Error>>) {
@@ -250,6 +255,7 @@ impl<'a> LongPoll<'a> {
             while let [at, rest @ ..] = changed {
                 if let Ok(partition) = &self.partitions[*at]
                     && partition.has_news()
+                    && (self.loading < LOADING_MAX || !partition.may_begin_loading())
                 {
                     let wanted = partition.bytes_wanted();
                     let (share, limit, reads_max) = match partition.bytes_expected() <= SMALL_BYTES as u64 {
@@ -266,7 +272,10 @@ impl<'a> LongPoll<'a> {
             }
             for (at, read) in reads {
                 match (read.await, &mut self.partitions[at]) {
-                    (Ok(Attempt::Loading(loading)), Ok(partition)) => partition.wait_for(loading),
+                    (Ok(Attempt::Loading(loading)), Ok(partition)) => {
+                        self.loading += usize::from(partition.may_begin_loading());
+                        partition.wait_for(loading);
+                    }
                     (Ok(Attempt::Read(answer)), Ok(partition)) => {
                         let others = self.bytes - partition.bytes();
                         let total = others + answer.bytes.len();

@@ -6,7 +6,7 @@ use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest, Reply};
 use flowstone_storage::ReadError;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 use super::archived::{Loading, no_archive};
@@ -15,6 +15,21 @@ use crate::partitions::open::OpenPartition;
 
 /// Maximum number of further reads with which one read looks for the end of a gap in the offsets.
 const GAP_READS_MAX: usize = 64;
+/// Number of partitions of one stream that read offloaded records at the same time.
+const TURNS: usize = 32;
+/// Bytes after which such a partition lets another one read.
+const TURN_BYTES: usize = 4 << 20;
+
+/// Lets the partitions of one stream take turns at reading offloaded records. A client of many partitions would
+/// otherwise fill the cache with blocks long before it reads them, and other clients would wait behind it.
+#[derive(Debug)]
+pub struct Turns(Arc<Semaphore>);
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(TURNS)))
+    }
+}
 
 /// The offset at which a client starts to read a partition, and which replicas and records it may read.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +69,8 @@ pub struct PartitionReader {
     loading: Option<Loading>,
     /// Task that starts the next read after a load. It ends with the reader.
     waiter: Option<JoinSet<()>>,
+    /// Task that waits for one of the [`Turns`], and the bytes read since. Its result holds the turn until it is dropped.
+    turn: Option<(JoinSet<Option<OwnedSemaphorePermit>>, usize)>,
 }
 
 /// Result of a read that does not wait for the archive.
@@ -71,7 +88,8 @@ impl std::fmt::Debug for PartitionReader {
 impl PartitionReader {
     /// Creates a reader. The caller must have checked the client's permission to read `partition`.
     pub fn new(partition: Arc<OpenPartition>, from: ReadFrom) -> Self {
-        Self { partition, from, alive: Arc::default(), one_by_one: false, bytes_max: 1, loading: None, waiter: None }
+        let alive = Arc::default();
+        Self { partition, from, alive, one_by_one: false, bytes_max: 1, loading: None, waiter: None, turn: None }
     }
 
     pub fn tp(&self) -> TopicPartition {
@@ -86,6 +104,7 @@ impl PartitionReader {
     pub fn start(
         &mut self,
         node: &Node,
+        turns: &Turns,
         bytes_max: usize,
         arrived: impl FnOnce(Result<ReadAnswer, Error>) + Send + 'static,
     ) -> usize {
@@ -106,6 +125,17 @@ impl PartitionReader {
             });
             return 0;
         }
+        let is_offloaded = !parks && (status.log_start..status.local_start()).contains(&request.from);
+        self.turn.take_if(|(_, bytes)| !is_offloaded || *bytes >= TURN_BYTES);
+        if is_offloaded && self.turn.is_none() {
+            let (partition, turn) = (Arc::clone(&self.partition), Arc::clone(&turns.0).acquire_owned());
+            self.turn.insert((JoinSet::new(), 0)).0.spawn(async move {
+                let turn = turn.await.ok();
+                partition.replica.read(request, reply);
+                turn
+            });
+            return 0;
+        }
         self.partition.replica.read(request, reply);
         if parks { 0 } else { request.max_bytes }
     }
@@ -117,8 +147,8 @@ impl PartitionReader {
     }
 
     /// Reads like [`Self::read_now`]. If that finds only offsets without records, continues after them, also in the next
-    /// segments. So the result may begin after the reader's position.
-    /// Takes offloaded records from memory, or starts to load them.
+    /// segments. So the result may begin after the reader's position. Takes offloaded records from memory, or starts to
+    /// load them.
     pub(crate) fn read_past_gaps<'a>(
         &self,
         node: &'a Node,
@@ -184,6 +214,9 @@ impl PartitionReader {
             }
             let error = if is_repairable { being_repaired(&damage) } else { corrupt(&damage) };
             return Err(node.explain(error, &self.partition));
+        }
+        if let Some((_, bytes)) = &mut self.turn {
+            *bytes += answer.bytes.len();
         }
         if self.from.any_replica {
             self.from.known_high_watermark = self.from.known_high_watermark.max(Some(answer.high_watermark));

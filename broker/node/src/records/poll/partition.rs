@@ -81,6 +81,8 @@ pub(super) struct PolledPartition {
     redirect: Option<Box<Content>>,
     /// The load from the archive for which the last read must be repeated.
     loading: Option<Loading>,
+    /// Whether `loading` was ever set.
+    has_loaded: bool,
 }
 
 impl PolledPartition {
@@ -105,6 +107,7 @@ impl PolledPartition {
             is_verified: false,
             redirect: None,
             loading: None,
+            has_loaded: false,
         })
     }
 
@@ -173,7 +176,12 @@ impl PolledPartition {
 
     /// Notes that a read has found its records missing in memory.
     pub(super) fn wait_for(&mut self, loading: Loading) {
-        self.loading = Some(loading);
+        (self.loading, self.has_loaded) = (Some(loading), true);
+    }
+
+    /// Returns whether the client's offset is offloaded, and this fetch has not waited for it yet.
+    pub(super) fn may_begin_loading(&self) -> bool {
+        !self.has_loaded && (self.status.log_start..self.status.local_start()).contains(&self.from.offset)
     }
 
     /// Reads the replica's status again, and checks that the replica may still serve this fetch.
