@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_protocol::Timestamp;
 use flowstone_storage::{Disk, DiskFile, OpenMode};
+use tokio::sync::Semaphore;
 
 use crate::env::{Env, blocking};
 use crate::store::{FILE_BYTES_MAX, Listed, Request, Store, StoreError};
@@ -23,18 +24,22 @@ const UNFINISHED: &str = "~unfinished";
 const UNFINISHED_KEPT: Duration = Duration::from_secs(60 * 60);
 /// Maximum number of parts in a key. A list goes no deeper, so it ends even if links form a circle.
 const DEPTH_MAX: usize = 8;
+/// Maximum number of threads that work for a store. Further requests wait. A request to a file system that hangs keeps
+/// its thread even after its timeout, and the broker needs the other threads.
+const THREADS_MAX: usize = 64;
 
 /// A [`Store`] whose keys are paths below a directory. Only the owner can read what it creates.
 #[derive(Clone, Debug)]
 pub struct DirectoryStore {
     files: Arc<Files>,
     env: Arc<dyn Env>,
+    threads: Arc<Semaphore>,
 }
 
 impl DirectoryStore {
     /// Returns the store in the directory `root`, without accessing it. Requests fail while the directory is missing.
     pub fn new(disk: Arc<dyn Disk>, root: impl Into<PathBuf>, env: Arc<dyn Env>) -> Self {
-        Self { files: Arc::new(Files { disk, root: root.into() }), env }
+        Self { files: Arc::new(Files { disk, root: root.into() }), env, threads: Arc::new(Semaphore::new(THREADS_MAX)) }
     }
 
     /// Runs `work` with the path of `key` on a thread that may block. `verb` names the work in an error.
@@ -45,7 +50,7 @@ impl DirectoryStore {
         work: impl FnOnce(&Files, &str, &Path) -> io::Result<T> + Send + 'static,
     ) -> Request<'a, T> {
         let (files, key) = (Arc::clone(&self.files), key.to_owned());
-        Box::pin(blocking(&*self.env, move || {
+        let request = move || {
             let path = files.root.join(&key);
             let failed = |error| StoreError::Failed(format!("cannot {verb} {}: {error}", path.display()));
             check_key(&key).and_then(|()| files.check_mounted(&key)).map_err(failed)?;
@@ -57,7 +62,15 @@ impl DirectoryStore {
                 ErrorKind::UnexpectedEof => StoreError::TooShort(key.clone()),
                 _ => failed(error),
             })
-        }))
+        };
+        Box::pin(async move {
+            let thread = Arc::clone(&self.threads).acquire_owned().await;
+            blocking(&*self.env, move || {
+                let _thread = thread;
+                request()
+            })
+            .await
+        })
     }
 }
 

@@ -111,3 +111,45 @@ fn power_failure_at_any_point_leaves_whole_file_or_none() {
     }
     assert_eq!(outcomes.len(), 2, "some puts fail, and some end");
 }
+
+#[test]
+fn hanging_file_system_takes_a_limited_number_of_threads() {
+    /// Keeps all work, and never runs it.
+    #[derive(Default)]
+    struct Stuck(parking_lot::Mutex<Vec<Box<dyn FnOnce() + Send>>>);
+
+    impl std::fmt::Debug for Stuck {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("Stuck")
+        }
+    }
+
+    impl Env for Stuck {
+        fn now(&self) -> Timestamp {
+            TestEnv::START
+        }
+
+        fn elapsed(&self) -> Duration {
+            Duration::ZERO
+        }
+
+        fn sleep(&self, _: Duration) -> futures::future::BoxFuture<'static, ()> {
+            Box::pin(futures::future::pending())
+        }
+
+        fn random(&self) -> u128 {
+            0
+        }
+
+        fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+            self.0.lock().push(work);
+        }
+    }
+
+    let env = Arc::new(Stuck::default());
+    let store = DirectoryStore::new(SimDisk::new(0).shared(), "/archive", Arc::clone(&env) as _);
+    for _ in 0..2 * THREADS_MAX {
+        assert!(store.get("c/id").now_or_never().is_none());
+    }
+    assert_eq!(env.0.lock().len(), THREADS_MAX);
+}

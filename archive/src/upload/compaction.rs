@@ -72,6 +72,9 @@ impl Work {
                 // Retention counts the age of undated records from this time.
                 let uploaded_at = old.iter().map(|object| object.uploaded_at).fold(Timestamp::NONE, Timestamp::max);
                 new = Some(self.uploader.transfers.put(&self.partition, written, memory, uploaded_at).await?);
+            } else {
+                // The commit waits for a running upload, which may wait for this memory.
+                drop((written, memory));
             }
             if new.is_some() || rest.is_empty() {
                 let new_object = new.as_ref().map(|(object, _noted)| *object);

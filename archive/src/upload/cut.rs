@@ -149,8 +149,14 @@ impl PartitionCut {
             held: due::cleaning_of(&cut.catalog),
             added_bytes: 0,
         };
+        // A pass may have ended just after the cut, and the cut's objects are not as clean as its result.
+        let mut cleaning = state.catalog.cleaning();
+        if let Some(held) = chain.held {
+            cleaning.cleanness.clean_to = cleaning.cleanness.clean_to.min(held.cleanness.clean_to);
+            cleaning.horizon = cleaning.horizon.max(held.horizon);
+        }
         let appended = state.catalog.objects_from(cut.upload_from);
-        if !appended.iter().all(|object| chain.push(*object, state.catalog.cleaning())) {
+        if !appended.iter().all(|object| chain.push(*object, cleaning)) {
             return Err(overtaken("retention"));
         }
         Ok((state, chain))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flowstone_protocol::control::encode_marker;
 use flowstone_protocol::record::cleaning::empty_batch;
 use flowstone_protocol::{Compression, Marker, Offset, Record, RecordBatchBuilder, Timestamp};
-use flowstone_storage::{AbortedTransaction, Cleanness, CompactionConfig};
+use flowstone_storage::{AbortedTransaction, CatalogChange, Cleanness, CompactionConfig};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -147,4 +147,22 @@ fn leader_that_has_dropped_a_tombstone_replaces_the_catalog() {
     });
     assert_eq!(world.batches(&replica.catalog()), replica.log.lock().batches);
     assert_eq!(replica.catalog().clean_to(), Offset::new(2));
+}
+
+#[test]
+fn backup_is_not_as_clean_as_a_pass_that_ends_just_after_its_cut() {
+    let world = World::new(1, small());
+    let replica = &world.replicas[0];
+    world.env.run(async {
+        replica.log.lock().fill(8);
+        world.backup(replica).await.unwrap();
+        replica.log.lock().fill(8);
+        let cut = world.uploads.cut(replica.leader()).await.unwrap();
+        let mut cleaning = replica.catalog().cleaning();
+        cleaning.cleanness.clean_to = 8.into();
+        let end_of_pass = CatalogChange::Replace { old: Vec::new(), new: Vec::new(), cleaning };
+        assert!(replica.log.lock().catalog.apply(&end_of_pass, Offset::ZERO));
+        let catalog = cut.finish().await.unwrap().checkpoint.catalog;
+        assert_eq!((catalog.clean_to(), catalog.end()), (Offset::ZERO, Some(Offset::new(16))));
+    });
 }
