@@ -1,10 +1,12 @@
 //! Tests of the archive, with several brokers in one process. The archive is a directory.
 
 mod backups;
+mod compacting;
 mod enabling;
 mod reading;
 mod restoring;
 mod support;
 mod sweeps;
+mod uploading;
 
 use flowstone_test_worlds::cluster as world;
