@@ -20,6 +20,7 @@ mod topic;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand, MetadataReply, RestoreCommand};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicId, TopicPartition, pb};
@@ -44,6 +45,10 @@ pub trait Controller: Send + Sync {
     /// Delivers `request` to the leader of `tp`, a partition of `__consumer_offsets`. That broker catches up with the
     /// metadata, and then submits the [`group_command`].
     fn restore_offsets(&self, tp: TopicPartition, request: Bytes) -> BoxFuture<'_, Result<(), Error>>;
+    /// Returns whether a partition has a leader. The only broker of a cluster does not record that in the metadata.
+    fn is_led(&self, _tp: TopicPartition, entry: &PartitionEntry) -> bool {
+        entry.leader().is_some()
+    }
     /// Returns the id for a new topic. Only a simulator needs another one than `random`.
     fn topic_id(&self, _name: &str, random: TopicId) -> TopicId {
         random

@@ -151,6 +151,11 @@ impl Restorer {
             settings: old.config().entries().filter(|(.., is_set)| *is_set).count() as u32,
             ..plan.summary()
         };
+        if let Some(earlier) = old.archive().restore().map(|restore| restore.hold.backup.cluster) {
+            summary.warnings.push(format!(
+                "that cluster was itself restored, from cluster {earlier}; if it was only a drill, restore {earlier} instead"
+            ));
+        }
         if access.mode() == Mode::Enforce && table.access().mode() != Mode::Enforce {
             summary
                 .warnings
@@ -185,7 +190,10 @@ impl Restorer {
         let (mut most, mut since) = (0, self.env.elapsed());
         while self.env.elapsed().saturating_sub(since) < LEADERS_WAIT_MAX {
             let table = self.controller.table();
-            let led = table.entries().filter(|(topic, _, entry)| !topic.internal && entry.leader().is_some()).count();
+            let led = table
+                .entries()
+                .filter(|(topic, tp, entry)| !topic.internal && self.controller.is_led(*tp, entry))
+                .count();
             if led == table.partition_count() {
                 return;
             }

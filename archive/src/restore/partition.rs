@@ -2,7 +2,7 @@
 
 use flowstone_coordination::metadata::archive::CutSource;
 use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, RestoreCommand, RestorePartition};
-use flowstone_protocol::{Error, LeaderEpoch, RaftIndex, Term, pb};
+use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, RaftIndex, Term, pb};
 use flowstone_storage::Checkpoint;
 
 use super::{Restorer, own_cluster, plan, source};
@@ -16,11 +16,22 @@ pub fn is_behind(last: (Term, RaftIndex), cut: &Checkpoint) -> bool {
 
 impl Restorer {
     /// Lets a partition continue from its newest backup. Returns `None`, and changes nothing, if no backup has its
-    /// records, or if the survivor has all that the backup has.
+    /// records, or if there is a survivor and the backup is damaged or has nothing more.
     ///
     /// # Errors
-    /// The archive cannot be read, the backup lacks an object, or a majority of the partition seems to be alive.
+    /// The archive cannot be read, the backup is the only copy and damaged, or a majority of the partition seems to be alive.
     pub async fn partition(&self, lost: LostMajority) -> Result<Option<pb::RecoverPartitionResponse>, Error> {
+        let (tp, has_survivor) = (lost.tp, lost.survivor.is_some());
+        match self.recover(lost).await {
+            Err(error) if has_survivor && error.code == ErrorCode::CorruptLog => {
+                tracing::warn!(%tp, %error, "the newest backup is damaged, so the partition continues from the survivor");
+                Ok(None)
+            }
+            recovered => recovered,
+        }
+    }
+
+    async fn recover(&self, lost: LostMajority) -> Result<Option<pb::RecoverPartitionResponse>, Error> {
         let LostMajority { tp, survivor, known_lost, epoch, validate_only } = lost;
         let table = self.controller.table();
         let me = own_cluster(&table)?;

@@ -1,11 +1,13 @@
 //! Decides which settings and topics a restore creates, and what differs from the old cluster. Pure.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use flowstone_coordination::config::archive::ENABLE;
 use flowstone_coordination::config::cluster::{ClusterConfig, REPLICATION_FACTOR, TOPIC};
 use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicConfig, TopicOverrides, effective};
+use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::coordinator::StateMachine;
 use flowstone_coordination::metadata::archive::{CutSource, ORIGINS_MAX, Origin};
 use flowstone_coordination::metadata::commands::{CreateTopic, MetadataCommand, RestoreTopic, automatic_replicas};
@@ -14,6 +16,7 @@ use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp, TopicId, pb};
 
 use crate::backup::{Loaded, SavedCut};
 
+const RETENTION: &str = "retention.ms";
 const MIN_INSYNC: &str = "min.insync.replicas";
 /// Number of topics that a warning names.
 const NAMED_MAX: usize = 5;
@@ -55,6 +58,13 @@ fn brokers(table: &MetadataTable) -> u32 {
     table.brokers().filter(|broker| !broker.draining).count().max(1) as u32
 }
 
+/// Returns a retention under which the records of a backup of this age stay for one more `retention`. Returns `None` if no
+/// record has expired, or if the backup is so recent that only the oldest tenth can have.
+fn raised_retention(retention: Duration, backup_age: Duration, oldest_age: Duration) -> Option<Duration> {
+    let is_at_risk = oldest_age > retention && backup_age > retention / 10;
+    is_at_risk.then(|| oldest_age.min(retention.saturating_add(backup_age)).saturating_add(retention))
+}
+
 /// Applies `commands` to a copy of the metadata, and returns the first refusal.
 pub(super) fn rehearse(mut table: MetadataTable, commands: Vec<MetadataCommand>) -> Result<(), Error> {
     for command in commands {
@@ -80,19 +90,15 @@ impl<'a> Plan<'a> {
         let has_records = checkpoints().next().is_some();
         let is_archived = was_archived && cuts.iter().flatten().all(|cut| cut.checkpoint.is_some());
         let replicas = old.replicas().min(self.brokers);
-        let overrides = self.overrides(old, replicas, has_records);
-
-        let retention = TopicConfig::resolve(self.defaults, &overrides).ok().filter(|it| it.deletes);
-        let expired_before = retention.and_then(|config| config.retention).map(|time| self.now.before(time));
-        let is_expired = |at: Timestamp| at != Timestamp::NONE && expired_before.is_some_and(|before| at < before);
-        let mut objects = checkpoints().flat_map(|cut| cut.catalog.objects());
+        let mut overrides = self.overrides(old, replicas, has_records);
+        let times = checkpoints().flat_map(|cut| cut.catalog.objects()).map(|object| object.max_timestamp);
+        self.keep_records(name, &mut overrides, times.filter(|at| *at != Timestamp::NONE).min());
         let warnings = [
             (!was_archived, "not archived, and so empty from the old end on"),
             (replicas < old.replicas(), "fewer replicas than before, for lack of brokers"),
             (cuts.iter().flatten().any(|cut| cut.backup != backup), "partitions come from an earlier backup"),
             (cuts.iter().any(Option::is_none), "partitions that no backup has begin empty at offset 0"),
             (was_archived && !is_archived, "partitions that were not archived yet are empty from their old end on"),
-            (objects.any(|it| is_expired(it.max_timestamp)), "records older than `retention.ms` are deleted again"),
         ];
         for (_, warning) in warnings.into_iter().filter(|(applies, _)| *applies) {
             self.warnings.entry(warning).or_default().push(format!("`{name}`"));
@@ -154,6 +160,22 @@ impl<'a> Plan<'a> {
         overrides
     }
 
+    /// Raises a topic's `retention.ms` if it would delete restored records before anybody can read them. `oldest` is the
+    /// time from which retention counts the age of its oldest object.
+    fn keep_records(&mut self, name: &str, overrides: &mut TopicOverrides, oldest: Option<Timestamp>) {
+        let config = TopicConfig::resolve(self.defaults, overrides).ok().filter(|config| config.deletes);
+        let Some((retention, oldest)) = config.and_then(|config| config.retention).zip(oldest) else { return };
+        let age = |at: Timestamp| Duration::from_millis(self.now.get().saturating_sub(at.get()).max(0).unsigned_abs());
+        let Some(raised) = raised_retention(retention, age(self.loaded.manifest.summary.at), age(oldest)) else {
+            return;
+        };
+        overrides.remove(&given::key_of(RETENTION));
+        overrides.insert(RETENTION.to_owned(), raised.as_millis().min(i64::MAX as u128).to_string());
+        let warning =
+            "`retention.ms` is raised, since it would delete restored records at once; set it back when they are read";
+        self.warnings.entry(warning).or_default().push(format!("`{name}` (was {})", show_duration(retention)));
+    }
+
     /// Describes the backup and the topics that were added.
     pub(super) fn summary(self) -> pb::Restore {
         let backup = &self.loaded.manifest.summary;
@@ -172,6 +194,26 @@ impl<'a> Plan<'a> {
             topics: self.topics,
             warnings: partial.into_iter().chain(warnings).collect(),
             ..pb::Restore::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_is_raised_only_if_an_old_backup_would_lose_records() {
+        // Minutes: the ages of the backup and of its oldest object, and the new retention. The old one is 60.
+        let rows =
+            [(1, 61, None), (30, 50, None), (30, 80, Some(140)), (1_440, 1_470, Some(1_530)), (30, 9_000, Some(150))];
+        let minutes = |count: u64| Duration::from_secs(count * 60);
+        for (backup, oldest, wanted) in rows {
+            assert_eq!(
+                raised_retention(minutes(60), minutes(backup), minutes(oldest)),
+                wanted.map(minutes),
+                "{backup} {oldest}"
+            );
         }
     }
 }

@@ -122,7 +122,7 @@ pub(super) async fn with_intact(
         Ok(None)
     };
     let remedy = match search.await {
-        Ok(Some(number)) => format!("backup {number} is intact: restore it with `--backup {number}`"),
+        Ok(Some(number)) => format!("backup {number} is intact: a restore takes it with `--backup {number}`"),
         Ok(None) => "no older backup is intact; `flowstone backup verify` lists what is missing".to_owned(),
         Err(error) => format!("older backups could not be checked: {}", error.message),
     };

@@ -70,7 +70,8 @@ impl Restorer {
             }
         }
         let text = format!(
-            "none of the {} backups of cluster {cluster} has a topic `{name}`; check the name, and see `flowstone backup list`",
+            "none of the {} backups of cluster {cluster} has a topic `{name}`; check the name, or take it from another \
+             cluster with `--cluster`: `flowstone cluster restore` lists the archive's clusters",
             backups.len()
         );
         Err(Error::new(ErrorCode::UnknownTopic, text))

@@ -10,6 +10,7 @@ use flowstone_broker_node::admin::creation::{Created, wait_for_leaders};
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::groups::calls::offsets;
 use flowstone_broker_node::partitions::restored::{BackupRecovery, RestoredStarts};
+use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::wanted_replica::RestoredVoter;
@@ -156,6 +157,10 @@ impl Controller for OfNode {
 
     fn command(&self, command: MetadataCommand) -> BoxFuture<'_, Result<MetadataReply, Error>> {
         Box::pin(async move { self.archive()?.node.control.command(command).await })
+    }
+
+    fn is_led(&self, tp: TopicPartition, entry: &PartitionEntry) -> bool {
+        self.archive().is_ok_and(|archive| archive.node.led(tp, entry.leader()).by.is_some())
     }
 
     fn enable(&self) -> BoxFuture<'_, Result<(), Error>> {

@@ -93,8 +93,14 @@ impl Runs<calls::RecoverPartition> for Node {
             let unmade = rows().filter(|row| matches!(row.role.as_str(), "learner" | "pulling"));
             lost.known_lost.extend(unmade.map(|row| ReplicaId::new(row.replica_id)));
             let Some(survivor) = survivor else {
-                lost.known_lost
-                    .extend(rows().filter(|row| is_quarantined(row)).map(|row| ReplicaId::new(row.replica_id)));
+                // A restored replica whose backup is gone cannot open, and reports no id.
+                let is_unusable = |row: &ReplicaReport| {
+                    is_quarantined(row) || row.error.as_ref().is_some_and(|it| it.code() == ErrorCode::CorruptLog)
+                };
+                let unusable = reports.replicas().filter(|(_, of, row)| *of == tp && is_unusable(row));
+                let places =
+                    unusable.flat_map(|(broker, ..)| entry.places().filter(move |place| place.broker == broker));
+                lost.known_lost.extend(places.map(|place| place.replica));
                 let recovered = if is_archived { from_backup(self, lost).await.map_err(in_partition)? } else { None };
                 let text = "no backup has the records of this partition; name a broker that has a replica";
                 return recovered.ok_or_else(|| in_partition(Error::new(ErrorCode::InvalidRequest, text)));
