@@ -174,6 +174,13 @@ impl Machine for PartitionMachine {
         }
     }
 
+    fn logged_start(&self) -> Option<Offset> {
+        match self {
+            Self::Records(producers) => Some(producers.logged_start()),
+            _ => None,
+        }
+    }
+
     fn aborted_between(&self, from: Offset, to: Offset) -> Vec<(ProducerId, Offset)> {
         match self {
             Self::Records(producers) => producers.aborted_between(from, to),

@@ -509,6 +509,11 @@ impl Producers {
         told.map_or(log_start, |logged_start| logged_start.records_end.min(log_start))
     }
 
+    /// Returns the log start that control entries or a restore have set. Entries of feature level 1 do not count.
+    pub fn logged_start(&self) -> Offset {
+        self.committed.logged_start.map_or(Offset::ZERO, |logged_start| logged_start.log_start)
+    }
+
     /// Returns the last `count_max` aborted transactions that overlap the offsets `from..to`, newest first.
     pub fn aborted_transactions(&self, from: Offset, to: Offset, count_max: usize) -> Vec<AbortedTransaction> {
         let aborted = self.committed.transactions.between(from, to).rev().take(count_max);

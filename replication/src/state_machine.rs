@@ -72,6 +72,12 @@ pub trait Machine: Debug + Send + 'static {
         log_start
     }
 
+    /// Returns the log start that the committed entries are known to have set, and that all replicas therefore have.
+    /// Returns `None` if the machine does not track it.
+    fn logged_start(&self) -> Option<Offset> {
+        None
+    }
+
     /// Returns the producer id and first offset of each aborted transaction that has batches between `from` and `to`.
     fn aborted_between(&self, from: Offset, to: Offset) -> Vec<(ProducerId, Offset)> {
         let _ = (from, to);

@@ -2,8 +2,8 @@
 
 use flowstone_protocol::{LeaderEpoch, Marker, Offset};
 
-use super::Producers;
 use super::forgotten::Forgotten;
+use super::{LoggedStart, Producers};
 
 impl Producers {
     /// Keeps only the aborted and the open transactions of a state from a backup. The restored log has the offsets from
@@ -15,7 +15,9 @@ impl Producers {
     /// 2. The producer sends its first batch, with sequence 0, to the restored topic.
     /// 3. With the old state, that batch would be acknowledged as a duplicate and never stored.
     pub fn continue_restored(&mut self, log_start: Offset, end: Offset) {
+        let records_end = self.records_end(log_start);
         let known = &mut self.committed;
+        known.logged_start = Some(LoggedStart { log_start, records_end });
         known.trim(log_start);
         known.producers.retain(|_, producer| producer.open.is_some());
         known.idle.clear();

@@ -657,3 +657,15 @@ fn log_that_is_restored_empty_has_no_transactions() {
     partition.restore_from_backup(3);
     assert_eq!((partition.abort_orphans(), partition.aborted(0, 3), partition.stable()), (vec![], vec![], 3));
 }
+
+#[test]
+fn log_start_is_known_from_an_entry_or_a_restore() {
+    let mut partition = Partition::default();
+    assert_eq!(partition.send(7, 0, 0, 9), Ok(0));
+    assert_eq!(partition.producers.logged_start(), Offset::ZERO);
+    let start = LogStart { offset: Offset::new(4), records_end: Some(Offset::new(4)) };
+    partition.control(ControlType::LogStart, start.encode());
+    assert_eq!(partition.producers.logged_start(), start.offset);
+    partition.restore_from_backup(9);
+    assert_eq!(partition.producers.logged_start(), Offset::new(9));
+}

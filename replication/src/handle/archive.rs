@@ -58,7 +58,7 @@ impl<M: Machine> ReplicaHandle<M> {
         answer
     }
 
-    /// Returns a checkpoint of all applied entries. Leader only. Waits for a change of the catalog that is in progress.
+    /// Returns a checkpoint of all committed entries. Leader only. Waits for a change of the catalog that is in progress.
     ///
     /// A deposed leader may answer too. The cut is valid only once [`Self::confirm`] has succeeded for its term.
     pub fn cut(&self) -> impl Future<Output = Result<Cut, Error>> + Send + use<M> {

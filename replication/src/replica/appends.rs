@@ -201,7 +201,7 @@ impl<M: Machine> Replica<M> {
                 format!("cannot trim to offset {to}: {log_start} to {high_watermark} are valid"),
             )
             .with_partition(self.config.tp.partition))
-        } else if to <= log_start {
+        } else if to <= log_start && self.unshared_log_start() != Some(to) {
             Ok(log_start)
         } else {
             match self.accept_log_start(to) {

@@ -1,6 +1,6 @@
 //! Answers the archive's requests on a leader: its state, changes of the catalog, and cuts for backups.
 
-use flowstone_protocol::{ControlType, Error, ErrorCode, RaftIndex};
+use flowstone_protocol::{ControlType, Error, ErrorCode, Offset, RaftIndex};
 use flowstone_storage::{CatalogChange, feature_level};
 
 use super::Replica;
@@ -22,7 +22,7 @@ impl<M: Machine> Replica<M> {
                 Err(error) => fx.answers.push(Answer::Archive(reply.with(Err(error)))),
             },
             ArchiveRequest::Cut(reply) => {
-                self.archive_waits.cuts.push(reply);
+                self.archive_waits.cuts.push((self.raft.committed(), reply));
                 // Not left to the end of the step: a later change in this step may depend on records above the cut.
                 self.answer_cuts(fx);
             }
@@ -43,12 +43,36 @@ impl<M: Machine> Replica<M> {
             let message = format!("the partition had an election after term {term}; begin again in the current term");
             return Some(Error::new(ErrorCode::NotLeader, message).with_partition(self.config.tp.partition));
         }
+        if matches!(request, ArchiveRequest::Change(..) | ArchiveRequest::Cut(_))
+            && let Some(start) = self.unshared_log_start()
+        {
+            let message = format!(
+                "the leader's log begins at offset {start}, but other replicas may have earlier records, if \
+                 segments were removed by hand; replace this replica, or give those records up with `flowstone topic \
+                 trim TOPIC {} {start}`",
+                self.config.tp.partition
+            );
+            return Some(Error::new(ErrorCode::CorruptLog, message).with_partition(self.config.tp.partition));
+        }
         let is_busy = match request {
             ArchiveRequest::Change(..) => self.archive_waits.change.is_some(),
             ArchiveRequest::Cut(_) | ArchiveRequest::Confirm(..) => self.archive_waits.is_full(),
             ArchiveRequest::State(_) | ArchiveRequest::Settled(..) => false,
         };
         is_busy.then(|| self.overloaded("earlier requests of the archive are waiting for this partition"))
+    }
+
+    /// Returns the start of an archived log if no entry is known to have set it. A log that is opened without its first
+    /// segments has such a start. It must neither change the catalog nor give a cut:
+    ///
+    /// 1. Its first object lacks the other replicas' log start, so only this replica adds it.
+    /// 2. The others build a catalog of their own, and offload their segments.
+    /// 3. This replica's cut does not name their objects, so a sweep deletes them.
+    pub(super) fn unshared_log_start(&self) -> Option<Offset> {
+        let log = self.log();
+        let is_archived = log.config().archive.is_some() || log.catalog().is_needed();
+        let is_above = self.machine.logged_start().is_some_and(|logged| log.log_start() > logged);
+        (is_archived && is_above).then(|| log.log_start())
     }
 
     /// Queues a change of the catalog as a Raft proposal, and returns its index.
@@ -77,7 +101,9 @@ impl<M: Machine> Replica<M> {
         if self.archive_waits.cuts.is_empty() || self.archive_waits.change.is_some() {
             return;
         }
-        for reply in std::mem::take(&mut self.archive_waits.cuts) {
+        let applied = self.applied;
+        let due: Vec<_> = self.archive_waits.cuts.extract_if(.., |(index, _)| *index <= applied).collect();
+        for (_, reply) in due {
             fx.answers.push(Answer::Archive(reply.with(self.cut())));
         }
     }

@@ -16,7 +16,7 @@ use flowstone_replication::{
     Acks, Admission, Commanded, Event, LogConfig, Machine, MachineBody, MachineEntry, OffsetQuery, ReadAnswer,
     ReadRequest, RetentionConfig,
 };
-use flowstone_storage::{AbortedTransaction, CompactionConfig, SimDisk};
+use flowstone_storage::{AbortedTransaction, CompactionConfig, LogStart, SimDisk};
 
 use crate::shell::{Answer, Place, Shell, answered, config, create, reply, unanswered};
 
@@ -29,6 +29,7 @@ struct OneProducer {
     forgotten: Vec<Bytes>,
     aborts_forgotten_to: Offset,
     restored_to: Offset,
+    logged_start: Offset,
 }
 
 impl OneProducer {
@@ -74,6 +75,10 @@ impl Machine for OneProducer {
         self.open.map_or(high_watermark, |open| open.min(high_watermark))
     }
 
+    fn logged_start(&self) -> Option<Offset> {
+        Some(self.logged_start)
+    }
+
     fn aborted_between(&self, from: Offset, to: Offset) -> Vec<(ProducerId, Offset)> {
         self.aborted_transactions(from, to, usize::MAX).iter().map(|it| (it.producer, it.first)).collect()
     }
@@ -114,6 +119,8 @@ impl Machine for OneProducer {
     fn committed(&mut self, entry: &MachineEntry<'_>) {
         if let MachineBody::Control { ctype: ControlType::ProducerExpiry, payload } = entry.body {
             self.forgotten.push(payload.clone());
+        } else if let MachineBody::Control { ctype: ControlType::LogStart, payload } = entry.body {
+            self.logged_start = LogStart::decode(payload).expect("a log start").offset;
         } else if let Some(marker) = Self::marker(entry) {
             self.last = Some((marker, entry.index));
             if let (Some(first), false) = (self.open.take(), marker.commit) {

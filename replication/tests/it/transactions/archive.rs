@@ -1,11 +1,13 @@
 //! Aborted transactions whose records are in the archive.
 
-use flowstone_protocol::{Offset, ProducerId, Timestamp};
-use flowstone_replication::{Cleanness, Event, LogConfig, Machine, Offloading, Reconfigure, ReplicaConfig};
+use flowstone_protocol::{ErrorCode, Offset, ProducerId, Timestamp};
+use flowstone_replication::{
+    ArchiveRequest, Cleanness, Event, LogConfig, Machine, Offloading, Reconfigure, ReplicaConfig, Reply, TrimTo,
+};
 use flowstone_storage::{CatalogChange, CatalogCleaning, CompactionConfig};
 
 use super::{OneProducer, compact, end, place, read, write};
-use crate::archive::{append, archived, change, lead, object};
+use crate::archive::{append, archived, change, lead, object, request};
 use crate::shell::{Shell, answered, config};
 
 /// Writes two aborted transactions and seals their segment. Returns the offset after them.
@@ -90,4 +92,26 @@ fn leader_aborts_a_restored_transaction_before_its_first_record() {
     let answer = answered(read(&mut shell, 0, true, false)).unwrap();
     assert_eq!(answer.aborted, [(ProducerId::new(7), Offset::new(1))]);
     assert_eq!(answer.last_stable_offset.get(), 4, "the new transaction stays open");
+}
+
+#[test]
+fn leader_whose_first_segment_was_removed_archives_nothing_until_a_trim_confirms_it() {
+    let place = place();
+    let mut shell = lead(&place, LogConfig::default());
+    let start = abort_twice(&mut shell);
+    let end = write(&mut shell, false) + 1;
+    // This entry makes the replica write a checkpoint, which covers the first segment.
+    shell.step([Event::Trim { to: TrimTo::Offset(Offset::new(1)), reply: Reply::nowhere() }]);
+    drop(shell);
+    let files = std::fs::read_dir(&place.dir).unwrap().map(|entry| entry.unwrap().path());
+    let first = files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).min().unwrap();
+    std::fs::remove_file(first).unwrap();
+
+    let mut shell = lead(&place, archived(false));
+    assert_eq!(shell.replica.status().log_start.get(), start);
+    assert_eq!(answered(change(&mut shell, append(start..end))).unwrap_err().code, ErrorCode::CorruptLog);
+    assert_eq!(answered(request(&mut shell, ArchiveRequest::Cut)).unwrap_err().code, ErrorCode::CorruptLog);
+    shell.step([Event::Trim { to: TrimTo::Offset(Offset::new(start)), reply: Reply::nowhere() }]);
+    assert!(answered(change(&mut shell, append(start..end))).unwrap());
+    assert!(answered(request(&mut shell, ArchiveRequest::Cut)).is_ok());
 }
