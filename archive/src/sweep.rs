@@ -25,7 +25,7 @@ use futures::{StreamExt, stream};
 use self::garbage::{Judged, Listing, is_covered};
 use self::named::Named;
 use self::prefix::{DELETES_AT_ONCE, Prefix, delete_all};
-use crate::backup::controller::{Controller, Taken};
+use crate::backup::controller::{Controller, Purpose, Taken};
 use crate::backup::hold::delete_hold_in;
 use crate::backup::reading::clusters;
 use crate::env::blocking;
@@ -43,14 +43,14 @@ pub(crate) struct Sweeper {
 impl Sweeper {
     pub(crate) async fn sweep(&mut self, controller: &Controller) -> Result<(), Error> {
         let own = controller.check()?;
-        controller.check_no_stranger()?;
+        controller.check_not_shared(own)?;
         let swept = swept_clusters(controller, own).await?;
         let before = controller.status.lock().newest.as_ref().map_or(0, |newest| newest.id.number);
         let mut listing = list_objects(controller, &swept).await?;
 
         let turn = controller.turn().await;
         let with_objects = controller.with_table(|table| garbage::not_archived(&listing, own, table));
-        let taken = controller.take(&turn, &with_objects, &|_| {}).await?;
+        let taken = controller.take(&turn, Purpose::Sweep(&with_objects), &|_| {}).await?;
         if is_injected(Bug::ListAfterBackup) {
             listing = list_objects(controller, &swept).await?;
         }
@@ -142,11 +142,9 @@ async fn read_named(controller: &Controller, prefixes: &[Prefix], taken: &Taken,
     for key in &taken.files {
         named.add_leaders_file(store, env, key).await?;
     }
-    for hold in prefixes.iter().flat_map(|prefix| &prefix.holds) {
-        named.files.extend(hold.manifest.files());
-        if !is_covered(hold, taken) && !is_injected(Bug::SweepIgnoresHolds) {
-            named.add_keys(&hold.objects);
-        }
+    for prefix in prefixes {
+        named.files.extend(prefix.holds.iter().flat_map(|hold| hold.manifest.files()));
+        named.noted.extend(&prefix.held);
     }
     Ok(named)
 }

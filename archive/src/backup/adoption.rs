@@ -4,7 +4,7 @@ use flowstone_coordination::metadata::archive::Hold;
 use flowstone_coordination::metadata::commands::ArchiveCommand;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp, pb};
 
-use super::controller::Controller;
+use super::controller::{Controller, Purpose};
 use super::hold::{self, HoldFile, holds};
 use super::keys;
 use super::manifest::Summary;
@@ -24,8 +24,9 @@ pub fn describe_cluster(cluster: ClusterId, backups: &[Summary]) -> pb::Archived
     }
 }
 
-fn is_recent(backup: &Summary, now: Timestamp) -> bool {
-    now < backup.at.after(backup.interval.saturating_mul(RUNNING_INTERVALS))
+/// Returns the time until which the cluster that has made `backup` counts as running.
+fn running_until(backup: &Summary) -> Timestamp {
+    backup.at.after(backup.interval.saturating_mul(RUNNING_INTERVALS))
 }
 
 /// Returns whether one of `backups` names all that the partitions which were restored under `hold` use.
@@ -52,13 +53,11 @@ pub(super) async fn adopt(
     let others = holds(store, cluster).await?.into_iter().filter_map(|(_, hold)| hold.ok());
     let others = others.filter(|hold| hold.holder != own).map(|hold| hold.to_pb()).collect();
 
-    let _turn = controller.turn().await;
+    let turn = controller.turn().await;
     let manifests = find_manifests(store, cluster).await?;
     let backups = read_index(store, &manifests).await?.backups;
     let latest = if cluster == own {
-        controller.look_for_stranger(&manifests);
-        let stranger = *controller.stranger.lock();
-        match stranger {
+        match controller.stranger(&manifests) {
             Some(id) => match read_manifest(store, id).await {
                 Err(error) if error.code == ErrorCode::CorruptLog => None,
                 manifest => Some(manifest?.summary),
@@ -69,12 +68,14 @@ pub(super) async fn adopt(
         check_restored(controller, own, cluster).await?;
         backups.first().cloned()
     };
-    if let Some(latest) = latest.filter(|latest| is_recent(latest, controller.env().now())) {
+    let now = controller.env().now();
+    if let Some(latest) = latest.filter(|latest| now < running_until(latest)) {
         let who = if cluster == own { "a copy of this cluster".to_owned() } else { format!("cluster {cluster}") };
         return Err(refused(format!(
-            "{who} seems to run: it has made backup {} within three of its intervals of {:?}; stop it for good, and wait \
-             that long",
-            latest.id.number, latest.interval
+            "{who} seems to run: it has made backup {} within three of its backup intervals; stop it for good, and try \
+             again in {} s",
+            latest.id.number,
+            running_until(&latest).get().saturating_sub(now.get()) / 1_000 + 1
         )));
     }
     if !validate_only {
@@ -82,7 +83,7 @@ pub(super) async fn adopt(
         controller.command(ArchiveCommand::Adopt { cluster, through }).await?;
         if cluster == own {
             disown_running(controller).await?;
-            controller.look_for_stranger(&manifests);
+            controller.take(&turn, Purpose::Adoption, &|_| {}).await?;
         }
         controller.status.lock().sweep_error = None;
     }
@@ -164,7 +165,7 @@ pub(super) async fn release(
         // A cluster makes no backup during its restore, and records a hold of its own only after it has written it.
         let may_be_needed = match hold.holder == own {
             true => is_young && taken.is_none(),
-            false => newest.filter(|it| it.at >= hold.at).map_or(is_young, |it| is_recent(&it, now)),
+            false => newest.filter(|it| it.at >= hold.at).map_or(is_young, |it| now < running_until(&it)),
         };
         if may_be_needed && !request.force {
             return Err(refused(format!(
@@ -205,7 +206,7 @@ async fn check_needless(
     // This cluster's backups keep objects only from its own sweeps.
     let ids = backups.iter().map(|it| it.id).collect();
     let named = Named::of_backups(controller.store(), controller.env(), ids, 0).await?;
-    let held = file.iter().flat_map(|file| &file.objects).filter_map(|key| names::parse_object(key));
+    let held = file.iter().flat_map(|file| &file.objects);
     match held.filter(|name| name.cluster != own).find(|name| named.contains(name)) {
         Some(name) => Err(refused(format!(
             "this cluster still uses objects of cluster {} that the hold keeps; release it once the restored records \

@@ -92,7 +92,7 @@ impl Default for Timing {
             pause: Duration::from_secs(1),
             call: Duration::from_secs(3),
             part: Duration::from_secs(120),
-            store: Duration::from_secs(60),
+            store: Duration::from_secs(30),
             retry: Duration::from_secs(2),
             tick: Duration::from_millis(250),
             recent: Duration::from_secs(3_600),

@@ -25,8 +25,13 @@ pub(super) struct Wanted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Archived,
-    /// A backup needs only the end offset: the topic is not archived, or was deleted during the backup.
+    /// Archived, and deleted during the backup. The backup is complete without it.
+    Deleted,
+    /// A backup needs only the end offset.
     Unarchived,
+    /// Not archived, but restored, and never led since. Its voters still need the held backup's files, so the hold must
+    /// stay until a leader answers.
+    Opening,
     Groups,
     Transactions,
 }
@@ -38,12 +43,16 @@ pub(super) fn wanted(table: &MetadataTable, later: &MetadataTable) -> Vec<Wanted
     let topics = table.topics().filter_map(|topic| match InternalTopic::named(&topic.name) {
         Some(InternalTopic::Groups) => Some((topic, Kind::Groups)),
         _ if topic.internal => None,
-        _ if needs_records(table, topic) && later.topic(topic.id).is_some() => Some((topic, Kind::Archived)),
-        _ => Some((topic, Kind::Unarchived)),
+        _ if !needs_records(table, topic) => Some((topic, Kind::Unarchived)),
+        _ if later.topic(topic.id).is_none() => Some((topic, Kind::Deleted)),
+        _ => Some((topic, Kind::Archived)),
     });
     let partitions = topics.chain(transactions).flat_map(|(topic, kind)| {
-        let entries = topic.entries();
-        entries.map(move |(tp, entry)| Wanted { tp, kind, replicas: entry.places().map(|it| it.replica).collect() })
+        topic.entries().map(move |(tp, entry)| {
+            let is_opening = kind == Kind::Unarchived && entry.restored().is_some() && entry.leader().is_none();
+            let replicas = entry.places().map(|it| it.replica).collect();
+            Wanted { tp, kind: if is_opening { Kind::Opening } else { kind }, replicas }
+        })
     });
     partitions.collect()
 }
@@ -54,7 +63,7 @@ pub(super) struct Composed {
     pub(super) parts: Vec<Part>,
     /// Partitions of which the new files name every object that is in use.
     pub(super) confirmed: BTreeSet<TopicPartition>,
-    /// Partitions of archived topics whose records the new files lack.
+    /// Partitions that a complete backup needs, and that the new files lack.
     pub(super) missing: Vec<TopicPartition>,
     lacks_groups: bool,
     is_unpaused: bool,
@@ -76,15 +85,16 @@ pub(super) fn compose(backup: BackupId, wanted: &[Wanted], answers: &Answers, pr
         let listed = offered.get(tp).into_iter().flatten().filter(|(_, it)| replicas.contains(&it.replica.into()));
         let best = listed.max_by_key(|(_, entry)| (entry.content(), entry.term));
         let has = |content| best.is_some_and(|(_, entry)| entry.content() >= content);
-        let is_enough = has(if *kind == Kind::Unarchived { Content::End } else { Content::Whole });
+        let is_enough =
+            has(if matches!(kind, Kind::Unarchived | Kind::Opening) { Content::End } else { Content::Whole });
         match kind {
             Kind::Transactions => {
                 composed.is_unpaused |= !is_enough;
                 continue;
             }
             Kind::Groups => composed.lacks_groups |= !is_enough,
-            Kind::Archived if !is_enough => composed.missing.push(*tp),
-            Kind::Archived | Kind::Unarchived => {}
+            Kind::Archived | Kind::Opening if !is_enough => composed.missing.push(*tp),
+            Kind::Archived | Kind::Deleted | Kind::Unarchived | Kind::Opening => {}
         }
         composed.confirmed.extend(has(Content::Names).then_some(*tp));
         let new = best.map(|(broker, entry)| ((backup, *broker), entry.bytes));
@@ -153,6 +163,9 @@ mod tests {
             (Kind::Archived, vec![], (1, 9), true, false),
             (Kind::Unarchived, vec![entry(1, 4, End), entry(2, 3, End)], (2, 1), false, false),
             (Kind::Unarchived, vec![entry(1, 3, Names)], (2, 1), false, true),
+            (Kind::Deleted, vec![entry(1, 3, Names)], (1, 9), false, true),
+            (Kind::Opening, vec![entry(1, 3, End)], (2, 1), false, false),
+            (Kind::Opening, vec![], (1, 9), true, false),
             (Kind::Unarchived, vec![], (1, 9), false, false),
         ];
         for (kind, entries, file, is_missing, is_confirmed) in rows {

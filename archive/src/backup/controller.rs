@@ -1,6 +1,7 @@
 //! Takes one backup on the controller: gives it a number, has the brokers write their files, and writes the manifest.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flowstone_coordination::metadata::archive::BackupId;
@@ -40,8 +41,10 @@ pub struct Status {
     pub swept_at: Option<Timestamp>,
     /// Why the latest sweep has failed, or why sweeps are stopped, with the remedy.
     pub sweep_error: Option<String>,
-    /// Number of objects that a backup names, and that the latest sweep did not find.
+    /// Number of objects that a backup names, and that the latest sweep or check did not find.
     pub objects_missing: u64,
+    /// Number of faults that the latest check of every checksum has found.
+    pub objects_damaged: u64,
     /// Size of the objects that the latest sweep has left.
     pub stored_bytes: u64,
     /// Size of all objects that this process has deleted.
@@ -73,6 +76,16 @@ pub(crate) struct Taken {
     term: Term,
 }
 
+/// Why a backup is taken.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose<'a> {
+    Plain,
+    /// A sweep also wants to judge the objects of these partitions, which are not archived.
+    Sweep(&'a BTreeSet<TopicPartition>),
+    /// An operator has accepted the backups that this cluster had not begun.
+    Adoption,
+}
+
 /// Proof that no other backup of this process runs.
 pub(crate) type Turn<'a> = tokio::sync::MutexGuard<'a, ()>;
 
@@ -82,14 +95,14 @@ pub(crate) struct Controller {
     /// Nothing awaits while this or a lock below is held.
     pub(crate) status: Mutex<Status>,
     pub(super) attempt: Mutex<Option<Attempt>>,
-    /// A backup in the archive that this cluster has not begun.
-    pub(super) stranger: Mutex<Option<BackupId>>,
+    /// Whether sweeps are stopped; see [`Manifest::shared_from`].
+    pub(crate) is_shared: AtomicBool,
 }
 
 impl Controller {
     pub(super) fn new(saver: Saver) -> Self {
-        let (turn, status, attempt, stranger) = Default::default();
-        Self { here: Participant::new(saver), turn, status, attempt, stranger }
+        let (turn, status, attempt, is_shared) = Default::default();
+        Self { here: Participant::new(saver), turn, status, attempt, is_shared }
     }
 
     pub(crate) fn store(&self) -> &dyn Store {
@@ -120,15 +133,10 @@ impl Controller {
         self.turn.lock().await
     }
 
-    /// Takes a backup. `with_objects` are partitions that are not archived, and whose objects a sweep wants to judge.
-    pub(crate) async fn take(
-        &self,
-        _turn: &Turn<'_>,
-        with_objects: &BTreeSet<TopicPartition>,
-        progress: &Report,
-    ) -> Result<Taken, Error> {
+    /// Takes a backup, and updates the status.
+    pub(crate) async fn take(&self, _turn: &Turn<'_>, purpose: Purpose<'_>, progress: &Report) -> Result<Taken, Error> {
         let began = self.env().elapsed();
-        let taken = self.try_take(with_objects, progress).await;
+        let taken = self.try_take(purpose, progress).await;
         let mut attempt = self.attempt.lock();
         let is_complete = taken.as_ref().is_ok_and(|taken| taken.manifest.summary.is_complete());
         let failures = if is_complete { 0 } else { attempt.map_or(0, |it| it.failures).saturating_add(1) };
@@ -152,17 +160,24 @@ impl Controller {
         taken
     }
 
-    async fn try_take(&self, with_objects: &BTreeSet<TopicPartition>, progress: &Report) -> Result<Taken, Error> {
+    async fn try_take(&self, purpose: Purpose<'_>, progress: &Report) -> Result<Taken, Error> {
         let (store, env, timing) = (self.store(), self.env(), self.here.saver.timing);
         let (id, manifests) = self.begin().await?;
         let index = read_index(store, &manifests).await?;
         self.show(index.backups.iter());
+        let inherited = index.newest.as_ref().and_then(|it| it.shared_from);
+        let inherited = inherited.filter(|_| !matches!(purpose, Purpose::Adoption));
+        let shared_from = inherited.or(self.stranger(&manifests).map(|_| id.number));
+        self.is_shared.store(shared_from.is_some(), Ordering::Relaxed);
         let term = self.confirm(id, None).await?;
 
         report(progress, "capturing the partitions", 0, 0);
         let at = env.now();
         let mut round = Round::new(&self.here, id);
-        let table = round.capture(with_objects).await;
+        let table = match purpose {
+            Purpose::Sweep(with_objects) => round.capture(with_objects).await,
+            Purpose::Plain | Purpose::Adoption => round.capture(&BTreeSet::new()).await,
+        };
         let write_metadata = async || {
             let table = table.clone();
             let file = blocking(env, move || encode_metadata(&table)).await;
@@ -192,12 +207,10 @@ impl Controller {
             missing: count(composed.missing.len()),
             bytes: composed.parts.iter().flat_map(|part| part.partitions.values()).sum(),
         };
-        let earlier = match self.check_no_stranger() {
-            Ok(()) => expiry::kept(&summary, index.backups, retention, timing.recent),
-            // A stranger's backups may have the only copy of topics that this cluster has forgotten.
-            Err(_) => index.backups,
-        };
-        let manifest = Manifest { summary, parts: composed.parts, earlier };
+        // The backups up to a stranger's may have the only copy of topics that this cluster has forgotten.
+        let (frozen, aging) = index.backups.into_iter().partition(|it| Some(it.id.number) < shared_from);
+        let earlier = [expiry::kept(&summary, aging, retention, timing.recent), frozen].concat();
+        let manifest = Manifest { summary, parts: composed.parts, earlier, shared_from };
         // Never repeated: the first put could arrive after a sweep has deleted the second.
         store.put(&manifest.key(), vec![manifest.encode()]).await?;
         if is_late {
@@ -225,7 +238,6 @@ impl Controller {
                 }
             };
             let manifests = find_manifests(self.store(), cluster).await?;
-            self.look_for_stranger(&manifests);
             match manifests.first() {
                 Some(newest) if newest.number >= id.number => above = newest.number,
                 _ => return Ok((id, manifests)),
@@ -257,17 +269,19 @@ impl Controller {
         timeout(self.env(), timing.call, committed).await.ok_or_else(deposed)?
     }
 
-    /// Remembers whether one of `manifests` was not begun by this cluster.
-    pub(crate) fn look_for_stranger(&self, manifests: &[BackupId]) {
+    /// Returns the first of `manifests` that this cluster has not begun. The cluster that has may have objects that no
+    /// partition of this one knows.
+    pub(crate) fn stranger(&self, manifests: &[BackupId]) -> Option<BackupId> {
         let is_known = |table: &MetadataTable, id: &BackupId| table.archive().knows_backup(id.number, id.random);
         let stranger = self.with_table(|table| manifests.iter().find(|id| !is_known(table, id)).copied());
-        *self.stranger.lock() = stranger.filter(|_| !is_injected(Bug::BackupWithoutBegan));
+        stranger.filter(|_| !is_injected(Bug::BackupWithoutBegan))
     }
 
-    /// Fails if the latest listing had a backup that this cluster has not begun. Its cluster has objects that no
-    /// partition of this one knows, so nothing may be deleted.
-    pub(crate) fn check_no_stranger(&self) -> Result<(), Error> {
-        let Some(BackupId { cluster, .. }) = *self.stranger.lock() else { return Ok(()) };
+    /// Fails if nothing may be deleted, because of a stranger. `cluster` is this cluster's id.
+    pub(crate) fn check_not_shared(&self, cluster: ClusterId) -> Result<(), Error> {
+        if !self.is_shared.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let text = format!(
             "sweeps are stopped, because the archive has a backup that this cluster has not begun: a copy of the \
              cluster uses the archive, or the metadata was recovered. Stop the copy, restore any topics that are lost, \

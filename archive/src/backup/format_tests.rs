@@ -43,15 +43,20 @@ pub(super) fn summary(number: u64) -> Summary {
 fn manifest() -> Manifest {
     let other = TopicPartition::new(3_u128.into(), 0.into());
     let part = Part { backup: backup(8), broker: 3.into(), partitions: [(tp(0), 10), (tp(4), 0), (other, 2)].into() };
-    Manifest { summary: summary(9), parts: vec![part], earlier: vec![Summary { partial: "why".into(), ..summary(8) }] }
+    Manifest {
+        summary: summary(9),
+        parts: vec![part],
+        earlier: vec![Summary { partial: "why".into(), ..summary(8) }],
+        shared_from: Some(7),
+    }
 }
 
-fn object(cluster: u128) -> String {
-    names::object(&ObjectName { cluster: cluster.into(), tp: tp(0), first: 0.into(), random: 1 })
+fn object(cluster: u128, random: u128) -> ObjectName {
+    ObjectName { cluster: cluster.into(), tp: tp(0), first: 3.into(), random }
 }
 
 fn hold() -> HoldFile {
-    let (id, objects) = (HoldId { backup: backup(9), random: 5 }, vec![object(1), object(7), object(7)]);
+    let (id, objects) = (HoldId { backup: backup(9), random: 5 }, vec![object(1, 1), object(7, 2), object(7, 3)]);
     HoldFile { id, holder: 6_u128.into(), topic: "orders".into(), at: 4.into(), manifest: manifest(), objects }
 }
 
@@ -93,7 +98,7 @@ fn file_of_a_broker_survives_encoding_but_not_damage() {
         cuts: [(tp(0), cut(None)), (tp(1), cut(Some(Arc::new(Checkpoint::creation("members".into())))))].into(),
         groups: [(tp(2), vec![GroupOffsets { group: "g".into(), offsets: vec![(tp(1), offset)] }]), (tp(3), vec![])]
             .into(),
-        noted: vec![object(1)],
+        noted: vec![names::object(&object(1, 1))],
     };
     check(&file, &file.encode(), |file| BrokerFile::decode("key", file));
 }

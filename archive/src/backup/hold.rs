@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use flowstone_coordination::metadata::archive::HoldId;
 use flowstone_protocol::{ClusterId, Error, Timestamp, pb};
+use flowstone_storage::ObjectName;
 use prost::Message;
 
 use super::keys;
 use super::manifest::{Manifest, ManifestMessage};
-use super::wire;
+use super::wire::{self, Malformed, PartitionMessage};
 use crate::names;
 use crate::store::{Store, StoreError};
 
@@ -28,8 +29,8 @@ pub struct HoldFile {
     pub at: Timestamp,
     /// The backup's manifest, whose files are kept. They can be loaded after the backup has expired.
     pub manifest: Manifest,
-    /// Keys of the objects that are kept.
-    pub objects: Vec<String>,
+    /// The objects that are kept.
+    pub objects: Vec<ObjectName>,
 }
 
 impl HoldFile {
@@ -58,7 +59,7 @@ impl HoldFile {
             topic: self.topic.clone(),
             at_ms: self.at.get(),
             manifest: Some(self.manifest.show()),
-            objects: self.objects.clone(),
+            folders: self.objects.chunk_by(|a, b| (a.cluster, a.tp) == (b.cluster, b.tp)).map(show_folder).collect(),
         };
         wire::encode(MAGIC, &message)
     }
@@ -70,13 +71,17 @@ impl HoldFile {
     pub fn decode(key: &str, file: &Bytes) -> Result<Self, Error> {
         wire::decode(MAGIC, key, file, |message: HoldMessage| {
             let manifest = Manifest::parse(message.manifest.ok_or("manifest")?)?;
+            let mut objects = Vec::new();
+            for folder in &message.folders {
+                objects.extend(parse_folder(folder)?);
+            }
             Ok(Self {
                 id: HoldId { backup: manifest.summary.id, random: message.random },
                 holder: ClusterId::from_slice(&message.holder).ok_or("holder")?,
                 topic: message.topic,
                 at: Timestamp::new(message.at_ms),
                 manifest,
-                objects: message.objects,
+                objects,
             })
         })
     }
@@ -85,7 +90,7 @@ impl HoldFile {
     /// which that cluster was restored: their sweeps read only the holds in their own prefix.
     pub(super) fn clusters(&self) -> Vec<ClusterId> {
         let own = self.id.backup.cluster;
-        let named = self.objects.iter().filter_map(|key| names::parse_object(key)).map(|name| name.cluster);
+        let named = self.objects.iter().map(|name| name.cluster);
         named.filter(|cluster| *cluster != own).collect::<BTreeSet<_>>().into_iter().chain([own]).collect()
     }
 }
@@ -102,8 +107,46 @@ struct HoldMessage {
     at_ms: i64,
     #[prost(message, optional, tag = "5")]
     manifest: Option<ManifestMessage>,
-    #[prost(string, repeated, tag = "6")]
-    objects: Vec<String>,
+    #[prost(message, repeated, tag = "6")]
+    folders: Vec<FolderMessage>,
+}
+
+/// The names of objects in one partition's folder.
+#[derive(Clone, PartialEq, Message)]
+struct FolderMessage {
+    #[prost(bytes = "vec", tag = "1")]
+    cluster: Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    tp: Option<PartitionMessage>,
+    #[prost(int64, repeated, tag = "3")]
+    firsts: Vec<i64>,
+    /// 16 bytes for each object, big-endian.
+    #[prost(bytes = "vec", tag = "4")]
+    randoms: Vec<u8>,
+}
+
+fn show_folder(objects: &[ObjectName]) -> FolderMessage {
+    FolderMessage {
+        cluster: objects[0].cluster.to_bytes().to_vec(),
+        tp: Some(objects[0].tp.into()),
+        firsts: objects.iter().map(|name| name.first.get()).collect(),
+        randoms: objects.iter().flat_map(|name| name.random.to_be_bytes()).collect(),
+    }
+}
+
+fn parse_folder(folder: &FolderMessage) -> Result<impl Iterator<Item = ObjectName>, Malformed> {
+    let cluster = ClusterId::from_slice(&folder.cluster).ok_or("cluster")?;
+    let tp = wire::parse_partition(folder.tp.as_ref())?;
+    if folder.randoms.len() != folder.firsts.len() * 16 {
+        return Err("randoms");
+    }
+    let parts = folder.firsts.iter().zip(folder.randoms.as_chunks().0);
+    Ok(parts.map(move |(first, random)| ObjectName {
+        cluster,
+        tp,
+        first: (*first).into(),
+        random: u128::from_be_bytes(*random),
+    }))
 }
 
 /// Writes a hold into every prefix in which it keeps something. The hold counts only once
@@ -134,15 +177,26 @@ pub async fn delete_hold_in(store: &dyn Store, cluster: ClusterId, id: HoldId) -
     Ok(store.delete(&keys::hold(cluster, id)).await?)
 }
 
-/// Returns the holds in the prefix of `cluster`: the key of each, and its content or why it cannot be read.
-pub async fn holds(store: &dyn Store, cluster: ClusterId) -> Result<Vec<(String, Result<HoldFile, Error>)>, Error> {
-    let mut holds = Vec::new();
-    let prefix = names::holds(cluster);
+/// The key of a hold, and its content or why it cannot be read.
+type Found = (String, Result<HoldFile, Error>);
+
+/// Returns the holds in the prefix of `cluster`, without their [`HoldFile::objects`].
+pub async fn holds(store: &dyn Store, cluster: ClusterId) -> Result<Vec<Found>, Error> {
+    visit_holds(store, cluster, |_| {}).await
+}
+
+/// Does what [`holds`] does, and shows `visit` each hold while it has its objects. Only one is that large at a time.
+pub(crate) async fn visit_holds(
+    store: &dyn Store,
+    cluster: ClusterId,
+    mut visit: impl FnMut(&HoldFile),
+) -> Result<Vec<Found>, Error> {
+    let (mut holds, prefix) = (Vec::new(), names::holds(cluster));
     for file in store.list(&prefix).await? {
         if file.key.strip_prefix(&prefix).and_then(keys::parse_name).is_some()
             && let Some(hold) = read(store, &file.key).await.transpose()
         {
-            holds.push((file.key, hold));
+            holds.push((file.key, hold.inspect(&mut visit).map(|hold| HoldFile { objects: Vec::new(), ..hold })));
         }
     }
     Ok(holds)

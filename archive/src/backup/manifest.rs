@@ -84,6 +84,9 @@ pub struct Manifest {
     pub parts: Vec<Part>,
     /// The earlier backups that have not expired, newest first.
     pub earlier: Vec<Summary>,
+    /// Number of the backup at which the cluster found one in its prefix that it had not begun; `None` once an operator
+    /// has looked into that. Each manifest passes this on, because the metadata remembers only its latest backups.
+    pub shared_from: Option<u64>,
 }
 
 impl Manifest {
@@ -122,6 +125,7 @@ impl Manifest {
             summary: Some(show_summary(&self.summary)),
             parts: parts.collect(),
             earlier: earlier.collect(),
+            shared_from: self.shared_from,
         }
     }
 
@@ -130,6 +134,7 @@ impl Manifest {
             summary: parse_summary(message.summary.ok_or("summary")?)?,
             parts: message.parts.into_iter().map(parse_part).collect::<Result<_, _>>()?,
             earlier: message.earlier.into_iter().map(parse_summary).collect::<Result<_, _>>()?,
+            shared_from: message.shared_from,
         })
     }
 }
@@ -142,6 +147,8 @@ pub(super) struct ManifestMessage {
     parts: Vec<PartMessage>,
     #[prost(message, repeated, tag = "3")]
     earlier: Vec<SummaryMessage>,
+    #[prost(uint64, optional, tag = "4")]
+    shared_from: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -50,7 +50,7 @@ impl HoldFile {
             topic: topic.map(|topic| topic.name.clone()).unwrap_or_default(),
             at,
             manifest: Manifest { earlier: Vec::new(), ..loaded.manifest.clone() },
-            objects: objects.map(|(_, object)| names::object(&object.name)).collect(),
+            objects: objects.map(|(_, object)| object.name).collect(),
         }
     }
 }
@@ -82,7 +82,8 @@ pub(super) async fn find(store: &dyn Store, cluster: ClusterId, number: Option<u
     let Some(found) = backups.into_iter().find(|it| number.is_none_or(|number| it.id.number == number)) else {
         let which = number.map_or_else(String::new, |number| format!(" {number}"));
         let text = format!(
-            "the archive has no backup{which} of cluster {cluster}; see `flowstone backup list` and `flowstone cluster restore`"
+            "the archive has no backup{which} of cluster {cluster}; see `flowstone backup list --cluster {cluster}`, \
+             and `flowstone cluster restore` for the clusters"
         );
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     };

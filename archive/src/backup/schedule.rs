@@ -1,17 +1,18 @@
 //! [`Backups`]: one broker's work on backups and sweeps, and when the controller starts them.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{ClusterId, Error, pb};
 use futures::future::join3;
 
 use super::adoption;
 use super::cluster::{Cluster, Report, Timing};
-use super::controller::{Attempt, Controller, Status};
+use super::controller::{Attempt, Controller, Purpose, Status};
 use super::manifest::Summary;
 use super::save::Saver;
 use super::timed_store::TimedStore;
@@ -64,8 +65,10 @@ impl Backups {
     /// # Errors
     /// `NOT_LEADER` unless this broker is the controller throughout; `STORAGE_FAILED` if the store fails.
     pub async fn create(&self, progress: &Report) -> Result<Summary, Error> {
+        // A request that comes too early is no failed backup.
+        self.controller.check()?;
         let turn = self.controller.turn().await;
-        Ok(self.controller.take(&turn, &BTreeSet::new(), progress).await?.manifest.summary)
+        Ok(self.controller.take(&turn, Purpose::Plain, progress).await?.manifest.summary)
     }
 
     /// Sweeps now, after the sweep that may be running.
@@ -90,12 +93,22 @@ impl Backups {
         adoption::release(&self.controller, request).await
     }
 
+    /// Keeps the number of `faults` that a check of one of this cluster's backups has found in the status, until the next
+    /// such check. `read` says whether it compared checksums, which no sweep does.
+    pub fn note_verified(&self, faults: u64, read: bool) {
+        let mut status = self.controller.status.lock();
+        status.objects_missing = faults;
+        if read {
+            status.objects_damaged = faults;
+        }
+    }
+
     /// Returns what this broker knows as the controller.
     pub fn status(&self) -> Status {
-        let mut status = self.controller.status.lock().clone();
-        status.sweep_error =
-            self.controller.check_no_stranger().err().map(|error| error.message).or(status.sweep_error);
-        status
+        let cluster = self.controller.with_table(MetadataTable::cluster_id);
+        let stopped = cluster.and_then(|cluster| self.controller.check_not_shared(cluster).err());
+        let status = self.controller.status.lock().clone();
+        Status { sweep_error: stopped.map(|error| error.message).or(status.sweep_error), ..status }
     }
 
     /// Waits for the next tick at which this broker is the controller of a cluster with an archive. `since` is the time
@@ -110,7 +123,7 @@ impl Backups {
             if !leads {
                 // Other controllers go on, so all else would be outdated when this broker leads again.
                 *status = Status { swept_bytes: status.swept_bytes, ..Status::default() };
-                *self.controller.stranger.lock() = None;
+                self.controller.is_shared.store(false, Ordering::Relaxed);
             } else if status.since.is_none() {
                 status.since = Some(env.now());
             }
@@ -131,7 +144,7 @@ impl Backups {
             let due = next_backup(since, *controller.attempt.lock(), interval, controller.here.saver.timing.retry);
             if controller.env().elapsed() >= due {
                 // The status has the error.
-                drop(controller.take(&turn, &BTreeSet::new(), &|_| {}).await);
+                drop(controller.take(&turn, Purpose::Plain, &|_| {}).await);
             }
         }
     }

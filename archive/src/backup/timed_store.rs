@@ -7,14 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::env::{Env, timeout};
-use crate::store::{Listed, Request, Store, StoreError};
+use crate::store::{FILE_BYTES_MAX, Listed, Request, Store, StoreError};
 
 /// A put gets the time limit once more for each piece of this size.
-const PUT_PIECE_BYTES: usize = 16 << 20;
+const PUT_PIECE_BYTES: u64 = 16 << 20;
+/// A get, whose size is not known before, gets the time limit this many times.
+const GET_FACTOR: u32 = 3;
 /// A listing of objects, of which there may be millions, gets the time limit this many times.
 const OBJECT_LIST_FACTOR: u32 = 30;
 
-/// Passes requests on to another store, and limits their duration.
+/// Passes requests on to another store, and limits their duration. Refuses a file that is too large to be read.
 #[derive(Debug)]
 pub struct TimedStore {
     store: Arc<dyn Store>,
@@ -23,7 +25,7 @@ pub struct TimedStore {
 }
 
 impl TimedStore {
-    /// Gives each request to `store` the time `limit`. Large puts and listings of objects get more.
+    /// Gives each request to `store` the time `limit`. Gets, large puts and listings of objects get more.
     pub fn new(store: Arc<dyn Store>, env: Arc<dyn Env>, limit: Duration) -> Self {
         Self { store, env, limit }
     }
@@ -40,12 +42,20 @@ impl TimedStore {
 
 impl Store for TimedStore {
     fn put<'a>(&'a self, key: &'a str, parts: Vec<Bytes>) -> Request<'a, ()> {
-        let pieces = parts.iter().map(Bytes::len).sum::<usize>() / PUT_PIECE_BYTES + 1;
+        let bytes: u64 = parts.iter().map(|part| part.len() as u64).sum();
+        if bytes > FILE_BYTES_MAX {
+            let text = format!(
+                "the file {key} would have {bytes} bytes, and only {FILE_BYTES_MAX} can be read; keep fewer objects, \
+                 with a shorter `retention.ms` or a longer `segment.ms`"
+            );
+            return Box::pin(async { Err(StoreError::Failed(text)) });
+        }
+        let pieces = bytes / PUT_PIECE_BYTES + 1;
         self.timed(key, u32::try_from(pieces).unwrap_or(u32::MAX), self.store.put(key, parts))
     }
 
     fn get<'a>(&'a self, key: &'a str) -> Request<'a, Bytes> {
-        self.timed(key, 1, self.store.get(key))
+        self.timed(key, GET_FACTOR, self.store.get(key))
     }
 
     fn get_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Request<'a, Bytes> {
@@ -63,5 +73,19 @@ impl Store for TimedStore {
 
     fn delete<'a>(&'a self, key: &'a str) -> Request<'a, ()> {
         self.timed(key, 1, self.store.delete(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{MemoryStore, TestEnv};
+
+    #[test]
+    fn file_that_could_not_be_read_is_not_written() {
+        let env = TestEnv::new();
+        let store = TimedStore::new(MemoryStore::new(&env), env.clone(), Duration::from_secs(1));
+        let parts = vec![Bytes::from(vec![0; 1 << 20]); 1_025];
+        assert!(env.run(store.put("a/hold", parts)).is_err_and(|error| error.to_string().contains("can be read")));
     }
 }

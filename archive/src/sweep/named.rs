@@ -61,12 +61,8 @@ impl Named {
         let file = blocking(env, move || BrokerFile::decode(&key, &file)).await?;
         let in_catalogs = file.cuts.values().flat_map(|cut| cut.objects()).map(|object| object.name);
         self.noted.extend(in_catalogs.filter(|name| !self.objects.contains_key(name)));
-        self.add_keys(&file.noted);
+        self.noted.extend(file.noted.iter().filter_map(|key| names::parse_object(key)));
         Ok(())
-    }
-
-    pub(super) fn add_keys(&mut self, keys: &[String]) {
-        self.noted.extend(keys.iter().filter_map(|key| names::parse_object(key)));
     }
 
     pub(crate) fn contains(&self, name: &ObjectName) -> bool {

@@ -1,13 +1,18 @@
 //! The backups and holds in the prefix of one cluster, as a sweep finds them.
 
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_protocol::{ClusterId, Error, ErrorCode};
+use flowstone_storage::ObjectName;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use futures::{StreamExt, stream};
 
+use super::garbage::is_covered;
 use super::named::Named;
 use crate::backup::controller::{Controller, Taken, deposed};
-use crate::backup::hold::{HoldFile, holds};
+use crate::backup::hold::{HoldFile, visit_holds};
 use crate::backup::keys;
 use crate::backup::reading::read_index;
 use crate::names;
@@ -20,7 +25,10 @@ pub(super) struct Prefix {
     pub(super) cluster: ClusterId,
     /// The backups that have not expired.
     pub(super) kept: Vec<BackupId>,
+    /// The holds, without their objects.
     pub(super) holds: Vec<HoldFile>,
+    /// The objects of those holds that are still needed.
+    pub(super) held: BTreeSet<ObjectName>,
     /// The files of all backups.
     files: Vec<Listed>,
 }
@@ -30,12 +38,15 @@ impl Prefix {
     /// sweep's own backup.
     pub(super) async fn expire(controller: &Controller, cluster: ClusterId, taken: &Taken) -> Result<Self, Error> {
         let store = controller.store();
-        let early = if is_injected(Bug::HoldsBeforeExpiry) { Some(read_holds(store, cluster).await?) } else { None };
+        let early =
+            if is_injected(Bug::HoldsBeforeExpiry) { Some(read_holds(store, cluster, taken).await?) } else { None };
         let files = store.list(&names::backups(cluster)).await?;
         let manifests = keys::manifests(cluster, &files);
         let kept = if cluster == taken.manifest.summary.id.cluster {
-            controller.look_for_stranger(&manifests);
-            controller.check_no_stranger()?;
+            if taken.manifest.shared_from.is_some() || controller.stranger(&manifests).is_some() {
+                controller.is_shared.store(true, Ordering::Relaxed);
+            }
+            controller.check_not_shared(cluster)?;
             if manifests.first() != Some(&taken.manifest.summary.id) {
                 return Err(deposed());
             }
@@ -47,11 +58,11 @@ impl Prefix {
         let at_once = if kept.is_empty() { 1 } else { DELETES_AT_ONCE };
         let expired = manifests.iter().rev().filter(|id| !kept.contains(id)).map(|id| keys::manifest(*id));
         delete_all(store, expired.collect(), at_once).await?;
-        let holds = match early {
+        let (holds, held) = match early {
             Some(holds) => holds,
-            None => read_holds(store, cluster).await?,
+            None => read_holds(store, cluster, taken).await?,
         };
-        Ok(Self { cluster, kept, holds, files })
+        Ok(Self { cluster, kept, holds, held, files })
     }
 
     /// Returns the keys of the files that belong to older backups, and that no kept backup or hold names.
@@ -88,8 +99,19 @@ async fn kept_of_adopted(
     Ok(index.backups.iter().take_while(|it| it.at >= oldest).map(|it| it.id).collect())
 }
 
-async fn read_holds(store: &dyn Store, cluster: ClusterId) -> Result<Vec<HoldFile>, Error> {
-    let read = holds(store, cluster).await?.into_iter().map(|(key, hold)| {
+/// Returns the values of [`Prefix::holds`] and [`Prefix::held`].
+async fn read_holds(
+    store: &dyn Store,
+    cluster: ClusterId,
+    taken: &Taken,
+) -> Result<(Vec<HoldFile>, BTreeSet<ObjectName>), Error> {
+    let mut held = BTreeSet::new();
+    let visit = |hold: &HoldFile| {
+        if !is_covered(hold, taken) && !is_injected(Bug::SweepIgnoresHolds) {
+            held.extend(&hold.objects);
+        }
+    };
+    let read = visit_holds(store, cluster, visit).await?.into_iter().map(|(key, hold)| {
         hold.map_err(|error| {
             let remedy = match error.is_retriable() {
                 true => "the next sweep tries again".to_owned(),
@@ -102,7 +124,7 @@ async fn read_holds(store: &dyn Store, cluster: ClusterId) -> Result<Vec<HoldFil
             Error::new(error.code, text)
         })
     });
-    read.collect()
+    Ok((read.collect::<Result<_, _>>()?, held))
 }
 
 /// Deletes the files with the keys `keys`, `at_once` at a time. Stops at the first failure.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_archive::backup::{self, Summary, TimedStore, Timing};
 use flowstone_archive::restore::parse_cluster;
-use flowstone_archive::{Env, Store, Uploads};
+use flowstone_archive::{Env, Store, StoreError, Uploads, names};
 use flowstone_broker_node::node::Node;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::future::BoxFuture;
@@ -68,7 +68,7 @@ pub(crate) fn status(archive: &Archive, shown: &mut pb::ArchiveStatus) {
     shown.backup_error = status.backup_error.unwrap_or_default();
     shown.swept_at_ms = status.swept_at.map_or(0, |at| at.get());
     shown.sweep_error = status.sweep_error.unwrap_or_default();
-    shown.objects_missing = status.objects_missing;
+    shown.objects_missing = status.objects_missing.max(status.objects_damaged);
 }
 
 /// Returns the number of the newest backup that this controller has taken and no partition has missed; 0 for none.
@@ -106,6 +106,10 @@ pub(crate) async fn list(
                 Vec::new()
             }
         };
+        // A test of the archive leaves an empty folder behind.
+        if backups.is_empty() && matches!(store.get(&names::id(cluster)).await, Err(StoreError::NotFound(_))) {
+            continue;
+        }
         response.clusters.push(backup::describe_cluster(cluster, &backups));
         if cluster == asked {
             response.backups = backups.iter().map(Summary::to_pb).collect();
@@ -127,7 +131,13 @@ pub(crate) async fn verify(
 ) -> Result<pb::VerifyBackupResponse, Error> {
     let cluster = parse_cluster(&request.cluster_id, archive.node.cluster)?;
     let number = Some(request.backup).filter(|number| *number != 0);
-    backup::verify_backup(&timed_store(&archive)?, &*archive.env, (cluster, number), request.read, &*progress).await
+    let store = timed_store(&archive)?;
+    let verified = backup::verify_backup(&store, &*archive.env, (cluster, number), request.read, &*progress).await?;
+    // An older backup may lack what an operator has given up since.
+    if cluster == archive.node.cluster && number.is_none() {
+        archive.backups.0.note_verified(verified.faults_total, request.read);
+    }
+    Ok(verified)
 }
 
 pub(crate) async fn release(

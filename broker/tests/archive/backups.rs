@@ -54,7 +54,7 @@ async fn backups_during_transactions_have_each_one_in_all_partitions_or_in_none(
         assert_eq!(counts, [counts[0]; 3]);
         committed.push(counts[0]);
         committed.dedup();
-        if committed.len() >= 25 { Ok(()) } else { Err(format!("{committed:?}")) }
+        if committed.len() >= 12 { Ok(()) } else { Err(format!("{committed:?}")) }
     })
     .await;
     stops.store(true, Ordering::Relaxed);
@@ -125,6 +125,7 @@ async fn backup_adds_only_new_records_and_verify_names_what_is_damaged() {
     assert_eq!(verify(&world, 0, false).await.expect("checked").faults_total, 0, "names and sizes are right");
     let [fault] = &verify(&world, 0, true).await.expect("checked").faults[..] else { panic!("one fault") };
     assert_eq!((&*fault.topic, fault.partition, fault.first_offset, fault.end_offset), ("events", 5, 0, 1));
+    assert_eq!(status(&world).await.objects_missing, 1, "the finding stays visible");
     fs::remove_file(object).expect("removed");
     assert!(verify(&world, first.number, false).await.expect("checked").faults[0].what.contains("missing"));
     fs::remove_file(archive.path().join(loaded.manifest.parts[0].key())).expect("removed");

@@ -153,11 +153,13 @@ async fn manifest_that_the_metadata_does_not_know_stops_sweeps_until_the_cluster
     copy.summary.at = Timestamp::new(1);
     write(&copy).await;
     adopt(&world, own, true).await.expect("the copy has stopped");
+    // The stop outlasts its cause.
+    fs::remove_file(archive.path().join(copy.key())).expect("removed");
+    backup(&world).await;
     assert!(orphan.exists() && !status(&world).await.sweep_error.is_empty());
 
     adopt(&world, own, false).await.expect("adopted");
     only(&archive, "/objects/", &[]).await;
-    assert!(!archive.path().join(copy.key()).exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]

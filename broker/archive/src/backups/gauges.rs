@@ -24,11 +24,16 @@ impl Collector for Gauges {
         let from = status.newest_complete.map(|backup| backup.at).or(status.since);
         let age = from.map_or(0, |from| self.env.now().get().saturating_sub(from.get()).max(0) / 1_000);
         let missed = status.newest.map_or(0, |backup| backup.missing.into());
-        let lost = status.objects_missing.cast_signed();
+        let lost = status.objects_missing.max(status.objects_damaged).cast_signed();
         for (name, help, unit, value) in [
             ("backup_age", "Age of the newest complete backup", Some(&Unit::Seconds), age),
             ("backup_partitions_missing", "Partitions that missed the newest backup", None, missed),
-            ("archive_objects_missing", "Needed objects that the latest sweep did not find", None, lost),
+            (
+                "archive_objects_missing",
+                "Needed objects that the latest sweep or check found missing or damaged",
+                None,
+                lost,
+            ),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, unit, gauge.metric_type())?)?;
