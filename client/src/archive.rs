@@ -72,7 +72,7 @@ impl Archive {
         Self { cluster, on_progress: None }
     }
 
-    /// Sets a function that is called about once a second while a call's work goes on.
+    /// Sets a function that is called about twice a second while a call's work goes on.
     #[must_use]
     pub fn on_progress(mut self, tell: impl Fn(&Progress) + Send + Sync + 'static) -> Self {
         self.on_progress = Some(Arc::new(tell));

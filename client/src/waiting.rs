@@ -160,6 +160,10 @@ impl fmt::Display for Wait {
             (WaitFor::Broker { .. }, Some(cause)) if cause.is_unreachable() => {
                 write!(f, "waiting for a broker: {cause}")
             }
+            // The brokers do answer, and all with the same cause.
+            (WaitFor::Broker { .. }, Some(cause)) if cause.code() == ErrorCode::StorageFailed => {
+                write!(f, "waiting for the cluster's storage: {}", cause.message())
+            }
             (what, Some(cause)) => write!(f, "waiting for {what} ({})", cause.message()),
             (what, None) => write!(f, "waiting for {what}"),
         }

@@ -32,7 +32,7 @@ async fn broker_with_another_directory_is_named_and_neither_uploads_nor_offloads
         let problems = status(&world).await.problems;
         problems
             .iter()
-            .any(|it| it.broker_id == 3 && it.what.contains("/id"))
+            .any(|it| it.broker_id == 3 && it.remedy.contains("/id"))
             .then_some(())
             .ok_or(format!("{problems:?}"))
     })

@@ -6,7 +6,7 @@ use crate::failure::Outcome;
 use crate::output::moves::{self, Awaited};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List, Row, Shown};
-use crate::values::topics;
+use crate::values::{moment, topics};
 use clap::{Args, Subcommand};
 use flowstone_client::{Admin, Client, RebalancePlan, RecoveredPartition};
 use serde::Serialize;
@@ -384,7 +384,7 @@ async fn recover(admin: &Admin, args: &RecoverArgs, format: Format) -> Outcome {
         None => admin.plan_recovery_from_backup(topic, partition).await?,
     };
     let source = match (&planned.backup, args.from) {
-        (Some(backup), _) => format!("backup {}", backup.number),
+        (Some(backup), _) => format!("backup {} ({})", backup.number, moment::rfc3339(backup.at)),
         (None, from) => format!("broker {}", output::or_none(from)),
     };
     if args.dry_run {
@@ -402,6 +402,9 @@ async fn recover(admin: &Admin, args: &RecoverArgs, format: Format) -> Outcome {
         Some(from) => admin.recover_partition(topic, partition, from).await?,
         None => admin.recover_partition_from_backup(topic, partition).await?,
     };
-    say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail));
+    match recovered.backup.is_some() && recovered.detail == planned.detail {
+        true => say(format_args!("{topic}/{partition} was recovered from {source}")),
+        false => say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail)),
+    }
     output::print_done(format, &recovered)
 }

@@ -12,6 +12,8 @@ use futures::future::BoxFuture;
 const OVERDUE_INTERVALS: i64 = 3;
 /// The recovery point is never overdue before this age, because a backup can take longer than a short interval.
 const OVERDUE_MIN_MS: i64 = 60_000;
+/// The recovery point is also overdue after this many attempts. They follow each other within seconds at first.
+const OVERDUE_ATTEMPTS: u64 = 5;
 const NO_BROKER: i32 = -1;
 
 /// Supplies the archive's part of the cluster's health. The crate that runs the archive implements it.
@@ -35,7 +37,10 @@ pub fn problems(status: &pb::ArchiveStatus) -> Vec<pb::ArchiveProblem> {
         ));
     }
     found.extend(failing_brokers(&status.brokers));
-    found.extend(late_backup(status));
+    // If no broker can use the archive, the errors of backups and sweeps would only repeat that cause.
+    let answering = || status.brokers.iter().filter(|broker| !broker.is_silent);
+    let is_unusable = answering().next().is_some() && answering().all(|broker| !broker.error.is_empty());
+    found.extend(late_backup(status).filter(|_| !is_unusable));
     let full = partitions(status, |broker| &broker.full_catalogs);
     if !full.is_empty() {
         found.push(problem(
@@ -43,7 +48,7 @@ pub fn problems(status: &pb::ArchiveStatus) -> Vec<pb::ArchiveProblem> {
             "lower `retention.ms` or `retention.bytes`, and raise `segment.bytes` and `segment.ms` if they are small",
         ));
     }
-    if !status.sweep_error.is_empty() {
+    if !status.sweep_error.is_empty() && !is_unusable {
         found.push(problem("the sweep does not free the archive's space".to_owned(), &status.sweep_error));
     }
     let aborting = partitions(status, |broker| &broker.many_aborts);
@@ -71,9 +76,8 @@ fn failing_brokers(brokers: &[pb::BrokerArchive]) -> impl Iterator<Item = pb::Ar
             [id] => (format!("broker {id}"), id),
             _ => (format!("brokers {}", ids.iter().map(i32::to_string).collect::<Vec<_>>().join(", ")), NO_BROKER),
         };
-        let remedy = "check the store, and the section `[archive]` of the configuration; until then, new records are \
-                      not backed up, and stay on the disks";
-        pb::ArchiveProblem { broker_id, ..problem(format!("{who} cannot use the archive ({error})"), remedy) }
+        let remedy = format!("{error}; until that is mended, new records are not backed up, and stay on the disks");
+        pb::ArchiveProblem { what: format!("{who} cannot use the archive"), remedy, broker_id }
     })
 }
 
@@ -86,20 +90,20 @@ fn late_backup(status: &pb::ArchiveStatus) -> Option<pb::ArchiveProblem> {
         (error, _) => Some(format!("the latest has failed: {error}")),
     };
     let age_max = status.interval_ms.saturating_mul(OVERDUE_INTERVALS).max(OVERDUE_MIN_MS);
+    let is_overdue = |complete: &pb::Backup| {
+        status.now_ms.saturating_sub(complete.at_ms) > age_max
+            || partial.is_some_and(|newest| newest.number.saturating_sub(complete.number) >= OVERDUE_ATTEMPTS)
+    };
     let what = match &status.newest_complete {
         _ if status.restore.is_some() => return None,
-        Some(backup) if status.now_ms.saturating_sub(backup.at_ms) > age_max => {
-            format!("no backup has been complete since backup {}", backup.number)
-        }
-        // Every restart of a broker may leave one backup partial.
-        Some(_) if !status.backup_error.is_empty() => "backups fail".to_owned(),
-        None if why.is_some() => "no backup is complete yet".to_owned(),
+        Some(backup) if is_overdue(backup) => format!("no backup has been complete since backup {}", backup.number),
+        _ if !status.backup_error.is_empty() => "backups fail".to_owned(),
+        // One partial backup after a complete one is no problem: every restart of a broker may cause it.
+        None if partial.is_some() => "no backup is complete yet".to_owned(),
         _ => return None,
     };
-    Some(problem(
-        why.map_or_else(|| what.clone(), |why| format!("{what} ({why})")),
-        "a complete backup needs the archive and a leader for every partition; `flowstone backup create` tries now",
-    ))
+    let why = why.as_deref().unwrap_or("the latest has not ended");
+    Some(problem(what, &format!("{why}; `flowstone backup create` tries again, and shows the progress")))
 }
 
 /// Joins the names of partitions that the brokers list in `field`.
@@ -135,17 +139,19 @@ mod tests {
 
     #[test]
     fn backups_are_a_problem_if_they_fail_or_are_overdue() {
-        let rows: [(fn(&mut pb::ArchiveStatus), Option<&str>); 9] = [
+        type Change = fn(&mut pb::ArchiveStatus);
+        let rows: [(Change, Option<&str>); 10] = [
             (|_| {}, None),
             (|it| it.newest = backup(8, 95, "no leader"), None),
+            (|it| it.newest = backup(12, 95, "no leader"), Some("no backup has been complete since backup 7")),
             (|it| (it.newest, it.newest_complete) = (None, None), None),
             (|it| (it.interval_ms, it.now_ms) = (1_000, 91 * MINUTE), None),
             (|it| it.now_ms = 105 * MINUTE + 1, Some("no backup has been complete since backup 7")),
             (|it| (it.now_ms, it.restore) = (200 * MINUTE, Some(pb::Progress::default())), None),
-            (|it| it.backup_error = "full".into(), Some("backups fail (the latest has failed: full)")),
+            (|it| it.backup_error = "full".into(), Some("backups fail")),
             (
                 |it| (it.newest, it.newest_complete) = (backup(1, 99, "no leader"), None),
-                Some("no backup is complete yet (the latest is partial: no leader)"),
+                Some("no backup is complete yet"),
             ),
             (|it| (it.enabled, it.now_ms) = (false, 200 * MINUTE), None),
         ];
@@ -155,9 +161,20 @@ mod tests {
     }
 
     #[test]
+    fn archive_that_no_broker_can_use_is_one_problem() {
+        let found = found(|status| {
+            (status.brokers[0].is_silent, status.brokers[2].is_silent) = (true, true);
+            for error in [&mut status.brokers[1].error, &mut status.backup_error, &mut status.sweep_error] {
+                *error = "not mounted".to_owned();
+            }
+        });
+        assert_eq!(found, [("broker 2 cannot use the archive".to_owned(), 2)]);
+    }
+
+    #[test]
     fn brokers_with_one_error_share_a_problem_and_lost_objects_come_first() {
         let found = found(|status| {
-            for (broker, error) in status.brokers.iter_mut().zip(["timed out", "no id", "timed out"]) {
+            for (broker, error) in status.brokers.iter_mut().zip(["timed out", "", "timed out"]) {
                 broker.error = error.to_owned();
             }
             status.brokers[0].many_aborts = vec!["a/0".to_owned()];
@@ -166,8 +183,7 @@ mod tests {
         });
         let expected = [
             ("the archive lacks 2 object(s) that partitions or backups need", -1),
-            ("broker 2 cannot use the archive (no id)", 2),
-            ("brokers 1, 3 cannot use the archive (timed out)", -1),
+            ("brokers 1, 3 cannot use the archive", -1),
             ("partitions have too many objects, and upload no more: b/1, b/2", -1),
             ("the sweep does not free the archive's space", -1),
             ("partitions remember more than half of the aborted transactions that they can: a/0", -1),

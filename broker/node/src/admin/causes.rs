@@ -9,6 +9,8 @@ use flowstone_protocol::{BrokerId, pb};
 pub(super) enum Cause {
     /// The broker has set aside this many replicas, because their leaders lack records that they had committed.
     Diverged(BrokerId, u32),
+    /// A partition cannot elect a leader, because the data of too many voters is gone.
+    MajorityLost,
     /// The broker is down, and replicas are still assigned to it.
     Down(BrokerId),
     /// The broker's disk accepts no more writes.
@@ -51,7 +53,7 @@ impl Cause {
             | Self::Emptied(broker)
             | Self::Behind(broker)
             | Self::Leaving(broker) => Some(*broker),
-            Self::NoLeader => None,
+            Self::NoLeader | Self::MajorityLost => None,
         }
     }
 
@@ -69,6 +71,12 @@ impl Cause {
                     "the log of broker {broker} names partitions and offsets; save the records that you need from \
                      `set-aside/*.diverged` in its data directory, then delete these folders"
                 ),
+            ),
+            Self::MajorityLost => (
+                "partitions have lost the disks of too many replicas, and waiting does not help".to_owned(),
+                "for each, run `flowstone partition recover TOPIC PARTITION` with `--from BROKER`, or with \
+                 `--from-backup` if no replica is left; or delete the topic"
+                    .to_owned(),
             ),
             Self::Outdated(broker) => (
                 format!("the data directory of broker {broker} is an older copy"),

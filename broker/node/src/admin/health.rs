@@ -196,6 +196,7 @@ fn partition_health(
             (pb::PartitionProblem::UnderReplicated, in_sync)
         }
     };
+    let is_hopeless = leader.is_none() && has_lost_majority(table, entry);
     let lacking = entry.replicas().iter().filter(|place| !in_sync.contains(&place.broker.get())).map(|place| {
         let broker = place.broker;
         let said = rows.of(tp, place);
@@ -205,7 +206,8 @@ fn partition_health(
             }
             (Some(known), _) if known.fenced => (Cause::Down(broker), format!("broker {broker} is down")),
             (Some(known), _) if known.directory != place.directory => {
-                (Cause::Emptied(broker), format!("broker {broker} came back with another data directory"))
+                let cause = if is_hopeless { Cause::MajorityLost } else { Cause::Emptied(broker) };
+                (cause, format!("broker {broker} came back with another data directory"))
             }
             (Some(_), None) => {
                 let is_silent = reports.silent.contains(&broker);
@@ -241,6 +243,14 @@ fn partition_health(
         in_sync,
     };
     Some((health, causes))
+}
+
+/// Returns whether the voters that still have their data directories are no majority.
+fn has_lost_majority(table: &MetadataTable, entry: &PartitionEntry) -> bool {
+    let voters = entry.voters();
+    let is_kept =
+        |place: &&ReplicaLocation| table.broker(place.broker).is_some_and(|it| it.directory == place.directory);
+    voters.iter().filter(is_kept).count() <= voters.len() / 2
 }
 
 /// Returns the voters that are being removed from the partition and are out of sync or not running. They still count

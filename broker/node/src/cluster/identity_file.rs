@@ -110,7 +110,7 @@ impl ClusterIdentity {
         };
         let damaged = || {
             format!(
-                "the file `founding` in {} is damaged; restore it from a backup, or start with an empty directory under \
+                "the file `founding` in {} is damaged; restore it from a copy, or start with an empty directory under \
                  the same node.id: the cluster then copies this broker's replicas to it again",
                 data_dir.path().display()
             )

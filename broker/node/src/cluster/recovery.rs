@@ -119,6 +119,7 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
     Ok(pb::RecoverPartitionResponse {
         end_offset: status.end_offset.get(),
         last_epoch: status.leader_epoch().get(),
+        backup: None,
         detail: format!(
             "the metadata of broker {} is kept up to offset {} (exclusive); changes that only other brokers had are \
              lost, and their metadata replicas are replaced",

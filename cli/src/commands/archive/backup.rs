@@ -97,9 +97,7 @@ pub(crate) async fn run(command: BackupCommand, common: &Common) -> Outcome {
         BackupCommand::Create => create(&client, common).await,
         BackupCommand::List(of) => list(&client, &of, common).await,
         BackupCommand::Verify(args) => verify(&client, args, common).await,
-        BackupCommand::Holds(of) => {
-            output::print(common.output, &List(listed(&client, of.cluster.as_deref()).await?.holds))
-        }
+        BackupCommand::Holds(of) => holds(&client, &of, common).await,
         BackupCommand::Release(args) => release(&client, &args, common).await,
     }
 }
@@ -141,6 +139,16 @@ async fn list(client: &Client, of: &OfCluster, common: &Common) -> Outcome {
     output::print(common.output, &List(backups))
 }
 
+async fn holds(client: &Client, of: &OfCluster, common: &Common) -> Outcome {
+    let BackupList { cluster_id, holds, clusters, .. } = listed(client, of.cluster.as_deref()).await?;
+    if holds.is_empty() && of.cluster.is_none() && clusters.iter().any(|other| other.cluster_id != cluster_id) {
+        say(format_args!(
+            "note: --cluster OLD_ID lists the holds on another cluster's backups, such as that of a restore"
+        ));
+    }
+    output::print(common.output, &List(holds))
+}
+
 async fn verify(client: &Client, args: VerifyArgs, common: &Common) -> Outcome {
     let which = args.backup.into_iter().fold(VerifyBackup::new().read(args.read), VerifyBackup::backup);
     let which = args.of.cluster.into_iter().fold(which, VerifyBackup::cluster);
@@ -149,8 +157,10 @@ async fn verify(client: &Client, args: VerifyArgs, common: &Common) -> Outcome {
     let number = found.backup.number;
     if found.faults_total > 0 {
         return Err(Failure::failed(format!(
-            "backup {number} is not intact: the archive lacks or has damaged {}; put them back from a copy or from the \
-             bucket's earlier versions, or verify an older backup",
+            "backup {number} is not intact: it needs {} that the archive lacks or has damaged; put the files back from \
+             a copy or from the bucket's earlier versions, or verify an older backup; to give a partition's \
+             records up, with all before them, run `flowstone topic trim TOPIC PARTITION OFFSET` with the offset after \
+             the object's last",
             counted(found.faults_total, "object")
         )));
     }

@@ -33,7 +33,7 @@ Examples:
   flowstone archive enable --dry-run    # only test that all brokers can use the same archive
   flowstone archive enable")]
     Enable {
-        /// Only test the archive
+        /// Only test the archive; this leaves the small file CLUSTER_ID/id there
         #[arg(long)]
         dry_run: bool,
     },
@@ -47,7 +47,8 @@ Examples:
     Status,
     /// Let this cluster delete what a cluster that is gone has left in the archive, its backups included
     #[command(after_help = "\
-Objects that this cluster or a hold needs are kept. With this cluster's own id, the command resumes sweeps that have stopped.
+Objects that this cluster or a hold needs are kept. The old cluster must have made no backup for three of its intervals, which
+is 15 minutes by default. With this cluster's own id, the command resumes sweeps that have stopped.
 
 Examples:
   flowstone archive adopt OLD_ID --dry-run    # what that cluster has in the archive
@@ -110,7 +111,8 @@ async fn status(client: &Client, common: &Common) -> Outcome {
         (Some(problem), ..) => Err(Failure::failed(format!("the archive needs attention: {}", problem.what))),
         (None, true, _) => Ok(()),
         (None, false, Some(_)) => Err(Failure::failed(format!(
-            "this cluster takes no backups; run `flowstone archive enable{}`",
+            "this cluster takes no backups; run `flowstone archive enable{0}`, or `flowstone cluster restore{0}` if it is \
+             to replace a lost cluster",
             common.typed_flags()
         ))),
         (None, false, None) => Err(Failure::failed(

@@ -10,7 +10,7 @@ use crate::output::{self, Format, List, Shown, counted};
 use crate::values::moment;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use flowstone_client::archive::{Restore, RestoreCluster, RestoreTopic};
+use flowstone_client::archive::{BackupList, Restore, RestoreCluster, RestoreTopic};
 use flowstone_client::{Client, ErrorCode};
 
 #[derive(Args, Debug)]
@@ -43,12 +43,12 @@ Run it against a new cluster of any size, without topics, whose brokers have the
 the offsets of groups, users, permissions, quotas and settings. The old cluster may still run: it loses nothing.
 
 Examples:
-  flowstone cluster restore                      # list the clusters in the archive
+  flowstone cluster restore                      # list the other clusters in the archive
   flowstone cluster restore OLD_ID --dry-run     # what its newest backup has
   flowstone cluster restore OLD_ID
   flowstone cluster restore OLD_ID --backup 412")]
 pub(crate) struct ClusterArgs {
-    /// Id of the cluster that made the backup; without it, the archive's clusters are listed
+    /// Id of the cluster that made the backup; without it, the archive's other clusters are listed
     #[arg(value_name = "OLD_ID", value_parser = NonEmptyStringValueParser::new())]
     cluster: Option<String>,
     /// Number of the backup [default: the newest]
@@ -80,6 +80,10 @@ pub(crate) async fn topic(client: &Client, args: TopicArgs, format: Format) -> O
         true => say(format_args!("dry run: topic {name} would be restored {}", source(&restored))),
         false => say(format_args!("topic {name} was restored {}", source(&restored))),
     }
+    say(format_args!(
+        "note: it lacks all later records, and new ones get their offsets; groups have no offsets in it, so use \
+         `flowstone group seek` before you start them"
+    ));
     Ok(())
 }
 
@@ -109,25 +113,27 @@ pub(crate) async fn cluster(args: &ClusterArgs, common: &Common) -> Outcome {
     say(format_args!("cluster {old_id} was restored {}; clients can connect now", source(&restored)));
     if let Some(hold) = &restored.hold {
         say(format_args!(
-            "if the old cluster is gone for good, run `flowstone archive adopt {old_id}` after the next backup"
-        ));
-        say(format_args!(
-            "if this is a drill, stop this cluster, then run `flowstone backup release {hold}` on the old one"
+            "\nIf the old cluster is gone for good, run this here, once it has been silent for three backup intervals:\
+             \n  flowstone archive adopt {old_id}\
+             \nIf this is a drill, stop this cluster for good, and run these on the old one, the second three intervals later:\
+             \n  flowstone backup release {hold} --force\
+             \n  flowstone archive adopt {}",
+            client.cluster_id()
         ));
     }
     Ok(())
 }
 
 async fn list_clusters(client: &Client, common: &Common) -> Outcome {
-    let mut clusters = listed(client, None).await?.clusters;
+    let BackupList { cluster_id: own, mut clusters, .. } = listed(client, None).await?;
+    // A cluster without backups cannot be restored. The other formats have it, since it can be adopted.
+    clusters.retain(|cluster| cluster.cluster_id != own && (cluster.backups > 0 || common.output != Format::Table));
     clusters.sort_by_key(|cluster| std::cmp::Reverse(cluster.newest.as_ref().map(|backup| backup.at)));
-    let own = client.cluster_id();
-    let has_other = clusters.iter().any(|cluster| cluster.cluster_id != own && cluster.backups > 0);
+    let has_other = clusters.iter().any(|cluster| cluster.backups > 0);
     output::print(common.output, &List(clusters))?;
     match has_other {
         true => say(format_args!(
-            "nothing was restored; this cluster is {own}, and `flowstone cluster restore OLD_ID --dry-run{}` shows what \
-             another one's backup has",
+            "nothing was restored; `flowstone cluster restore OLD_ID --dry-run{}` shows what a cluster's backup has",
             common.typed_flags()
         )),
         false => say(format_args!(

@@ -28,7 +28,9 @@ pub(crate) fn headline(status: &ArchiveStatus) -> Vec<(&'static str, String)> {
         (Some(backup), Some(age)) => {
             format!("{} ago, {} (backup {})", moment::span(age), moment::rfc3339(backup.at), backup.number)
         }
-        _ => "none: no backup is complete yet".to_owned(),
+        _ if status.newest.is_some() => "none: no backup is complete yet".to_owned(),
+        _ if status.backup_error.is_some() => "unknown: the controller cannot read the archive".to_owned(),
+        _ => "not known yet: this controller has not taken a backup".to_owned(),
     };
     let mut pairs =
         vec![("recovery point", recovery_point), ("waiting for upload", output::bytes(status.pending_bytes))];
@@ -71,7 +73,7 @@ impl Shown for ArchiveStatus {
         pairs.extend(headline(self));
         let partial = self.newest.as_ref().filter(|newest| newest.partial.is_some());
         pairs.extend(partial.map(|newest| ("newest backup", format!("{}, {}", newest.number, state(newest)))));
-        pairs.extend(self.backup_error.clone().map(|error| ("last error", error)));
+        pairs.extend(self.backup_error.clone().filter(|_| wide).map(|error| ("last error", error)));
         let (every, kept) = (moment::span(self.interval_ms), moment::span(self.retention_ms));
         pairs.push(("backups", format!("every {every}, kept for {kept}")));
         let mut topics = format!("{} archived", self.topics_archived);

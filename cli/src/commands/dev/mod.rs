@@ -56,7 +56,7 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "DIR", env = "FLOWSTONE_DEV_DATA_DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Back up to this folder, which can also hold old records. Without DIR: a folder beside the data, which is kept
+    /// Enable the archive in this folder, for backups and old records. Without DIR: a folder beside the data, which is kept
     /// if they are
     #[arg(long, value_name = "DIR", num_args = 0..=1)]
     archive: Option<Option<PathBuf>>,

@@ -46,6 +46,7 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
                 Err(error) => say(format_args!("dry run: cannot tell whether records would be lost: {error}")),
             }
         }
+        retention::warn_of_small_local_limit(&after);
         altered.push(after);
     }
     output::print_done(format, &as_asked(&args.names, altered))

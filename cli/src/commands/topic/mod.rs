@@ -286,6 +286,7 @@ async fn create(admin: &Admin, args: &CreateArgs, format: Format) -> Outcome {
                     say(format_args!("topic {name} {verb}, partitions: {}", new.partitions.len()));
                 }
                 warn_of_two_replicas(name, new.replication_factor);
+                retention::warn_of_small_local_limit(&new);
                 created.push(new);
             }
         }

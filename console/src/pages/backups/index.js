@@ -68,13 +68,19 @@ function details(archive) {
   const { newest_complete: backup, backup_age_ms: age, topics_not_archived: left } = archive;
   return facts([
     archive.restore && ['Restore', shown(step(archive.restore))],
-    ['Recovery point', backup && age !== null ? [ageOf(age), h('span.dim', ` · ${time(backup.at)}`)] : 'No backup is complete yet'],
+    ['Recovery point', backup && age !== null ? [ageOf(age), h('span.dim', ` · ${time(backup.at)}`)] : withoutRecoveryPoint(archive)],
     ['Waiting for upload', bytes(archive.pending_bytes)],
     ['Schedule', `Every ${duration(archive.interval_ms)}, kept for ${duration(archive.retention_ms)}`],
     ['Topics', [`${count(archive.topics_archived)} archived`, left > 0 && h('span.dim', ` · ${count(left)} not, and empty after a restore`)]],
     archive.swept_at !== null && ['Last sweep', time(archive.swept_at)],
     ['Cluster', h('span.m', archive.cluster_id)],
   ]);
+}
+
+/** @param {Archive} archive */
+function withoutRecoveryPoint({ newest, backup_error: error }) {
+  if (newest) return 'No backup is complete yet';
+  return error === null ? 'Not known yet' : 'Unknown: the controller cannot read the archive';
 }
 
 /** @param {Archive} archive */

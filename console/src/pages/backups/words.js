@@ -21,7 +21,7 @@ export function archiveCauses(archive) {
 
 /** last backup 2 min 10 s ago, 4.1 MB waiting @param {Archive} archive */
 export function summary({ backup_age_ms: age, pending_bytes: waiting }) {
-  const backup = age === null ? 'no complete backup yet' : `last backup ${ageOf(age)}`;
+  const backup = age === null ? 'no complete backup known' : `last backup ${ageOf(age)}`;
   return waiting ? `${backup}, ${bytes(waiting)} waiting` : backup;
 }
 
