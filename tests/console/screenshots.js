@@ -18,7 +18,7 @@ const AFTERMATH_MS = 700;
 
 const [folder, ...words] = process.argv.slice(2);
 mkdirSync(folder, { recursive: true });
-const cluster = await Cluster.start('-n', '3', '--secure');
+const cluster = await Cluster.start('-n', '3', '--secure', '--archive');
 await runShop(cluster);
 await sleep(Number(process.env.CONSOLE_LOAD_SECONDS ?? 60) * 1000);
 const browser = await launch();

@@ -85,7 +85,10 @@ async fn metrics_and_their_documentation_agree() {
     // A histogram is written under three names.
     let names =
         names.map(|name| ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name));
-    let existing: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
+    // Most of these exist only with an archive. The test of the dashboard checks them.
+    let of_archive = |name: &str| name.starts_with("flowstone_archive_") || name.starts_with("flowstone_backup_");
+    documented.retain(|name| !of_archive(name));
+    let existing: BTreeSet<&str> = names.filter(|name| !name.is_empty() && !of_archive(name)).collect();
     assert!(existing.len() > 50, "{existing:?}");
     let wrong: Vec<&&str> = existing.symmetric_difference(&documented).collect();
     assert!(wrong.is_empty(), "only in /metrics, or only in docs/monitoring.md: {wrong:?}");

@@ -14,6 +14,7 @@ const NAME: &str = "guarded";
 
 /// Method, path, body, the permissions needed, and the status with them. No request changes what a later one finds.
 /// `&` joins permissions. A `*` marks a list that leaves out what a user may not see, instead of refusing.
+/// `role admin` is what no ACL gives. The cluster has no archive, so most of its routes end with 400.
 const REQUESTS: &str = r#"
 GET    topics/guarded/records           | | topic read | 200
 POST   topics/guarded/records           | {"records":[{"value":"v"}]} | topic write | 200
@@ -53,6 +54,15 @@ GET    cluster/replicas                 | | cluster describe | 200
 POST   cluster/rebalance?dry_run=true   | | cluster alter | 200
 GET    cluster/config                   | | cluster describe-configs | 200
 PATCH  cluster/config?dry_run=true      | {"set":{"num.partitions":"2"}} | cluster alter-configs | 200
+POST   cluster/restore                  | {"cluster":"00000000-0000-0000-0000-000000000001"} | role admin | 400
+POST   topics/guarded/restore           | {"as":"other"} | role admin | 400
+GET    archive                          | | cluster describe | 200
+POST   archive/enable                   | | role admin | 400
+POST   archive/adopt?dry_run=true       | {"cluster":"00000000-0000-0000-0000-000000000001"} | role admin | 400
+GET    backups                          | | cluster describe | 400
+POST   backups                          | | cluster alter | 400
+POST   backups/verify                   | | cluster alter | 400
+DELETE holds/unknown                    | | role admin | 400
 GET    history?span=latest              | | cluster describe | 200
 GET    history?span=latest&brokers=true | | cluster describe | 200
 GET    history?topic=guarded            | | topic describe | 200
@@ -171,10 +181,14 @@ async fn every_route_needs_exactly_its_permissions() {
     for request in requests() {
         request.send(&anonymous, cursor).await.fails(401, "UNAUTHENTICATED");
         request.is_refused("no permission", &request.send(&users.with(&[], &[]).await, cursor).await);
-        for need in &request.needs {
-            request.is_refused(need, &request.send(&users.with(EVERYTHING, &[need]).await, cursor).await);
+        if request.needs == ["role admin"] {
+            request.is_refused("every ACL", &request.send(&users.with(EVERYTHING, &[]).await, cursor).await);
+        } else {
+            for need in &request.needs {
+                request.is_refused(need, &request.send(&users.with(EVERYTHING, &[need]).await, cursor).await);
+            }
+            request.passes("exact", &request.send(&users.with(&request.needs, &[]).await, cursor).await);
         }
-        request.passes("exact", &request.send(&users.with(&request.needs, &[]).await, cursor).await);
         request.passes("admin", &request.send(&admin, cursor).await);
     }
 

@@ -13,8 +13,10 @@ use std::sync::Mutex;
 /// Language tags of the Markdown code blocks that are treated as shell commands.
 const SHELLS: [&str; 2] = ["", "sh"];
 /// Command groups that the documentation may mention without the leading `flowstone`, as in `topic trim`.
-const GROUPS: [&str; 13] = [
+const GROUPS: [&str; 15] = [
     "acl",
+    "archive",
+    "backup",
     "broker-admin",
     "cert",
     "cluster",

@@ -29,7 +29,14 @@ const OTHER_PREFIXES: [&str; 10] =
 const FILE_ENDINGS: [&str; 11] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
-const CLUSTER_KEYS: [&str; 3] = ["security.access", "num.partitions", "default.replication.factor"];
+const CLUSTER_KEYS: [&str; 6] = [
+    "security.access",
+    "num.partitions",
+    "default.replication.factor",
+    "backup.interval",
+    "backup.retention",
+    "archive.sweep_interval",
+];
 
 /// Returns all keys of a broker's configuration.
 pub(crate) fn settings() -> BTreeSet<String> {
@@ -74,7 +81,7 @@ fn configuration_keys_exist() {
 
 #[test]
 fn configuration_files_are_valid() {
-    let sections = ["[node]", "[listen]", "[advertise]", "[cluster]", "[storage]", "[limits]", "[topic]"];
+    let sections = ["[node]", "[listen]", "[advertise]", "[cluster]", "[storage]", "[limits]", "[topic]", "[archive]"];
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("broker.toml");
     let mut checked = 0;

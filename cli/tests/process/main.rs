@@ -1,6 +1,7 @@
 //! Tests the program `flowstone` as users run it: with real processes, files and signals.
 
 mod apply;
+mod backups;
 mod bad_input;
 mod benchmarks;
 mod bundle;

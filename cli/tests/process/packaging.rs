@@ -80,7 +80,9 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let dir = folder.to_str().expect("text");
     flowstone(&["cert", "create-ca", "--dir", dir]).ok();
     flowstone(&["cert", "create-broker", "localhost", "--dir", dir]).ok();
+    std::fs::create_dir(folder.join("archive")).expect("a folder");
     let broker: Daemon = Setup::new(&folder.join("data"))
+        .set(&format!("archive.url={dir}/archive"))
         .set(&format!("listen.admin={admin}"))
         .set(&format!("listen.kafka={kafka}"))
         .set(&format!("tls.certificate={dir}/localhost.crt"))
@@ -90,6 +92,8 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     broker.run(&["topic", "create", "t"]).ok();
     broker.feed(&["produce", "t"], b"a line\n").ok();
     broker.run(&["consume", "t", "-g", "readers", "-e"]).ok();
+    broker.run(&["archive", "enable"]).ok();
+    broker.run(&["backup", "create"]).ok();
     // Cause an error, so that the metric for errors has a value.
     broker.run(&["topic", "delete", "nothing", "--yes"]).fails(3, &["nothing"]);
     ask_for_missing_topic(kafka);
@@ -135,6 +139,12 @@ fn asked(expression: &str) -> Vec<(&str, Vec<&str>)> {
 fn dashboard_and_alerts_use_existing_metrics() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let series = series(folder.path());
+    // The broker's own test of this page runs without an archive.
+    let page = shipped("docs/monitoring.md");
+    let of_archive = |name: &&str| name.starts_with("flowstone_archive_") || name.starts_with("flowstone_backup_");
+    let documented: BTreeSet<&str> = page.split('`').filter(of_archive).collect();
+    let whole = series.keys().filter(|name| !name.ends_with("_bucket") && !name.ends_with("_sum"));
+    assert_eq!(documented, whole.map(|name| name.trim_end_matches("_count")).filter(of_archive).collect());
     let dashboard: Value = serde_json::from_str(&shipped("packaging/grafana/flowstone.json")).expect("a dashboard");
     let mut expressions = Vec::new();
     all(&dashboard, "expr", &mut expressions);

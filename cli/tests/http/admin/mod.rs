@@ -1,6 +1,7 @@
 //! Tests the routes of administration.
 
 mod access;
+mod archive;
 mod cluster;
 mod groups;
 mod topics;
