@@ -132,7 +132,8 @@ impl Uploads {
         let leaders = move || {
             let with_status = replicas().into_iter().map(|replica| (replica.status(), replica));
             let led = with_status.filter(|(status, _)| status.is_ready());
-            led.filter_map(|(status, replica)| Some((status.archive?, Leader::from(replica)))).collect()
+            led.filter_map(|(status, replica)| Some((status.archive?, status.high_watermark, Leader::from(replica))))
+                .collect()
         };
         schedule::run(&self.0, Box::new(leaders)).await;
     }

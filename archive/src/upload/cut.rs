@@ -58,7 +58,7 @@ impl PartitionCut {
             let mut noted = partition.noted();
             let cut = leader.0.cut().await?;
             if is_injected(Bug::CutBeforeNames) {
-                leader.0.confirm(cut.state.term).await?;
+                uploader.env.sleep(uploader.settings.round).await;
                 noted = partition.noted();
             }
             Ok(Self { work: Work { uploader, leader, partition }, open, noted, cut })

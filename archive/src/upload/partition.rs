@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flowstone_protocol::Term;
+use flowstone_protocol::{Offset, Term};
 use flowstone_storage::{ArchivedObject, Cleanness, ObjectName};
 use parking_lot::Mutex;
 
@@ -70,6 +70,11 @@ impl Partition {
     pub(super) fn tails_size(&self) -> (usize, u64) {
         let tails = &self.state.lock().tails;
         (tails.len(), tails.iter().map(|tail| tail.object.index_position).sum())
+    }
+
+    /// Returns the offset after the last tail object.
+    pub(super) fn tails_end(&self) -> Option<Offset> {
+        self.state.lock().tails.last().map(|tail| tail.object.end)
     }
 
     /// Replaces the tail objects. Each of `tails` must be noted or a tail object now: a sweep may delete any other.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp, TopicPartition};
 use flowstone_replication::ArchiveStatus;
 use flowstone_storage::Catalog;
 use futures::StreamExt;
@@ -26,8 +26,8 @@ const IDLE_TURNS_PER_ROUND: usize = 128;
 /// Number of partitions that the status lists with the same problem.
 const LISTED_MAX: usize = 10;
 
-/// Returns the archived partitions that the broker leads.
-pub(super) type Leaders<'a> = Box<dyn Fn() -> Vec<(ArchiveStatus, Leader)> + Send + 'a>;
+/// Returns the archived partitions that the broker leads, each with its high watermark.
+pub(super) type Leaders<'a> = Box<dyn Fn() -> Vec<(ArchiveStatus, Offset, Leader)> + Send + 'a>;
 
 /// A delay that grows with each failure.
 #[derive(Clone, Copy, Debug, Default)]
@@ -146,13 +146,13 @@ pub(super) fn run<'a>(uploader: &Arc<Uploader>, leaders: Leaders<'a>) -> BoxFutu
 
 impl Schedule {
     /// Queues the partitions whose turn has come, and publishes the status.
-    fn round(&mut self, leaders: Vec<(ArchiveStatus, Leader)>) {
+    fn round(&mut self, leaders: Vec<(ArchiveStatus, Offset, Leader)>) {
         let Self { uploader, entries, .. } = self;
         let (elapsed, now) = (uploader.env.elapsed(), uploader.env.now());
         let idle_turn_after = uploader.settings.round * leaders.len().div_ceil(IDLE_TURNS_PER_ROUND) as u32;
         let mut status = UploadStatus::default();
         self.rounds += 1;
-        for (archive, leader) in leaders {
+        for (archive, high_watermark, leader) in leaders {
             let tp = leader.0.tp();
             let entry = entries.entry(tp).or_insert_with(|| {
                 let work =
@@ -169,7 +169,11 @@ impl Schedule {
             if is_due && entry.upload.claim(elapsed) {
                 self.turns.push_back(tp);
             }
-            status.pending_bytes += archive.pending_bytes.saturating_sub(tail_bytes);
+            // The pending bytes include control batches without an offset, which no object needs.
+            let archived_to = entry.work.partition.tails_end().max(archive.catalog_end).unwrap_or(archive.local_start);
+            if archived_to < high_watermark {
+                status.pending_bytes += archive.pending_bytes.saturating_sub(tail_bytes);
+            }
             status.stored_bytes += archive.stored_bytes;
             status.objects += u64::from(archive.objects);
             let errors = [status.error.take(), entry.upload.error.clone(), entry.pass.error.clone()];

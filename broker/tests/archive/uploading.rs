@@ -1,6 +1,6 @@
 //! Uploads while the store fails, and while leaders change.
 
-use crate::support::{Fault, TIERED, TestArchive, create, offloaded, status};
+use crate::support::{Fault, TIERED, TestArchive, backup, create, offloaded, status};
 use crate::world::until;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,4 +36,16 @@ async fn records_stay_local_while_store_fails_and_deposed_leader_proposes_no_obj
     offloaded(&world, "events", 0, end).await;
     std::fs::remove_file(orphan).unwrap();
     assert_eq!(world.values(&topic, 0).await, ["first", "second", "third"]);
+
+    // The batches with which leaders begin their terms wait for no upload.
+    let quiet = create(&world, "quiet", 2, &[]).await.unwrap();
+    world.produce(&quiet, 0, "only").await;
+    let pending = async || status(&world).await.brokers.iter().map(|broker| broker.pending_bytes).sum::<u64>();
+    until("a pending record", async || if pending().await > 0 { Ok(()) } else { Err("none".to_owned()) }).await;
+    backup(&world).await;
+    until("nothing pending", async || match pending().await {
+        0 => Ok(()),
+        bytes => Err(format!("{bytes} bytes")),
+    })
+    .await;
 }

@@ -201,7 +201,7 @@ impl World {
                     pending_since,
                     has_many_aborts: false,
                 };
-                (status, replica.leader())
+                (status, replica.log.lock().end(), replica.leader())
             });
             led.collect()
         };
