@@ -58,6 +58,8 @@ impl Keys {
             let Some((name, value)) = pair.filter(|(name, _)| is_name(name.trim())) else {
                 return Err(format!("line {number} is not of the form NAME=VALUE"));
             };
+            let comment = [" #", "\t#"].iter().filter_map(|start| value.find(start)).min();
+            let value = &value[..comment.unwrap_or(value.len())];
             if values.insert(name.trim().to_ascii_uppercase(), unquoted(value.trim()).to_owned()).is_some() {
                 return Err(format!("line {number} sets a name for the second time; remove one of the lines"));
             }

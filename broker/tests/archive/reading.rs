@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::support::{FaultyStore, TestArchive, enable};
-use crate::world::{Topic, World, soon, until};
+use crate::world::{Client, Topic, World, soon, until};
 
 /// Settings of a topic that uploads and offloads its segments as soon as they are full.
 const SMALL_SEGMENTS: [(&str, &str); 2] = [("segment.bytes", "65536"), ("local.retention.bytes", "1")];
@@ -88,7 +88,7 @@ async fn kafka_fetch(
 }
 
 /// Opens a gRPC stream that reads from each `(partition, offset)`. The fetch id is the partition.
-async fn fetcher((world, broker): (&World, i32), topic: &Topic, positions: &[(i32, i64)], credit: u64) -> Fetcher {
+async fn fetcher(client: &Client, topic: &Topic, positions: &[(i32, i64)], credit: u64) -> Fetcher {
     let at = |&(partition, offset): &(i32, i64)| pb::FetchPartition {
         fetch_id: partition as u32,
         topic_id: topic.id.clone(),
@@ -102,7 +102,7 @@ async fn fetcher((world, broker): (&World, i32), topic: &Topic, positions: &[(i3
     let request =
         pb::FetchRequest { set: positions.iter().map(at).collect(), remove: Vec::new(), credit_bytes: credit };
     requests.send(request).await.expect("space");
-    let answers = soon("fetch", world.client(broker).log.fetch(ReceiverStream::new(receiver))).await;
+    let answers = soon("fetch", client.log.clone().fetch(ReceiverStream::new(receiver))).await;
     Fetcher { requests, answers: answers.expect("a stream").into_inner() }
 }
 

@@ -62,7 +62,7 @@ fn files_of_other_tools_and_systems_give_the_same_keys() {
     for text in [
         "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a/b=",
         "[default]\r\naws_access_key_id = id\r\n\r\naws_secret_access_key = a/b=\r\n",
-        "# keys\rexport AWS_ACCESS_KEY_ID=\"id\"\r  export AWS_SECRET_ACCESS_KEY='a/b='\r",
+        "# keys\rexport AWS_ACCESS_KEY_ID=\"id\"\r  export AWS_SECRET_ACCESS_KEY='a/b=' # new\r",
     ] {
         let keys = Keys::parse(text).unwrap();
         assert_eq!([KEYS[0].0, KEYS[1].0].map(|name| keys.get(name).unwrap()), ["id", "a/b="], "{text}");
@@ -81,7 +81,7 @@ fn invalid_file_is_refused_with_the_cause_and_without_its_secrets() {
         ("s3://b", b"id\nhush", "line 1 is not"),
         ("s3://b", b"[a]\nA=hush\n[b]", "line 3 begins a second profile"),
         ("s3://b", b"hush=1\r\nhush=2", "line 2 sets a name for the second time"),
-        ("s3://b", b"AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=hush # new", "contains a space"),
+        ("s3://b", b"AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=hush hush", "contains a space"),
         ("s3://b", b"\xff\xfeA\0=\0", "not UTF-8"),
         ("s3://b", &[b'\n'; 70_000], "larger than 64 KiB"),
         ("gs://b", b"", "JSON key"),

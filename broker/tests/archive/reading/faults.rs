@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use flowstone_archive::names::parse_object;
 use flowstone_kafka::ErrorCode as KafkaCode;
 use flowstone_protocol::ErrorCode;
 use flowstone_test_worlds::single::{batch, records};
 use futures::future::join_all;
 
 use super::{SMALL_SEGMENTS, cache_bytes, fetcher, kafka_fetch, push_out, start};
-use crate::support::{Fault, TestArchive, create};
+use crate::support::{Fault, FaultyStore, TestArchive, create, offloaded};
 use crate::world::{Topic, World, until};
 
 /// Longest wait of a Kafka fetch.
@@ -26,6 +27,20 @@ async fn offloaded_topic(world: &World, partitions: i32) -> Topic {
     topic
 }
 
+fn is_first_object(key: &str) -> bool {
+    parse_object(key).is_some_and(|name| name.first.get() == 0)
+}
+
+/// Counts the reads of objects with offset 0. Uploads read only later ones once that offset is offloaded.
+fn loads(store: &FaultyStore) -> usize {
+    store.requests(" get").iter().filter(|line| is_first_object(line.trim_end_matches(" get"))).count()
+}
+
+async fn until_loads(store: &FaultyStore, count: usize) {
+    until("loads", async || if loads(store) >= count { Ok(()) } else { Err(format!("{} of {count}", loads(store))) })
+        .await;
+}
+
 #[tokio::test]
 async fn hanging_archive_holds_up_neither_a_fetch_nor_its_local_partitions() {
     let archive = TestArchive::new();
@@ -33,23 +48,17 @@ async fn hanging_archive_holds_up_neither_a_fetch_nor_its_local_partitions() {
     // Five reads would fill the buffer of a gRPC stream.
     let topic = offloaded_topic(&world, 6).await;
     store.strike(Fault::Hang, " get");
-    let before = store.requests("/objects/").len();
+    let before = loads(&store);
     let mut positions: Vec<_> = (0..5).map(|partition| (partition, 0)).collect();
 
     let answers = kafka_fetch((&world, 1), &topic, &positions, Duration::from_millis(50)).await;
     assert!(answers.iter().all(|it| it.error_code == KafkaCode::NONE && it.records.as_deref() == Some(&[])));
-    until("a load for each partition", async || {
-        let mut lines = store.requests("/objects/").split_off(before);
-        lines.retain(|line| line.ends_with(" get"));
-        let folders: BTreeSet<_> = lines.iter().filter_map(|line| Some(line.rsplit_once('/')?.0)).collect();
-        if folders.len() >= 5 { Ok(()) } else { Err(format!("{lines:?}")) }
-    })
-    .await;
+    until_loads(&store, before + 5).await;
 
     positions.push((5, world.produce(&topic, 5, "new").await));
     let answers = tokio::time::timeout(WAIT_MAX / 2, kafka_fetch((&world, 1), &topic, &positions, WAIT_MAX)).await;
     assert_eq!(records(answers.expect("no wait")[5].records.as_ref().expect("never null"), 0)[0].1, "new");
-    let mut stream = fetcher((&world, 1), &topic, &positions, 64 << 20).await;
+    let mut stream = fetcher(&world.client(1), &topic, &positions, 64 << 20).await;
     assert_eq!(stream.response().await.map(|it| (it.fetch_id, it.error)), Ok((5, None)));
 
     store.heal();
@@ -75,11 +84,8 @@ async fn missing_or_damaged_object_is_named_by_leader_and_follower_until_it_is_b
     let leader = follower % 3 + 1;
     world.hand_over("orders", 0, leader).await;
     push_out(&world, &[&topic], 0, 1).await;
-    let is_first = |file: &std::path::PathBuf| {
-        let key = file.strip_prefix(archive.path()).expect("in the archive").to_string_lossy();
-        flowstone_archive::names::parse_object(&key).is_some_and(|name| name.first.get() == 0)
-    };
-    let files: Vec<_> = archive.files("/objects/").into_iter().filter(is_first).collect();
+    let mut files = archive.files("/objects/");
+    files.retain(|file| file.strip_prefix(archive.path()).is_ok_and(|key| is_first_object(&key.to_string_lossy())));
     let originals: Vec<_> = files.iter().map(|file| std::fs::read(file).expect("an object")).collect();
 
     for (broker, cause) in [(leader, "it is missing"), (follower, "block 0 does not match")] {
@@ -88,7 +94,7 @@ async fn missing_or_damaged_object_is_named_by_leader_and_follower_until_it_is_b
             bytes[15] ^= 1;
             if broker == leader { std::fs::remove_file(file) } else { std::fs::write(file, bytes) }.expect("changed");
         }
-        let error = fetcher((&world, broker), &topic, &[(0, 0)], 1).await.error().await;
+        let error = fetcher(&world.client(broker), &topic, &[(0, 0)], 1).await.error().await;
         let names_it = files.iter().any(|file| error.message.contains(&*file.file_name().unwrap().to_string_lossy()));
         assert!(error.code == ErrorCode::CorruptLog && names_it, "{error}");
         assert!(error.message.contains(cause) && error.message.contains("offsets 0 to "), "{error}");
@@ -115,7 +121,7 @@ async fn broker_without_an_archive_names_the_setting() {
     world.set(1, "archive.url", "");
     world.start(1).await;
     world.ends(&topic, 0).await;
-    let error = fetcher((&world, 1), &topic, &[(0, 0)], 1).await.error().await;
+    let error = fetcher(&world.client(1), &topic, &[(0, 0)], 1).await.error().await;
     assert!(error.code == ErrorCode::StorageFailed && error.message.contains("`archive.url`"), "{error}");
 }
 
@@ -128,13 +134,13 @@ async fn client_of_many_partitions_loads_some_at_a_time_and_gets_all() {
     let topic = offloaded_topic(&world, PARTITIONS).await;
     let mut positions: Vec<_> = (0..PARTITIONS).map(|partition| (partition, 0)).collect();
     store.strike(Fault::Hang, " get");
-    let gets = || store.requests("/objects/").iter().filter(|line| line.ends_with(" get")).count();
-    let before = gets();
-    let mut stream = fetcher((&world, 1), &topic, &positions, 1 << 30).await;
-    until("32 loads", async || if gets() >= before + 32 { Ok(()) } else { Err(gets().to_string()) }).await;
+    let before = loads(&store);
+    let mut stream = fetcher(&world.client(1), &topic, &positions, 1 << 30).await;
+    until_loads(&store, before + 32).await;
     // This fetch finds a free request, and shows that the stream has had time to start more.
     kafka_fetch((&world, 1), &topic, &positions[199..], Duration::from_millis(200)).await;
-    assert_eq!(gets(), before + 33);
+    until_loads(&store, before + 33).await;
+    assert_eq!(loads(&store), before + 33);
     store.heal();
 
     while !positions.is_empty() {
@@ -158,7 +164,7 @@ async fn archive_that_fails_for_30_seconds_gives_a_retriable_error() {
     let (world, store) = start(&archive, 1).await;
     let topic = offloaded_topic(&world, 1).await;
     store.strike(Fault::Fail, " get");
-    let mut stream = fetcher((&world, 1), &topic, &[(0, 0)], 1).await;
+    let mut stream = fetcher(&world.client(1), &topic, &[(0, 0)], 1).await;
     let (error, code) = tokio::join!(stream.error(), async {
         loop {
             let answer = kafka_fetch((&world, 1), &topic, &[(0, 0)], Duration::from_millis(500)).await.remove(0);
@@ -185,12 +191,13 @@ async fn thousand_readers_advance_within_a_cache_of_32_mib() {
     for _ in 0..BATCHES + 100 {
         client.produce(&topic, 0, filler.clone()).await.expect("stored");
     }
-    crate::support::offloaded(&world, "orders", 0, BATCHES).await;
+    offloaded(&world, "orders", 0, BATCHES).await;
 
+    let clients: Vec<_> = (0..20).map(|_| world.any()).collect();
     // Each reader leaves its stream open, with responses that it has not taken.
     let read = async |reader: i64| {
         let offset = reader * 611 % BATCHES;
-        let mut stream = fetcher((&world, 1), &topic, &[(0, offset)], 1).await;
+        let mut stream = fetcher(&clients[reader as usize % clients.len()], &topic, &[(0, offset)], 1).await;
         for offset in offset..offset + 2 {
             assert_eq!(records(&stream.response().await.expect("a response").batches, 0)[0].0, offset);
             stream.credit(200_000).await;
