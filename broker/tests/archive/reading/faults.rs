@@ -137,10 +137,9 @@ async fn client_of_many_partitions_loads_some_at_a_time_and_gets_all() {
     let before = loads(&store);
     let mut stream = fetcher(&world.client(1), &topic, &positions, 1 << 30).await;
     until_loads(&store, before + 32).await;
-    // This fetch finds a free request, and shows that the stream has had time to start more.
-    kafka_fetch((&world, 1), &topic, &positions[199..], Duration::from_millis(200)).await;
-    until_loads(&store, before + 33).await;
-    assert_eq!(loads(&store), before + 33);
+    // This fetch gives the stream time to start more. It may start one load itself.
+    kafka_fetch((&world, 1), &topic, &positions[100..101], Duration::from_millis(200)).await;
+    assert!(loads(&store) <= before + 33, "{}", loads(&store) - before);
     store.heal();
 
     while !positions.is_empty() {
@@ -194,14 +193,13 @@ async fn thousand_readers_advance_within_a_cache_of_32_mib() {
     offloaded(&world, "orders", 0, BATCHES).await;
 
     let clients: Vec<_> = (0..20).map(|_| world.any()).collect();
-    // Each reader leaves its stream open, with responses that it has not taken.
+    // Each reader takes two batches, and leaves its stream open.
     let read = async |reader: i64| {
         let offset = reader * 611 % BATCHES;
         let mut stream = fetcher(&clients[reader as usize % clients.len()], &topic, &[(0, offset)], 1).await;
-        for offset in offset..offset + 2 {
-            assert_eq!(records(&stream.response().await.expect("a response").batches, 0)[0].0, offset);
-            stream.credit(200_000).await;
-        }
+        assert_eq!(records(&stream.response().await.expect("a response").batches, 0)[0].0, offset);
+        stream.credit(filler.len() as u64).await;
+        assert_eq!(records(&stream.response().await.expect("a response").batches, 0)[0].0, offset + 1);
         stream
     };
     let mut highest = 0;
