@@ -105,6 +105,11 @@ impl Runs<calls::RecoverPartition> for Node {
                 let text = "no backup has the records of this partition; name a broker that has a replica";
                 return recovered.ok_or_else(|| in_partition(Error::new(ErrorCode::InvalidRequest, text)));
             };
+            if self.table.with(|table| table.broker(from).is_some_and(|it| it.directory != survivor.directory)) {
+                let or = if is_archived { ", or use `--from-backup`" } else { "" };
+                let text = format!("broker {from} has a new data directory, without the partition; name another{or}");
+                return Err(in_partition(Error::new(ErrorCode::InvalidRequest, text)));
+            }
             let row = reports.replicas().find(|(_, of, row)| *of == tp && row.replica_id == survivor.replica.get());
             let Some((_, _, row)) = row else {
                 return Err(in_partition(Error::new(

@@ -100,6 +100,9 @@ async fn partition_continues_from_the_backup_unless_the_survivor_has_more() {
     };
     assert_eq!(recover("ahead", 1).await.backup, None);
     assert!(recover("behind", 3).await.detail.contains("the named replica has less"));
+    world.wipe(5);
+    world.start(5).await;
+    assert_refused(admin.plan_recovery("alone", 0, 5).await, ErrorCode::InvalidRequest, &["`--from-backup`"]);
     let planned = admin.plan_recovery_from_backup("alone", 0).await.expect("a plan");
     // Without a hold, nothing is changed.
     store.strike(Fault::Fail, "/holds/");
@@ -108,7 +111,7 @@ async fn partition_continues_from_the_backup_unless_the_survivor_has_more() {
     store.heal();
     assert_eq!(admin.recover_partition_from_backup("alone", 0).await.expect("recovered"), planned);
 
-    world.start_all(&[4, 5]).await;
+    world.start(4).await;
     for (name, wanted) in
         [("ahead", &["a", "after the backup", "new"][..]), ("behind", &["a", "b", "new"]), ("alone", &["a", "new"])]
     {
