@@ -15,8 +15,9 @@ const RUNNING_MAX: usize = 16;
 /// Maximum number of results that are kept for repeated requests, and for how long.
 const RESULTS_MAX: usize = 64;
 const RESULT_KEPT: Duration = Duration::from_secs(10 * 60);
-/// Time for which a request waits for the result, before it is answered with the progress.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Time for which a request waits for the result, before it is answered with the progress. After a second, a client
+/// would report that the broker does not answer.
+const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Takes the progress of a job.
 pub(crate) type Reporter = Arc<dyn Fn(pb::Progress) + Send + Sync>;
