@@ -66,7 +66,7 @@ impl Generations {
         if self.own.fetch_max(known.number, Ordering::SeqCst) < known.number {
             tracing::error!(
                 generation = own, known = known.number, %by,
-                "this data directory is older than another broker has seen it, as after a restore from a backup: its \
+                "this data directory is older than another broker has seen it, as after a restore from a copy: its \
                  replicas catch up from the others, and until then vote only while all replicas of their partition \
                  run; start all brokers; partitions without other replicas have lost their newer records"
             );
