@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::error::{Error, ErrorKind, Result};
+use crate::origins::Origins;
 use crate::plan::{InputId, OperatorId, Plan, tasks_topic};
 
 /// A topic that exists in the cluster.
@@ -44,6 +45,8 @@ pub(crate) struct Layout {
     pub(crate) partitions: Vec<i32>,
     /// The sources, and the internal topics that exist.
     pub(crate) topics: BTreeMap<String, Existing>,
+    /// The topics that the inputs and changelogs continue, by their names.
+    pub(crate) origins: BTreeMap<String, Origins>,
     /// The most bytes of key, value and headers that a written topic takes, by its name, as far as that is known.
     pub(crate) record_bytes_max: BTreeMap<String, usize>,
     /// Local state of another generation is thrown away.
@@ -57,6 +60,7 @@ impl Layout {
             partitions: vec![0; plan.inputs.len()],
             plan,
             stages: Vec::new(),
+            origins: BTreeMap::new(),
             record_bytes_max: BTreeMap::new(),
             topics,
             generation,

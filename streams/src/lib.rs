@@ -48,6 +48,7 @@ mod key;
 mod layout;
 mod manifest;
 mod operators;
+mod origins;
 mod plan;
 mod runtime;
 #[cfg(test)]

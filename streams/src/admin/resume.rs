@@ -12,6 +12,7 @@ use super::app::StoredApp;
 use super::{Access, Exit, Failure, Outcome};
 use crate::engine::{Extent, InputRecord, Ledger, StoreRecord, tag};
 use crate::manifest::Manifest;
+use crate::origins::Origins;
 use crate::plan::{manifest_topic, tasks_topic};
 use crate::store::Pair;
 
@@ -70,6 +71,8 @@ pub struct Accepted {
 struct Facts<'a> {
     topic: &'a str,
     topic_id: String,
+    /// Whether the task's position is in this topic, or in one that this topic continues at least up to there.
+    is_same_topic: bool,
     partition: i32,
     is_shuffle: bool,
     extent: Extent,
@@ -94,7 +97,7 @@ pub async fn resume(access: &Access, name: &str, wanted: Wanted) -> Outcome<Resu
         };
         let Some((to, reason)) = decided else { continue };
         let (topic, partition) = (facts.topic, facts.partition);
-        if facts.group != Some(to) || facts.record.is_some_and(|it| it.offset != to || it.topic_id != facts.topic_id) {
+        if facts.group != Some(to) || facts.record.is_some_and(|it| it.offset != to || !facts.is_same_topic) {
             let (state, group) = (facts.record.map(|record| record.offset), facts.group);
             positions.push(Moved { topic: topic.to_owned(), partition, state, group, to, reason });
         }
@@ -139,11 +142,24 @@ async fn facts<'a>(
             return Err(Failure::new(Exit::NotFound, message));
         }
         let topic_id = app.access.client.topic_id(topic).await?;
+        let origins = Origins::of(&app.access.client, topic).await?;
         for (partition, extent) in (0_i32..).zip(extents) {
             let record = ledgers.get(partition as usize).and_then(|ledger| ledger.inputs.get(topic));
             let mut offsets = group.into_iter().flat_map(|group| &group.offsets);
             let group = offsets.find(|it| it.topic == topic && it.partition == partition).map(|it| it.offset);
-            all.push(Facts { topic, topic_id: topic_id.clone(), partition, is_shuffle, extent, record, group });
+            let is_same_topic = record.is_none_or(|it| {
+                it.topic_id == topic_id || origins.end(&it.topic_id, partition).is_some_and(|end| it.offset <= end)
+            });
+            all.push(Facts {
+                topic,
+                topic_id: topic_id.clone(),
+                is_same_topic,
+                partition,
+                is_shuffle,
+                extent,
+                record,
+                group,
+            });
         }
     }
     Ok(all)
@@ -153,8 +169,8 @@ impl Facts<'_> {
     /// Returns the state's position, or `None` if the app has committed nothing here.
     async fn at_state(&self, app: &StoredApp<'_>) -> Outcome<Option<(i64, &'static str)>> {
         let (Some(record), Extent { start, end, .. }) = (self.record, self.extent) else { return Ok(None) };
-        let what = if record.topic_id != self.topic_id {
-            "the topic was deleted and created again".to_owned()
+        let what = if !self.is_same_topic {
+            "the topic was deleted and created again, or restored from an older backup".to_owned()
         } else if record.offset < start && self.has_missed_nothing(app.access, record.offset).await? {
             return Ok(Some((start, "the log's start, because no record was before it")));
         } else if !(start..=end).contains(&record.offset) {
@@ -187,7 +203,7 @@ impl Facts<'_> {
         let (offset, reason) = match (self.group, self.record) {
             (Some(offset), _) => (offset, "the group's position"),
             (None, None) => return None,
-            (None, Some(record)) if record.topic_id != self.topic_id => (start, "the start of the new topic"),
+            (None, Some(_)) if !self.is_same_topic => (start, "the start of the new topic"),
             // A shuffle starts wherever it was trimmed last, which would count an arbitrary part of it once more.
             (None, Some(record)) if self.is_shuffle => (record.offset, "the state's position in a shuffle"),
             (None, Some(_)) => (start, "the log's start, because the group has no position"),

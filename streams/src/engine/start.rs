@@ -59,9 +59,16 @@ pub(super) fn position(
         Err(Error::new(ErrorKind::Positions, message))
     };
     let accept = format!("`flowstone-streams resume {app} --at group`");
+    // A restored topic has a new id, and the records of the earlier one up to this offset.
+    let restored_end = record.and_then(|record| layout.origins.get(topic)?.end(&record.topic_id, number));
     let cursor = match record.filter(|_| layout.plan.settings.delivery == Delivery::ExactlyOnce) {
         None => group.cursor.unwrap_or(Cursor { offset: extent.start, leader_epoch: -1 }),
-        Some(record) if record.topic_id != layout.topic_id(topic) => {
+        Some(record) if restored_end.is_some_and(|end| end < record.offset) => {
+            let what =
+                format!("its state is at offset {}, but the topic was restored from an older backup", record.offset);
+            return stop(what, &format!("keep the state, which may count records twice: {accept}"));
+        }
+        Some(record) if record.topic_id != layout.topic_id(topic) && restored_end.is_none() => {
             let what = "the topic was deleted and created again".to_owned();
             return stop(what, &format!("keep the state and read the new topic: {accept}"));
         }
@@ -76,6 +83,7 @@ pub(super) fn position(
             );
             return stop(format!("its state is at offset {}, but {theirs}", record.offset), &way);
         }
+        Some(record) if restored_end.is_some() => Cursor { offset: record.offset, leader_epoch: -1 },
         Some(record) => Cursor { offset: record.offset, leader_epoch: record.leader_epoch },
     };
     // A position before the start is left to the broker, which knows whether any record was there.

@@ -11,6 +11,7 @@ use crate::engine::OwnedRecord;
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{Existing, Layout, Purpose};
 use crate::manifest::Manifest;
+use crate::origins::Origins;
 use crate::plan::{Plan, manifest_topic};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,10 +58,30 @@ async fn attempt(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
     let made = futures::future::try_join_all(made).await?;
     topics.extend(wanted.into_iter().map(|(topic, ..)| topic).zip(made));
     let mut layout = Layout::new(plan.clone(), topics, generation)?;
+    layout.origins = origins(client, &layout).await?;
     for topic in plan.topics_written() {
         layout.record_bytes_max.extend(record_bytes_max(client, topic).await.map(|bytes| (topic.to_owned(), bytes)));
     }
     Ok(Arc::new(layout))
+}
+
+/// Looks up which inputs and changelogs were restored from a backup.
+///
+/// # Errors
+/// A changelog was restored without its records. The app would continue at its positions with an empty state.
+async fn origins(client: &Client, layout: &Layout) -> Result<BTreeMap<String, Origins>> {
+    let plan = &layout.plan;
+    let changelogs: Vec<_> = plan.stores().map(|(_, store)| plan.changelog_topic(store)).collect();
+    let topics: Vec<_> = plan.inputs.iter().map(|input| &input.topic).chain(&changelogs).collect();
+    let found = futures::future::try_join_all(topics.iter().map(|topic| Origins::of(client, topic))).await?;
+    let origins: BTreeMap<_, _> = topics.into_iter().cloned().zip(found).collect();
+    let Some(emptied) = changelogs.iter().find(|topic| origins[*topic].was_emptied()) else { return Ok(origins) };
+    let message = format!(
+        "app `{app}` has lost its state: `{emptied}` was not archived, so the restore from a backup has left it empty. \
+         Start over: `flowstone-streams reset {app}`",
+        app = plan.name
+    );
+    Err(Error::new(ErrorKind::Positions, message))
 }
 
 /// Returns how many bytes a topic takes in one record, so that a step can refuse a larger result. Returns `None` if the

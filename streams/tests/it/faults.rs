@@ -8,5 +8,6 @@ mod local_state;
 mod positions;
 mod processes;
 mod records;
+mod restores;
 mod scene;
 mod topics;
