@@ -52,4 +52,4 @@ pub use flowstone_protocol::{Offset, PartitionId};
 pub use anomaly::{Anomaly, Kind, Verdict};
 pub use history::{History, Isolation, LogId, Observed, ReaderId, SenderId, SenderKind, ValueId};
 pub use marks::{Asked, GroupId, Mark, ObserverId, View};
-pub use transactions::{TransactionEnd, TransactionId};
+pub use transactions::{TransactionEnd, TransactionId, TransactionWrite, TransactionWrites};

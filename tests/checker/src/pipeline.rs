@@ -9,9 +9,9 @@ use flowstone_protocol::Offset;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Derived {
     pub(crate) value: ValueId,
-    source: LogId,
+    pub(crate) source: LogId,
     from: i64,
-    to: i64,
+    pub(crate) to: i64,
 }
 
 /// A range of input offsets that a consume-transform-produce pipeline claims to have processed. Each of these offsets

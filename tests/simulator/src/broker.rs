@@ -8,19 +8,21 @@ use std::time::Duration;
 use crate::coordination::{
     ControllerUpkeep, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
 };
+use flowstone_coordination::partition_machine::MachineView;
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, ReplicaId, Term, TopicPartition};
 use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, ReplicaHandle, ReplicaSpec};
-use flowstone_replication::{ShardsConfig, Start};
+use flowstone_replication::{Reconfigure, ShardsConfig, Start};
 use flowstone_storage::flush::Job;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{
-    CompactionConfig, DataDir, Disk, HardStateFile, JournalConfig, OpenMode, SimDisk, feature_level,
+    ArchiveConfig, CompactionConfig, DataDir, Disk, HardStateFile, JournalConfig, OpenMode, ReplicaIdentity, SimDisk,
+    feature_level,
 };
 
+use super::archive::Archiver;
 use super::group_coordinators::Grouping;
 use super::groups::{Group, Kind, ReplicaLocation};
 use super::invariants::Seen;
-use super::keyed::TOMBSTONES_KEPT;
 use super::machine::{Ears, Listener, SimMachine};
 use super::outbox::{Out, Outbox, SimTransport};
 use super::plan::Plan;
@@ -112,16 +114,19 @@ pub(crate) struct Running {
     pub(crate) transacting: Transacting,
     /// This broker's in-memory state as group coordinator.
     pub(crate) grouping: Grouping,
+    /// The archive's tasks. `None` in a run without an archive, and until the broker has a view of the metadata.
+    pub(crate) archiver: Option<Archiver>,
     pub(crate) is_stopping: bool,
 }
 
 /// A replica on this broker that is open or being opened.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Local {
     pub(crate) replica: ReplicaId,
     pub(crate) handle: Option<ReplicaHandle<SimMachine>>,
     pub(crate) is_closing: bool,
     pub(crate) view: View,
+    archive: Option<ArchiveConfig>,
 }
 
 /// Read access to a replica's committed state, if the replica belongs to a transaction or group coordinator.
@@ -130,6 +135,16 @@ pub(crate) enum View {
     None,
     Transactions(TransactionsView),
     Groups(GroupsView),
+}
+
+impl View {
+    pub(crate) fn of_machine(&self) -> MachineView {
+        match self {
+            Self::None => MachineView::Records,
+            Self::Transactions(view) => MachineView::Transactions(view.0.clone()),
+            Self::Groups(view) => MachineView::Groups(view.0.clone()),
+        }
+    }
 }
 
 impl SimBroker {
@@ -199,10 +214,14 @@ impl SimBroker {
             shards: 1,
             checkpoint_entries: plan.checkpoint_entries,
             checkpoint_bytes: 1 << 20,
-            retention_every: Duration::from_secs(2),
+            retention_every: Duration::from_secs(if plan.archive.is_some() { 1 } else { 2 }),
             relaxed_flush_within: Duration::from_millis(300),
             scrub_every: Duration::from_secs(3),
-            compaction_every: Duration::from_millis(900),
+            // With an archive, it matters that some replicas are compacted much further than others.
+            compaction_every: Duration::from_millis(match plan.archive {
+                Some(_) => [300, 900, 6_000][index % 3],
+                None => 900,
+            }),
             compaction_memory_bytes: [1 << 10, 4 << 10, 1 << 20][plan.seed as usize % 3],
             created_together_min: [2, 16][index % 2],
             seed: mix(plan.seed ^ index as u64),
@@ -242,6 +261,7 @@ impl SimBroker {
             upkeep: None,
             transacting: Transacting::default(),
             grouping: None,
+            archiver: None,
             is_stopping: false,
         }));
         Ok(())
@@ -300,9 +320,17 @@ struct AssignedReplica {
     peers: Arc<[(ReplicaId, BrokerId)]>,
     start: Start,
     control_format: ControlFormat,
+    archive: Option<ArchiveConfig>,
 }
 
 impl Running {
+    /// Tells the archive's tasks which replicas are open.
+    pub(crate) fn show_replicas(&self) {
+        if let Some(archiver) = &self.archiver {
+            archiver.set_replicas(&self.replicas);
+        }
+    }
+
     /// Returns whether this broker has applied the metadata record that registers its current process. Until then, the
     /// broker must ignore replica assignments, because they may refer to a data directory that the broker had before.
     /// See "Identity" in `docs/internals/replication.md`.
@@ -331,6 +359,7 @@ impl Running {
                 Start::Learner
             },
             control_format: ControlFormat::WithOffset,
+            archive: None,
         });
         self.reconcile_replica(METADATA, wanted, plan);
         if let Some(view) = &self.view {
@@ -350,17 +379,30 @@ impl Running {
             self.reconcile_replica(tp, None, plan);
         }
         for replica in wanted {
-            let LocalReplica { tp, replica, peers, start, control_format } = replica;
-            self.reconcile_replica(tp, Some(AssignedReplica { replica, peers, start, control_format }), plan);
+            let LocalReplica { tp, replica, peers, mut start, restored, control_format, archive } = replica;
+            if let Some(voter) = restored.filter(|_| !self.replicas.contains_key(&tp) && !self.has_files(tp, replica)) {
+                let read = self.archiver.as_mut().and_then(|archiver| archiver.start_of(tp.partition, replica, voter));
+                let Some(read) = read else { continue };
+                start = read;
+            }
+            self.reconcile_replica(tp, Some(AssignedReplica { replica, peers, start, control_format, archive }), plan);
         }
+    }
+
+    fn has_files(&self, tp: TopicPartition, replica: ReplicaId) -> bool {
+        let identity = ReplicaIdentity::read(self.data_dir.disk(), &self.data_dir.replica_dir(tp));
+        identity.is_ok_and(|identity| identity.replica == replica)
     }
 
     fn reconcile_replica(&mut self, tp: TopicPartition, wanted: Option<AssignedReplica>, plan: &Plan) {
         match (wanted, self.replicas.get_mut(&tp)) {
             (Some(wanted), None) => self.open(tp, wanted, plan),
-            (Some(AssignedReplica { replica, peers, .. }), Some(local)) if replica == local.replica => {
+            (Some(AssignedReplica { replica, peers, archive, .. }), Some(local)) if replica == local.replica => {
                 if let Some(handle) = &local.handle {
                     handle.set_peers(peers);
+                    if std::mem::replace(&mut local.archive, archive) != archive {
+                        handle.reconfigure(settings(plan, tp, archive));
+                    }
                 }
             }
             (wanted, Some(local)) => {
@@ -377,11 +419,11 @@ impl Running {
     }
 
     fn open(&mut self, tp: TopicPartition, wanted: AssignedReplica, plan: &Plan) {
-        let AssignedReplica { replica, peers, start, control_format } = wanted;
+        let AssignedReplica { replica, peers, start, control_format, archive } = wanted;
         let who = Listener { tp, replica };
         let kind = Kind::of(tp.topic);
         let (inner, view) = match (kind, &self.view) {
-            (Kind::Records | Kind::Plain | Kind::Keyed, _) => {
+            (Kind::Records | Kind::Plain | Kind::Keyed | Kind::Temporary | Kind::Copy, _) => {
                 (LogMachine::forgetful_records(plan.producers_kept), View::None)
             }
             (Kind::Transactions, _) => {
@@ -399,27 +441,28 @@ impl Running {
                 (machine, View::None)
             }
         };
-        // In the simulator, the topics of coordinators are not internal, so that operators can move their partitions.
+        // Without an archive, the topics of coordinators are not internal, so that operators can move their partitions.
         let is_internal = matches!(kind, Kind::Transactions | Kind::Groups);
         let control_format = if is_internal { ControlFormat::WithOffset } else { control_format };
         assert!(
             control_format == ControlFormat::WithOffset || self.release >= feature_level::CONTROL_WITHOUT_OFFSET,
             "a broker of an older release is given a log that it cannot read: {tp}"
         );
+        let Reconfigure { log, retention, flush, max_message_bytes } = settings(plan, tp, archive);
         let spec = ReplicaSpec {
             tp,
             replica,
             dir: self.data_dir.replica_dir(tp).into(),
-            log: log_config(plan, kind),
-            flush: if plan.is_relaxed(tp) { FlushMode::Relaxed } else { FlushMode::Quorum },
-            retention: plan.retention(tp.topic),
-            internal: !matches!(kind, Kind::Records | Kind::Plain | Kind::Keyed),
+            log,
+            flush,
+            retention,
+            internal: is_internal || kind == Kind::Metadata,
             control_format,
-            max_message_bytes: 1 << 20,
+            max_message_bytes,
             peers,
             start,
         };
-        self.replicas.insert(tp, Local { replica, handle: None, is_closing: false, view });
+        self.replicas.insert(tp, Local { replica, handle: None, is_closing: false, view, archive });
         let machine = SimMachine::new(inner, who, Arc::clone(&self.ears));
         let opened = self.outbox.reply(move |handle| Out::Opened { tp, handle });
         self.shards.shards().open(spec, machine, opened);
@@ -428,23 +471,32 @@ impl Running {
 
 /// Returns the compaction settings of a topic, or `None` if it is not compacted. The thresholds are low, so that
 /// compaction happens even in a short run.
-fn compaction(kind: Kind) -> Option<CompactionConfig> {
+fn compaction(plan: &Plan, kind: Kind) -> Option<CompactionConfig> {
     let (tombstones_kept, dirty_per_mille_min) = match kind {
-        Kind::Records | Kind::Plain | Kind::Metadata => return None,
-        Kind::Keyed => (TOMBSTONES_KEPT, 50),
+        Kind::Records | Kind::Plain | Kind::Temporary | Kind::Copy | Kind::Metadata => return None,
+        Kind::Keyed => (plan.tombstones_kept(), plan.archive.as_ref().map_or(50, |plan| plan.dirty_permille)),
         Kind::Transactions | Kind::Groups => (Duration::from_secs(2), 300),
     };
     Some(CompactionConfig { tombstones_kept, dirty_per_mille_min, ..CompactionConfig::default() })
 }
 
-fn log_config(plan: &Plan, kind: Kind) -> LogConfig {
-    let compaction = compaction(kind);
-    LogConfig {
-        compaction,
+fn settings(plan: &Plan, tp: TopicPartition, archive: Option<ArchiveConfig>) -> Reconfigure {
+    let kind = Kind::of(tp.topic);
+    let compaction = compaction(plan, kind);
+    let segment_bytes = match kind {
+        Kind::Metadata | Kind::Transactions | Kind::Groups if plan.archive.is_some() => 16 << 10,
         // Only sealed segments are compacted, and small segments are sealed early.
-        segment_bytes: if compaction.is_some() { plan.segment_bytes.min(6 << 10) } else { plan.segment_bytes },
+        _ if compaction.is_some() => plan.segment_bytes.min(6 << 10),
+        _ => plan.segment_bytes,
+    };
+    let log = LogConfig {
+        compaction,
+        archive,
+        segment_bytes,
         zero_ahead_bytes: 4 << 10,
         headroom_bytes: HEADROOM_BYTES,
         ..LogConfig::default()
-    }
+    };
+    let flush = if plan.is_relaxed(tp) { FlushMode::Relaxed } else { FlushMode::Quorum };
+    Reconfigure { log, retention: plan.retention(tp.topic), flush, max_message_bytes: 1 << 20 }
 }

@@ -30,7 +30,7 @@ use super::transactors::{Aborted, Transactor};
 use super::world::{Event, World};
 
 /// Time for which a client waits for an answer.
-const PATIENCE: Duration = Duration::from_millis(2_500);
+pub(crate) const PATIENCE: Duration = Duration::from_millis(2_500);
 /// Maximum size of one read in bytes.
 pub(crate) const READ_BYTES: usize = 8 << 10;
 /// Maximum number of unacknowledged batches per producer. It equals the number of batches that a partition remembers
@@ -192,19 +192,23 @@ impl World {
             for number in 0..self.plan.producers {
                 self.add_producer(group, number as i64 + 1, SenderKind::IDEMPOTENT, Acks::Quorum);
             }
-            if self.random.one_in(2) {
+            // A run with an archive spends its time on that instead.
+            let has_all = self.plan.archive.is_none();
+            if has_all && self.random.one_in(2) {
                 self.add_producer(group, -1, SenderKind::PLAIN, Acks::Quorum);
             }
-            if self.random.one_in(3) {
+            if has_all && self.random.one_in(3) {
                 self.add_producer(group, -1, SenderKind::LOSSY, Acks::Leader);
             }
             for number in 0..self.plan.readers {
-                self.add_reader(group, number % 2 == 1, false, None, None);
+                self.add_reader(group, number % 2 == usize::from(has_all), false, None, None);
             }
             if self.plan.transactional_ids > 0 {
                 self.add_reader(group, false, true, None, None);
             }
-            self.add_client(Client::Asker { group });
+            if has_all {
+                self.add_client(Client::Asker { group });
+            }
         }
         self.make_transactors();
         self.make_members();
@@ -288,7 +292,7 @@ impl World {
         // A partition remembers only the last few batches of a producer. So the producer must not get further ahead of
         // its oldest batch without an acknowledgement.
         let oldest = it.in_flight.front().map_or(it.next_number, |pending| pending.number);
-        let window_is_open = it.next_number < oldest + BATCHES_MAX as u64;
+        let window_is_open = it.next_number < oldest + if self.plan.archive.is_some() { 2 } else { BATCHES_MAX as u64 };
         if !self.stops_sending && !self.is_resting() && window_is_open && self.random.below(4) > 0 {
             let pending = self.new_batch(it);
             it.in_flight.push_back(pending);
@@ -538,7 +542,7 @@ impl World {
                 self.note("acked", &[base_offset.get() as u64, sequence as u64], || {
                     format!("group {}: producer {} sequence {sequence} at {base_offset}", it.group, it.id)
                 });
-                Some(Duration::from_micros(100))
+                Some(if self.plan.archive.is_some() { self.plan.produce_gap } else { Duration::from_micros(100) })
             }
             other => {
                 let why = match &other {
@@ -601,6 +605,10 @@ impl World {
                 let progress = self.take_read(it, operation.broker, &mut answer);
                 if !progress && !it.any_replica && self.random.one_in(20) {
                     it.believes = self.other_broker(it.group, operation.broker);
+                }
+                // A reader that falls behind gets its records from the archive.
+                if self.plan.archive.is_some() && !self.is_healing && self.random.one_in(15) {
+                    return Some(self.random.millis(500, 4_000));
                 }
                 Some(if progress { self.random.millis(1, 30) } else { self.random.millis(20, 200) })
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::coordination::{Command, ControllerUpkeep, ReplicaPlace};
-use flowstone_protocol::{BrokerId, ClusterId, DirectoryId, LeaderEpoch, ReplicaId, TopicPartition};
+use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::feature_level;
 
@@ -63,7 +63,7 @@ impl World {
         let replicas = self.plan.replicas as i32;
         let topic_of = |group: usize| {
             let tp = self.groups[group].tp;
-            (Kind::of(tp.topic).topic(), tp.partition.get())
+            (self.plan.topic_name(Kind::of(tp.topic)), tp.partition.get())
         };
         let Some(running) = &self.brokers[to].running else { return };
         let command = match call {
@@ -73,7 +73,13 @@ impl World {
             Call::Leads { broker, tp, replica, epoch } => Command::leads(broker_id(broker), tp, replica, epoch),
             Call::Progress { tp, wanted, removed } => Command::progress(tp, wanted, removed, seed),
             Call::CreateTopic { kind, partitions } => {
-                Command::create_topic(kind.topic(), kind.topic_id(), partitions, replicas, &[], seed)
+                let (id, settings) = (self.plan.topic_id(kind), self.plan.topic_settings(kind));
+                match self.plan.internal(kind) {
+                    Some(topic) => Command::create_internal(topic, id, seed),
+                    // A late call must not create a deleted topic again: topics never share an id.
+                    None if self.groups.iter().any(|group| group.tp.topic == id && group.is_deleted()) => return,
+                    None => Command::create_topic(kind.topic(), id, partitions, replicas, settings, seed),
+                }
             }
             Call::Move { group, brokers } => {
                 let brokers: Vec<BrokerId> = brokers.into_iter().map(broker_id).collect();
@@ -85,6 +91,10 @@ impl World {
                 Command::cancel_move(topic, partition)
             }
             Call::Recover { tp, survivor } => match &running.upkeep {
+                Some((_, upkeep)) if self.plan.archive.is_some() => {
+                    let (lost, command) = (upkeep.known_lost(tp), upkeep.recover(tp, survivor, seed));
+                    return self.recover_with_archive(to, (tp, survivor), lost, command);
+                }
                 Some((_, upkeep)) => upkeep.recover(tp, survivor, seed),
                 None => return,
             },
@@ -94,7 +104,7 @@ impl World {
     }
 
     /// Submits a command to the metadata replica on this broker.
-    fn command(&mut self, broker: usize, command: Command) {
+    pub(crate) fn command(&mut self, broker: usize, command: Command) {
         let tp = self.groups[self.metadata()].tp;
         self.counts.commands += 1;
         let text = if self.plan.prints { format!("{command:?}") } else { String::new() };
@@ -143,10 +153,7 @@ impl World {
         }
         if !view.is_founded() {
             let voters: Vec<_> = self.groups[metadata].wanted.iter().map(ReplicaPlace::from).collect();
-            return self.command(
-                broker,
-                Command::found(ClusterId::new(u128::from(self.plan.seed)), &voters, self.plan.feature_level),
-            );
+            return self.command(broker, Command::found(self.plan.cluster(), &voters, self.plan.feature_level));
         }
         let Some((_, upkeep)) = &mut running.upkeep else { return };
         for command in upkeep.due(&view, now, seed) {
@@ -157,11 +164,13 @@ impl World {
     /// Acts as the cluster's human operator: creates missing topics, and recovers partitions that have permanently lost
     /// a majority of their replicas.
     pub(crate) fn operate(&mut self) {
+        self.operate_archive();
         for (kind, partitions) in self.plan.topics() {
-            if self.plan.is_created_late(kind) && self.feature_level < feature_level::NEWEST {
+            let is_early = self.plan.is_created_late(kind) && self.feature_level < feature_level::NEWEST;
+            if is_early || self.plan.created_at(kind).is_none_or(|at| self.now < at) {
                 continue;
             }
-            let has_topic = self.groups.iter().all(|group| group.tp.topic != kind.topic_id() || group.version > 0);
+            let has_topic = self.groups.iter().all(|group| Kind::of(group.tp.topic) != kind || group.version > 0);
             if !has_topic && self.registered == self.brokers.len() {
                 self.call(Node::Clients, Call::CreateTopic { kind, partitions });
             }

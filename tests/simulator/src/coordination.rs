@@ -12,18 +12,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_coordination::config::topic::TopicConfig;
 use flowstone_coordination::coordinator::Published;
+use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{
-    CreateTopic, Leadership, MetadataCommand, MetadataRules, MovePartition, MoveProgress, RecoverPartition,
-    Registration, feature_level_due,
+    CreateTopic, Leadership, MetadataCommand, MetadataReply, MetadataRules, MovePartition, MoveProgress,
+    RecoverPartition, Registration, feature_level_due,
 };
 use flowstone_coordination::metadata::group_goal::GroupGoal;
 use flowstone_coordination::metadata::liveness::Liveness;
 use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, ReportedLoss};
-use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
+use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable, Topic};
 use flowstone_coordination::metadata::upkeep;
-use flowstone_coordination::metadata::wanted_replica::WantedReplica;
+use flowstone_coordination::metadata::wanted_replica::{RestoredVoter, WantedReplica};
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionMachine, PartitionReply};
 use flowstone_protocol::{
     BatchHeader, BrokerId, ClusterId, ControlFormat, DirectoryId, Error, LeaderEpoch, Marker, Offset, ProducerId,
@@ -31,7 +33,7 @@ use flowstone_protocol::{
 };
 use flowstone_replication::membership_plan::PlanStep;
 use flowstone_replication::{Admission, Commanded, GroupStatus, Health, Machine, MachineEntry, Start};
-use flowstone_storage::AbortedTransaction;
+use flowstone_storage::{AbortedTransaction, ArchiveConfig, RetentionConfig};
 
 pub(crate) use coordinators::{
     Answered, EndTurn, GroupUpkeep, GroupsView, Joining, MemberView, TransactionUpkeep, TransactionsView,
@@ -59,6 +61,14 @@ impl Answer {
     pub(crate) fn describe(&self) -> String {
         format!("{:?}", self.0)
     }
+
+    /// Returns the reply to a command for the controller.
+    pub(crate) fn of_controller(self) -> MetadataReply {
+        match self.0 {
+            PartitionReply::Metadata(reply) => reply,
+            other => unreachable!("no controller answers {other:?}"),
+        }
+    }
 }
 
 impl LogMachine {
@@ -75,7 +85,7 @@ impl LogMachine {
             partitions_per_topic_max: 100,
             partitions_max: 1_000,
             batch_bytes_max: 16 << 20,
-            internal_partitions: 4,
+            internal_partitions: 1,
             broker_keys: Vec::new(),
             control_format: ControlFormat::WithoutOffset,
             topic_defaults: Default::default(),
@@ -132,6 +142,30 @@ impl Machine for LogMachine {
 
     fn aborted_transactions(&self, from: Offset, to: Offset, count_max: usize) -> Vec<AbortedTransaction> {
         self.0.aborted_transactions(from, to, count_max)
+    }
+
+    fn forget_aborts(&mut self, clean_to: Offset) {
+        self.0.forget_aborts(clean_to);
+    }
+
+    fn aborts_forgotten_to(&self) -> Offset {
+        self.0.aborts_forgotten_to()
+    }
+
+    fn wants_clean_to(&self) -> Option<Offset> {
+        self.0.wants_clean_to()
+    }
+
+    fn logged_start(&self) -> Option<Offset> {
+        self.0.logged_start()
+    }
+
+    fn continue_restored(&mut self, log_start: Offset, end: Offset) {
+        self.0.continue_restored(log_start, end);
+    }
+
+    fn orphan_aborts(&self) -> Vec<Marker> {
+        self.0.orphan_aborts()
     }
 
     fn appended(&mut self, entry: &MachineEntry<'_>) {
@@ -201,7 +235,7 @@ pub(crate) struct Partition {
     /// Whether the leader may now remove the replicas in `leaving`. Once true, the reassignment cannot be cancelled.
     pub may_remove: bool,
     /// Set if the partition was force-recovered after losing its majority. Holds the id of the new replica, and the id
-    /// of the surviving replica whose log the new one took over.
+    /// of the surviving replica whose log the new one took over. The two are equal if it continues a backup.
     pub recovered: Option<(ReplicaId, ReplicaId)>,
 }
 
@@ -216,6 +250,10 @@ pub(crate) struct LocalReplica {
     pub peers: Arc<[(ReplicaId, BrokerId)]>,
     /// How the replica begins: with an empty log, or as a copy of another replica.
     pub start: Start,
+    /// Set if the replica begins with a backup's state instead, unless it has files.
+    pub restored: Option<Arc<RestoredVoter>>,
+    /// The topic's settings for the archive; `None` if it is not archived.
+    pub archive: Option<ArchiveConfig>,
     /// Log format of the replica: whether its internal control batches, such as Raft no-ops, occupy offsets.
     pub control_format: ControlFormat,
 }
@@ -235,7 +273,19 @@ pub(crate) struct RegisteredBroker {
 #[derive(Debug, Clone)]
 pub(crate) struct MetadataView(Published<MetadataTable>);
 
+fn archive_config(table: &MetadataTable, topic: &Topic) -> Option<ArchiveConfig> {
+    table.is_archived(topic).then(|| {
+        let config =
+            TopicConfig::resolve(&table.inherited(topic), &topic.overrides).expect("the controller checked it");
+        ArchiveConfig { local: RetentionConfig { time: config.local_retention, bytes: config.local_retention_bytes } }
+    })
+}
+
 impl MetadataView {
+    pub(crate) fn published(&self) -> &Published<MetadataTable> {
+        &self.0
+    }
+
     /// Returns the offset of the last applied metadata record. -1 if none was applied.
     pub(crate) fn applied(&self) -> Offset {
         self.0.with(MetadataTable::applied)
@@ -264,11 +314,12 @@ impl MetadataView {
     pub(crate) fn partition(&self, tp: TopicPartition) -> Option<Partition> {
         self.0.with(|table| {
             let entry = table.partition(tp)?;
+            let restored = entry.restored().and_then(|_| entry.initial_voters().first().map(|&first| (first, first)));
             Some(Partition {
                 wanted: entry.replicas().iter().map(ReplicaPlace::from).collect(),
                 leaving: entry.leaving().iter().map(ReplicaPlace::from).collect(),
                 may_remove: entry.may_remove(),
-                recovered: entry.recovered().map(|recovered| (recovered.replica, recovered.from)),
+                recovered: entry.recovered().map(|recovered| (recovered.replica, recovered.from)).or(restored),
             })
         })
     }
@@ -280,13 +331,15 @@ impl MetadataView {
         leader.is_some_and(|leader| leader.epoch > epoch || (leader.epoch == epoch && leader.broker == broker))
     }
 
-    /// Returns the replicas of non-internal topics that the cluster metadata assigns to a data directory.
+    /// Returns the replicas that the cluster metadata assigns to a data directory, except that of the metadata.
     pub(crate) fn replicas_in(&self, directory: DirectoryId) -> Vec<LocalReplica> {
         self.0.with(|table| {
-            let entries = table.entries().filter(|(topic, _, _)| !topic.internal);
+            let entries = table.entries().filter(|(_, tp, _)| *tp != METADATA);
             let wanted = entries.filter_map(|(topic, tp, entry)| {
-                let WantedReplica { tp, replica, peers, start } = WantedReplica::in_directory(tp, entry, directory)?;
-                Some(LocalReplica { tp, replica, peers, start, control_format: topic.control_format })
+                let WantedReplica { tp, replica, peers, start, restored } =
+                    WantedReplica::in_directory(tp, entry, directory)?;
+                let (control_format, archive) = (topic.control_format, archive_config(table, topic));
+                Some(LocalReplica { tp, replica, peers, start, restored, control_format, archive })
             });
             wanted.collect()
         })
@@ -301,7 +354,7 @@ impl MetadataView {
 }
 
 impl Command {
-    fn metadata(command: MetadataCommand) -> Self {
+    pub(crate) fn metadata(command: MetadataCommand) -> Self {
         Self(PartitionCommand::Metadata(command))
     }
 
@@ -351,6 +404,11 @@ impl Command {
             seed,
             validate_only: false,
         }))
+    }
+
+    /// Returns the command that creates the topic of a coordinator.
+    pub(crate) fn create_internal(topic: InternalTopic, topic_id: TopicId, seed: u64) -> Self {
+        Self::metadata(MetadataCommand::EnsureInternalTopic { topic, topic_id, seed })
     }
 
     /// Returns the command that moves the replicas of a partition to these brokers. `seed` is the random seed for the
@@ -437,6 +495,11 @@ impl ControllerUpkeep {
         })
     }
 
+    /// Returns the replicas of a partition that have reported the loss of their data.
+    pub(crate) fn known_lost(&self, tp: TopicPartition) -> Vec<ReplicaId> {
+        self.lost.known_lost(tp)
+    }
+
     /// Returns the command with which an operator recovers a partition that has lost its majority. The partition
     /// continues with the data of the replica `survivor`. `seed` is the random seed for the ids of new replicas.
     pub(crate) fn recover(&self, tp: TopicPartition, survivor: ReplicaId, seed: u64) -> Command {
@@ -444,7 +507,7 @@ impl ControllerUpkeep {
             tp,
             survivor,
             survives_as: None,
-            known_lost: self.lost.known_lost(tp),
+            known_lost: self.known_lost(tp),
             reason: "the majority is gone for good".to_owned(),
             seed,
             validate_only: false,

@@ -183,4 +183,32 @@ counts! {
     /// Number of state machines that were checked at the end of a run. The check replays a machine's log, and compares
     /// the result with the machine's state.
     replays,
+    /// Number of files that were put into the object store.
+    store_puts,
+    /// Number of requests to the object store that failed.
+    store_failures,
+    /// Number of such requests that took effect after they had failed.
+    store_late_effects,
+    /// Number of objects that entered the catalog of a partition.
+    objects_cataloged,
+    /// Number of compaction passes over objects that were completed.
+    objects_compacted,
+    /// Number of objects that sweeps have deleted.
+    objects_swept,
+    /// Number of client reads that were served from the archive.
+    archived_reads,
+    /// Number of complete backups.
+    backups_complete,
+    /// Number of partial backups.
+    backups_partial,
+    /// Number of times that a backup was held while the cluster went on sweeping.
+    drills,
+    /// Number of partitions whose topic was deleted.
+    partitions_deleted,
+    /// Number of partitions that continued from a backup after the loss of their majority.
+    partitions_restored,
+    /// Number of partitions of topics that were restored into the living cluster, and then read.
+    topics_restored,
+    /// Number of backups that were restored into another cluster, and then read.
+    clusters_restored,
 }

@@ -209,6 +209,7 @@ impl World {
                     self.lose_majority(expendable.start + any_group % expendable.len());
                 }
             }
+            _ if Fault::OF_ARCHIVE.contains(&fault) => self.inject_into_archive(fault, broker),
             _ => {}
         }
     }
@@ -317,7 +318,7 @@ impl World {
     /// damaged replicas have been replaced and that no reassignment is in progress.
     fn may_damage(&self, broker: usize) -> bool {
         self.damaged.is_empty()
-            && self.groups.iter().enumerate().all(|(number, group)| {
+            && self.groups.iter().enumerate().filter(|(_, group)| !group.is_absent()).all(|(number, group)| {
                 // While the replicas of a partition change, a majority may consist of other replicas than this check
                 // assumes.
                 group.leaving.is_empty()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::coordination::{METADATA, MetadataView, Partition, ReplicaPlace};
+use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_protocol::{DirectoryId, LeaderEpoch, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
 use flowstone_replication::membership_plan::{PlanStep, next_step};
 use flowstone_replication::{GroupStatus, Health, MembershipChange, Role};
@@ -25,6 +26,10 @@ pub(crate) enum Kind {
     Plain,
     /// Compacted topic with user records.
     Keyed,
+    /// Topic that a run with an archive creates late, and may delete at any time.
+    Temporary,
+    /// Topic that a run with an archive may restore from the backup of another one.
+    Copy,
     /// Topic that stores the state of the transaction coordinator.
     Transactions,
     /// Topic that stores the state of the consumer group coordinator.
@@ -33,14 +38,22 @@ pub(crate) enum Kind {
     Metadata,
 }
 
+/// Number that a restored cluster adds to the id of each topic.
+pub(crate) const RESTORED_IDS: u128 = 100;
+
 impl Kind {
-    /// Returns the name of the topic. In the simulator, the coordinators' topics have ordinary names instead of their
-    /// reserved internal names, so that the simulated operator can move their partitions too.
+    const ALL: [Self; 7] =
+        [Self::Records, Self::Plain, Self::Keyed, Self::Temporary, Self::Copy, Self::Transactions, Self::Groups];
+
+    /// Returns the name of the topic. Without an archive, the coordinators' topics have these ordinary names instead of
+    /// their reserved internal names, so that the simulated operator can move their partitions too.
     pub(crate) fn topic(self) -> &'static str {
         match self {
             Self::Records => "simulated",
             Self::Plain => "plain",
             Self::Keyed => "keyed",
+            Self::Temporary => "temporary",
+            Self::Copy => "copy",
             Self::Transactions => "transactions",
             Self::Groups => "groups",
             Self::Metadata => "metadata",
@@ -52,6 +65,8 @@ impl Kind {
             Self::Records => TopicId::new(7),
             Self::Plain => TopicId::new(11),
             Self::Keyed => TopicId::new(8),
+            Self::Temporary => TopicId::new(12),
+            Self::Copy => TopicId::new(13),
             Self::Transactions => TopicId::new(9),
             Self::Groups => TopicId::new(10),
             Self::Metadata => METADATA.topic,
@@ -60,8 +75,23 @@ impl Kind {
 
     /// Returns the kind of the topic with this id.
     pub(crate) fn of(topic: TopicId) -> Self {
-        let all = [Self::Records, Self::Plain, Self::Keyed, Self::Transactions, Self::Groups];
-        all.into_iter().find(|kind| kind.topic_id() == topic).unwrap_or(Self::Metadata)
+        let id = TopicId::new(topic.get() % RESTORED_IDS);
+        Self::ALL.into_iter().find(|kind| kind.topic_id() == id).unwrap_or(Self::Metadata)
+    }
+
+    /// Returns the kind of the topic with this name.
+    pub(crate) fn named(name: &str) -> Self {
+        let has = |kind: &Self| kind.topic() == name || kind.internal().is_some_and(|topic| topic.name() == name);
+        Self::ALL.into_iter().find(has).unwrap_or_else(|| unreachable!("{name} is no topic here"))
+    }
+
+    /// Returns the internal topic that a real cluster has for this kind.
+    pub(crate) fn internal(self) -> Option<InternalTopic> {
+        match self {
+            Self::Transactions => Some(InternalTopic::Transactions),
+            Self::Groups => Some(InternalTopic::Groups),
+            _ => None,
+        }
     }
 }
 
@@ -105,9 +135,22 @@ pub(crate) struct Group {
     /// Time at which an injected fault destroyed the data on a majority of the partition's replicas. An operator may
     /// then have to recover the partition. `None` if no recovery is pending.
     pub(crate) helpless_since: Option<Duration>,
+    /// Whether a forced recovery may have lost records.
+    pub(crate) was_recovered: bool,
+    /// Whether the run does not depend on the partition's creation.
+    is_optional: bool,
 }
 
 impl Group {
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.version > 0 && self.wanted.is_empty()
+    }
+
+    /// Returns whether the partition does not exist, and need not.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.is_deleted() || (self.is_optional && self.version == 0)
+    }
+
     pub(crate) fn places(&self) -> impl Iterator<Item = &ReplicaLocation> {
         self.wanted.iter().chain(&self.leaving)
     }
@@ -154,8 +197,9 @@ impl World {
     pub(crate) fn make_groups(&mut self) {
         for (kind, partitions) in self.plan.topics() {
             for number in 0..partitions {
-                let tp = TopicPartition::new(kind.topic_id(), PartitionId::new(number));
-                self.groups.push(Group::new(tp, Vec::new()));
+                let tp = TopicPartition::new(self.plan.topic_id(kind), PartitionId::new(number));
+                let is_optional = self.plan.created_at(kind) != Some(Duration::ZERO);
+                self.groups.push(Group { is_optional, ..Group::new(tp, Vec::new()) });
             }
         }
         let places: Vec<_> = (0..self.plan.brokers).map(|broker| self.new_place(broker)).collect();
@@ -200,6 +244,7 @@ impl World {
     /// Opens and closes replicas on a broker, so that they match the broker's copy of the cluster metadata.
     pub(crate) fn on_table(&mut self, broker: usize) {
         let metadata = self.metadata();
+        self.start_archiver(broker);
         let it = &mut self.brokers[broker];
         let directory = it.directory_id();
         let Some(running) = &mut it.running else { return };
@@ -217,13 +262,25 @@ impl World {
             self.feature_level = view.feature_level();
             self.registered = (0..self.brokers.len()).filter(|&it| view.broker(broker_id(it)).is_some()).count();
             for group in 0..self.metadata() {
-                let Some(partition) = view.partition(self.groups[group].tp) else { continue };
-                if !self.groups[group].is(&partition) {
-                    self.on_wanted(group, &partition);
+                match view.partition(self.groups[group].tp) {
+                    Some(partition) if !self.groups[group].is(&partition) => self.on_wanted(group, &partition),
+                    None if !self.groups[group].wanted.is_empty() => self.on_topic_deleted(group),
+                    _ => {}
                 }
+            }
+            if self.plan.archive.is_some() {
+                self.on_archive_metadata(view);
             }
         }
         self.tell(broker);
+    }
+
+    fn on_topic_deleted(&mut self, group: usize) {
+        let it = &mut self.groups[group];
+        (it.wanted, it.leaving) = (Vec::new(), Vec::new());
+        self.damaged.retain(|who| who.tp != it.tp);
+        self.counts.partitions_deleted += 1;
+        self.note("deleted", &[group as u64], || format!("group {group}"));
     }
 
     fn on_wanted(&mut self, group: usize, partition: &Partition) {
@@ -234,6 +291,8 @@ impl World {
             before.is_some_and(|before| before.replica != place.replica)
         };
         let was_recovered = partition.recovered.filter(|_| partition.recovered != it.recovered);
+        let is_restored_topic = it.version == 0 || Kind::of(it.tp.topic) == Kind::Copy || self.plan.is_restored();
+        let was_recovered = was_recovered.filter(|_| !is_restored_topic);
         if was_recovered.is_none() {
             self.counts.replaced += wanted.iter().filter(took_over).count() as u64;
         }
@@ -250,6 +309,7 @@ impl World {
         if let Some((replica, from)) = was_recovered {
             self.counts.recoveries += 1;
             self.groups[group].helpless_since = None;
+            self.groups[group].was_recovered = true;
             let tp = self.groups[group].tp;
             self.recovering.push((Listener { tp, replica }, from));
         }
@@ -563,6 +623,8 @@ impl Group {
             recovered: None,
             trimmed_to: 0,
             helpless_since: None,
+            was_recovered: false,
+            is_optional: false,
         }
     }
 }

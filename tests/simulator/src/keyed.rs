@@ -8,19 +8,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::records;
-use flowstone_protocol::{BatchHeader, Compression, Offset, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence};
+use flowstone_protocol::{
+    BatchHeader, Compression, Offset, ProducerEpoch, ProducerId, Record, RecordBatchBuilder, Sequence,
+};
 use flowstone_replication::{Acks, ReadAnswer, ReadRequest};
 
 use super::clients::{Client, Operation, READ_BYTES, Request};
 use super::groups::Kind;
 use super::outbox::Answer;
+use super::transactors::Aborted;
 use super::world::World;
 
-/// How long a tombstone is kept after the first compaction pass over it.
-pub(crate) const TOMBSTONES_KEPT: Duration = Duration::from_secs(4);
-/// A scan of the compacted topic must see every tombstone if it takes less than this time. The time is shorter than the
-/// tombstone retention ([`TOMBSTONES_KEPT`]), because broker clocks may be inaccurate.
-const TOLD_WITHIN: Duration = Duration::from_secs(3);
+/// The key that aborted transactions write. No other writer uses it.
+pub(crate) const ABORTED_KEY: u64 = 999_999;
 /// Number of keys that the two writers of the compacted topic share and keep overwriting. Each writer also has keys of
 /// its own, which are written only a few times.
 const KEYS: u64 = 5;
@@ -29,10 +29,16 @@ const WRITERS: i64 = 2;
 /// Key and value of a record. The value is a unique number, or `None` for a tombstone.
 type Written = (u64, Option<u64>);
 
+/// Returns the key and value of a record; `None` if no writer writes such a record.
+pub(crate) fn parse_written(record: &Record) -> Option<Written> {
+    let number = |bytes: &Bytes| std::str::from_utf8(bytes).ok().and_then(|text| text.parse::<u64>().ok());
+    Some((record.key.as_ref().and_then(number)?, record.value.as_ref().and_then(number)))
+}
+
 /// All acknowledged records of the compacted topic, and all records that were read from it.
 #[derive(Debug, Default)]
 pub(crate) struct KeyedLog {
-    written: BTreeMap<i64, Written>,
+    pub(crate) written: BTreeMap<i64, Written>,
     /// Records that a reader has received, by offset.
     read: BTreeMap<i64, Written>,
     /// For each record key, the number of records that were sent but not acknowledged yet.
@@ -69,6 +75,8 @@ pub(crate) struct KeyedReader {
     /// miss a tombstone, because replicas are compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
+    /// Offset below which tombstones were already removed at the first read of the scan.
+    removed_to: Offset,
     /// Broker from which the scan must read. Set only for the final scans at the end of a simulator run; `None` in all
     /// other scans.
     pinned: Option<usize>,
@@ -115,6 +123,7 @@ impl World {
             found: BTreeMap::new(),
             first: None,
             is_mixed: false,
+            removed_to: Offset::ZERO,
             pinned,
             believes,
             is_asked: false,
@@ -176,6 +185,8 @@ impl World {
             // Both writers use the same keys. The order in the log determines which record of a key is the last one.
             let key = match self.random.below(12) {
                 0 => 1_000 * (writer + 1) + log.numbers / 16,
+                // These keys go out of use, so that a deleted one stays deleted.
+                1..8 if self.plan.archive.is_some() => 10_000 + log.numbers / 4 + self.random.below(16),
                 _ => self.random.below(KEYS),
             };
             let number = (!self.random.one_in(5)).then_some(log.numbers);
@@ -205,7 +216,7 @@ impl World {
             self.keyed.written.insert(offset, is);
             self.compare_keyed(offset);
         }
-        Some(self.random.millis(5, 100))
+        Some(self.random.millis(5, if self.plan.archive.is_some() { 250 } else { 100 }))
     }
 
     /// Fails the run if the record that was read at an offset differs from the one that was written there.
@@ -226,7 +237,11 @@ impl World {
         let broker = it.pinned.unwrap_or(it.believes);
         // Small reads make the scan slow, so that the topic is compacted meanwhile.
         let bytes = if it.pinned.is_some() { READ_BYTES } else { 500 };
-        let request = ReadRequest { any_replica: true, ..ReadRequest::new(it.position, bytes) };
+        let request = ReadRequest {
+            any_replica: true,
+            committed: self.plan.archive.is_some(),
+            ..ReadRequest::new(it.position, bytes)
+        };
         it.is_asked = true;
         self.ask(client, group, broker, Request::Read(request), 0, None);
         None
@@ -248,9 +263,19 @@ impl World {
             return Some(self.random.millis(20, 200));
         }
         let of = (operation.broker, self.copied_to(operation.broker));
+        if it.first.is_none() {
+            it.removed_to = answer.tombstones_removed_to;
+        }
+        // The archive is like another replica: it may be compacted further than what this one served a moment ago. The
+        // answer tells the reader so.
+        let replica = self.brokers[operation.broker].handle(self.groups[operation.group].tp);
+        let is_archived = replica.is_none_or(|replica| it.position < replica.status().local_start());
+        it.is_mixed |=
+            self.plan.archive.is_some() && is_archived && answer.tombstones_removed_to > it.removed_to.max(it.position);
         it.is_mixed |= *it.first.get_or_insert(of) != of;
         self.take_keyed(it, &answer);
-        if it.position < answer.high_watermark {
+        let end = if self.plan.archive.is_some() { answer.last_stable_offset } else { answer.high_watermark };
+        if it.position < end {
             return Some(self.random.micros(500, 90_000));
         }
         self.judge_keyed(it);
@@ -261,7 +286,7 @@ impl World {
         }
         (it.position, it.found) = (Offset::ZERO, BTreeMap::new());
         (it.first, it.is_mixed) = (None, false);
-        let pause = self.random.millis(50, 500);
+        let pause = self.random.millis(50, if self.plan.archive.is_some() { 1_500 } else { 500 });
         it.began = self.now + pause;
         it.believes = self.random.index(self.brokers.len());
         Some(pause)
@@ -277,6 +302,7 @@ impl World {
     }
 
     fn take_keyed(&mut self, it: &mut KeyedReader, answer: &ReadAnswer) {
+        let mut aborted = Aborted::of(answer);
         for chunk in &answer.bytes.chunks {
             for (header, bytes) in split_batches(chunk.clone()).flatten() {
                 let from = it.position;
@@ -285,7 +311,7 @@ impl World {
                     self.fail(&format!("keyed: a reader at offset {from} is given a batch from {to} on"));
                 }
                 it.position = it.position.max(header.next_offset());
-                if header.attributes.is_control() {
+                if aborted.has(&header, &bytes) || header.attributes.is_control() {
                     continue;
                 }
                 let Ok(all) = records(bytes, 1 << 20) else {
@@ -293,14 +319,11 @@ impl World {
                     return;
                 };
                 for record in all.flatten().filter(|record| record.offset >= from) {
-                    let text =
-                        |bytes: &Bytes| std::str::from_utf8(bytes).ok().and_then(|text| text.parse::<u64>().ok());
                     let offset = record.offset.get();
-                    let Some(key) = record.key.as_ref().and_then(text) else {
-                        self.fail(&format!("keyed: what is read at offset {offset} nobody wrote"));
+                    let Some((key, number)) = parse_written(&record).filter(|(key, _)| *key != ABORTED_KEY) else {
+                        self.fail(&format!("keyed: what is read at offset {offset} nobody committed"));
                         return;
                     };
-                    let number = record.value.as_ref().and_then(text);
                     let known = *self.keyed.read.entry(offset).or_insert((key, number));
                     if known != (key, number) {
                         let what = format!("keyed: offset {offset} was read as {known:?}, and as {:?}", (key, number));
@@ -316,8 +339,10 @@ impl World {
     /// Checks a complete scan of the compacted topic. The scan must contain the last acknowledged record of each key,
     /// unless a newer record with that key was sent and is not acknowledged yet.
     fn judge_keyed(&mut self, it: &KeyedReader) {
-        // Tombstones may have been removed during the scan if a clock has jumped, or if the scan took too long.
-        let in_time = self.now.saturating_sub(it.began) < TOLD_WITHIN && self.counts.clock_jumps == 0;
+        // Tombstones may have been removed during the scan if a clock has jumped, or if the scan took too long. The
+        // limit is less than their retention, because clocks may run fast.
+        let in_time =
+            self.now.saturating_sub(it.began) < self.plan.tombstones_kept() * 3 / 4 && self.counts.clock_jumps == 0;
         let mut wrong = None;
         for (key, (offset, number)) in self.keyed.last() {
             let is_under_way = self.keyed.under_way.get(&key).is_some_and(|count| *count > 0);

@@ -19,10 +19,11 @@
 //!
 //! Reading order: [`Plan`] (settings of a run), [`World`] (the cluster and its queue of events), `faults` (what can go
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
-//! checked at the end).
+//! checked at the end), `archive` (uploads, backups, sweeps and restores).
 
 #![forbid(unsafe_code)]
 
+mod archive;
 mod broker;
 mod clients;
 mod controller;
@@ -50,6 +51,7 @@ mod world;
 
 use std::ops::Range;
 
+pub use archive::{ArchivePlan, Begun};
 pub use counts::Counts;
 #[doc(hidden)]
 pub use network::Weather;

@@ -111,6 +111,12 @@ impl SimMachine {
     pub(crate) fn inner(&self) -> &LogMachine {
         &self.inner
     }
+
+    /// Returns false once the machine has forgotten aborted transactions. Each replica does that when its own
+    /// compaction has removed their records.
+    pub(crate) fn depends_only_on_log(&self) -> bool {
+        self.inner.aborts_forgotten_to() <= Offset::ZERO
+    }
 }
 
 impl Machine for SimMachine {
@@ -152,6 +158,30 @@ impl Machine for SimMachine {
         self.inner.aborted_transactions(from, to, count_max)
     }
 
+    fn forget_aborts(&mut self, clean_to: Offset) {
+        self.inner.forget_aborts(clean_to);
+    }
+
+    fn aborts_forgotten_to(&self) -> Offset {
+        self.inner.aborts_forgotten_to()
+    }
+
+    fn wants_clean_to(&self) -> Option<Offset> {
+        self.inner.wants_clean_to()
+    }
+
+    fn logged_start(&self) -> Option<Offset> {
+        self.inner.logged_start()
+    }
+
+    fn continue_restored(&mut self, log_start: Offset, end: Offset) {
+        self.inner.continue_restored(log_start, end);
+    }
+
+    fn orphan_aborts(&self) -> Vec<Marker> {
+        self.inner.orphan_aborts()
+    }
+
     fn appended(&mut self, entry: &MachineEntry<'_>) {
         self.inner.appended(entry);
     }
@@ -159,7 +189,7 @@ impl Machine for SimMachine {
     fn committed(&mut self, entry: &MachineEntry<'_>) {
         self.inner.committed(entry);
         self.ears.hear(self.who, Heard::Committed(CommittedEntry::of(entry)));
-        if entry.index.get().is_multiple_of(COMPARED_EVERY) {
+        if entry.index.get().is_multiple_of(COMPARED_EVERY) && self.depends_only_on_log() {
             self.ears.hear(self.who, Heard::State { index: entry.index, state: self.inner.checkpoint() });
         }
     }

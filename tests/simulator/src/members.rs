@@ -489,12 +489,7 @@ impl World {
         if !made.is_written {
             self.history.unknown(made.value);
         }
-        match end {
-            TransactionEnd::Committed => self.counts.transactions_committed += 1,
-            TransactionEnd::Aborted => self.counts.transactions_aborted += 1,
-            TransactionEnd::Unknown => {}
-        }
-        self.history.transaction_ended(made.transaction, end);
+        self.transaction_ended(made.transaction, end);
     }
 
     pub(crate) fn on_membered(
@@ -655,6 +650,7 @@ impl World {
             self.history.told(asked, work.to);
         }
         let (group, to) = (work.group, work.to);
+        self.archive.ledger.offsets.push((self.now, self.groups[group].tp, to));
         it.work = None;
         if let Some(position) = it.owned.get_mut(&group) {
             *position = Some(to);

@@ -11,6 +11,7 @@ use flowstone_replication::{
 };
 
 use super::machine::SimMachine;
+use super::world::World;
 
 /// Result of a command that was submitted to a coordinator. The outer error means that the coordinator did not process
 /// the command. The inner result is the coordinator's answer.
@@ -58,6 +59,8 @@ pub(crate) enum Out {
     Status { group: usize, status: Result<GroupStatus, Error> },
     /// Result of a membership change or a leadership transfer in a Raft group.
     Changed { group: usize, what: &'static str, result: Result<(), Error> },
+    /// Something that a task of the broker does to the world, such as a request to the object store.
+    Act(Box<dyn FnOnce(&mut World) + Send>),
 }
 
 /// Answer of a broker to a client's request.

@@ -3,10 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use flowstone_protocol::{TopicId, TopicPartition};
+use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_protocol::{ClusterId, TopicId, TopicPartition};
 use flowstone_storage::{RetentionConfig, feature_level};
 
-use super::groups::Kind;
+use super::archive::ArchivePlan;
+use super::groups::{Kind, RESTORED_IDS};
 use super::network::Weather;
 use super::random::Random;
 
@@ -68,10 +70,38 @@ pub enum Fault {
     LoseMajority,
     /// Cuts the power of a broker, and flips a bit in its journal.
     RotJournal,
+    /// Makes all requests to the object store fail, for one broker or for all.
+    StoreDown,
+    /// Makes all requests to the object store slow, for one broker or for all.
+    StoreSlow,
+    /// Cuts the controller off, pauses it, or transfers its leadership.
+    DeposeController,
+    /// Stops the tasks of a broker for a while, but not its replicas.
+    StarveTasks,
+    /// Holds the oldest backup for a while, as the restore of another cluster does.
+    Drill,
+    /// Restores a topic beside its original.
+    RestoreTopic,
+    /// Deletes a topic.
+    DeleteTopic,
+    /// Changes a topic's local limit, or whether it is archived.
+    AlterTopic,
 }
 
 impl Fault {
-    /// All kinds of faults.
+    /// The kinds of faults that need an archive.
+    pub const OF_ARCHIVE: [Self; 8] = [
+        Self::StoreDown,
+        Self::StoreSlow,
+        Self::DeposeController,
+        Self::StarveTasks,
+        Self::Drill,
+        Self::RestoreTopic,
+        Self::DeleteTopic,
+        Self::AlterTopic,
+    ];
+
+    /// All other kinds of faults.
     pub const ALL: [Self; 26] = [
         Self::Kill,
         Self::PowerOff,
@@ -175,6 +205,8 @@ pub struct Plan {
     /// Time for which a consumer group without members keeps its offsets. The default is longer than any clock jump
     /// that the simulator injects.
     pub offsets_kept: Duration,
+    /// Settings of the archive; `None` if the cluster has none.
+    pub archive: Option<ArchivePlan>,
     /// Whether every event is printed.
     pub prints: bool,
 }
@@ -214,12 +246,18 @@ impl Plan {
             scripted: false,
             producers_kept: Self::PRODUCERS_KEPT,
             offsets_kept: Self::OFFSETS_KEPT,
+            archive: None,
             prints: false,
         }
     }
 
-    /// Derives random settings from a seed. About half of all seeds include transactions.
+    /// Derives random settings from a seed. About half of all seeds include transactions, and a quarter an archive.
     pub fn drawn(seed: u64) -> Self {
+        if Random::new(seed, 9).one_in(4) { Self::archived(seed) } else { Self::unarchived(seed) }
+    }
+
+    /// Derives random settings from a seed, for a run without an archive.
+    pub fn unarchived(seed: u64) -> Self {
         let mut plan = Self::plain(seed);
         if Random::new(seed, 5).one_in(2) {
             plan.coordinate();
@@ -270,6 +308,7 @@ impl Plan {
             scripted: false,
             producers_kept: Self::PRODUCERS_KEPT,
             offsets_kept: Self::OFFSETS_KEPT,
+            archive: None,
             prints: false,
         }
     }
@@ -306,9 +345,50 @@ impl Plan {
             return topics;
         }
         topics.extend(self.keyed.then_some((Kind::Keyed, 1)));
+        if let Some(archive) = &self.archive {
+            let copied = if archive.copied == Kind::Records { self.groups as i32 } else { 1 };
+            topics.extend([(Kind::Temporary, 1), (Kind::Copy, copied)]);
+        }
         topics.extend((self.transactional_ids > 0).then_some((Kind::Transactions, 1)));
         topics.extend((self.members > 0).then_some((Kind::Groups, 1)));
         topics
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterId {
+        ClusterId::new(u128::from(self.seed))
+    }
+
+    /// Returns whether this is the cluster into which another run restores a backup.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.archive.as_ref().is_some_and(|archive| archive.is_restored)
+    }
+
+    pub(crate) fn topic_id(&self, kind: Kind) -> TopicId {
+        TopicId::new(kind.topic_id().get() + if self.is_restored() { RESTORED_IDS } else { 0 })
+    }
+
+    /// Returns the internal topic that the run creates for this kind. Backups find coordinators by their real topics.
+    pub(crate) fn internal(&self, kind: Kind) -> Option<InternalTopic> {
+        kind.internal().filter(|_| self.archive.is_some())
+    }
+
+    pub(crate) fn topic_name(&self, kind: Kind) -> &'static str {
+        self.internal(kind).map_or(kind.topic(), InternalTopic::name)
+    }
+
+    /// Returns the time from which the operator creates the topic of this kind; `None` if only a restore does.
+    pub(crate) fn created_at(&self, kind: Kind) -> Option<Duration> {
+        match (&self.archive, kind) {
+            (Some(archive), _) if archive.is_restored => None,
+            (Some(archive), Kind::Temporary) => Some(archive.temporary_at),
+            (_, Kind::Copy) => None,
+            _ => Some(Duration::ZERO),
+        }
+    }
+
+    /// Returns how long the compacted topic keeps a tombstone after the first compaction pass over it.
+    pub(crate) fn tombstones_kept(&self) -> Duration {
+        Duration::from_secs(if self.archive.is_some() { 1 } else { 4 })
     }
 
     /// Returns whether the simulator creates the topic of this kind only after it has upgraded all brokers.

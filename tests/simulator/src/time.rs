@@ -13,6 +13,11 @@ pub(crate) const RATE_ONE: u64 = 1_000_000;
 /// Time of all wall clocks at the beginning of a run, in milliseconds since 1970.
 const WALL_START_MILLIS: i64 = 1_700_000_000_000;
 
+/// Returns the true simulated time at which a wall clock that has never jumped shows `wall`.
+pub(crate) fn moment_of_wall(wall: Timestamp) -> Duration {
+    Duration::from_millis((wall.get() - WALL_START_MILLIS).max(0).unsigned_abs())
+}
+
 /// Clocks of one simulated broker. Its monotonic clock may run too fast or too slow, and its wall clock may jump.
 #[derive(Debug)]
 pub(crate) struct LocalClock {

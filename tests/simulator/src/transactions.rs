@@ -4,11 +4,13 @@
 //! which calls are necessary and what their errors mean.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::coordination::{Answered, Command, EndTurn, Joining, TransactionUpkeep};
 use bytes::Bytes;
 use flowstone_coordination::transactions::commands::{Added, AdditionKind};
+use flowstone_coordination::transactions::pause::Pause;
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{
     BatchHeader, Error, ErrorCode, Marker, ProducerEpoch, ProducerId, TopicPartition, TransactionNumber,
@@ -143,6 +145,12 @@ pub(crate) struct Transacting {
     /// Time at which this broker is scheduled to run `coordinate`, its background work as transaction coordinator.
     /// `None` if no run is scheduled.
     looks_at: Option<Duration>,
+}
+
+impl Transacting {
+    pub(crate) fn pause(&self) -> Arc<Pause> {
+        self.upkeep.pause()
+    }
 }
 
 /// Returns whether a request that failed with this error may succeed later or at another broker. That is the case for
@@ -483,7 +491,7 @@ impl World {
 
     // ---- the coordinator -------------------------------------------------------------------------------------------
 
-    fn coordinates_after(&mut self, broker: usize, after: Duration) {
+    pub(crate) fn coordinates_after(&mut self, broker: usize, after: Duration) {
         let it = &mut self.brokers[broker];
         let (at, life) = (self.now + after, it.life);
         let Some(running) = &mut it.running else { return };
@@ -525,7 +533,7 @@ impl World {
                     handle.command(command, running.outbox.reply(|result| Out::Commanded { result }));
                 }
             }
-            turns.extend(running.transacting.upkeep.begin(tp, leads, &view));
+            turns.extend(running.transacting.upkeep.begin(tp, leads, &view, now));
         }
         let begun: Vec<EndTurn> = turns
             .into_iter()

@@ -111,7 +111,11 @@ pub(crate) struct Aborted {
 
 impl Aborted {
     pub(crate) fn of(answer: &ReadAnswer) -> Self {
-        let mut ahead: Vec<_> = answer.aborted.iter().map(|&(producer, first)| (first, producer)).collect();
+        Self::listed(&answer.aborted)
+    }
+
+    pub(crate) fn listed(aborted: &[(ProducerId, Offset)]) -> Self {
+        let mut ahead: Vec<_> = aborted.iter().map(|&(producer, first)| (first, producer)).collect();
         ahead.sort_unstable_by(|a, b| b.cmp(a));
         Self { ahead, within: Vec::new() }
     }
@@ -349,13 +353,21 @@ impl World {
                 self.history.unknown(value);
             }
         }
+        self.transaction_ended(open.transaction, end);
+        self.note("transaction", &[it.id as u64, end as u64], || format!("t{}: {:?} {end:?}", it.id, open.transaction));
+    }
+
+    /// Records how a transaction has ended, as far as its producer knows.
+    pub(crate) fn transaction_ended(&mut self, transaction: TransactionId, end: TransactionEnd) {
         match end {
-            TransactionEnd::Committed => self.counts.transactions_committed += 1,
+            TransactionEnd::Committed => {
+                self.counts.transactions_committed += 1;
+                self.archive.ledger.commits.insert(transaction, self.now);
+            }
             TransactionEnd::Aborted => self.counts.transactions_aborted += 1,
             TransactionEnd::Unknown => {}
         }
-        self.history.transaction_ended(open.transaction, end);
-        self.note("transaction", &[it.id as u64, end as u64], || format!("t{}: {:?} {end:?}", it.id, open.transaction));
+        self.history.transaction_ended(transaction, end);
     }
 
     /// Returns the outcome to record for an abandoned transaction: unknown if a commit was requested, otherwise

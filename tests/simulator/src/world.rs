@@ -20,6 +20,7 @@ use crate::coordination::METADATA;
 
 use self::queue::Queue;
 use self::transfers::Asked;
+use super::archive::Archive;
 use super::broker::{Running, SimBroker, broker_id, broker_index};
 use super::clients::{Client, Operation};
 use super::counts::Counts;
@@ -98,6 +99,7 @@ pub struct World {
     pub(crate) fences: Fences,
     pub(crate) ownership: Ownership,
     pub(crate) keyed: KeyedLog,
+    pub(crate) archive: Archive,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
     /// Raft appends and vote requests that a scenario test records to deliver again later, each with its sender and
@@ -152,6 +154,7 @@ impl World {
             fences: Fences::default(),
             ownership: Ownership::default(),
             keyed: KeyedLog::default(),
+            archive: Archive::new(&plan),
             strikes: Strikes::default(),
             behind: None,
             copies: None,
@@ -165,7 +168,9 @@ impl World {
         };
         take_panic();
         world.make_groups();
-        world.make_clients();
+        if !world.plan.is_restored() {
+            world.make_clients();
+        }
         for broker in 0..world.brokers.len() {
             world.schedule(Duration::from_millis(1), Event::Start { broker, life: 0 });
         }
@@ -230,6 +235,9 @@ impl World {
         if self.broken.is_none() {
             self.read_everything();
             self.judge_pipeline();
+        }
+        if self.broken.is_none() && self.plan.archive.is_some() && self.finish_archive().is_none() {
+            self.fail("the archive was not judged");
         }
         if self.broken.is_none() {
             let logs = self.logs.clone();
@@ -366,6 +374,7 @@ impl World {
                 }
             }
             Event::Undo(undo) => self.on_undo(undo),
+            Event::Act(act) => act(self),
             Event::Upgrade { broker } => {
                 self.note("upgrade", &[broker as u64], || format!("broker {}", broker_id(broker)));
                 self.counts.upgrades += 1;
@@ -478,6 +487,9 @@ impl World {
             }
             let sight = Sight { who, replica, status: &status, life, is_relaxed: self.plan.is_relaxed(who.tp) };
             self.check(|invariant| invariant.replica(&sight));
+            if self.plan.archive.is_some() {
+                self.look_at_catalog(&sight);
+            }
             let group = self.group_of(who.tp);
             if matches!(status.role, Role::Elected | Role::Leader)
                 && self.elected.insert((group, status.term.get()), who.replica).is_none()
@@ -518,6 +530,10 @@ impl World {
     fn on_committed(&mut self, tp: TopicPartition, entry: &CommittedEntry) {
         let group = self.group_of(tp);
         let (index, known) = (entry.index.get() as usize, &mut self.committed[group]);
+        if self.plan.archive.is_some() {
+            let has_gap = !known.is_empty() && index > known.len() && !self.groups[group].was_recovered;
+            self.archive.ledger.note(tp, entry, self.now, has_gap);
+        }
         if known.len() <= index {
             known.resize(index + 1, None);
             known[index] = Some((entry.term, entry.next_offset()));
@@ -558,7 +574,7 @@ impl World {
         for replica in running.shards.replicas() {
             let who = Listener { tp: replica.config().tp, replica: replica.config().replica };
             let Some(at) = self.recovering.iter().position(|(recovering, _)| *recovering == who) else { continue };
-            self.recovering.swap_remove(at);
+            let (_, from) = self.recovering.swap_remove(at);
             let log = replica.log();
             let group = self.group_of(who.tp);
             // Up to this index, the log has the committed entries. Later entries may come from a different leader.
@@ -568,6 +584,10 @@ impl World {
                 known[*index].is_some_and(|(term, _)| log.term_at(RaftIndex::new(*index as u64)) == Some(term))
             };
             let cut = match (0..end).rev().find(agrees) {
+                // A log that continues a backup skips one index.
+                _ if from == who.replica => {
+                    Cut { index: log.checkpoint().applied.get() - 1, offset: log.checkpoint().end_offset_at_applied }
+                }
                 Some(index) => Cut { index: index as u64, offset: known[index].map_or(Offset::ZERO, |(_, next)| next) },
                 // The beginning of the log was deleted, and its content is in the replica's checkpoint.
                 None => Cut { index: log.checkpoint().applied.get(), offset: log.end_offset() },
@@ -606,6 +626,7 @@ impl World {
     /// Finishes a broker's simulation step: sends its queued Raft messages and responses, and schedules its further
     /// work. Restarts the broker if it crashed or stopped during the step.
     pub(crate) fn after(&mut self, broker: usize) {
+        self.run_tasks(broker);
         if self.brokers[broker].disk.is_crashed() {
             // The broker crashed in the middle of this step, so its messages are lost.
             self.counts.crashes_in_operation += 1;
@@ -625,6 +646,7 @@ impl World {
             for out in outs {
                 self.send_out(broker, out);
             }
+            self.run_tasks(broker);
         }
         self.take_jobs(broker);
         let Some(running) = &mut self.brokers[broker].running else { return };
@@ -638,6 +660,17 @@ impl World {
             return;
         }
         self.wake(broker);
+    }
+
+    /// Lets a broker's tasks run until all of them wait, unless the broker is paused.
+    fn run_tasks(&mut self, broker: usize) {
+        let it = &mut self.brokers[broker];
+        if let Some(archiver) = it.running.as_mut().and_then(|running| running.archiver.as_mut())
+            && !it.is_paused
+        {
+            it.clock.set(self.now);
+            archiver.run_tasks();
+        }
     }
 
     /// Schedules the next iteration of the event loop of a broker's shards.
@@ -691,6 +724,7 @@ impl World {
                         if let Some(local) = running.replicas.get_mut(&tp) {
                             local.handle = Some(handle);
                         }
+                        running.show_replicas();
                     }
                     Err(error) if error.code == ErrorCode::ShuttingDown => {}
                     Err(error) => self.fail(&format!("broker {} does not open {tp}: {error}", broker_id(broker))),
@@ -699,6 +733,7 @@ impl World {
             Out::Closed { tp } => {
                 let Some(running) = &mut self.brokers[broker].running else { return };
                 running.replicas.remove(&tp);
+                running.show_replicas();
                 self.schedule(Duration::from_millis(1), Event::Table { broker });
             }
             Out::Sent { to, messages } => self.send_messages(broker, broker_index(to), messages),
@@ -710,6 +745,10 @@ impl World {
                     let answer = self.perhaps_damaged(answer);
                     self.schedule_at(at, Event::PullAnswered { question, answer });
                 }
+            }
+            Out::Act(act) => act(self),
+            Out::Answered { operation, answer: Answer::Read(Ok(answer)) } if answer.archived.is_some() => {
+                self.read_archived(broker, operation, answer);
             }
             Out::Answered { operation, answer } => {
                 self.check_answer(operation, &answer);
@@ -850,7 +889,8 @@ impl World {
                     })
                 })
         };
-        (0..self.groups.len()).all(is_group_well) && self.clients.iter().all(Client::is_done)
+        (0..self.groups.len()).filter(|&group| !self.groups[group].is_absent()).all(is_group_well)
+            && self.clients.iter().all(Client::is_done)
     }
 }
 

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use flowstone_simulator::{Counts, Plan, Report, World, hear_panics, take_panic};
+#[cfg(feature = "injected_bugs")]
+use flowstone_storage::injected_bugs::{Bug, inject};
 
 /// Runs the simulator.
 #[derive(Debug, Parser)]
@@ -37,13 +39,16 @@ struct Arguments {
     /// Inject only these faults.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Inject this bug, or `all`, and print how many seeds it takes to find it (needs the feature `injected_bugs`).
+    /// Inject this bug, several as `A+B`, or each of `all`, and print how many seeds it takes to find it (needs the feature `injected_bugs`).
     #[cfg(feature = "injected_bugs")]
     #[arg(long)]
     inject: Option<String>,
     /// Whether to include transactions, groups and compaction; by default, this depends on the seed.
     #[arg(long)]
     coordinators: Option<bool>,
+    /// Whether the cluster has an archive; by default, this depends on the seed.
+    #[arg(long, conflicts_with = "coordinators")]
+    archive: Option<bool>,
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     threads: usize,
@@ -57,9 +62,11 @@ struct Arguments {
 
 impl Arguments {
     fn plan(&self, seed: u64) -> Plan {
-        let mut plan = match self.coordinators {
-            Some(_) => Plan::plain(seed),
-            None => Plan::drawn(seed),
+        let mut plan = match (self.coordinators, self.archive) {
+            (Some(_), _) => Plan::plain(seed),
+            (None, Some(true)) => Plan::archived(seed),
+            (None, Some(false)) => Plan::unarchived(seed),
+            (None, None) => Plan::drawn(seed),
         };
         if self.coordinators == Some(true) {
             plan.coordinate();
@@ -78,6 +85,8 @@ fn main() -> std::process::ExitCode {
         hear_panics();
     }
     if let Some(seed) = arguments.seed {
+        #[cfg(feature = "injected_bugs")]
+        inject(arguments.inject.iter().flat_map(|names| bugs_named(names)));
         let mut plan = if arguments.calm { Plan::calm(seed) } else { arguments.plan(seed) };
         if arguments.calm && arguments.coordinators == Some(true) {
             plan.coordinate();
@@ -101,15 +110,20 @@ fn main() -> std::process::ExitCode {
     run_many(&arguments)
 }
 
+/// Returns the bugs whose names `names` joins with `+`.
+#[cfg(feature = "injected_bugs")]
+fn bugs_named(names: &str) -> Vec<Bug> {
+    let is_named = |bug: &Bug| names.split('+').any(|name| format!("{bug:?}").eq_ignore_ascii_case(name));
+    Bug::ALL.into_iter().chain(Bug::OF_JOURNAL).chain(Bug::OF_ARCHIVE).filter(is_named).collect()
+}
+
 /// Prints how many seeds the simulator needs to find each injected bug.
 #[cfg(feature = "injected_bugs")]
 fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
-    use flowstone_storage::injected_bugs::{Bug, inject};
-
     let mut missed = false;
-    let named = Bug::ALL.into_iter().chain(Bug::OF_JOURNAL).find(|bug| format!("{bug:?}").eq_ignore_ascii_case(name));
-    for bug in if name == "all" { Bug::ALL.to_vec() } else { Vec::from_iter(named) } {
-        inject(Some(bug));
+    let all: &[Bug] = if arguments.archive == Some(true) { &Bug::OF_ARCHIVE } else { &Bug::ALL };
+    for bug in if name == "all" { all.iter().map(|&bug| vec![bug]).collect() } else { vec![bugs_named(name)] } {
+        inject(bug.iter().copied());
         let found = (arguments.first..arguments.first + arguments.seeds)
             .find_map(|seed| run_caught(arguments.plan(seed)).broken.map(|broken| (seed, broken)));
         inject(None);
@@ -194,7 +208,10 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
         counts.torn_files,
     );
     // If there are few seeds or some faults are excluded, events may be missing without a reason for concern.
-    let is_whole = arguments.only.is_empty() && arguments.without.is_empty() && seeds >= VACUOUS_FROM;
+    let is_whole = arguments.only.is_empty()
+        && arguments.without.is_empty()
+        && arguments.coordinators.or(arguments.archive).is_none()
+        && seeds >= VACUOUS_FROM;
     let missing: Vec<_> = counts.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
     let is_vacuous = is_whole && !missing.is_empty();
     if is_vacuous {

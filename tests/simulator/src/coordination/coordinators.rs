@@ -22,6 +22,7 @@ use flowstone_coordination::transactions::commands::{
     Added, Addition, AdditionKind, TransactionCommand, TransactionReply,
 };
 use flowstone_coordination::transactions::endings::{Endings, Turn};
+use flowstone_coordination::transactions::pause::Pause;
 use flowstone_coordination::transactions::state::{Owner, TransactionRules, TransactionTable, TransactionVersion};
 use flowstone_coordination::transactions::upkeep::{begin_decided, due, marker_of};
 use flowstone_protocol::{Error, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
@@ -36,11 +37,11 @@ const ID_EXPIRATION: Duration = Duration::from_secs(10);
 
 /// Committed state of transactions in one partition of `__transaction_state`, as one replica has applied it.
 #[derive(Debug, Clone)]
-pub(crate) struct TransactionsView(Published<TransactionTable>);
+pub(crate) struct TransactionsView(pub(crate) Published<TransactionTable>);
 
 /// Committed state of consumer groups in one partition of `__consumer_offsets`, as one replica has applied it.
 #[derive(Debug, Clone)]
-pub(crate) struct GroupsView(Published<GroupTable>);
+pub(crate) struct GroupsView(pub(crate) Published<GroupTable>);
 
 /// State of a group member, according to the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -190,7 +191,7 @@ impl Command {
         Self(PartitionCommand::Transactions(command))
     }
 
-    fn groups(command: GroupCommand) -> Self {
+    pub(crate) fn groups(command: GroupCommand) -> Self {
         Self(PartitionCommand::Groups(command))
     }
 
@@ -345,15 +346,20 @@ impl EndTurn {
 
 /// A transaction coordinator's in-memory record of the transactions whose markers it must still write.
 #[derive(Debug)]
-pub(crate) struct TransactionUpkeep(Endings);
+pub(crate) struct TransactionUpkeep(Endings, Arc<Pause>);
 
 impl Default for TransactionUpkeep {
     fn default() -> Self {
-        Self(Endings::new(ENDING_MAX))
+        Self(Endings::new(ENDING_MAX), Arc::default())
     }
 }
 
 impl TransactionUpkeep {
+    /// Returns the pause by which a backup holds back this coordinator's commit markers.
+    pub(crate) fn pause(&self) -> Arc<Pause> {
+        Arc::clone(&self.1)
+    }
+
     /// Returns the commands that abort timed-out transactions. If `forgets` is true, also returns commands that delete
     /// expired transactional ids. `fresh` generates a new producer id when one is needed.
     pub(crate) fn due(
@@ -369,8 +375,14 @@ impl TransactionUpkeep {
     /// Starts writing markers for transactions whose commit or abort is decided. Returns the first write attempt for
     /// each of them. The coordinator writes markers for at most `ENDING_MAX` transactions at a time. `tp` and `epoch`
     /// are the coordinator's own partition and leader epoch.
-    pub(crate) fn begin(&mut self, tp: TopicPartition, epoch: LeaderEpoch, view: &TransactionsView) -> Vec<EndTurn> {
-        let (turns, _) = view.0.with(|table| begin_decided(&mut self.0, (tp, epoch), table));
+    pub(crate) fn begin(
+        &mut self,
+        tp: TopicPartition,
+        epoch: LeaderEpoch,
+        view: &TransactionsView,
+        now: Instant,
+    ) -> Vec<EndTurn> {
+        let (turns, _) = view.0.with(|table| begin_decided(&mut self.0, (tp, epoch), table, (&self.1, now)));
         turns.into_iter().map(EndTurn).collect()
     }
 

@@ -59,8 +59,8 @@ impl Invariant for CommittedOnQuorum {
             voters.drain(..many.saturating_sub(VOTERS_KEPT));
         }
         let index = replica.applied();
-        // Every new replica already has the creation entry.
-        let known = self.committed.entry(who.tp).or_insert(CREATION_INDEX);
+        // Every new replica already has the creation entry, or all entries of the backup that it continues.
+        let known = self.committed.entry(who.tp).or_insert(log.checkpoint().applied.max(CREATION_INDEX));
         if index <= *known {
             return Ok(());
         }

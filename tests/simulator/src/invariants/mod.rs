@@ -5,6 +5,7 @@ mod committed_never_changes;
 mod committed_on_quorum;
 mod dense_offsets;
 mod leader_completeness;
+mod local_or_archived;
 mod log_matching;
 mod nothing_goes_back;
 mod one_leader_per_term;
@@ -69,6 +70,7 @@ pub(crate) struct Glance {
     term: Term,
     applied: RaftIndex,
     log_start: Offset,
+    local_start: Offset,
     high_watermark: Offset,
     last: RaftIndex,
     /// Last leader epoch in the replica's log. A change of this value reveals that a new leader has overwritten
@@ -86,6 +88,7 @@ impl Glance {
             term: status.term,
             applied: replica.applied(),
             log_start: status.log_start,
+            local_start: log.first_local_offset(),
             high_watermark: status.high_watermark,
             last: log.last_index(),
             epoch: log.epochs().last().copied(),
@@ -154,5 +157,6 @@ pub(crate) fn all() -> Vec<(&'static str, Box<dyn Invariant>)> {
         ("replay equals", Box::<replay_equals::ReplayEquals>::default()),
         ("dense offsets", Box::<dense_offsets::DenseOffsets>::default()),
         ("acknowledged is committed", Box::<acknowledged_is_committed::AcknowledgedIsCommitted>::default()),
+        ("local or archived", Box::<local_or_archived::LocalOrArchived>::default()),
     ]
 }

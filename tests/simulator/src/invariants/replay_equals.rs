@@ -64,7 +64,7 @@ fn machine_of(tp: TopicPartition) -> LogMachine {
         Kind::Metadata => LogMachine::metadata(feature_level::NEWEST).0,
         Kind::Transactions => LogMachine::transactions().0,
         Kind::Groups => LogMachine::groups(Plan::OFFSETS_KEPT).0,
-        Kind::Records | Kind::Plain | Kind::Keyed => LogMachine::records(),
+        _ => LogMachine::records(),
     }
 }
 
@@ -112,7 +112,7 @@ impl Invariant for ReplayEquals {
 
     fn at_rest(&mut self, sight: &Sight<'_>) -> Held {
         let Sight { who, replica, status, .. } = *sight;
-        if matches!(status.role, Role::Opening | Role::Pulling) {
+        if matches!(status.role, Role::Opening | Role::Pulling) || !replica.machine().depends_only_on_log() {
             return Ok(());
         }
         let machine = replica.machine().inner();

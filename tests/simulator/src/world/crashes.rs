@@ -124,13 +124,18 @@ impl World {
             running.round_at = None;
         }
         self.wake(broker);
+        if self.plan.archive.is_some() {
+            // Tasks may have been woken meanwhile.
+            self.later(Duration::from_nanos(1), move |world| world.after(broker));
+        }
     }
 
     /// Ends all faults. Clients finish what they have begun, and send nothing new.
-    pub(super) fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.is_healing = true;
         self.stops_sending = true;
         self.network.heal();
+        self.heal_archive();
         self.note("heal", &[], || "all faults end");
         for broker in 0..self.brokers.len() {
             let it = &mut self.brokers[broker];

@@ -44,6 +44,7 @@ pub(crate) enum Event {
     ErrandDone { broker: usize, life: u64, number: u64, result: Added },
     Coordinate { broker: usize, life: u64 },
     Upgrade { broker: usize },
+    Act(Box<dyn FnOnce(&mut World)>),
 }
 
 /// Queue of scheduled events, ordered by time. The events themselves are stored outside the binary heap that orders
@@ -85,6 +86,11 @@ impl Queue {
 impl World {
     pub(crate) fn schedule(&mut self, after: Duration, event: Event) {
         self.schedule_at(self.now + after, event);
+    }
+
+    /// Runs `act` after the time `after`.
+    pub(crate) fn later(&mut self, after: Duration, act: impl FnOnce(&mut Self) + 'static) {
+        self.schedule(after, Event::Act(Box::new(act)));
     }
 
     pub(crate) fn schedule_at(&mut self, at: Duration, event: Event) {

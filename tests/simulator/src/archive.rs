@@ -1,0 +1,70 @@
+//! Runs the real procedures of the archive in the simulated cluster, and judges them.
+//!
+//! | module | job |
+//! |---|---|
+//! | `plan` | settings of a run with an archive |
+//! | `tasks`, `process`, `cluster`, `store` | the surroundings of the procedures: executor, clock, calls, object store |
+//! | `archiver` | starts the procedures on a broker |
+//! | `operator`, `writers` | what people and further clients do meanwhile |
+//! | `needed` | invariant: every object of a catalog, a kept backup or a hold exists |
+//! | `ledger`, `contents`, `judge` | what was committed, what a backup has, and the comparison of the two |
+//! | `ending` | restores a backup into another cluster, deletes all topics, and expects an empty store |
+//! | `scenario` | building blocks for tests that need their steps in one order |
+
+mod archiver;
+mod cluster;
+mod contents;
+mod ending;
+mod judge;
+mod ledger;
+mod needed;
+mod operator;
+mod plan;
+mod process;
+mod scenario;
+mod store;
+mod tasks;
+mod writers;
+
+use flowstone_archive::backup::Loaded;
+use flowstone_coordination::metadata::table::MetadataTable;
+
+pub(crate) use self::archiver::Archiver;
+use self::ledger::Ledger;
+use self::needed::Needed;
+pub use self::plan::ArchivePlan;
+pub use self::scenario::Begun;
+use self::scenario::Stalls;
+use self::store::{Files, SimStore};
+use self::writers::Aborter;
+use crate::plan::Plan;
+
+/// The state of a run's archive outside the brokers.
+pub(crate) struct Archive {
+    store: SimStore,
+    needed: Needed,
+    pub(crate) ledger: Ledger,
+    /// The newest committed metadata.
+    table: Option<MetadataTable>,
+    /// Every backup that was ever offered for a restore.
+    offered: Vec<Loaded>,
+    /// The store as it was when the faults ended, if the run restores from that state.
+    at_disaster: Option<Files>,
+    aborter: Aborter,
+    stalls: Stalls,
+}
+
+impl Archive {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        Self {
+            store: SimStore::new(plan),
+            needed: Needed::default(),
+            ledger: Ledger::default(),
+            table: None,
+            offered: Vec::new(),
+            at_disaster: None,
+            aborter: Aborter::default(),
+            stalls: Stalls::default(),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Settings of a run with an archive. Objects are small and intervals short, so that a run of seconds sees much.
+
+use std::time::Duration;
+
+use flowstone_archive::UploadSettings;
+use flowstone_archive::backup::Timing;
+use flowstone_archive::cache::CacheSettings;
+use flowstone_coordination::config::archive::{LOCAL_BYTES, LOCAL_MS};
+use flowstone_storage::feature_level;
+
+use crate::groups::Kind;
+use crate::plan::{Fault, Plan};
+use crate::random::{Random, mix};
+
+/// The settings of a topic that may limit its local records.
+pub(super) const LOCAL_LIMITS: [&[(&str, &str)]; 4] =
+    [&[], &[(LOCAL_BYTES, "1")], &[(LOCAL_BYTES, "6000")], &[(LOCAL_MS, "1000")]];
+
+/// Settings of a run's archive.
+#[derive(Debug, Clone)]
+pub struct ArchivePlan {
+    /// Time from which the operator tries to enable the archive.
+    pub enabled_at: Duration,
+    /// The setting `backup.retention`.
+    pub backups_kept: Duration,
+    /// Longest time between two sweeps that the operator starts. Such sweeps weaken the rule that only a second sweep
+    /// deletes an object, so that other rules must hold by themselves.
+    pub extra_sweeps_within: Option<Duration>,
+    /// Share of the store's requests, in thousandths, that fail; as many are slow.
+    pub store_faults_permille: u64,
+    /// Whether some calls between brokers are late by up to half a second.
+    pub has_late_calls: bool,
+    /// Whether topics may be created with a local limit.
+    pub has_local_limits: bool,
+    /// Share of dirty bytes, in thousandths, at which the compacted topic is compacted.
+    pub dirty_permille: u32,
+    /// Whether the restore begins with the store as it was when the faults ended. Otherwise it is a drill beside the
+    /// living cluster.
+    pub is_disaster: bool,
+    /// Sizes and times of uploads.
+    pub uploads: UploadSettings,
+    /// Times of backups.
+    pub timing: Timing,
+    pub(super) cache: CacheSettings,
+    /// Time at which the temporary topic is created, if the run lasts that long.
+    pub temporary_at: Duration,
+    /// The topic that the operator restores beside itself.
+    pub(crate) copied: Kind,
+    /// Whether this is the cluster into which a run restores its backup.
+    pub(crate) is_restored: bool,
+}
+
+impl ArchivePlan {
+    /// Returns settings without faults and with long timeouts. Only a scenario starts backups and sweeps.
+    pub fn calm() -> Self {
+        let (drawn, minute) = (Self::drawn(&mut Random::new(0, 22)), Duration::from_secs(60));
+        Self {
+            enabled_at: Duration::ZERO,
+            backups_kept: Duration::ZERO,
+            extra_sweeps_within: None,
+            store_faults_permille: 0,
+            has_late_calls: false,
+            has_local_limits: false,
+            dirty_permille: 50,
+            is_disaster: false,
+            uploads: UploadSettings {
+                round: drawn.uploads.round,
+                request_timeout: minute,
+                ..UploadSettings::default()
+            },
+            timing: Timing { call: minute, tick: 60 * minute, ..Timing::default() },
+            temporary_at: Duration::MAX,
+            ..drawn
+        }
+    }
+
+    fn drawn(random: &mut Random) -> Self {
+        let millis = Duration::from_millis;
+        let pause = millis([200, 600][random.index(2)]);
+        Self {
+            enabled_at: if random.one_in(3) { random.millis(2_500, 5_000) } else { Duration::ZERO },
+            backups_kept: millis([0, 1_000, 3_000][random.index(3)]),
+            extra_sweeps_within: random.one_in(4).then_some(millis(600)),
+            store_faults_permille: [0, 5, 20][random.index(3)],
+            has_late_calls: random.one_in(2),
+            has_local_limits: true,
+            dirty_permille: [50, 500][random.index(2)],
+            is_disaster: random.one_in(2),
+            uploads: UploadSettings {
+                memory_bytes: [16 << 10, 1 << 20][random.index(2)],
+                object_bytes_max: [2 << 10, 64 << 10][random.index(2)],
+                block_bytes: [600, 4 << 10, 4 << 10][random.index(3)],
+                keys_bytes_max: [1 << 10, 16 << 10][random.index(2)],
+                wait_max: millis([700, 60_000][random.index(2)]),
+                tails_max: [2, 256][random.index(2)],
+                backlog_bytes_max: [16 << 10, 1 << 20][random.index(2)],
+                round: millis(250),
+                backoff_min: millis(50),
+                backoff_max: millis(1_000),
+                request_timeout: millis(2_000),
+                ..UploadSettings::default()
+            },
+            timing: Timing {
+                pause,
+                call: pause * 5 / 2,
+                part: millis(2_000),
+                store: millis(2_000),
+                retry: millis(400),
+                tick: millis(250),
+                recent: millis(1_500),
+            },
+            cache: CacheSettings {
+                ahead_bytes_max: 2 << 10,
+                unread_max: millis(500),
+                failing_max: millis(1_000),
+                ..CacheSettings::new([4 << 10, 64 << 10][random.index(2)])
+            },
+            temporary_at: if random.one_in(2) { random.millis(0, 4_000) } else { Duration::MAX },
+            copied: if random.one_in(2) { Kind::Records } else { Kind::Temporary },
+            is_restored: false,
+        }
+    }
+}
+
+impl Plan {
+    /// Derives random settings from a seed, for a short run with an archive.
+    pub fn archived(seed: u64) -> Self {
+        let (mut plan, mut random) = (Self::plain(seed), Random::new(seed, 22));
+        plan.upgrades = random.one_in(6);
+        plan.feature_level = if plan.upgrades { 1 } else { feature_level::NEWEST };
+        // Most runs test one kind of data, so that they are short.
+        (plan.groups, plan.plain_groups) = (1, 0);
+        if random.one_in(3) {
+            plan.coordinate();
+            (plan.groups, plan.plain_groups, plan.relaxed) = (1 + random.index(2), 0, false);
+            (plan.transactional_ids, plan.members) = (1, plan.members.min(1));
+        }
+        plan.keyed = random.one_in(if plan.transactional_ids > 0 { 8 } else { 2 });
+        plan.brokers = [3, 3, 4][random.index(3)];
+        (plan.replicas, plan.producers, plan.readers) = (3, 1, 1);
+        plan.produce_gap = Duration::from_millis(if plan.keyed || plan.transactional_ids > 0 { 600 } else { 250 });
+        plan.faulty_for = Duration::from_secs(5 + random.below(4));
+        plan.fault_gap = Duration::from_millis([300, 700, 1_500][random.index(3)]);
+        plan.segment_bytes = [1 << 10, 2 << 10, 6 << 10][random.index(3)];
+        plan.keeps_for = plan.keeps_for.map(|_| Duration::from_secs(2));
+        plan.archive = Some(ArchivePlan::drawn(&mut random));
+        // About half of the faults are those of the archive.
+        let more = plan.faults.len();
+        plan.faults.extend((0..more).map(|_| Fault::OF_ARCHIVE[random.index(Fault::OF_ARCHIVE.len())]));
+        plan
+    }
+
+    /// Returns the settings of the cluster, of another size, into which this run restores a backup.
+    pub(super) fn of_restored(&self) -> Self {
+        let mut random = Random::new(self.seed, 23);
+        let brokers = [1, 2, 2, 7 - self.brokers.min(4)][random.index(4)];
+        let faults = [Fault::Kill, Fault::PowerOff, Fault::CrashSoon, Fault::CutLeader, Fault::StoreDown];
+        let archive = |plan: &ArchivePlan| ArchivePlan { is_restored: true, extra_sweeps_within: None, ..plan.clone() };
+        Self {
+            brokers,
+            groups: self.groups,
+            plain_groups: self.plain_groups,
+            transactional_ids: self.transactional_ids,
+            members: self.members,
+            keyed: self.keyed,
+            faults: if random.one_in(3) { faults.to_vec() } else { Vec::new() },
+            archive: self.archive.as_ref().map(archive),
+            prints: self.prints,
+            ..Self::calm(mix(self.seed) | 1 << 63)
+        }
+    }
+
+    /// Returns the settings with which the operator creates a topic.
+    pub(crate) fn topic_settings(&self, kind: Kind) -> &'static [(&'static str, &'static str)] {
+        let mut random = Random::new(self.seed, 30 + kind as u64);
+        if self.archive.as_ref().is_some_and(|plan| plan.has_local_limits) {
+            LOCAL_LIMITS[random.index(LOCAL_LIMITS.len())]
+        } else {
+            &[]
+        }
+    }
+}
