@@ -5,6 +5,7 @@
 //! the reader stops waiting.
 
 mod ahead;
+mod joined;
 mod search;
 mod table;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
+use self::joined::{Joined, join};
 pub use self::search::Offloaded;
 use self::table::{Content, Load, Miss, Table};
 use crate::env::{Env, timeout};
@@ -122,7 +124,7 @@ impl Cache {
         loop {
             let now = self.env.elapsed();
             let (started, retry_at) = self.table.lock().start_loads(now);
-            loads.extend(started.into_iter().map(|load| self.load(load)));
+            loads.extend(join(&*self.store, &started).into_iter().map(|(load, joined)| self.load(load, joined)));
             let ended = if loads.is_empty() { future::pending().left_future() } else { loads.next().right_future() };
             let expired =
                 retry_at.map_or_else(|| future::pending().boxed(), |at| self.env.sleep(at.saturating_sub(now)));
@@ -130,8 +132,8 @@ impl Cache {
         }
     }
 
-    async fn load(&self, load: Load) {
-        let result = self.attempts(&load).await;
+    async fn load(&self, load: Load, joined: Option<Joined<'_>>) {
+        let result = self.attempts(&load, joined).await;
         if let Err(fault @ (ReadFault::Missing | ReadFault::Damaged(_))) = &result {
             tracing::error!("{}", fault.to_error(&load.object).message);
         }
@@ -139,16 +141,17 @@ impl Cache {
     }
 
     /// Repeats a load while the store fails, up to `failing_max`. Repeats it once after damage, which may have happened
-    /// on the way.
-    async fn attempts(&self, load: &Load) -> Result<Content, ReadFault> {
+    /// on the way. Only the first attempt uses the request `joined`.
+    async fn attempts(&self, load: &Load, mut joined: Option<Joined<'_>>) -> Result<Content, ReadFault> {
         let limit = self.settings.failing_max;
         let mut last = StoreError::Failed(format!("it has not answered for {limit:?}"));
         let attempts = async {
             let (mut pause, mut is_confirming) = (PAUSES.0, false);
             loop {
-                let result = match &load.block {
-                    Some(place) => place.read(&*self.store, &load.object).await.map(Content::Block),
-                    None => read_index(&*self.store, &load.object).await.map(Arc::new).map(Content::Index),
+                let result = match (&load.block, joined.take()) {
+                    (Some(place), Some(joined)) => joined.block(place).await.map(Content::Block),
+                    (Some(place), None) => place.read(&*self.store, &load.object).await.map(Content::Block),
+                    (None, _) => read_index(&*self.store, &load.object).await.map(Arc::new).map(Content::Index),
                 };
                 match result {
                     Err(ReadFault::Store(error)) => last = error,

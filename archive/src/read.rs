@@ -111,7 +111,11 @@ impl BlockPlace {
     }
 
     pub(crate) async fn read(&self, store: &dyn Store, object: &ArchivedObject) -> Result<Bytes, ReadFault> {
-        let bytes = store.get_range(&names::object(&object.name), self.range.clone()).await?;
+        self.checked(store.get_range(&names::object(&object.name), self.range.clone()).await?)
+    }
+
+    /// Returns the block's `bytes` if their checksum is right.
+    pub(crate) fn checked(&self, bytes: Bytes) -> Result<Bytes, ReadFault> {
         if crc32fast::hash(&bytes) == self.crc { Ok(bytes) } else { Err(Damage::Block(self.number).into()) }
     }
 }

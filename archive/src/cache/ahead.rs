@@ -9,6 +9,7 @@ use std::time::Duration;
 use flowstone_protocol::Offset;
 use flowstone_storage::ArchivedRead;
 
+use super::joined::JOINED_MAX;
 use super::table::{Load, Table};
 use crate::read::BlockPlace;
 
@@ -34,6 +35,11 @@ impl Table {
             for number in index.block_of(next)..index.blocks.len() {
                 let place = BlockPlace::of(&index, number);
                 let size = place.range.end - place.range.start;
+                // A wide window moves by several blocks at once, so that they share a request.
+                let run = size * JOINED_MAX as u64;
+                if number % JOINED_MAX == 0 && 2 * run <= window as u64 && bytes + run > window as u64 {
+                    return;
+                }
                 let load = Load { object: *object, block: Some(place) };
                 if bytes >= window as u64 || blocks >= BLOCKS_MAX || !self.load_ahead(load, window, now) {
                     return;

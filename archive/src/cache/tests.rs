@@ -167,11 +167,11 @@ fn answer_shares_no_memory_with_its_block() {
 }
 
 #[test]
-fn sequential_reader_is_read_ahead_of_across_objects_and_loads_nothing_twice() {
-    for (objects, blocks, round_trips_max) in [(4, 64, 24), (64, 1, 40)] {
+fn sequential_reader_is_read_ahead_of_across_objects_with_few_requests() {
+    for (objects, blocks, round_trips_max, gets_max) in [(4, 64, 28, 80), (64, 1, 40, 128)] {
         let bench = Bench::filled(64, objects, blocks);
         bench.run(bench.read_through(0..objects * blocks * 4, BLOCK / 2));
-        assert_eq!(bench.store.count("get") as i64, objects * (blocks + 1));
+        assert!(bench.store.count("get") <= gets_max, "{} requests", bench.store.count("get"));
         assert!(bench.env.elapsed() <= round_trips_max * LATENCY, "{:?}", bench.env.elapsed());
     }
 }
