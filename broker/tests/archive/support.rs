@@ -12,28 +12,28 @@ use flowstone_test_channels::lazy_channel;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-pub use self::faulty::{Fault, FaultyStore};
+pub(crate) use self::faulty::{Fault, FaultyStore};
 use crate::world::{Topic, World, error_of, soon, until};
 
 /// Settings of a topic whose records are uploaded and offloaded within seconds.
-pub const TIERED: [(&str, &str); 2] = [("segment.ms", "1000"), ("local.retention.ms", "1")];
+pub(crate) const TIERED: [(&str, &str); 2] = [("segment.ms", "1000"), ("local.retention.ms", "1")];
 
 /// A directory that several clusters can use as their archive.
-pub struct TestArchive {
+pub(crate) struct TestArchive {
     directory: TempDir,
 }
 
 impl TestArchive {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { directory: tempfile::tempdir().expect("a temporary folder") }
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.directory.path()
     }
 
     /// Prepares brokers that use the directory, without starting them. They share the store that is returned.
-    pub async fn places(&self, brokers: i32) -> (World, Arc<FaultyStore>) {
+    pub(crate) async fn places(&self, brokers: i32) -> (World, Arc<FaultyStore>) {
         let (mut world, store) = (World::places(brokers).await, FaultyStore::new(self.path()));
         for id in 1..=brokers {
             self.give(&mut world, id, &store);
@@ -42,28 +42,28 @@ impl TestArchive {
     }
 
     /// Makes the broker use `store` from its next start.
-    pub fn give(&self, world: &mut World, id: i32, store: &Arc<FaultyStore>) {
+    pub(crate) fn give(&self, world: &mut World, id: i32, store: &Arc<FaultyStore>) {
         world.set(id, "archive.url", &self.path().to_string_lossy());
         world.set(id, "cluster.internal_partitions", "2");
         world.stores.insert(id, Arc::clone(store) as _);
     }
 
     /// Starts a cluster that has not enabled the archive, as one that is to be restored.
-    pub async fn fresh(&self, brokers: i32) -> (World, Arc<FaultyStore>) {
+    pub(crate) async fn fresh(&self, brokers: i32) -> (World, Arc<FaultyStore>) {
         let (mut world, store) = self.places(brokers).await;
         world.start_all(&(1..=brokers).collect::<Vec<_>>()).await;
         (world, store)
     }
 
     /// Starts a cluster and enables its archive.
-    pub async fn enabled(&self, brokers: i32) -> (World, Arc<FaultyStore>) {
+    pub(crate) async fn enabled(&self, brokers: i32) -> (World, Arc<FaultyStore>) {
         let (world, store) = self.fresh(brokers).await;
         enable(&world).await.expect("the archive works");
         (world, store)
     }
 
     /// Returns the files whose paths in the archive contain `part`, such as `/objects/`, sorted.
-    pub fn files(&self, part: &str) -> Vec<PathBuf> {
+    pub(crate) fn files(&self, part: &str) -> Vec<PathBuf> {
         let mut files = files_below(self.path());
         files.retain(|file| file.strip_prefix(self.path()).is_ok_and(|key| key.to_string_lossy().contains(part)));
         files
@@ -71,7 +71,7 @@ impl TestArchive {
 }
 
 /// Returns all files below `folder`, sorted. Files and folders may be deleted meanwhile.
-pub fn files_below(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_below(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let is_folder = |entry: &std::fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
     let mut files: Vec<_> = entries
@@ -82,27 +82,27 @@ pub fn files_below(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the generated client of the service `Archive`. Requests without a `request_id` return when they are done.
-pub fn calls(world: &World) -> ArchiveClient<Channel> {
+pub(crate) fn calls(world: &World) -> ArchiveClient<Channel> {
     ArchiveClient::new(lazy_channel(world.running.values().next().expect("one runs").client_addr))
 }
 
 /// Returns a client of the client crate, which knows all running brokers.
-pub async fn client(world: &World) -> Client {
+pub(crate) async fn client(world: &World) -> Client {
     let servers: Vec<_> = world.running.values().map(|broker| broker.client_addr.to_string()).collect();
     let builder = Client::builder(servers.join(",")).request_timeout(crate::world::PATIENCE);
     builder.connect().await.expect("a broker answers")
 }
 
-pub fn cluster_id(world: &World) -> String {
+pub(crate) fn cluster_id(world: &World) -> String {
     world.running.values().next().expect("one runs").cluster_id.to_string()
 }
 
-pub async fn enable(world: &World) -> Result<pb::EnableArchiveResponse, Error> {
+pub(crate) async fn enable(world: &World) -> Result<pb::EnableArchiveResponse, Error> {
     let enabled = soon("enable", calls(world).enable_archive(pb::EnableArchiveRequest::default())).await;
     enabled.map(tonic::Response::into_inner).map_err(error_of)
 }
 
-pub async fn status(world: &World) -> pb::ArchiveStatus {
+pub(crate) async fn status(world: &World) -> pb::ArchiveStatus {
     until("the archive's status", async || {
         let described = calls(world).describe_archive(pb::DescribeArchiveRequest {}).await;
         Ok(described.map_err(|status| status.to_string())?.into_inner().status.expect("a status"))
@@ -111,7 +111,7 @@ pub async fn status(world: &World) -> pb::ArchiveStatus {
 }
 
 /// Takes backups until one is complete, and returns it.
-pub async fn backup(world: &World) -> pb::Backup {
+pub(crate) async fn backup(world: &World) -> pb::Backup {
     until("a complete backup", async || {
         let created = calls(world).create_backup(pb::CreateBackupRequest::default()).await;
         let backup = created.map_err(|status| status.to_string())?.into_inner().backup.expect("a backup");
@@ -126,13 +126,18 @@ fn entries(settings: &[(&str, &str)]) -> Vec<pb::ConfigEntry> {
 }
 
 /// Changes settings of the cluster.
-pub async fn configure(world: &World, settings: &[(&str, &str)]) {
+pub(crate) async fn configure(world: &World, settings: &[(&str, &str)]) {
     let request = pb::AlterClusterConfigRequest { set: entries(settings), ..Default::default() };
     soon("settings", world.any().admin.alter_cluster_config(request)).await.expect("valid settings");
 }
 
 /// Creates a topic with the default number of replicas.
-pub async fn create(world: &World, name: &str, partitions: i32, settings: &[(&str, &str)]) -> Result<Topic, Error> {
+pub(crate) async fn create(
+    world: &World,
+    name: &str,
+    partitions: i32,
+    settings: &[(&str, &str)],
+) -> Result<Topic, Error> {
     let request =
         pb::CreateTopicRequest { name: name.into(), partitions, configs: entries(settings), ..Default::default() };
     let created = soon("create", world.any().admin.create_topic(request)).await.map_err(error_of)?;
@@ -141,7 +146,7 @@ pub async fn create(world: &World, name: &str, partitions: i32, settings: &[(&st
 }
 
 /// Waits until the partition's leader has no segment with an offset below `end`.
-pub async fn offloaded(world: &World, topic: &str, partition: usize, end: i64) {
+pub(crate) async fn offloaded(world: &World, topic: &str, partition: usize, end: i64) {
     until("offloaded segments", async || {
         let described = world.any().describe(topic).await.map_err(|error| error.to_string())?;
         let partition = &described.partitions[partition];

@@ -112,7 +112,8 @@ def in_directory(context: Context) -> str:
         filled(cluster, "backlog", OFF, RECORDS_PER_GIB)
         began = time.monotonic()
         cluster.cli("topic", "alter", "backlog", "-c", "remote.storage.enable=true")
-        cluster.cli("backup", "create")
+        # A partition with a large backlog misses a backup, and the command fails.
+        wait_for("a complete backup", lambda: context.start(cluster.command("backup", "create")).wait() == 0)
         took = time.monotonic() - began
         cluster.cli("topic", "delete", "backlog", "--yes")
         return RECORDS_PER_GIB * RECORD_BYTES / took / 1e6

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     Fail,
     /// The request waits until the store is healed, and then runs.
     Hang,
@@ -21,7 +21,7 @@ pub enum Fault {
 }
 
 #[derive(Debug)]
-pub struct FaultyStore {
+pub(crate) struct FaultyStore {
     store: DirectoryStore,
     /// The fault, and the text that a request's line must contain to suffer it.
     fault: watch::Sender<Option<(Fault, String)>>,
@@ -29,23 +29,23 @@ pub struct FaultyStore {
 }
 
 impl FaultyStore {
-    pub fn new(root: &Path) -> Arc<Self> {
+    pub(crate) fn new(root: &Path) -> Arc<Self> {
         let store = DirectoryStore::new(Arc::new(RealDisk::with_process_limit()), root, Arc::new(Runtime::current()));
         Arc::new(Self { store, fault: watch::Sender::new(None), requests: Mutex::default() })
     }
 
     /// Gives `fault` to the requests whose line contains `part`. A line is `KEY put`, `KEY get`, `KEY list` or
     /// `KEY delete`.
-    pub fn strike(&self, fault: Fault, part: &str) {
+    pub(crate) fn strike(&self, fault: Fault, part: &str) {
         self.fault.send_replace(Some((fault, part.to_owned())));
     }
 
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         self.fault.send_replace(None);
     }
 
     /// Returns the lines of all requests so far that contain `part`, whether they have ended or not.
-    pub fn requests(&self, part: &str) -> Vec<String> {
+    pub(crate) fn requests(&self, part: &str) -> Vec<String> {
         self.requests.lock().iter().filter(|line| line.contains(part)).cloned().collect()
     }
 
