@@ -74,10 +74,11 @@ impl World {
             Call::Progress { tp, wanted, removed } => Command::progress(tp, wanted, removed, seed),
             Call::CreateTopic { kind, partitions } => {
                 let (id, settings) = (self.plan.topic_id(kind), self.plan.topic_settings(kind));
+                let was_created = self.groups.iter().any(|group| group.tp.topic == id && group.version > 0);
                 match self.plan.internal(kind) {
                     Some(topic) => Command::create_internal(topic, id, seed),
                     // A late call must not create a deleted topic again: topics never share an id.
-                    None if self.groups.iter().any(|group| group.tp.topic == id && group.is_deleted()) => return,
+                    None if kind == Kind::Temporary && was_created => return,
                     None => Command::create_topic(kind.topic(), id, partitions, replicas, settings, seed),
                 }
             }

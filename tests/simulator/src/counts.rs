@@ -205,8 +205,6 @@ counts! {
     drills,
     /// Number of partitions whose topic was deleted.
     partitions_deleted,
-    /// Number of partitions that continued from a backup after the loss of their majority.
-    partitions_restored,
     /// Number of partitions of topics that were restored into the living cluster, and then read.
     topics_restored,
     /// Number of backups that were restored into another cluster, and then read.

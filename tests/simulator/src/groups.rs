@@ -142,7 +142,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    pub(crate) fn is_deleted(&self) -> bool {
+    fn is_deleted(&self) -> bool {
         self.version > 0 && self.wanted.is_empty()
     }
 

@@ -99,7 +99,10 @@ impl World {
                 self.spawn(controller, async move |it| drop(it.restorer.topic(&request, &|_| {}).await));
             }
             Fault::DeleteTopic => {
-                self.command_controller(MetadataCommand::DeleteTopicById(self.plan.topic_id(Kind::Temporary)));
+                // Until its creation is known, the operator would create it again under the same id.
+                if self.group_with(Kind::Temporary).is_some_and(|group| self.groups[group].version > 0) {
+                    self.command_controller(MetadataCommand::DeleteTopicById(self.plan.topic_id(Kind::Temporary)));
+                }
             }
             Fault::AlterTopic => self.alter_topic(),
             _ => unreachable!("{fault:?} is no fault of the archive"),
@@ -132,10 +135,12 @@ impl World {
         let Some(survivor) = self.last_entry(tp, survivor) else { return };
         let terms = self.brokers.iter().filter_map(|it| LeaderEpoch::from_term(it.handle(tp)?.status().term));
         let epoch = terms.max().unwrap_or(LeaderEpoch::NONE);
-        let lost = LostMajority { tp, survivor: Some(survivor), known_lost, epoch, validate_only: false };
+        // A survivor is seldom behind the backup, so the operator often names none.
+        let survivor = self.random.one_in(2).then_some(survivor);
+        let lost = LostMajority { tp, survivor, known_lost, epoch, validate_only: false };
         self.spawn(broker, async move |it| match it.restorer.partition(lost).await {
             Ok(None) => drop(it.process.submit(METADATA, from_survivor).await),
-            Ok(Some(_)) => it.process.tell(|world| world.counts.partitions_restored += 1),
+            Ok(Some(done)) => it.process.tell(move |world| world.note("from backup", &[], || done.detail)),
             Err(_) => {}
         });
     }

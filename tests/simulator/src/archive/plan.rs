@@ -32,6 +32,8 @@ pub struct ArchivePlan {
     pub has_late_calls: bool,
     /// Whether topics may be created with a local limit.
     pub has_local_limits: bool,
+    /// Whether the compacted topic gets transactions that are aborted.
+    pub has_aborts: bool,
     /// Share of dirty bytes, in thousandths, at which the compacted topic is compacted.
     pub dirty_permille: u32,
     /// Whether the restore begins with the store as it was when the faults ended. Otherwise it is a drill beside the
@@ -84,6 +86,7 @@ impl ArchivePlan {
             store_faults_permille: [0, 5, 20][random.index(3)],
             has_late_calls: random.one_in(2),
             has_local_limits: true,
+            has_aborts: true,
             dirty_permille: [50, 500][random.index(2)],
             is_disaster: random.one_in(2),
             uploads: UploadSettings {
@@ -143,7 +146,9 @@ impl Plan {
         plan.fault_gap = Duration::from_millis([300, 700, 1_500][random.index(3)]);
         plan.segment_bytes = [1 << 10, 2 << 10, 6 << 10][random.index(3)];
         plan.keeps_for = plan.keeps_for.map(|_| Duration::from_secs(2));
-        plan.archive = Some(ArchivePlan::drawn(&mut random));
+        // A replica that has forgotten aborts offloads later, which could hide a mistake about tombstones.
+        let has_aborts = !Random::new(seed, 24).one_in(3);
+        plan.archive = Some(ArchivePlan { has_aborts, ..ArchivePlan::drawn(&mut random) });
         // About half of the faults are those of the archive.
         let more = plan.faults.len();
         plan.faults.extend((0..more).map(|_| Fault::OF_ARCHIVE[random.index(Fault::OF_ARCHIVE.len())]));

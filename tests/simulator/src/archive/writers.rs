@@ -23,7 +23,8 @@ impl World {
         if let Some(group) = self.group_with(Kind::Temporary).filter(|_| !self.stops_sending) {
             self.write_anything(group);
         }
-        let Some(group) = self.group_with(Kind::Keyed) else { return };
+        let has_aborts = self.plan.archive.as_ref().is_some_and(|plan| plan.has_aborts);
+        let Some(group) = self.group_with(Kind::Keyed).filter(|_| has_aborts) else { return };
         let Aborter { aborted, is_open } = self.archive.aborter;
         let producer = ProducerId::new(10_000 + aborted);
         if is_open {

@@ -9,7 +9,7 @@ use flowstone_checker::Kind;
 use flowstone_simulator::{Fault, Plan, World, take_panic};
 use flowstone_storage::injected_bugs::{Bug, inject};
 
-use crate::{journal_model, panics};
+use crate::{archive, journal_model, panics};
 
 /// One row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum number of seeds
 /// to try. Each maximum is about ten times the number of seeds that it currently takes to find the bug. The margin is
@@ -60,6 +60,43 @@ const FOUND_WITHIN: [(Bug, &str, u64); 45] = [
     (Bug::CreateTooNewLogs, "cannot read", 50),
     (Bug::RepeatMarkers, "", 250),
     (Bug::TakeLateBatches, "", 1_700),
+];
+
+/// How a bug of the archive is found.
+#[derive(Clone, Copy, Debug)]
+enum Search {
+    /// Within this number of seeds.
+    Seeds(u64),
+    Scenario(fn() -> Option<String>),
+}
+
+/// One row per bug of the archive: the bug, a substring of its error, and how it is found. A bug that is harmless
+/// because a second rule covers for it is injected together with the bug that breaks that rule.
+const OF_ARCHIVE: [(&[Bug], &str, Search); 24] = [
+    (&[Bug::OffloadBeforeCheckpoint], "local or archived", Search::Seeds(100)),
+    (&[Bug::ForgetArchivedAborts], "keyed", Search::Seeds(50)),
+    (&[Bug::CompactAboveCatalog], "keyed", Search::Seeds(50)),
+    (&[Bug::OffloadPartOfCleaned], "keyed:", Search::Scenario(archive::replica_is_cleaner_than_the_archive)),
+    (&[Bug::UploadIncompatible], "keyed", Search::Seeds(700)),
+    (&[Bug::ReplaceNewestFirst], "keyed", Search::Seeds(100)),
+    (&[Bug::BackupWithoutPause], "torn transaction", Search::Seeds(100)),
+    (&[Bug::PauseBeforeMarkers], "torn transaction", Search::Seeds(100)),
+    (&[Bug::PauseUnconfirmed], "torn transaction", Search::Seeds(200)),
+    (&[Bug::CutBeforeOffsets], "offset ahead", Search::Scenario(archive::offsets_are_committed_during_a_backup)),
+    (&[Bug::CutBeforeNames, Bug::SweepAtOnce], "is deleted", Search::Scenario(archive::upload_ends_during_a_sweep)),
+    (&[Bug::ListAfterBackup, Bug::SweepAtOnce], "needed files", Search::Seeds(50)),
+    (&[Bug::ManifestFirst], "does not load", Search::Seeds(10)),
+    (&[Bug::SweepMissedPartitions], "needed files", Search::Seeds(200)),
+    (&[Bug::SweepIgnoresHolds], "needed files", Search::Seeds(30)),
+    (&[Bug::TopicsBeforeRestoreBegan], "before the restore has begun", Search::Seeds(10)),
+    (&[Bug::RestoreWithoutAborts], "a transaction is open", Search::Seeds(70)),
+    (&[Bug::ProposeInLaterTerm], "which is missing", Search::Scenario(archive::upload_outlasts_its_term)),
+    (&[Bug::CheckBeforeHold], "a hold names", Search::Scenario(archive::hold_comes_after_the_sweep)),
+    (&[Bug::HoldsBeforeExpiry], "a hold names", Search::Scenario(archive::hold_comes_during_the_sweep)),
+    (&[Bug::CutWithoutQuorum], "recovery point", Search::Scenario(archive::deposed_leader_is_asked_for_its_cut)),
+    (&[Bug::BackupWithoutBegan], "it goes back", Search::Scenario(archive::manifest_comes_late)),
+    (&[Bug::CompactDuringBackup], "not complete", Search::Scenario(archive::writes_go_on_during_a_backup)),
+    (&[Bug::KeepCutOfOldTerm, Bug::UploadIncompatible], "keyed", Search::Scenario(archive::tail_outlasts_its_term)),
 ];
 
 /// Returns the settings of a run that searches for `bug`. Enables coordinators or compaction if the bug needs them.
@@ -117,6 +154,39 @@ fn every_injected_bug_is_found() {
     assert!(missed.is_empty(), "not found within so many seeds, or told as something else: {missed:#?}");
 }
 
+/// Returns the settings of a run that searches for a bug of the archive. Picks seeds with the clients that it needs.
+fn archived_plans(bug: Bug) -> impl Iterator<Item = Plan> {
+    (0..).map(Plan::archived).filter(move |plan| {
+        let is_late = plan.archive.as_ref().is_some_and(|archive| !archive.enabled_at.is_zero());
+        match bug {
+            Bug::UploadIncompatible => plan.keyed && is_late,
+            Bug::ForgetArchivedAborts | Bug::CompactAboveCatalog | Bug::ReplaceNewestFirst => plan.keyed,
+            Bug::BackupWithoutPause | Bug::PauseUnconfirmed => plan.transactional_ids > 0 && plan.groups > 1,
+            Bug::PauseBeforeMarkers => plan.transactional_ids > 0,
+            _ => true,
+        }
+    })
+}
+
+#[test]
+fn every_broken_rule_of_the_archive_is_found() {
+    let _recording = panics::record();
+    let is_found = |(bugs, what, search): &&(&[Bug], &str, Search)| {
+        inject(bugs.iter().copied());
+        let found = match *search {
+            Search::Scenario(scenario) => scenario().map(|found| (1, found)),
+            Search::Seeds(seeds) => (1..=seeds).zip(archived_plans(bugs[0])).find_map(|(count, plan)| {
+                Some((count, World::new(plan).run().broken.filter(|found| found.contains(what))?))
+            }),
+        };
+        inject(None);
+        eprintln!("{bugs:?}: {:?}", found.as_ref().map(|(runs, found)| (runs, found.lines().next())));
+        found.is_some_and(|(_, found)| found.contains(what))
+    };
+    let missed: Vec<_> = OF_ARCHIVE.iter().filter(|row| !is_found(row)).collect();
+    assert!(missed.is_empty(), "not found, or told as something else: {missed:#?}");
+}
+
 /// The journal's model test crashes far more often than a whole cluster does, so it finds these bugs sooner.
 #[test]
 fn every_broken_rule_of_the_journal_is_found() {
@@ -138,6 +208,9 @@ fn every_broken_rule_of_the_journal_is_found() {
 fn every_bug_and_anomaly_kind_is_in_table() {
     for bug in Bug::ALL {
         assert!(FOUND_WITHIN.iter().any(|(listed, _, _)| *listed == bug), "{bug:?} is not listed");
+    }
+    for bug in Bug::OF_ARCHIVE {
+        assert!(OF_ARCHIVE.iter().any(|(listed, _, _)| listed.contains(&bug)), "{bug:?} is not listed");
     }
     for kind in Kind::ALL {
         // An invariant finds this anomaly, so the error has the name of the invariant.
