@@ -107,7 +107,13 @@ impl World {
     /// Logs each log start once more. A log that was trimmed at feature level 1 is not archived until an operator has
     /// done that.
     fn trim_again(&mut self) {
-        for group in (0..self.plan.record_groups()).filter(|_| self.plan.upgrades).collect::<Vec<_>>() {
+        if !self.plan.upgrades {
+            return;
+        }
+        // All brokers must have learned of the new level first.
+        self.run_until(self.now + STEP_MAX, Self::is_enabled);
+        self.run_for(Duration::from_secs(1));
+        for group in 0..self.plan.record_groups() {
             let tp = self.groups[group].tp;
             self.on_leader(group, "trim", async move |it| {
                 let handle = it.process.handle(tp)?;

@@ -11,11 +11,12 @@ use super::operator::drill;
 use crate::world::World;
 
 type Act = Box<dyn FnOnce(&mut World)>;
+type Rule = Box<dyn FnMut(&str) -> bool>;
 
 /// The requests that a scenario holds back.
 #[derive(Default)]
 pub(super) struct Stalls {
-    rule: Option<Box<dyn FnMut(&str) -> bool>>,
+    rule: Option<Rule>,
     waiting: Vec<(String, Act)>,
     /// A broker that refuses the calls of other brokers.
     pub(super) refusing: Option<usize>,
