@@ -83,7 +83,7 @@ test('a stream ends with the denial when its ACL is removed', async ({ cluster, 
   await page.getByRole('heading', { name: `User:${user} may not read topic ${topic}` }).waitFor();
 });
 
-test('a denied topic shows its records when the permission arrives', async ({ cluster, open }) => {
+test('a denied topic shows its records when the permission arrives', { long: true }, async ({ cluster, open }) => {
   const topic = await topicWith(cluster, some(1));
   const user = await cluster.user(`${topic}-reader`);
   const page = await open(`#/topics/${topic}`, { user });

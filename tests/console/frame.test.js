@@ -89,7 +89,7 @@ test('the narrow menu opens a page, and the chosen colours outlast a reload', as
   await page.close();
 });
 
-test('the command of a denied page is copied without a secure context, and allows the page', async ({ cluster, open }) => {
+test('the command of a denied page is copied without a secure context, and allows the page', { long: true }, async ({ cluster, open }) => {
   await fillWithHostileNames(cluster);
   const page = await open(href(['groups', HOSTILE_NAME]), { user: await cluster.user(unique('denied')) });
   await page.evaluate(() => {

@@ -157,7 +157,7 @@ test('hostile text stays text in the list, the panel and copied commands', async
   assert.deepEqual(printed.trim().split('\n').map((line) => JSON.parse(line).key), [HOSTILE, HOSTILE]);
 });
 
-test('a value of 16 MiB shows its first 64 KiB, a binary one shows hex, and downloads are whole', async ({ cluster, open }) => {
+test('a value of 16 MiB shows its first 64 KiB, a binary one shows hex, and downloads are whole', { long: true }, async ({ cluster, open }) => {
   const large = `{"id":1,"text":"${'x'.repeat((16 << 20) - 2048)}"}`;
   const records = [{ value: large }, { value: { base64: 'AP88Yj4=' } }, { value: '['.repeat(30_000) + ']'.repeat(30_000) }, { value: null }];
   const topic = await topicWith(cluster, records, '-r', 1, '-c', 'max.message.bytes=16776192');

@@ -33,7 +33,7 @@ test('every page shows hostile names as text, behind the prefix of a proxy', asy
   await checkAllPages(cluster, page);
 });
 
-test('every page fits a narrow screen in dark colours', async ({ cluster, open }) => {
+test('every page fits a narrow screen in dark colours', { long: true }, async ({ cluster, open }) => {
   await checkAllPages(cluster, await open('', { narrow: true, dark: true }));
 });
 

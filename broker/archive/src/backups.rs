@@ -15,9 +15,9 @@ use futures::future::BoxFuture;
 
 use self::gauges::Gauges;
 use self::node_cluster::{NodeCluster, STEP};
+use crate::Archive;
 use crate::absent::Absent;
 use crate::jobs::Reporter;
-use crate::state::Archive;
 
 /// This broker's backups and sweeps.
 pub(crate) struct Backups(Arc<backup::Backups>);

@@ -13,9 +13,9 @@ use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use prost::Message;
 
+use crate::Archive;
 use crate::jobs::{Reporter, Stage};
-use crate::state::Archive;
-use crate::{backups, enable, restores, status};
+use crate::{backups, decode, enable, restores, status};
 
 /// Number of audited requests that are remembered, so that their repetitions are not audited.
 const AUDITED_MAX: usize = 64;
@@ -191,11 +191,6 @@ async fn follow<C: LongCall>(archive: Arc<Archive>, encoded: Bytes) -> Result<By
             Ok(response.encode_to_vec().into())
         }
     }
-}
-
-pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
-    let malformed = |error| format!("another broker's message about the archive is malformed: {error}");
-    M::decode(message).map_err(|error| Error::new(ErrorCode::InvalidRequest, malformed(error)))
 }
 
 impl FeatureCalls for Archive {

@@ -10,9 +10,9 @@ use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand
 use flowstone_protocol::{BrokerId, Error, ErrorCode, pb};
 use futures::future::join_all;
 
+use crate::Archive;
 use crate::jobs::Reporter;
 use crate::marker;
-use crate::state::Archive;
 
 /// Name of the call by which the controller has a broker test the archive. The request is the archive's number.
 pub(crate) const PROBE: &str = "ProbeArchive";

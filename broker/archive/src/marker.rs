@@ -14,7 +14,7 @@ use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp};
 use flowstone_replication::Shards;
 use parking_lot::Mutex;
 
-use crate::state::Archive;
+use crate::Archive;
 
 /// Time for which one successful read permits uploads and offloading.
 const VALID_FOR: Duration = Duration::from_secs(60);

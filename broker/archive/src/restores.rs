@@ -18,8 +18,8 @@ use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicPartition,
 use flowstone_replication::Start;
 use futures::future::BoxFuture;
 
+use crate::Archive;
 use crate::jobs::Reporter;
-use crate::state::Archive;
 use crate::{backups, enable};
 
 /// Name of the call that gives a group coordinator the offsets of a backup.

@@ -8,8 +8,8 @@ use flowstone_broker_node::cluster::feature_calls;
 use flowstone_protocol::{BrokerId, TopicPartition, pb};
 use futures::future::{BoxFuture, join_all};
 
-use crate::calls::decode;
-use crate::state::Archive;
+use crate::Archive;
+use crate::decode;
 use crate::{backups, restores};
 
 /// Names of the calls that ask a broker for its own part, and the controller for all.

@@ -9,6 +9,7 @@
 
 mod archive;
 mod check;
+mod check_archive;
 mod check_security;
 mod clock;
 mod file;

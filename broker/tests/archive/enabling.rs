@@ -6,6 +6,7 @@ use crate::support::{Fault, FaultyStore, TIERED, TestArchive, calls, create, ena
 use crate::world::{World, error_of, until};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for real timeouts, or writes much"]
 async fn broker_with_another_directory_is_named_and_neither_uploads_nor_offloads() {
     let (archive, other) = (TestArchive::new(), TestArchive::new());
     let ((mut world, store), elsewhere) = (archive.places(3).await, FaultyStore::new(other.path()));

@@ -163,7 +163,7 @@ async fn manifest_that_the_metadata_does_not_know_stops_sweeps_until_the_cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "long: waits for real timeouts, or for many uploads"]
 async fn hold_protects_a_restored_cluster_which_later_adopts_and_empties_the_old_prefix() {
     let archive = TestArchive::new();
     let (mut old, _) = archive.enabled(1).await;

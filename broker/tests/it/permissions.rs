@@ -33,10 +33,12 @@ struct Case {
     /// Text that the response contains only if the caller has the needed permissions. `None` if the broker reports a
     /// missing permission as an error, instead of leaving data out of the response.
     hides: Option<&'static str>,
+    /// Whether the call also needs the role `admin`, so that no ACL is enough.
+    is_for_admins: bool,
 }
 
 fn case(path: &'static str, request: impl Message, needs: &[Permission]) -> Case {
-    Case { path, request: request.encode_to_vec().into(), needs: needs.to_vec(), hides: None }
+    Case { path, request: request.encode_to_vec().into(), needs: needs.to_vec(), hides: None, is_for_admins: false }
 }
 
 fn filtered(path: &'static str, request: impl Message, needs: &[Permission]) -> Case {
@@ -183,6 +185,8 @@ fn admin_cases() -> Vec<Case> {
                 "Admin/ClusterHealth",
                 "Admin/ListMoves",
                 "Admin/ReadHistory",
+                "Archive/DescribeArchive",
+                "Archive/ListBackups",
                 "Security/ListPrincipals",
                 "Security/ListAcls",
                 "Security/TestAccess",
@@ -202,6 +206,8 @@ fn admin_cases() -> Vec<Case> {
                 "Admin/TransferLeader",
                 "Admin/Rebalance",
                 "Admin/RecoverPartition",
+                "Archive/CreateBackup",
+                "Archive/VerifyBackup",
                 "Security/AlterPrincipals",
                 "Security/AlterAcls",
             ],
@@ -210,6 +216,14 @@ fn admin_cases() -> Vec<Case> {
     for (operation, paths) in on_cluster {
         cases.extend(paths.iter().map(|path| case(path, (), &[(operation, Cluster)])));
     }
+    let for_admins = [
+        "Archive/EnableArchive",
+        "Archive/ReleaseHold",
+        "Archive/AdoptCluster",
+        "Archive/RestoreTopic",
+        "Archive/RestoreCluster",
+    ];
+    cases.extend(for_admins.map(|path| Case { is_for_admins: true, ..case(path, (), &[(Alter, Cluster)]) }));
     cases
 }
 
@@ -327,7 +341,8 @@ async fn every_call_needs_exactly_its_permissions() {
         let unaided = if case.needs.is_empty() { Outcome::Allowed } else { Outcome::Denied };
         expect("no permission", &powerless, None, unaided).await;
         let exact = user_with(&secured, format!("exact-{number}"), &case.needs).await;
-        expect("exactly the needed permissions", &exact, None, Outcome::Allowed).await;
+        let by_acls = if case.is_for_admins { Outcome::Denied } else { Outcome::Allowed };
+        expect("exactly the needed permissions", &exact, None, by_acls).await;
         for (index, missing) in case.needs.iter().enumerate() {
             let others = user_with(&secured, format!("others-{number}-{index}"), &all_but(*missing)).await;
             expect(&format!("all permissions but {missing:?}"), &others, None, Outcome::Denied).await;

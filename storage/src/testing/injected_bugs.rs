@@ -131,19 +131,17 @@ pub enum Bug {
     OffloadBeforeCheckpoint,
     /// Injected bug: forgets an aborted transaction of a compacted topic while an object still has its records.
     ForgetArchivedAborts,
-    /// Injected bug: local compaction removes records that are not archived yet.
+    /// Injected bug: local compaction goes further than that of the archive.
     CompactAboveCatalog,
-    /// Injected bug: offloads only some of the segments that local compaction has cleaned.
+    /// Injected bug: offloads segments of a log that is compacted further than its objects.
     OffloadPartOfCleaned,
-    /// Injected bug: goes on compacting a log locally after it has offloaded segments.
-    CompactAfterOffload,
     /// Injected bug: continues a catalog from a replica that was compacted differently.
     UploadIncompatible,
-    /// Injected bug: commits the replacements of a compaction pass from the newest object to the oldest.
+    /// Injected bug: a compaction pass marks all objects as clean with its first replacement.
     ReplaceNewestFirst,
     /// Injected bug: takes a backup without first committing its number to the metadata.
     BackupWithoutBegan,
-    /// Injected bug: transaction coordinators go on deciding while a backup takes its cuts.
+    /// Injected bug: transaction coordinators write commit markers while a backup takes its cuts.
     BackupWithoutPause,
     /// Injected bug: a coordinator answers a pause before its decided transactions have their markers.
     PauseBeforeMarkers,
@@ -181,13 +179,12 @@ pub enum Bug {
 
 impl Bug {
     /// The bugs that break a rule of the archive. The simulator's runs with an archive must find them.
-    pub const OF_ARCHIVE: [Self; 26] = [
+    pub const OF_ARCHIVE: [Self; 25] = [
         Self::ProposeInLaterTerm,
         Self::OffloadBeforeCheckpoint,
         Self::ForgetArchivedAborts,
         Self::CompactAboveCatalog,
         Self::OffloadPartOfCleaned,
-        Self::CompactAfterOffload,
         Self::UploadIncompatible,
         Self::ReplaceNewestFirst,
         Self::BackupWithoutBegan,

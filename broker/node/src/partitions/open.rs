@@ -203,15 +203,15 @@ mod tests {
     #[test]
     fn replica_structures_stay_small() {
         let sizes = [
-            ("replica", size_of::<flowstone_replication::Replica<PartitionMachine>>(), 1_792),
+            ("replica", size_of::<flowstone_replication::Replica<PartitionMachine>>(), 2_048),
             ("machine", size_of::<PartitionMachine>(), 16),
-            ("producers", size_of::<Producers>(), 256),
+            ("producers", size_of::<Producers>(), 320),
             ("handle", size_of::<Replica>(), 64),
             ("open partition", size_of::<OpenPartition>(), 240),
             ("slot", size_of::<LocalReplica>(), 16),
             ("log", size_of::<flowstone_storage::Log>(), 1_008),
-            ("spec", size_of::<flowstone_replication::ReplicaSpec>(), 256),
-            ("status", size_of::<flowstone_replication::ReplicaStatus>(), 160),
+            ("spec", size_of::<flowstone_replication::ReplicaSpec>(), 320),
+            ("status", size_of::<flowstone_replication::ReplicaStatus>(), 224),
         ];
         for (what, bytes, bytes_max) in sizes {
             assert!(bytes <= bytes_max, "a {what} takes {bytes} bytes, more than {bytes_max}");

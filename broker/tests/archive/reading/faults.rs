@@ -126,7 +126,7 @@ async fn broker_without_an_archive_names_the_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "long: waits for real timeouts, or for many uploads"]
 async fn client_of_many_partitions_loads_some_at_a_time_and_gets_all() {
     const PARTITIONS: i32 = 200;
     let archive = TestArchive::new();
@@ -157,7 +157,7 @@ async fn client_of_many_partitions_loads_some_at_a_time_and_gets_all() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "long: waits for real timeouts, or for many uploads"]
 async fn archive_that_fails_for_30_seconds_gives_a_retriable_error() {
     let archive = TestArchive::new();
     let (world, store) = start(&archive, 1).await;
@@ -179,7 +179,7 @@ async fn archive_that_fails_for_30_seconds_gives_a_retriable_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "long: waits for real timeouts, or for many uploads"]
 async fn thousand_readers_advance_within_a_cache_of_32_mib() {
     const BATCHES: i64 = 1_000;
     let archive = TestArchive::new();

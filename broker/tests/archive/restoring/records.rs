@@ -63,7 +63,7 @@ async fn transfers_are_whole_after_all_brokers_are_lost_and_after_a_second_resto
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "long: waits for real timeouts, or for many uploads"]
 async fn deleted_key_returns_neither_after_elections_and_moves_nor_after_a_restore() {
     let archive = TestArchive::new();
     let (mut old, _) = archive.enabled(3).await;
