@@ -68,6 +68,13 @@ impl Row for Explained {
     }
 }
 
+/// Returns whether a key of a broker or of the cluster was added after release 0.1.0. `-o name` lists such a key only
+/// if it is set, so that scripts for that release see the same names.
+pub(crate) fn is_new_key(key: &str) -> bool {
+    let of_the_archive = ["archive.", "backup.", "topic.local.retention.", "topic.remote.storage."];
+    NEW_KEYS.contains(&key) || of_the_archive.iter().any(|prefix| key.starts_with(prefix))
+}
+
 pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
     let (ConfigCommand::Check(source) | ConfigCommand::Explain(source)) = command;
     let (config, warnings) = load(source.config.as_deref().or(source.file.as_deref()), &source.set)?;
@@ -86,7 +93,7 @@ pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
         .collect();
     match command {
         ConfigCommand::Explain(_) if common.output == Format::Name => {
-            let is_listed = |row: &Explained| row.origin != "default" || !NEW_KEYS.contains(&row.key.as_str());
+            let is_listed = |row: &Explained| row.origin != "default" || !is_new_key(&row.key);
             output::print(common.output, &List(explained.into_iter().filter(is_listed).collect()))
         }
         ConfigCommand::Explain(_) => output::print(common.output, &List(explained)),
