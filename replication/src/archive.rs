@@ -20,7 +20,7 @@ pub struct ArchiveStatus {
     pub stored_bytes: u64,
     /// Approximate size of the committed batches above the catalog. 0 if they are only control batches and markers.
     pub pending_bytes: u64,
-    /// Time since which records wait for their upload. It is counted anew after each upload and each opening of the
+    /// Time since which records wait for their upload. It starts again after each upload and each opening of the
     /// replica. `None` if no record waits.
     pub pending_since: Option<Timestamp>,
     /// Whether the partition remembers half as many aborted transactions as it can.

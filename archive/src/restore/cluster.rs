@@ -112,7 +112,7 @@ impl Restorer {
         self.create_topics(topics).await?;
         self.restore_offsets(&loaded).await?;
         self.wait_for_leaders().await;
-        // Permissions are enforced last, so that whoever began the restore can follow it.
+        // Permissions are enforced last, so that the user who began the restore can follow it.
         self.submit(RestoreCommand::End { access: loaded.table.config().access_mode() }).await?;
         tracing::info!(cluster = %hold.backup.cluster, backup = hold.backup.number, "the cluster is restored");
         Ok(())

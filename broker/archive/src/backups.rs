@@ -16,7 +16,6 @@ use futures::future::BoxFuture;
 use self::gauges::Gauges;
 use self::node_cluster::{NodeCluster, STEP};
 use crate::Archive;
-use crate::absent::Absent;
 use crate::jobs::Reporter;
 
 /// This broker's backups and sweeps.
@@ -26,12 +25,11 @@ impl Backups {
     pub(crate) fn new(
         node: &Arc<Node>,
         env: &Arc<dyn Env>,
-        store: Option<Arc<dyn Store>>,
+        store: Arc<dyn Store>,
         uploads: &Arc<Uploads>,
         check_store: Arc<dyn Fn() -> Result<(), Error> + Send + Sync>,
     ) -> Self {
-        let (store, cluster) =
-            (store.unwrap_or_else(|| Arc::new(Absent)), NodeCluster { node: Arc::clone(node), check_store });
+        let cluster = NodeCluster { node: Arc::clone(node), check_store };
         Self(Arc::new(backup::Backups::new(
             store,
             Arc::clone(env),

@@ -108,14 +108,14 @@ impl Archive {
             ..UploadSettings::default()
         };
         let uploads = Arc::new(Uploads::new(node.cluster, Arc::clone(&store), Arc::clone(&env), settings));
-        let (store, marker) = (has_store.then_some(store), Arc::new(Marker::default()));
+        let marker = Arc::new(Marker::default());
         let confirmed = Arc::clone(&marker);
         let archive = Arc::new(Self {
             node: Arc::clone(node),
             backups: backups::Backups::new(
                 node,
                 &env,
-                store.clone(),
+                Arc::clone(&store),
                 &uploads,
                 Arc::new(move || confirmed.confirmed()),
             ),
@@ -125,7 +125,7 @@ impl Archive {
             enabling: tokio::sync::Mutex::default(),
             fresh_id: env.random(),
             env,
-            store,
+            store: has_store.then_some(store),
             marker,
             uploads,
         });

@@ -47,7 +47,7 @@ impl Drop for Server {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "long: the S3 server delays large puts in its first 15 s"]
 async fn real_server_keeps_the_promises_of_a_store() {
     let folder = tempfile::tempdir().unwrap();
     let Some(server) = Server::start(folder.path()) else { return };

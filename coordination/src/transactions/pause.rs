@@ -30,7 +30,7 @@ pub struct Pause {
 
 #[derive(Debug)]
 struct Paused {
-    /// Time after which markers no longer wait, even if nobody ends the pause.
+    /// Time after which markers no longer wait, even if the controller does not end the pause.
     until: Instant,
     /// Commits that were decided before the pause, and whose markers were not all written then.
     earlier: BTreeMap<Arc<str>, Decision>,

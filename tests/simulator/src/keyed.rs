@@ -321,7 +321,7 @@ impl World {
                 for record in all.flatten().filter(|record| record.offset >= from) {
                     let offset = record.offset.get();
                     let Some((key, number)) = parse_written(&record).filter(|(key, _)| *key != ABORTED_KEY) else {
-                        self.fail(&format!("keyed: what is read at offset {offset} nobody committed"));
+                        self.fail(&format!("keyed: the record read at offset {offset} was never committed"));
                         return;
                     };
                     let known = *self.keyed.read.entry(offset).or_insert((key, number));
