@@ -175,9 +175,101 @@ pub enum Bug {
     TopicsBeforeRestoreBegan,
     /// Injected bug: a restored partition keeps the transactions that were open at its cut.
     RestoreWithoutAborts,
+    /// Injected bug: a mirror's leader appends copied batches without comparing the expected offset.
+    CopyAtAnyOffset,
+    /// Injected bug: a mirror's leader compares the expected offset with its committed end, ignoring its proposals.
+    CompareCommittedEnd,
+    /// Injected bug: a promoted partition still accepts copied batches.
+    CopyAfterPromotion,
+    /// Injected bug: a frozen partition or a mirror accepts the batches of producers.
+    WriteWhileFrozen,
+    /// Injected bug: ignores who may append to a partition, when state is restored from a checkpoint.
+    ForgetWriters,
+    /// Injected bug: a mirror records the producers and transactions of copied batches.
+    MirrorTracksProducers,
+    /// Injected bug: a copied offset replaces one that the group has committed itself.
+    CopyOverOwnOffsets,
+    /// Injected bug: the copier copies the batches of aborted transactions.
+    CopyAborted,
+    /// Injected bug: the copier continues without checking whether the source has lost records.
+    SkipEpochCheck,
+    /// Injected bug: the copier continues although the source may have removed tombstones that the mirror lacks.
+    CopyPastMissedTombstones,
+    /// Injected bug: a round reads the source's high watermarks before the groups' offsets.
+    EndsBeforeOffsets,
+    /// Injected bug: a round commits the groups' offsets without waiting until the mirror has the records.
+    OffsetsBeforeRecords,
+    /// Injected bug: a round reports the time of its end as `synced at`, instead of its beginning.
+    SyncedAtRoundEnd,
+    /// Injected bug: a planned promotion ends the mirror before it has caught up.
+    PromoteWhileBehind,
+    /// Injected bug: the shard admits a conditional append without looking at the keys that are not indexed yet.
+    AppendWithoutRecentKeys,
+    /// Injected bug: a new leader assumes that it knows the keys of the batches of earlier terms.
+    TrustRecentKeysAfterElection,
+    /// Injected bug: a resent append that gets a conflict does not search the history for its id.
+    NoAppendId,
+    /// Injected bug: a condition compares only the key's newest offset, so a deleted key equals a new one.
+    NoSince,
+    /// Injected bug: evaluates a condition before the index has reached the version's `since`.
+    ConflictBeforeSince,
+    /// Injected bug: a resent append reports a conflict although retention or compaction may have removed its records.
+    TrustIncompleteHistory,
+    /// Injected bug: answers a lookup without a majority confirming the leader.
+    LookupWithoutQuorum,
+    /// Injected bug: answers a lookup before the index has reached the last stable offset.
+    LookupBeforeIndexed,
+    /// Injected bug: indexes the records of aborted transactions.
+    IndexAborted,
+    /// Injected bug: a lookup takes a key for absent if compaction has removed the record that the index names.
+    GoneRecordIsAbsent,
+    /// Injected bug: a merge drops tombstones although an older run has entries of their keys.
+    MergeDropsTombstones,
+    /// Injected bug: keeps an index although compaction has removed tombstones that it has not read.
+    KeepIndexPastTombstones,
+    /// Injected bug: reads the blocks of a run without verifying their checksums.
+    TrustDamagedRuns,
+    /// Injected bug: keeps runs that are ahead of the log, or that were made from other records.
+    KeepRunsOfOtherLog,
 }
 
 impl Bug {
+    /// The bugs that break a rule of mirroring. The simulator's runs with mirrors must find them.
+    pub const OF_MIRRORS: [Self; 14] = [
+        Self::CopyAtAnyOffset,
+        Self::CompareCommittedEnd,
+        Self::CopyAfterPromotion,
+        Self::WriteWhileFrozen,
+        Self::ForgetWriters,
+        Self::MirrorTracksProducers,
+        Self::CopyOverOwnOffsets,
+        Self::CopyAborted,
+        Self::SkipEpochCheck,
+        Self::CopyPastMissedTombstones,
+        Self::EndsBeforeOffsets,
+        Self::OffsetsBeforeRecords,
+        Self::SyncedAtRoundEnd,
+        Self::PromoteWhileBehind,
+    ];
+
+    /// The bugs that break a rule of the key index. The simulator's runs with an index must find them.
+    pub const OF_KEYS: [Self; 14] = [
+        Self::AppendWithoutRecentKeys,
+        Self::TrustRecentKeysAfterElection,
+        Self::NoAppendId,
+        Self::NoSince,
+        Self::ConflictBeforeSince,
+        Self::TrustIncompleteHistory,
+        Self::LookupWithoutQuorum,
+        Self::LookupBeforeIndexed,
+        Self::IndexAborted,
+        Self::GoneRecordIsAbsent,
+        Self::MergeDropsTombstones,
+        Self::KeepIndexPastTombstones,
+        Self::TrustDamagedRuns,
+        Self::KeepRunsOfOtherLog,
+    ];
+
     /// The bugs that break a rule of the archive. The simulator's runs with an archive must find them.
     pub const OF_ARCHIVE: [Self; 25] = [
         Self::ProposeInLaterTerm,
