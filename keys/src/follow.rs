@@ -1,0 +1,234 @@
+//! Reads the log into the table, up to the last stable offset, and notices when the index no longer fits the log.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_archive::env::timeout;
+use flowstone_protocol::{Error, ErrorCode, Offset};
+use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaStatus, Role};
+use flowstone_storage::Cleanness;
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+use futures::FutureExt;
+use futures::future::select;
+
+use crate::batches::{Digest, batches};
+use crate::shared::Shared;
+use crate::span::Span;
+use crate::state::State;
+
+/// Time for which new batches gather while no call comes. Plain writes then cost one read for many batches.
+const GATHERING: Duration = Duration::from_millis(10);
+/// First and longest pause after a failed read.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// Size of a read that needs no turn.
+const SMALL_READ_BYTES: usize = 64 << 10;
+/// Time between two attempts to copy another replica's runs.
+const COPY_EVERY: Duration = Duration::from_secs(10);
+
+/// The reader of one log.
+pub(crate) struct Follower<'a> {
+    shared: &'a Arc<Shared>,
+    /// Whether the last read ended before the last stable offset.
+    is_behind: bool,
+    copy_at: Duration,
+}
+
+/// What the reader does next.
+enum Next {
+    Continue,
+    WaitForLog,
+}
+
+impl<'a> Follower<'a> {
+    pub(crate) fn new(shared: &'a Arc<Shared>) -> Self {
+        Self { shared, is_behind: false, copy_at: Duration::ZERO }
+    }
+
+    /// Follows the log. Never ends.
+    pub(crate) async fn run(mut self) {
+        let shared = self.shared;
+        let (env, replica) = (&*shared.parts.env, &*shared.parts.replica);
+        let mut pause = PAUSES.0;
+        loop {
+            let status = replica.status();
+            let result = self.step(&status).await;
+            // A follower can publish offsets that it has yet to read again after it was reopened.
+            let is_problem = |error: &&Error| !matches!(error.code, ErrorCode::NotLeader | ErrorCode::OffsetOutOfRange);
+            let problem = result.as_ref().err().filter(is_problem).map(|error| error.message.clone());
+            let has_problem = problem.is_some();
+            let known = std::mem::replace(&mut shared.state.lock().read_problem, problem.clone());
+            if let (None, Some(problem)) = (known, problem) {
+                tracing::warn!(dir = %shared.parts.replica_dir.display(), "the key index cannot advance: {problem}");
+            }
+            match result {
+                Ok(Next::Continue) => pause = PAUSES.0,
+                Ok(Next::WaitForLog) => {
+                    pause = PAUSES.0;
+                    select(replica.progressed(status), pin!(shared.discarded.notified())).await;
+                    if shared.asked.notified().now_or_never().is_none() {
+                        timeout(env, GATHERING, shared.asked.notified()).await;
+                    }
+                }
+                Err(_) => {
+                    if has_problem {
+                        env.sleep(pause).await;
+                    } else {
+                        timeout(env, pause, replica.progressed(status)).await;
+                    }
+                    pause = (pause * 2).min(PAUSES.1);
+                }
+            }
+        }
+    }
+
+    async fn step(&mut self, status: &ReplicaStatus) -> Result<Next, Error> {
+        let shared = self.shared;
+        if matches!(status.role, Role::Opening | Role::Pulling) {
+            // Calls that wait must learn that the replica no longer leads.
+            shared.changed.notify_waiters();
+            return Ok(Next::WaitForLog);
+        }
+        let (generation, span, checked_in, has_caught_up) = {
+            let state = shared.state.lock();
+            (state.generation, state.span(), state.checked_in, state.has_caught_up)
+        };
+        if span.from < status.log_start && span.to <= status.log_start {
+            shared.change(|state| state.reset(Arc::default(), status.log_start));
+            return Ok(Next::Continue);
+        }
+        if checked_in != status.is_ready().then_some(status.term) {
+            self.change_role(status, generation, &span).await?;
+            return Ok(Next::Continue);
+        }
+        let lag = status.last_stable_offset.get() - span.to.get();
+        if lag <= 0 {
+            if !has_caught_up {
+                shared.change(|state| state.has_caught_up |= state.generation == generation);
+            }
+            return Ok(Next::WaitForLog);
+        }
+        let is_far = lag as u64 >= shared.parts.settings.copy_lag_min || span.to < status.local_start();
+        if is_far && shared.parts.env.elapsed() >= self.copy_at {
+            Box::pin(shared.copy_runs(span.to, lag as u64)).await;
+            self.copy_at = shared.parts.env.elapsed() + COPY_EVERY;
+            return Ok(Next::Continue);
+        }
+        self.read(generation, &span).await?;
+        Ok(Next::Continue)
+    }
+
+    /// Lets a new leader's index answer if it fits the log, and stops a former leader's.
+    async fn change_role(&self, status: &ReplicaStatus, generation: u64, span: &Span) -> Result<(), Error> {
+        let shared = self.shared;
+        if !status.is_ready() {
+            shared.change(|state| state.checked_in = None);
+        } else if span.start > status.log_start {
+            shared.change(|state| shared.rebuild(state, 0, "the log begins earlier than the index"));
+        } else if self.fits_log(generation, span, span.to > status.high_watermark).await? {
+            shared.change(|state| state.checked_in = (state.generation == generation).then_some(status.term));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the log has the last batch that the index has read. If not, discards the newest part.
+    ///
+    /// Only committed records are indexed, but a log can lose even those: by a forced recovery, or by a power failure
+    /// under relaxed flushes. Records that take their offsets have a later epoch.
+    async fn fits_log(&self, generation: u64, span: &Span, is_ahead: bool) -> Result<bool, Error> {
+        let shared = self.shared;
+        if span.is_empty() || is_injected(Bug::KeepRunsOfOtherLog) {
+            return Ok(true);
+        }
+        if !is_ahead {
+            let answer = shared.receive(shared.read_batch(span.to.plus(-1))).await?;
+            let first = |answer: &ReadAnswer| batches(answer).next().transpose().map(|it| it.map(|(header, _)| header));
+            if shared.parse(answer, first).await?.ok_or_else(|| behind(shared))?.leader_epoch == span.epoch {
+                return Ok(true);
+            }
+        }
+        shared.change(|state| {
+            if state.generation == generation {
+                let ends_with_run = state.tables().all(|table| table.span.is_empty());
+                let kept = state.runs.len() - usize::from(ends_with_run);
+                shared.rebuild(state, kept, "the log has lost records that the index had read");
+                state.checked_in = None;
+            }
+        });
+        Ok(false)
+    }
+
+    /// Reads the next batches into the table.
+    async fn read(&mut self, generation: u64, span: &Span) -> Result<(), Error> {
+        let shared = self.shared;
+        let (parts, from) = (&shared.parts, span.to);
+        if parts.budget.is_full() && timeout(&*parts.env, parts.settings.wait_max, parts.budget.freed()).await.is_none()
+        {
+            let message = "the tables of this broker take all of `limits.key_index_bytes`, and wait to be written";
+            return Err(shared.error(ErrorCode::Overloaded, message));
+        }
+        let mut turn = if self.is_behind { parts.budget.reads.acquire().await.ok() } else { None };
+        let bytes_max = parts.settings.read_bytes_max.min(if self.is_behind { usize::MAX } else { SMALL_READ_BYTES });
+        let request = ReadRequest { any_replica: true, committed: true, ..ReadRequest::new(from, bytes_max) };
+        let Some(answer) = shared.receive_unless_loading(shared.read(request), || turn = None).await? else {
+            return Ok(());
+        };
+        if answer.log_start > from {
+            return Err(behind(shared));
+        }
+        let (cleanness, stable) = (answer.cleanness(), answer.last_stable_offset);
+        let (partition, partitions) = (parts.partition, shared.state.lock().topic.partitions);
+        let digest = shared.parse(answer, move |answer| Digest::of(answer, from, partition, partitions)).await?;
+        if digest.to == from {
+            return Err(behind(shared));
+        }
+        // Within one epoch, one leader has written both the last batch and the next.
+        if digest.first_epoch != span.epoch {
+            turn = None;
+            if !self.fits_log(generation, span, false).await? {
+                return Ok(());
+            }
+        }
+        self.is_behind = digest.to < stable;
+        shared.change(|state| {
+            if state.generation == generation {
+                add(shared, state, &digest, cleanness, stable);
+            }
+        });
+        drop(turn);
+        Ok(())
+    }
+}
+
+/// Adds a read to the table. The log was as clean as `log`, and had the last stable offset `stable`.
+fn add(shared: &Shared, state: &mut State, digest: &Digest, log: Cleanness, stable: Offset) {
+    let before = state.span();
+    let mut span = Span { to: digest.to, epoch: digest.last_epoch, misplaced: digest.misplaced, ..before.after() };
+    if let Some(holes_to) = digest.holes_to {
+        // `clean_to` rises only at the end of a pass, so it does not bound the records that have caused these holes.
+        span.sound_from = stable;
+        if state.topic.is_compacted || log.clean_to > before.to {
+            span.thinned_to = holes_to;
+        }
+        if log.dropped_to > before.to {
+            span.dropped_to = log.dropped_to.min(digest.to);
+        }
+        if span.dropped_to > before.clean_to && !is_injected(Bug::KeepIndexPastTombstones) {
+            return shared.rebuild(state, 0, "compaction may have removed tombstones that the index had not read");
+        }
+    }
+    if !digest.entries.is_empty() {
+        span.clean_to = log.clean_to.max(log.dropped_to);
+    }
+    let was_empty = state.table.begun_at.is_none();
+    state.table.add(&digest.entries, span, digest.log_bytes, shared.parts.env.elapsed());
+    state.cleanness = log;
+    state.has_caught_up |= digest.to >= stable;
+    if was_empty || state.table.log_bytes >= shared.parts.settings.table_log_bytes {
+        shared.has_work.notify_one();
+    }
+}
+
+fn behind(shared: &Shared) -> Error {
+    shared.error(ErrorCode::NotLeader, "the replica does not have the offsets that its status names")
+}

@@ -1,0 +1,161 @@
+//! Reads one page of a key's records.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use flowstone_protocol::{Error, Offset, Record};
+
+use crate::entry::{Entry, KeyHash, Wanted};
+use crate::lookup::{ATTEMPTS_MAX, Call, Version};
+use crate::shared::Shared;
+
+/// Size after which a page ends. Its last record may reach beyond.
+pub const PAGE_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of batches from which a page is taken, and their size after which it ends.
+const PAGE_BATCHES_MAX: usize = 4096;
+const PAGE_READ_BYTES: usize = 64 << 20;
+/// Bytes that are counted for a record and for a header, besides their contents.
+const RECORD_BYTES: usize = 32;
+/// Least and greatest number of batches that are read at once, and the size that they should have together.
+const WINDOW: (usize, usize) = (8, 128);
+const WINDOW_BYTES: usize = 2 << 20;
+
+/// The part of a key's history that a page should have.
+#[derive(Clone, Copy, Debug)]
+pub struct PageRequest {
+    /// Lowest offset to return.
+    pub from: Offset,
+    /// Only records below this offset are returned.
+    pub until: Option<Offset>,
+    /// Whether the page begins with the newest record.
+    pub is_newest_first: bool,
+    /// Maximum number of records; 0 counts as 1.
+    pub records_max: usize,
+    /// Size after which the page ends; at most [`PAGE_BYTES_MAX`] is used.
+    pub bytes_max: usize,
+}
+
+/// A part of a key's history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The records, tombstones included. There may be none although another page follows.
+    pub records: Vec<Record>,
+    /// `from` of the next page, or its `until` if the newest record is first. `None` on the last page.
+    pub next: Option<Offset>,
+    /// The key's version now. It belongs to the records up to the last page, if the oldest record is first.
+    pub version: Version,
+    /// Offset below which retention or compaction may have removed records. For a history, take its pages' maximum.
+    pub complete_from: Offset,
+}
+
+/// What a page will be made of.
+struct Plan {
+    offsets: Range<Offset>,
+    /// In the page's order.
+    entries: Vec<Entry>,
+    has_more: bool,
+    /// The key's newest entry, if its record has a value.
+    newest: Option<Entry>,
+    generation: u64,
+}
+
+/// Returns a page of the records of `key`.
+pub(crate) async fn page(shared: &Shared, key: &[u8], request: PageRequest) -> Result<Page, Error> {
+    let mut call = Call::on_leader(shared).await?;
+    let (hash, key) = (KeyHash::of(key), Bytes::copy_from_slice(key));
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some((plan, empty)) = plan(&mut call, hash, &request).await?
+            && let Some(page) = fill(&mut call, &key, &request, plan, empty).await?
+        {
+            return Ok(page);
+        }
+    }
+    Err(call.outrun())
+}
+
+/// Finds the entries of a page, and returns them with the empty page. Returns `None` if the log start has moved.
+async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Result<Option<(Plan, Page)>, Error> {
+    let log_start = call.status()?.log_start;
+    let high_watermark = call.confirm().await?;
+    let newest = call.find(call.confirmed(high_watermark)?, &Wanted::newest(hash)).await?;
+    let end = newest.span.to;
+    let offsets = request.from.max(log_start)..request.until.map_or(end, |until| until.min(end));
+
+    let count = request.records_max.clamp(1, PAGE_BATCHES_MAX);
+    let wanted =
+        Wanted { hash, offsets: offsets.clone(), is_newest_first: request.is_newest_first, count_max: count + 1 };
+    let mut found = call.find(end, &wanted).await?;
+    let has_more = found.entries.len() > count;
+    let mut entries = std::mem::take(&mut found.entries);
+    entries.truncate(count);
+    // An entry names the key's last record in a batch. So the batch of the next entry may begin before `until`.
+    if !offsets.is_empty() && offsets.end < end && (request.is_newest_first || !has_more) {
+        found = call.find(end, &Wanted::first_in(hash, offsets.end..end)).await?;
+        let at = if request.is_newest_first { 0 } else { entries.len() };
+        entries.splice(at..at, found.entries.first().copied());
+    }
+    if found.span.start > log_start || found.generation != newest.generation {
+        return Ok(None);
+    }
+    let (generation, newest) = (newest.generation, newest.live(log_start));
+    let version = Version { last: newest.map(Entry::offset), since: end };
+    let page =
+        Page { records: Vec::new(), next: None, version, complete_from: found.span.complete_from().max(log_start) };
+    Ok(Some((Plan { offsets, entries, has_more, newest, generation }, page)))
+}
+
+/// Reads the batches of a page. Returns `None` if the page must be planned again.
+async fn fill(
+    call: &mut Call<'_>,
+    key: &Bytes,
+    request: &PageRequest,
+    plan: Plan,
+    mut page: Page,
+) -> Result<Option<Page>, Error> {
+    let (shared, is_newest_first) = (call.shared, request.is_newest_first);
+    let ends_at = shared.parts.env.elapsed() + shared.parts.settings.wait_max;
+    let is_full = |page: &Page, bytes: usize| {
+        page.records.len() >= request.records_max.max(1) || bytes >= request.bytes_max.clamp(1, PAGE_BYTES_MAX)
+    };
+    // The records on one side of `next` are on the page.
+    let mut next = if is_newest_first { plan.offsets.end } else { plan.offsets.start };
+    let pass = |next: Offset, offset: Offset| if is_newest_first { next.min(offset) } else { next.max(offset.next()) };
+    let (mut bytes, mut read_bytes, mut largest) = (0, 0, 1);
+    let (mut rest, mut window) = (&plan.entries[..], WINDOW.0);
+    while !rest.is_empty() {
+        let (entries, later) = rest.split_at(window.min(rest.len()));
+        let readings: Vec<_> = entries.iter().map(|entry| shared.read_batch(entry.offset())).collect();
+        for (&entry, reading) in entries.iter().zip(readings) {
+            let Some(mut picked) = call.pick(reading, key, entry, plan.offsets.clone()).await? else { return Ok(None) };
+            if picked.is_gone && plan.newest == Some(entry) {
+                call.note_gone(entry, plan.generation);
+                return Ok(None);
+            }
+            if picked.is_gone || picked.is_thinned {
+                page.complete_from = page.complete_from.max(entry.offset().plus(picked.is_gone.into()));
+            }
+            (read_bytes, largest) = (read_bytes + picked.batch_bytes, largest.max(picked.batch_bytes));
+            if is_newest_first {
+                picked.records.reverse();
+            }
+            for record in picked.records {
+                if is_full(&page, bytes) {
+                    return Ok(Some(Page { next: Some(next), ..page }));
+                }
+                (next, bytes) = (pass(next, record.offset), bytes + size(&record));
+                page.records.push(record);
+            }
+            next = pass(next, entry.offset());
+        }
+        (rest, window) = (later, (WINDOW_BYTES / largest).clamp(WINDOW.0, WINDOW.1));
+        if is_full(&page, bytes) || read_bytes >= PAGE_READ_BYTES || shared.parts.env.elapsed() >= ends_at {
+            break;
+        }
+    }
+    Ok(Some(Page { next: (plan.has_more || !rest.is_empty()).then_some(next), ..page }))
+}
+
+fn size(record: &Record) -> usize {
+    let length = |bytes: &Option<Bytes>| RECORD_BYTES + bytes.as_ref().map_or(0, Bytes::len);
+    length(&record.value) + record.headers.iter().map(|(name, value)| name.len() + length(value)).sum::<usize>()
+}
