@@ -15,6 +15,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "flowstone/v1/groups.proto",
         "flowstone/v1/transactions.proto",
         "flowstone/v1/security.proto",
+        "flowstone/v1/mirror.proto",
+        "flowstone/v1/keys.proto",
     ];
     let internal = [
         "flowstone/internal/v1/metadata.proto",

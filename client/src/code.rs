@@ -117,6 +117,10 @@ error_codes! {
     InvalidConfig = 16,
     /// The topic is internal (`__...`): clients cannot change it.
     InternalTopic = 17,
+    /// The topic takes no records from producers, because it is a mirror or frozen.
+    TopicReadOnly = 18,
+    /// The topic is no part of this mirror, or was promoted.
+    NotAMirror = 19,
     /// The checksum of a record batch does not match its bytes.
     CorruptBatch = 20,
     /// A record is malformed, or does not have the format that the reader expects.
@@ -134,6 +138,8 @@ error_codes! {
     LogDiverged = 31,
     /// Data stored by the broker is damaged.
     CorruptLog = 32,
+    /// A mirror's partition does not end where its copier expects it to.
+    UnexpectedOffset = 33,
     /// The broker does not lead this partition.
     NotLeader = 40,
     /// The partition's leader was just elected and is not ready yet.
@@ -202,6 +208,12 @@ error_codes! {
     InvalidTransactionTimeout = 84,
     /// The transactional id was never used, or has expired after a long period of inactivity.
     UnknownTransaction = 85,
+    /// The key has changed since the version that the append names. Nothing was stored.
+    KeyChanged = 90,
+    /// The partition's index of keys has not read enough of the log yet.
+    IndexNotReady = 91,
+    /// The key has no record, or is deleted. Only the HTTP API returns this code.
+    UnknownKey = 92,
 }
 
 impl ErrorCode {

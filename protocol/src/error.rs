@@ -66,6 +66,7 @@ impl ErrorCode {
             | Self::Unauthenticated
             | Self::NotCoordinator
             | Self::UnstableOffsets
+            | Self::IndexNotReady
             | Self::ConcurrentTransactions => ErrorKind::Retriable,
             Self::TransactionAborted | Self::StaleMemberEpoch | Self::UnknownMember | Self::NotAssigned => {
                 ErrorKind::Abortable
@@ -86,6 +87,11 @@ impl ErrorCode {
             | Self::InvalidReplicationFactor
             | Self::InvalidConfig
             | Self::InternalTopic
+            | Self::TopicReadOnly
+            | Self::NotAMirror
+            | Self::UnexpectedOffset
+            | Self::KeyChanged
+            | Self::UnknownKey
             | Self::CorruptBatch
             | Self::InvalidRecord
             | Self::BatchTooLarge

@@ -147,6 +147,11 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         // Security
         AlterPrincipalsRequest, ListPrincipalsRequest, AlterAclsRequest, ListAclsRequest, AlterQuotasRequest,
         ListQuotasRequest, TestAccessRequest, ListDenialsRequest,
+        // Mirrors
+        CreateMirrorTopicRequest, ChangeMirrorSourceRequest, AppendCopiedRequest, CopyOffsetsRequest,
+        ReportMirrorRequest, ListMirrorsRequest, EndMirrorRequest, FreezeTopicsRequest,
+        // Keys
+        KeyRequest, DescribeKeyIndexRequest, VerifyKeyIndexRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,

@@ -66,3 +66,11 @@ pub const HISTORY: u32 = 3;
 /// Minimum feature level for the archive: its settings, its records in the metadata, `Archived` entries, and
 /// checkpoints with a [`Catalog`](crate::Catalog). Older brokers cannot read them.
 pub const ARCHIVE: u32 = 3;
+
+/// Minimum feature level for mirror topics and frozen topics: their records in the metadata, `Writers` entries and
+/// copied offsets. Older brokers cannot read them, and would let clients write.
+pub const MIRRORS: u32 = 3;
+
+/// Minimum feature level for the topic setting `flowstone.key.index`. Older brokers do not know it, and would accept
+/// records outside their key's partition.
+pub const KEY_INDEX: u32 = 3;

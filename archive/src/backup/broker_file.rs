@@ -158,6 +158,8 @@ struct OffsetMessage {
     metadata: String,
     #[prost(int64, tag = "5")]
     at_ms: i64,
+    #[prost(bool, tag = "6")]
+    is_copied: bool,
 }
 
 fn parse_cut(message: CutMessage) -> Result<(TopicPartition, SavedCut), Malformed> {
@@ -178,6 +180,7 @@ fn show_group(group: &GroupOffsets) -> GroupMessage {
         leader_epoch: committed.leader_epoch.get(),
         metadata: committed.metadata.to_string(),
         at_ms: committed.at.get(),
+        is_copied: committed.is_copied,
     });
     GroupMessage { group: group.group.clone(), offsets: offsets.collect() }
 }
@@ -189,6 +192,7 @@ fn parse_group(message: GroupMessage) -> Result<GroupOffsets, Malformed> {
             leader_epoch: LeaderEpoch::new(message.leader_epoch),
             metadata: message.metadata.into(),
             at: Timestamp::new(message.at_ms),
+            is_copied: message.is_copied,
         };
         Ok((wire::parse_partition(message.tp.as_ref())?, committed))
     });

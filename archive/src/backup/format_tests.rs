@@ -93,7 +93,13 @@ fn manifest_survives_encoding_but_not_damage_or_another_key() {
 #[test]
 fn file_of_a_broker_survives_encoding_but_not_damage() {
     let cut = |checkpoint| SavedCut { backup: backup(9), term: 2.into(), end: 3.into(), checkpoint };
-    let offset = CommittedOffset { offset: (-2).into(), leader_epoch: 4.into(), metadata: "m".into(), at: 5.into() };
+    let offset = CommittedOffset {
+        offset: (-2).into(),
+        leader_epoch: 4.into(),
+        metadata: "m".into(),
+        at: 5.into(),
+        is_copied: true,
+    };
     let file = BrokerFile {
         cuts: [(tp(0), cut(None)), (tp(1), cut(Some(Arc::new(Checkpoint::creation("members".into())))))].into(),
         groups: [(tp(2), vec![GroupOffsets { group: "g".into(), offsets: vec![(tp(1), offset)] }]), (tp(3), vec![])]

@@ -44,6 +44,8 @@ struct Row {
     leader_epoch: i32,
     #[prost(string, tag = "6")]
     metadata: String,
+    #[prost(bool, tag = "7")]
+    is_copied: bool,
 }
 
 /// Decodes a request of [`Controller::restore_offsets`](super::Controller::restore_offsets). Returns the partition of
@@ -55,11 +57,11 @@ pub fn group_command(request: Bytes) -> Result<(PartitionId, GroupCommand), Erro
     let malformed = || Error::new(ErrorCode::InvalidRequest, "the request to restore groups' offsets is malformed");
     let request = Request::decode(request).map_err(|_| malformed())?;
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for Row { group, topic_id, partition, offset, leader_epoch, metadata } in request.offsets {
+    for Row { group, topic_id, partition, offset, leader_epoch, metadata, is_copied } in request.offsets {
         let tp =
             TopicPartition::new(TopicId::from_slice(&topic_id).ok_or_else(malformed)?, PartitionId::new(partition));
         let offset = NewOffset { offset: Offset::new(offset), leader_epoch: LeaderEpoch::new(leader_epoch), metadata };
-        groups.entry(group.into()).or_default().push((tp, offset));
+        groups.entry(group.into()).or_default().push((tp, offset, is_copied));
     }
     Ok((PartitionId::new(request.partition), GroupCommand::Restore(groups.into_iter().collect())))
 }
@@ -100,6 +102,7 @@ fn requests(loaded: &Loaded, table: &MetadataTable, partitions: usize) -> Result
                 offset: offset.get(),
                 leader_epoch: epoch.get(),
                 metadata: committed.metadata.to_string(),
+                is_copied: committed.is_copied,
             };
             let (request, bytes) = open.entry(coordinator).or_insert_with(empty);
             *bytes += row.encoded_len();
@@ -170,8 +173,10 @@ mod tests {
         ];
         for (offset, cut, wanted) in rows {
             let (offset, leader_epoch) = (Offset::new(offset), LeaderEpoch::new(3));
-            let (offset, epoch) =
-                clamped(&CommittedOffset { offset, leader_epoch, metadata: "".into(), at: Timestamp::NONE }, cut);
+            let (offset, epoch) = clamped(
+                &CommittedOffset { offset, leader_epoch, metadata: "".into(), at: Timestamp::NONE, is_copied: false },
+                cut,
+            );
             assert_eq!((offset.get(), epoch.get()), wanted);
         }
     }

@@ -9,8 +9,10 @@ use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicConfig, TopicOverrides, effective};
 use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::coordinator::StateMachine;
-use flowstone_coordination::metadata::archive::{CutSource, ORIGINS_MAX, Origin};
-use flowstone_coordination::metadata::commands::{CreateTopic, MetadataCommand, RestoreTopic, automatic_replicas};
+use flowstone_coordination::metadata::archive::{BackupId, CutSource, ORIGINS_MAX, Origin};
+use flowstone_coordination::metadata::commands::{
+    CreateTopic, MetadataCommand, RestoreTopic, RestoredWriters, automatic_replicas,
+};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp, TopicId, pb};
 
@@ -65,6 +67,26 @@ fn raised_retention(retention: Duration, backup_age: Duration, oldest_age: Durat
     is_at_risk.then(|| oldest_age.min(retention.saturating_add(backup_age)).saturating_add(retention))
 }
 
+/// Returns who may write to the topic `old` once it is restored from `cuts` under the name `name`.
+fn writers(old: &Topic, name: &str, cuts: &[Option<&SavedCut>], backup: BackupId) -> RestoredWriters {
+    let mut mirror = old.mirror.as_deref().cloned();
+    if let Some(mirror) = &mut mirror {
+        // A backup takes its metadata before its cuts, so the copier's times hold only for cuts of this backup.
+        if !cuts.iter().all(|cut| cut.is_some_and(|cut| cut.backup == backup)) {
+            mirror.progress.forget_times();
+        }
+        for ((tp, _), cut) in old.entries().zip(cuts) {
+            if let Some(cut) = cut.filter(|cut| cut.checkpoint.is_none() && cut.end > Offset::ZERO) {
+                // The partition continues at its old end, without its records.
+                mirror.progress.partitions.entry(tp.partition).or_default().skipped_offsets =
+                    cut.end.get().unsigned_abs();
+            }
+        }
+    }
+    // No copier looks for a mirror topic under another name.
+    RestoredWriters { mirror, is_frozen: old.is_frozen, version: old.writers_version, promotes: name != old.name }
+}
+
 /// Applies `commands` to a copy of the metadata, and returns the first refusal.
 pub(super) fn rehearse(mut table: MetadataTable, commands: Vec<MetadataCommand>) -> Result<(), Error> {
     for command in commands {
@@ -93,12 +115,16 @@ impl<'a> Plan<'a> {
         let mut overrides = self.overrides(old, replicas, has_records);
         let times = checkpoints().flat_map(|cut| cut.catalog.objects()).map(|object| object.max_timestamp);
         self.keep_records(name, &mut overrides, times.filter(|at| *at != Timestamp::NONE).min());
+        let writers = writers(old, name, &cuts, backup);
         let warnings = [
             (!was_archived, "not archived, and so empty from the old end on"),
             (replicas < old.replicas(), "fewer replicas than before, for lack of brokers"),
             (cuts.iter().flatten().any(|cut| cut.backup != backup), "partitions come from an earlier backup"),
             (cuts.iter().any(Option::is_none), "partitions that no backup has begin empty at offset 0"),
             (was_archived && !is_archived, "partitions that were not archived yet are empty from their old end on"),
+            (old.live_mirror().is_some() && !writers.promotes, "still read-only, as part of a mirror"),
+            (old.live_mirror().is_some() && writers.promotes, "no longer part of a mirror, because of the new name"),
+            (old.is_frozen, "still frozen"),
         ];
         for (_, warning) in warnings.into_iter().filter(|(applies, _)| *applies) {
             self.warnings.entry(warning).or_default().push(format!("`{name}`"));
@@ -134,6 +160,7 @@ impl<'a> Plan<'a> {
             cuts: cuts.iter().map(|cut| cut.map(source)).collect(),
             has_records,
             hold: None,
+            writers,
         }
     }
 

@@ -141,12 +141,16 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::InvalidPattern => Code::INVALID_REGULAR_EXPRESSION,
         E::InternalTopic | E::InvalidTopicName => Code::INVALID_TOPIC_EXCEPTION,
         E::TopicAlreadyExists => Code::TOPIC_ALREADY_EXISTS,
+        E::TopicReadOnly => Code::POLICY_VIOLATION,
         E::InvalidPartitions => Code::INVALID_PARTITIONS,
         E::InvalidReplicationFactor => Code::INVALID_REPLICATION_FACTOR,
         E::InvalidConfig => Code::INVALID_CONFIG,
         E::PermissionDenied => denied(api),
         E::Unsupported => Code::UNSUPPORTED_VERSION,
-        E::Internal => Code::UNKNOWN_SERVER_ERROR,
+        // Kafka's APIs have no call that fails with the last five.
+        E::Internal | E::NotAMirror | E::UnexpectedOffset | E::KeyChanged | E::IndexNotReady | E::UnknownKey => {
+            Code::UNKNOWN_SERVER_ERROR
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use flowstone_protocol::{Error, ErrorCode};
 
 use super::archive::{BACKUP_INTERVAL, BACKUP_RETENTION, INTERVALS, Interval, SWEEP_INTERVAL};
 use super::log_level;
-use super::topic::{self, TOPIC_KEYS, TopicOverrides, topic_key};
+use super::topic::{self, TopicOverrides, inheritable_keys, topic_key};
 use super::units::did_you_mean;
 use crate::access::Mode;
 
@@ -135,7 +135,7 @@ impl ClusterConfig {
 
 /// Returns every key of the cluster's configuration with its default.
 fn keys() -> impl Iterator<Item = (String, &'static str)> {
-    let topics = TOPIC_KEYS.iter().map(|key| (format!("{TOPIC}{}", key.name), key.default));
+    let topics = inheritable_keys().map(|key| (format!("{TOPIC}{}", key.name), key.default));
     [(LOG_LEVEL.to_owned(), ""), (SECURITY_ACCESS.to_owned(), Mode::Open.as_str())]
         .into_iter()
         .chain(topics)
@@ -154,6 +154,9 @@ pub fn check_key(key: &str, broker_keys: &[&str]) -> Result<(), Error> {
         return Ok(());
     }
     let refuse = |text: String| Err(Error::new(ErrorCode::InvalidConfig, text));
+    if key.strip_prefix(TOPIC).unwrap_or(key) == topic::KEY_INDEX {
+        return Err(topic::key_index_as_default());
+    }
     if broker_keys.contains(&key) {
         return refuse(format!(
             "`{key}` is a broker setting, not a cluster setting; set it in the brokers' files, and restart them"
@@ -243,7 +246,7 @@ mod tests {
         assert_eq!(**config.topic_defaults(), overrides(&[("flowstone.flush", "relaxed")]));
         assert_eq!(config.log_level(), Some("debug"));
         let entries: Vec<_> = config.entries().collect();
-        assert_eq!(entries.len(), 1 + TOPIC_KEYS.len() + INTERVALS.len());
+        assert_eq!(entries.len(), 1 + inheritable_keys().count() + INTERVALS.len());
         assert!(entries.is_sorted());
         let of =
             |key: &str| entries.iter().find(|(known, ..)| known == key).map(|(_, value, is_set)| (*value, *is_set));

@@ -13,6 +13,9 @@ use flowstone_storage::{CompactionConfig, feature_level};
 use crate::config::archive::{self, AS_RETENTION, ENABLE, LOCAL_BYTES, LOCAL_MS};
 use crate::config::units;
 
+/// Name of the setting that gives a topic an index of its keys.
+pub const KEY_INDEX: &str = "flowstone.key.index";
+
 /// Smallest valid `segment.bytes`. Smaller segments would lead to too many files.
 const SEGMENT_BYTES_MIN: u64 = 1 << 16;
 /// Smallest valid `segment.ms`. Closing segments more often would lead to too many files.
@@ -85,6 +88,8 @@ pub struct TopicConfig {
     pub min_insync_replicas: u32,
     /// Whether a replica must flush a batch to disk before it counts as having the batch.
     pub flush: FlushPolicy,
+    /// Whether each replica keeps an index of the records' keys.
+    pub key_index: bool,
 }
 
 /// Definition of one topic setting, such as `retention.ms`: its name, default value, description and validation.
@@ -137,6 +142,14 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         doc: "`quorum`: a batch is acknowledged once a majority has flushed it; `relaxed`: once a majority has it in \
               memory.",
         canonical: flush,
+    },
+    TopicKey {
+        name: KEY_INDEX,
+        default: "false",
+        doc: "Whether records can be read by key, and appended on a condition. The topic then needs \
+              `cleanup.policy=compact` or its own `retention.ms`, and takes no more partitions. It cannot be a default \
+              of all topics.",
+        canonical: boolean,
     },
     TopicKey {
         name: LOCAL_BYTES,
@@ -233,6 +246,11 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
 /// normalized value, such as milliseconds instead of `7d`.
 pub type TopicOverrides = BTreeMap<String, String>;
 
+/// Returns the settings that can be a default of all topics.
+pub fn inheritable_keys() -> impl Iterator<Item = &'static TopicKey> {
+    TOPIC_KEYS.iter().filter(|key| key.name != KEY_INDEX)
+}
+
 /// Returns the topic setting with this name; `None` if there is none.
 pub fn topic_key(name: &str) -> Option<&'static TopicKey> {
     TOPIC_KEYS.iter().find(|key| key.name == name)
@@ -287,6 +305,20 @@ pub fn effective<'a>(defaults: &'a TopicOverrides, overrides: &'a TopicOverrides
 /// Returns whether the records of a topic with these settings go to the archive.
 pub fn is_archived(defaults: &TopicOverrides, overrides: &TopicOverrides) -> bool {
     effective(defaults, overrides, ENABLE) == "true"
+}
+
+/// Returns whether a topic with these settings of its own has an index of its keys.
+pub fn has_key_index(overrides: &TopicOverrides) -> bool {
+    overrides.get(KEY_INDEX).is_some_and(|value| value == "true")
+}
+
+/// Returns the error for `flowstone.key.index` among the defaults of all topics.
+pub(crate) fn key_index_as_default() -> Error {
+    let text = format!(
+        "`{KEY_INDEX}` cannot be a default of all topics, because it restricts their keys and partitions; set it for \
+         each topic that needs it"
+    );
+    Error::new(ErrorCode::InvalidConfig, text)
 }
 
 /// Returns whether these settings let the brokers delete records that only the archive then has.
@@ -349,7 +381,9 @@ impl TopicConfig {
             },
             min_insync_replicas: number("min.insync.replicas", value("min.insync.replicas"))?,
             flush: if value("flowstone.flush") == "relaxed" { FlushPolicy::Relaxed } else { FlushPolicy::Quorum },
+            key_index: has_key_index(overrides),
         };
+        config.check_key_index(defaults, overrides)?;
         if let Some(lag_max) = lag_max.filter(|lag_max| compacts && *lag_max < compaction.lag_min) {
             return Err(Error::new(
                 ErrorCode::InvalidConfig,
@@ -362,6 +396,21 @@ impl TopicConfig {
             ));
         }
         Ok(config)
+    }
+
+    fn check_key_index(&self, defaults: &TopicOverrides, overrides: &TopicOverrides) -> Result<(), Error> {
+        let why = if has_key_index(defaults) {
+            return Err(key_index_as_default());
+        } else if self.key_index && self.deletes && !overrides.contains_key("retention.ms") {
+            "needs its own `retention.ms`, because the default would delete old records of its keys; set it (-1 keeps \
+             all), or set `cleanup.policy=compact`"
+        } else if self.key_index && self.flush == FlushPolicy::Relaxed {
+            "cannot have `flowstone.flush=relaxed`, because a lost record's offset would be used again, and offsets are \
+             the versions of keys; set `flowstone.flush=quorum`"
+        } else {
+            return Ok(());
+        };
+        Err(Error::new(ErrorCode::InvalidConfig, format!("a topic with `{KEY_INDEX}` {why}")))
     }
 
     /// Checks that the cluster's feature level permits these topic settings. A low feature level forbids settings that

@@ -16,6 +16,7 @@
 //! owner holds a partition until it reports otherwise, leaves, or is removed. A report is used only if it has the
 //! member's current epoch: an earlier report does not list the partitions that the member has received since.
 
+mod copy;
 mod draft;
 mod generations;
 pub mod offsets;
@@ -95,6 +96,9 @@ pub enum GroupCommand {
     /// Gives groups their offsets from a backup, even if they have members. Offsets that a group has are kept, so a late
     /// repetition cannot undo a commit.
     Restore(Vec<RestoredGroup>),
+    /// Stores offsets that a mirror's copier has read at its source, in a group without members. Offsets that the group
+    /// has committed itself are kept. Requires feature level 3 or higher.
+    Copy { group: Arc<str>, offsets: Vec<(TopicPartition, NewOffset)>, read_at: Timestamp },
     /// Deletes a consumer group, provided that it has no members.
     Delete { group: Arc<str> },
     /// Removes the committed offsets of deleted topics.
@@ -202,8 +206,8 @@ pub struct Commit {
     pub transaction: Option<Owner>,
 }
 
-/// A group's name and its committed offsets in a backup.
-pub type RestoredGroup = (Arc<str>, Vec<(TopicPartition, NewOffset)>);
+/// A group's name and its committed offsets in a backup, each with whether a mirror's copier has stored it.
+pub type RestoredGroup = (Arc<str>, Vec<(TopicPartition, NewOffset, bool)>);
 
 /// Reply to a [`GroupCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,6 +223,8 @@ pub enum GroupReply {
     },
     /// Partitions whose offsets were refused, each with the error. All other offsets were accepted.
     Offsets(Vec<(TopicPartition, Error)>),
+    /// The copied offsets were stored, except for those that were `refused`, and for a number that the group has `kept`.
+    Copied { refused: Vec<(TopicPartition, Error)>, kept: usize },
     /// The command was carried out only in part. The caller must submit the same command again to continue.
     More,
     /// Expired consumer group data was removed. If `more` is set, the caller must submit the same command again to
@@ -249,6 +255,7 @@ pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Resu
         }
         GroupCommand::Reset { group, offsets, dry_run } => offsets::reset(table, &group, offsets, dry_run, now),
         GroupCommand::Restore(groups) => Ok(offsets::restore(table, groups, now)),
+        GroupCommand::Copy { group, offsets, read_at } => copy::copy(table, &group, offsets, read_at, now),
         GroupCommand::Delete { group } => offsets::delete(table, &group),
         GroupCommand::ForgetTopics(topics) => Ok(offsets::forget_topics(table, &topics)),
         GroupCommand::Expire { records_max, unread, by } => {

@@ -190,6 +190,7 @@ fn offset_value(offset: &CommittedOffset) -> OffsetValue {
         leader_epoch: offset.leader_epoch.get(),
         metadata: offset.metadata.to_string(),
         committed_at: offset.at.get(),
+        is_copied: offset.is_copied,
     }
 }
 
@@ -199,6 +200,7 @@ pub(super) fn parse_offset(value: OffsetValue) -> CommittedOffset {
         leader_epoch: LeaderEpoch::new(value.leader_epoch),
         metadata: value.metadata.into(),
         at: Timestamp::new(value.committed_at),
+        is_copied: value.is_copied,
     }
 }
 

@@ -177,7 +177,10 @@ pub struct CommittedOffset {
     pub offset: Offset,
     pub leader_epoch: LeaderEpoch,
     pub metadata: Arc<str>,
+    /// Time of the commit, or for a copied offset the time at which it was read at the source.
     pub at: Timestamp,
+    /// Whether a mirror's copier has stored the offset, and may therefore replace it.
+    pub is_copied: bool,
 }
 
 impl CommittedOffset {

@@ -1257,3 +1257,31 @@ fn pattern_matches_only_topics_that_the_member_may_read() {
     assert_eq!(topics(&cluster, None), (vec![], true));
     assert_eq!(topics(&cluster, Some(Identity { is_local: true, ..user("User:cem") })), (vec![1, 2, 3], true));
 }
+
+#[test]
+fn copied_offset_replaces_only_earlier_copied_ones_in_a_group_without_members() {
+    let mut world = World::new(&[(1, 3)]);
+    // Copies one offset, read `ago` seconds ago. Returns the numbers of written records, refused and kept offsets.
+    let copy = |world: &mut World, partition: i32, at: i64, ago: u64| {
+        let (offsets, read_at) = (vec![(tp(1, partition), offset(at))], world.now.before(Duration::from_secs(ago)));
+        match world.run(GroupCommand::Copy { group: GROUP.into(), offsets, read_at }) {
+            Ok(GroupReply::Copied { refused, kept }) => Ok((world.records, refused.len(), kept)),
+            other => Err(other.expect_err("no other reply").code),
+        }
+    };
+    assert_eq!(copy(&mut world, 0, -1, 9), Ok((0, 1, 0)), "negative");
+    assert_eq!(copy(&mut world, 0, 5, 9), Ok((2, 0, 0)), "the group and its offset");
+    world.fail_over(true);
+    assert_eq!(copy(&mut world, 0, 5, 8), Ok((0, 0, 0)), "unchanged");
+    assert_eq!(copy(&mut world, 0, 3, 2), Ok((1, 0, 0)), "the source's group went back");
+    assert_eq!(copy(&mut world, 0, 9, 4), Ok((0, 1, 0)), "a late request");
+    world.pass(Duration::from_secs(7_200));
+    assert_eq!(copy(&mut world, 0, 3, 0), Ok((1, 0, 0)), "renewed, so that it does not expire");
+
+    assert_eq!(world.commit(None, &[(tp(1, 0), 4)]), Ok(Vec::new()));
+    assert_eq!(world.commit_in(None, &[(tp(1, 1), 4)], Some((7, 0))), Ok(Vec::new()));
+    assert_eq!([copy(&mut world, 0, 9, 0), copy(&mut world, 1, 9, 0)], [Ok((0, 0, 1)), Ok((0, 0, 1))]);
+    world.join("a");
+    assert_eq!(copy(&mut world, 2, 9, 0), Err(ErrorCode::GroupNotEmpty));
+    assert_eq!([0, 1, 2].map(|partition| world.committed(tp(1, partition))), [Some(4), None, None]);
+}

@@ -65,6 +65,7 @@ fn restored_topic(cluster: &mut Cluster, hold: Option<HoldId>) -> MetadataComman
     let origin =
         Origin { topic: CUT.topic, ends: vec![Offset::new(4), Offset::ZERO], is_archived: true, backup: BACKUP };
     MetadataCommand::Restore(RestoreCommand::Topic(Box::new(RestoreTopic {
+        writers: Default::default(),
         create: cluster.creation("orders", 2, 3),
         control_format: ControlFormat::WithOffset,
         origins: vec![origin],

@@ -6,6 +6,7 @@ mod archive;
 mod assigned;
 mod brokers;
 mod config;
+mod mirrors;
 mod partitions;
 mod replica_count;
 mod restore;
@@ -29,9 +30,10 @@ pub use super::placement::PlannedMove;
 pub use super::table::MetadataRules;
 pub use archive::ArchiveCommand;
 pub use brokers::{feature_level_due, maybe_copy};
+pub use mirrors::{MirrorCommand, check_mirror_level, copy_target};
 pub use partitions::can_replace;
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, automatic_replicas, default_replicas};
-pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic};
+pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic, RestoredWriters};
 
 /// A requested change of the cluster metadata. A command draws no random numbers itself: the caller passes either the
 /// random values or a seed for them.
@@ -98,6 +100,8 @@ pub enum MetadataCommand {
     Archive(ArchiveCommand),
     /// Takes a step in a restore from a backup.
     Restore(RestoreCommand),
+    /// Changes mirror topics or frozen topics.
+    Mirror(MirrorCommand),
 }
 
 /// Data with which a broker registers when it starts.
@@ -282,6 +286,7 @@ pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -
         | MetadataCommand::AlterTopic(_)
         | MetadataCommand::DeleteTopic { .. }
         | MetadataCommand::DeleteTopicById(_)
+        | MetadataCommand::Mirror(_)
         | MetadataCommand::AlterClusterConfig(_)
             if table.archive().is_restoring() =>
         {
@@ -325,6 +330,7 @@ pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -
         MetadataCommand::RecoverPartition(recover) => partitions::recover(table, recover, now),
         MetadataCommand::Archive(command) => archive::decide(table, command),
         MetadataCommand::Restore(command) => restore::decide(table, command, now),
+        MetadataCommand::Mirror(command) => mirrors::decide(table, command, now),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The cluster's metadata, and the controller's logic for changing it.
 //!
 //! - [`commands`]: the changes that can be requested.
-//! - [`table`]: the state. [`archive`] is its part about backups and restores.
+//! - [`table`]: the state. [`archive`] is its part about backups and restores, [`mirror`] that about mirror topics.
 //! - [`placement`] and [`balance`]: which brokers hold and lead which replicas.
 //! - [`change`]: the steps in which a partition's replicas change.
 //! - [`liveness`], [`upkeep`] and [`lost`]: commands that the controller issues on its own.
@@ -18,6 +18,7 @@ pub mod commands;
 pub mod group_goal;
 pub mod liveness;
 pub mod lost;
+pub mod mirror;
 pub mod placement;
 mod records;
 pub mod table;
@@ -28,6 +29,8 @@ pub mod wanted_replica;
 mod archive_tests;
 #[cfg(test)]
 mod command_tests;
+#[cfg(test)]
+mod mirror_tests;
 #[cfg(test)]
 mod refusal_tests;
 #[cfg(test)]

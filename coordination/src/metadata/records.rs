@@ -152,6 +152,9 @@ fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> Part
         control_format: show_control_format(topic.control_format),
         had_local_limit: topic.had_local_limit,
         origins: topic.origins.iter().map(Origin::show).collect(),
+        mirror: topic.mirror.as_ref().map(|mirror| mirror.show()),
+        is_frozen: topic.is_frozen,
+        writers_version: topic.writers_version,
     })
 }
 

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use flowstone_protocol::{
     BrokerId, ClusterId, ControlFormat, DirectoryId, Error, ErrorCode, Offset, PartitionId, ReplicaId, Timestamp,
-    TopicId, TopicPartition,
+    TopicId, TopicPartition, Writers,
 };
 
 use super::archive::{ArchiveState, Origin};
 use super::change::PartitionEntry;
 use super::chunked::Chunked;
+use super::mirror::Mirror;
 use crate::access::AccessRules;
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::{self, TopicOverrides};
@@ -116,9 +117,39 @@ pub struct Topic {
     pub had_local_limit: bool,
     /// The topics that this one continues, newest first. Empty unless it was restored from a backup.
     pub origins: Arc<[Origin]>,
+    /// Set if the topic was created as a mirror topic. It stays after the promotion, because the logs keep their holes.
+    pub mirror: Option<Arc<Mirror>>,
+    pub is_frozen: bool,
+    /// Version of the last promotion, freeze or unfreeze; 0 for none. The leader of each partition writes the change
+    /// into its log, unless that has this version or a later one.
+    pub writers_version: u64,
 }
 
 impl Topic {
+    /// Returns the topic's mirror, unless the topic is an ordinary one or promoted.
+    pub fn live_mirror(&self) -> Option<&Mirror> {
+        self.mirror.as_deref().filter(|mirror| mirror.end.is_none())
+    }
+
+    /// Returns whether the log of `partition` begins with a copier as its only writer.
+    pub fn begins_copied(&self, partition: PartitionId) -> bool {
+        let existed = |partitions| partition.get().unsigned_abs() < partitions;
+        self.mirror.as_ref().is_some_and(|mirror| mirror.end.is_none_or(|end| existed(end.partitions)))
+    }
+
+    /// Returns the change of writers that the log of each partition must have, with its version. `None` if the topic
+    /// was never promoted or frozen.
+    pub fn wanted_writers(&self) -> Option<(Writers, u64)> {
+        let writers = if self.is_frozen { Writers::Nobody } else { Writers::Clients };
+        (self.writers_version > 0).then_some((writers, self.writers_version))
+    }
+
+    /// Returns the version of the next change of writers. It follows the clock, so that it is also above versions that
+    /// a recovery or a restore of the metadata has lost.
+    pub(super) fn next_writers_version(&self, now: Timestamp) -> u64 {
+        (self.writers_version + 1).max(now.get().max(0).unsigned_abs())
+    }
+
     /// Returns the topic's present replication factor. It is the factor at the topic's creation until moves have given
     /// every partition another number of replicas, and then the lowest of these numbers.
     pub fn replicas(&self) -> u32 {

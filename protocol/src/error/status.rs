@@ -38,6 +38,7 @@ impl ErrorCode {
             | Self::UnknownPartition
             | Self::UnknownGroup
             | Self::UnknownMember
+            | Self::UnknownKey
             | Self::UnknownTransaction => Code::NotFound,
             Self::TopicAlreadyExists | Self::DuplicateSequence => Code::AlreadyExists,
             Self::PermissionDenied | Self::InternalTopic => Code::PermissionDenied,
@@ -67,6 +68,7 @@ impl ErrorCode {
             | Self::ShuttingDown
             | Self::StorageFailed
             | Self::NotCoordinator
+            | Self::IndexNotReady
             | Self::UnstableOffsets => Code::Unavailable,
             Self::TimedOut => Code::DeadlineExceeded,
             Self::Overloaded | Self::DiskFull | Self::GroupFull => Code::ResourceExhausted,
@@ -75,11 +77,15 @@ impl ErrorCode {
             | Self::ProducerExpired
             | Self::GroupNotEmpty
             | Self::NotAssigned
+            | Self::TopicReadOnly
+            | Self::NotAMirror
             | Self::InvalidTransactionState => Code::FailedPrecondition,
             Self::ProducerFenced
             | Self::StaleMemberEpoch
             | Self::FencedInstance
             | Self::ConcurrentTransactions
+            | Self::UnexpectedOffset
+            | Self::KeyChanged
             | Self::TransactionAborted => Code::Aborted,
             Self::Unspecified | Self::Internal => Code::Internal,
         }

@@ -189,6 +189,9 @@ mod tests {
             changed_at: Offset::ZERO,
             had_local_limit: false,
             origins: Arc::default(),
+            mirror: None,
+            is_frozen: false,
+            writers_version: 0,
         };
         (name.into(), Ok(Arc::new(topic)))
     }

@@ -131,6 +131,8 @@ fn without_configs(
         configs: Vec::new(),
         partitions: partitions.collect(),
         origins: Vec::new(),
+        mirror: topic.mirror.as_ref().map(|mirror| mirror.to_pb()),
+        frozen: topic.is_frozen,
     }
 }
 

@@ -12,7 +12,9 @@ use futures::future::BoxFuture;
 
 use super::causes::{Cause, Causes};
 use super::describe::in_sync;
+use super::mirror_health;
 use crate::access::{Caller, Operation, Resource};
+use crate::clock::now;
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::cluster::report::{Reports, Rows};
 use crate::node::Node;
@@ -61,6 +63,7 @@ impl Runs<calls::ClusterHealth> for Node {
                 controller_id: self.id.get(),
                 causes: Vec::new(),
                 archive,
+                mirror_problems: mirror_health::problems(&table, now()),
             };
             let mut causes = Causes::default();
             let rows = reports.rows();

@@ -15,6 +15,7 @@ pub mod creation;
 pub mod describe;
 pub mod elections;
 pub mod health;
+mod mirror_health;
 mod moves;
 pub mod partitions;
 pub mod reassignments;
@@ -27,6 +28,6 @@ pub mod topics;
 use flowstone_protocol::{Error, ErrorCode};
 
 /// Returns the internal error for a controller reply of an unexpected type.
-pub(crate) fn odd_answer() -> Error {
+pub fn odd_answer() -> Error {
     Error::new(ErrorCode::Internal, "unexpected reply from the controller; report this bug")
 }

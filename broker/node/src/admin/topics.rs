@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_coordination::config::given;
-use flowstone_coordination::config::topic::known_key;
+use flowstone_coordination::config::topic::{has_key_index, known_key};
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{
     AlterTopic, CreateTopic, MetadataCommand, MetadataReply, unknown_topic_id,
@@ -71,13 +71,13 @@ fn looks_internal(name: &str) -> bool {
 }
 
 /// Refuses the keys of given texts (see [`given`]) as unknown. The controller would store them unchecked.
-fn refuse_given<'a>(topic: &str, keys: impl Iterator<Item = &'a String>) -> Result<(), Error> {
+pub fn refuse_given<'a>(topic: &str, keys: impl Iterator<Item = &'a String>) -> Result<(), Error> {
     let mut texts = keys.filter(|key| given::is_key(key));
     texts.try_for_each(|key| known_key(key).map(drop)).map_err(|error| error.with_topic(topic))
 }
 
 /// Returns a random id for a new topic.
-pub(crate) fn fresh_id() -> TopicId {
+pub fn fresh_id() -> TopicId {
     TopicId::new(uuid::Uuid::new_v4().as_u128())
 }
 
@@ -394,12 +394,15 @@ pub async fn list(
                 partitions: topic.partitions.len() as i32,
                 replication_factor: topic.replication_factor as i32,
                 internal: topic.internal,
+                mirror: topic.live_mirror().map(|mirror| mirror.name.clone()).unwrap_or_default(),
+                frozen: topic.is_frozen,
+                key_index: has_key_index(&topic.overrides),
             })
             .collect()
     });
     Ok(pb::ListTopicsResponse { topics })
 }
 
-pub(super) fn entries(entries: Vec<pb::ConfigEntry>) -> Vec<(String, String)> {
+pub fn entries(entries: Vec<pb::ConfigEntry>) -> Vec<(String, String)> {
     entries.into_iter().map(|entry| (entry.key, entry.value)).collect()
 }

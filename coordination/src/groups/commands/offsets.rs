@@ -169,12 +169,12 @@ pub(super) fn delete_offsets(table: &GroupTable, name: &str, partitions: &[Topic
     Ok(piece.done())
 }
 
-fn committed(wanted: NewOffset, at: Timestamp) -> CommittedOffset {
+pub(super) fn committed(wanted: NewOffset, at: Timestamp) -> CommittedOffset {
     let NewOffset { offset, leader_epoch, metadata } = wanted;
-    CommittedOffset { offset, leader_epoch, metadata: metadata.into(), at }
+    CommittedOffset { offset, leader_epoch, metadata: metadata.into(), at, is_copied: false }
 }
 
-fn check(wanted: &NewOffset, rules: CommitRules) -> Option<Error> {
+pub(super) fn check(wanted: &NewOffset, rules: CommitRules) -> Option<Error> {
     let length = if rules.counts_characters { wanted.metadata.encode_utf16().count() } else { wanted.metadata.len() };
     if length > METADATA_BYTES_MAX {
         let what = format!(
@@ -190,7 +190,7 @@ fn check(wanted: &NewOffset, rules: CommitRules) -> Option<Error> {
     None
 }
 
-fn too_many(table: &GroupTable) -> Error {
+pub(super) fn too_many(table: &GroupTable) -> Error {
     let what = format!(
         "the group has {} committed offsets, its limit; delete unused offsets, or raise group.offsets",
         table.rules().offsets_max
@@ -263,7 +263,7 @@ pub(super) fn end_pending(
     piece.done()
 }
 
-fn check_empty(name: &str, group: &Group, what: &str) -> Result<(), Error> {
+pub(super) fn check_empty(name: &str, group: &Group, what: &str) -> Result<(), Error> {
     if group.members.is_empty() {
         return Ok(());
     }
@@ -325,8 +325,10 @@ pub(super) fn restore(table: &GroupTable, groups: Vec<RestoredGroup>, now: Times
         if group.is_none() {
             records.push(show_group(&name, Some(&Group::new(&table.rules().assignor, now))));
         }
-        let missing = offsets.into_iter().filter(|(tp, _)| group.is_none_or(|group| !group.offsets.contains_key(tp)));
-        records.extend(missing.map(|(tp, offset)| show_offset(&name, tp, Some(&committed(offset, now)))));
+        let missing = offsets.into_iter().filter(|(tp, ..)| group.is_none_or(|group| !group.offsets.contains_key(tp)));
+        records.extend(missing.map(|(tp, offset, is_copied)| {
+            show_offset(&name, tp, Some(&CommittedOffset { is_copied, ..committed(offset, now) }))
+        }));
     }
     (records, GroupReply::Done)
 }

@@ -13,7 +13,7 @@ use crate::access;
 use crate::config::cluster::{
     ClusterConfig, NUM_PARTITIONS, SECURITY_ACCESS, SIZES, TOPIC, canonical_value, check_key,
 };
-use crate::config::topic::{TopicConfig, TopicOverrides, is_archived};
+use crate::config::topic::{KEY_INDEX, TopicConfig, TopicOverrides, is_archived};
 use crate::config::{archive, given};
 
 pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result<Decided, Error> {
@@ -130,11 +130,15 @@ pub(super) fn check_stays_archived(
     Err(Error::new(ErrorCode::InvalidConfig, text).with_topic(topic.name.as_str()))
 }
 
-/// Refuses a setting of the archive while older brokers, which do not know it, may be in the cluster.
-fn check_archive_key(table: &MetadataTable, key: &str) -> Result<(), Error> {
+/// Refuses a setting while older brokers, which do not know it, may be in the cluster.
+fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
     let is_of_topics = archive::OF_TOPICS.contains(&key.strip_prefix(TOPIC).unwrap_or(key));
-    let level = feature_level::ARCHIVE;
-    if table.feature_level() >= level.cast_signed() || !is_of_topics && archive::Interval::named(key).is_none() {
+    let level = match key {
+        KEY_INDEX => feature_level::KEY_INDEX,
+        _ if is_of_topics || archive::Interval::named(key).is_some() => feature_level::ARCHIVE,
+        _ => return Ok(()),
+    };
+    if table.feature_level() >= level.cast_signed() {
         return Ok(());
     }
     let text = format!(
@@ -152,7 +156,7 @@ pub(super) fn canonical(
 ) -> Result<TopicOverrides, Error> {
     let mut set = TopicOverrides::new();
     for (key, value) in asked {
-        check_archive_key(table, key)?;
+        check_key_level(table, key)?;
         // An empty list is valid only as the value of a given text: Kafka has `cleanup.policy=` for "keep everything".
         let is_empty_list =
             || value.is_empty() && asked.iter().any(|(text, _)| is_given(table, text) && *text == given::key_of(key));

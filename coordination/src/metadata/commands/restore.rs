@@ -12,6 +12,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::super::archive::{CutSource, Hold, HoldId, Origin};
 use super::super::change::{Assignment, PartitionEntry};
+use super::super::mirror::{Mirror, MirrorEnd};
 use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{show_configs, show_created, show_recovered};
 use super::super::table::{MetadataTable, Recovery, Topic};
@@ -54,6 +55,17 @@ pub struct RestoreTopic {
     pub has_records: bool,
     /// The topic's own hold; `None` if the whole cluster is being restored.
     pub hold: Option<HoldId>,
+    pub writers: RestoredWriters,
+}
+
+/// Who may write to a restored topic. The first three fields are those of [`Topic`].
+#[derive(Clone, Debug, Default)]
+pub struct RestoredWriters {
+    pub mirror: Option<Mirror>,
+    pub is_frozen: bool,
+    pub version: u64,
+    /// Whether a mirror topic is promoted at once.
+    pub promotes: bool,
 }
 
 /// Arguments of [`RestoreCommand::Partition`].
@@ -87,7 +99,7 @@ pub(super) fn decide(table: &MetadataTable, command: RestoreCommand, now: Timest
     match command {
         RestoreCommand::Begin { hold } => done(begin(table, hold)?),
         RestoreCommand::Topic(topic) if topic.hold.is_some() && table.archive().is_restoring() => Err(being_restored()),
-        RestoreCommand::Topic(topic) if topic.hold.is_some() || is_restoring => create(table, *topic),
+        RestoreCommand::Topic(topic) if topic.hold.is_some() || is_restoring => create(table, *topic, now),
         RestoreCommand::Partition(partition) => recover(table, partition, now),
         RestoreCommand::Settings(wanted) if is_restoring => done(Vec::from_iter(settings(table, wanted))),
         RestoreCommand::Access(old) if is_restoring => {
@@ -155,8 +167,8 @@ fn changed(set: &BTreeMap<String, String>, unset: Vec<String>) -> Kind {
     Kind::ClusterConfigChanged(ClusterConfigChanged { set: show_configs(set), unset })
 }
 
-fn create(table: &MetadataTable, restore: RestoreTopic) -> Result<Decided, Error> {
-    let RestoreTopic { create, control_format, origins, cuts, has_records, hold } = restore;
+fn create(table: &MetadataTable, restore: RestoreTopic, now: Timestamp) -> Result<Decided, Error> {
+    let RestoreTopic { create, control_format, origins, cuts, has_records, hold, writers } = restore;
     if let Some(existing) = table.topic_named(&create.name).filter(|it| it.id == create.topic_id) {
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
@@ -166,7 +178,14 @@ fn create(table: &MetadataTable, restore: RestoreTopic) -> Result<Decided, Error
     });
     let partitions = partitions.collect();
     let had_local_limit = has_records || empty.had_local_limit;
-    let topic = Topic { partitions, control_format, had_local_limit, origins: origins.into(), ..empty };
+    let mut topic = Topic { partitions, control_format, had_local_limit, origins: origins.into(), ..empty };
+    let RestoredWriters { mut mirror, is_frozen, version, promotes } = writers;
+    (topic.is_frozen, topic.writers_version) = (is_frozen, version);
+    if let Some(mirror) = mirror.as_mut().filter(|mirror| promotes && mirror.end.is_none()) {
+        mirror.end = Some(MirrorEnd { at: now, partitions: topic.partitions.len() as u32 });
+        topic.writers_version = topic.next_writers_version(now);
+    }
+    topic.mirror = mirror.map(Arc::new);
     let mut records = Vec::from_iter(hold.map(|hold| held(table, hold)).transpose()?);
     records.push(show_created(&topic));
     Ok((records, MetadataReply::Topic(Arc::new(topic))))

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::access;
 use crate::config::given;
-use crate::config::topic::{TopicOverrides, canonical_value, has_local_limit, known_key};
+use crate::config::topic::{TopicOverrides, canonical_value, has_key_index, has_local_limit, known_key};
 use crate::internal_topics::{AUDIT_TOPIC, InternalTopic, audit_overrides};
 
 pub(super) fn create(
@@ -95,6 +95,9 @@ pub(super) fn planned(
         changed_at: table.applied(),
         had_local_limit: has_local_limit(table.config().topic_defaults(), &overrides),
         origins: Arc::default(),
+        mirror: None,
+        is_frozen: false,
+        writers_version: 0,
         overrides,
         control_format: if level < feature_level::CONTROL_WITHOUT_OFFSET && !is_injected(Bug::CreateTooNewLogs) {
             ControlFormat::WithOffset
@@ -161,6 +164,9 @@ fn ensure_internal(
         control_format,
         had_local_limit: false,
         origins: Arc::default(),
+        mirror: None,
+        is_frozen: false,
+        writers_version: 0,
     };
     Ok((vec![show_created(&topic)], MetadataReply::Topic(Arc::new(topic))))
 }
@@ -200,6 +206,7 @@ pub(super) fn alter(table: &MetadataTable, alter: AlterTopic) -> Result<Decided,
         let before = topic.partitions.len() as u32;
         let wanted = check_partitions(table, alter.partitions, before).map_err(in_topic)?;
         if wanted > before {
+            check_may_grow(&altered)?;
             let added = place_more(table, topic, wanted - before, topic.replicas(), alter.seed);
             records.push(extend(&mut altered, added.map_err(in_topic)?));
         }
@@ -219,6 +226,7 @@ pub(super) fn add_partitions(table: &MetadataTable, add: &AddPartitions) -> Resu
         let text = format!("the topic already has {before} partition(s); ask for more");
         return Err(in_topic(Error::new(ErrorCode::InvalidPartitions, text)));
     }
+    check_may_grow(topic)?;
     // Moves may have changed the number of replicas since the topic was created.
     let replicas = topic.partitions.get(0).map_or(topic.replication_factor, |first| first.replicas().len() as u32);
     let added = match &add.assigned {
@@ -229,6 +237,18 @@ pub(super) fn add_partitions(table: &MetadataTable, add: &AddPartitions) -> Resu
     let record = extend(&mut altered, added.map_err(in_topic)?);
     let records = if add.validate_only { Vec::new() } else { vec![record] };
     Ok((records, MetadataReply::Topic(Arc::new(altered))))
+}
+
+fn check_may_grow(topic: &Topic) -> Result<(), Error> {
+    let text = if has_key_index(&topic.overrides) {
+        "a topic with `flowstone.key.index` takes no more partitions, because keys would move away from their records; \
+         copy it to a new topic with more partitions"
+    } else if topic.is_frozen {
+        "the topic is frozen, so it takes no more partitions; run `flowstone topic unfreeze` first"
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(ErrorCode::InvalidPartitions, text).with_topic(topic.name.as_str()))
 }
 
 /// Chooses the brokers that will hold the replicas of `count` new partitions of `topic`.
@@ -263,7 +283,7 @@ pub(super) fn delete(table: &MetadataTable, name: &str) -> Result<Decided, Error
 }
 
 /// Returns the topic with this name. Fails if it does not exist, or if the name is reserved for an internal topic.
-fn user_topic<'a>(table: &'a MetadataTable, name: &str) -> Result<&'a Arc<Topic>, Error> {
+pub(super) fn user_topic<'a>(table: &'a MetadataTable, name: &str) -> Result<&'a Arc<Topic>, Error> {
     if TopicName::is_reserved(name) {
         return Err(internal_topic(name));
     }

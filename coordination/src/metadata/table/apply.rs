@@ -4,17 +4,18 @@ use std::sync::Arc;
 
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
-    BrokerRegistered, ClusterConfigChanged, ClusterFounded, LeadersChanged, PartitionReassigned, PartitionRecovered,
-    TopicCreated,
+    BrokerRegistered, ClusterConfigChanged, ClusterFounded, LeadersChanged, MirrorEnded, PartitionReassigned,
+    PartitionRecovered, TopicCreated,
 };
 use flowstone_protocol::{
-    BrokerId, ClusterId, ControlFormat, DirectoryId, Error, LeaderEpoch, Offset, PartitionId, ReplicaId, TopicId,
-    TopicName, TopicPartition,
+    BrokerId, ClusterId, ControlFormat, DirectoryId, Error, LeaderEpoch, Offset, PartitionId, ReplicaId, Timestamp,
+    TopicId, TopicName, TopicPartition,
 };
 
 use super::super::archive::Origin;
 use super::super::change::{Assignment, Leader, PartitionEntry};
 use super::super::chunked::Chunked;
+use super::super::mirror::{Mirror, MirrorEnd, MirrorProgress, MirrorSource};
 use super::super::records::{self, contradiction, malformed};
 use super::{
     BootstrapEntry, BrokerEntry, BrokerLoad, DELETIONS_MAX, KafkaListener, METADATA_PARTITION, METADATA_TOPIC,
@@ -43,6 +44,9 @@ impl MetadataTable {
             changed_at: at,
             had_local_limit: false,
             origins: Arc::default(),
+            mirror: None,
+            is_frozen: false,
+            writers_version: 0,
         });
         self.bootstrap_record = Some(BootstrapEntry { cluster, feature_level: record.feature_level, voters });
         Ok(())
@@ -115,8 +119,12 @@ impl MetadataTable {
         }
         let partitions = record.partitions.iter().map(|partition| self.parse_entry(partition, at));
         let origins = record.origins.iter().map(Origin::parse).collect::<Result<_, _>>();
+        let mirror = record.mirror.map(|mirror| Mirror::parse(mirror).ok_or_else(|| malformed(at, "mirror")));
         let topic = Topic {
             id,
+            mirror: mirror.transpose()?.map(Arc::new),
+            is_frozen: record.is_frozen,
+            writers_version: record.writers_version,
             had_local_limit: record.had_local_limit,
             origins: origins.map_err(|field| malformed(at, field))?,
             replication_factor: record.replication_factor as u32,
@@ -189,6 +197,20 @@ impl MetadataTable {
         Ok(Arc::make_mut(topic))
     }
 
+    fn mirror_mut(&mut self, id: TopicId, at: Offset) -> Result<&mut Mirror, Error> {
+        let mirror = self.topic_mut(id, at)?.mirror.as_mut();
+        mirror.map(Arc::make_mut).ok_or_else(|| contradiction(at, "it changes the mirror of an ordinary topic"))
+    }
+
+    fn end_mirror(&mut self, record: &MirrorEnded, at: Offset) -> Result<(), Error> {
+        let id = records::parse_topic(&record.topic_id, at)?;
+        let topic = self.topic_mut(id, at)?;
+        topic.writers_version = record.writers_version;
+        let end = MirrorEnd { at: Timestamp::new(record.at), partitions: topic.partitions.len() as u32 };
+        self.mirror_mut(id, at)?.end = Some(end);
+        self.touch(id, at)
+    }
+
     /// Notes that a topic was last changed by the record at offset `at` of the metadata log.
     fn touch(&mut self, id: TopicId, at: Offset) -> Result<(), Error> {
         let topic = self.topic_mut(id, at)?;
@@ -246,7 +268,11 @@ impl MetadataTable {
         let tp = recovery.tp;
         self.set_entry(tp, entry, at)?;
         // The records of a backup are only in the archive.
-        self.topic_mut(tp.topic, at)?.had_local_limit |= recovery.backup != 0;
+        let topic = self.topic_mut(tp.topic, at)?;
+        topic.had_local_limit |= recovery.backup != 0;
+        if let Some(mirror) = &mut topic.mirror {
+            Arc::make_mut(mirror).progress.forget_times();
+        }
         self.touch(tp.topic, at)?;
         if tp == METADATA_PARTITION {
             self.recovery = recovery.at.get().max(self.recovery + 1);
@@ -377,6 +403,24 @@ impl MetadataTable {
             Kind::DecoyKeyCreated(record) => {
                 Arc::make_mut(&mut self.access).set_decoy_key(&record.key);
                 Ok(())
+            }
+            Kind::MirrorSourceChanged(record) => {
+                let id = records::parse_topic(&record.topic_id, at)?;
+                let source = MirrorSource::parse(record.source).ok_or_else(|| malformed(at, "source"))?;
+                self.mirror_mut(id, at)?.source = source;
+                Ok(())
+            }
+            Kind::MirrorReported(record) => {
+                let id = records::parse_topic(&record.topic_id, at)?;
+                self.mirror_mut(id, at)?.progress.apply(MirrorProgress::parse(record.progress));
+                Ok(())
+            }
+            Kind::MirrorEnded(record) => self.end_mirror(&record, at),
+            Kind::TopicFrozen(record) => {
+                let id = records::parse_topic(&record.topic_id, at)?;
+                let topic = self.topic_mut(id, at)?;
+                (topic.is_frozen, topic.writers_version) = (record.is_frozen, record.writers_version);
+                self.touch(id, at)
             }
             Kind::ArchiveEnabled(_)
             | Kind::BackupBegan(_)

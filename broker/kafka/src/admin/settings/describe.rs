@@ -11,6 +11,7 @@ use flowstone_kafka::messages::{
 use super::broker_keys;
 use super::entry::{Entry, Form, entries};
 use super::key::Place;
+use super::lineage;
 use super::resources::{Owner, check_type};
 use super::stored::Stored;
 use crate::admin::items::ITEMS_MAX;
@@ -58,7 +59,8 @@ fn settings(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Entry
         Owner::Known(Place::Topic) => {
             let topic = lookup::topic(call, &resource.resource_name)?;
             let cluster = inherited_by(node, caller, Resource::Topic(&topic.name))?;
-            entries(node, &Stored::of_topic(&topic, cluster, node.id), Form::Printed)
+            let stored = Stored::of_topic(&topic, cluster, node.id);
+            entries(node, &stored, Form::Printed).into_iter().chain(lineage::entries(&topic)).collect()
         }
         Owner::Known(place) => {
             let stored = Stored::new(place, inherited_by(node, caller, Resource::Cluster)?, node.id);

@@ -18,6 +18,7 @@ pub(super) mod describe;
 mod entry;
 mod ignored_keys;
 mod key;
+mod lineage;
 pub(super) mod new_topic;
 pub(super) mod resources;
 mod stored;

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use flowstone_coordination::config::archive::{ENABLE, LOCAL_BYTES, LOCAL_MS};
 use flowstone_coordination::config::cluster::{NUM_PARTITIONS, REPLICATION_FACTOR};
-use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicKey};
+use flowstone_coordination::config::topic::{KEY_INDEX, TOPIC_KEYS, TopicKey};
 
 use super::ignored_keys::IGNORED_KEYS;
 use super::key::{Effect, Key, Place};
@@ -36,7 +36,7 @@ fn of_topics(key: &'static TopicKey) -> Key {
         "delete.retention.ms" => ("log.cleaner.delete.retention.ms", Long),
         LOCAL_BYTES => ("log.local.retention.bytes", Long),
         LOCAL_MS => ("log.local.retention.ms", Long),
-        ENABLE => (ENABLE, Boolean),
+        ENABLE | KEY_INDEX => (key.name, Boolean),
         "max.compaction.lag.ms" => ("log.cleaner.max.compaction.lag.ms", Long),
         "max.message.bytes" => ("message.max.bytes", Int),
         "message.timestamp.after.max.ms" => ("log.message.timestamp.after.max.ms", Long),
@@ -52,8 +52,8 @@ fn of_topics(key: &'static TopicKey) -> Key {
     };
     Key {
         in_topic: Some(key.name),
-        // Kafka has no default of brokers for it. A client that replaces their settings must not stop the archiving.
-        in_broker: (key.name != ENABLE).then_some(in_broker),
+        // Kafka has no default of brokers for archiving, and a client that replaces their settings must not stop it.
+        in_broker: (![ENABLE, KEY_INDEX].contains(&key.name)).then_some(in_broker),
         value_type,
         default: Some(key.default),
         doc: key.doc,

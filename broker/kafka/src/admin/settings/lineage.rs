@@ -1,0 +1,35 @@
+//! Read-only entries that tell a mirror's copier where a topic comes from. Other topics do not have them.
+
+use flowstone_coordination::metadata::table::Topic;
+
+use super::entry::{Entry, entry};
+use super::value::ValueType;
+
+/// Longest string in Kafka's protocol.
+const VALUE_BYTES_MAX: usize = i16::MAX as usize;
+
+pub(super) fn entries(topic: &Topic) -> impl Iterator<Item = Entry> {
+    let text = |name, doc, value| entry(name, ValueType::Text, doc, Some(value), Vec::new());
+    let restored = restored_from(topic).map(|value| {
+        let doc = "The topics whose records this one has restored, as CLUSTER/TOPIC_ID/END_OFFSETS, separated by `;`.";
+        text("flowstone.restored.from", doc, value)
+    });
+    let mirrored = topic.live_mirror().map(|mirror| {
+        text("flowstone.mirror.of", "The cluster from which a mirror copies this topic.", mirror.source.cluster.clone())
+    });
+    restored.into_iter().chain(mirrored)
+}
+
+/// Lists the latest origins that fit. A copier stops at a restored source whose origin it does not find.
+fn restored_from(topic: &Topic) -> Option<String> {
+    let mut bytes = 0;
+    let origins = topic.origins.iter().filter(|origin| origin.is_archived).map(|origin| {
+        let ends: Vec<String> = origin.ends.iter().map(ToString::to_string).collect();
+        format!("{}/{}/{}", origin.backup.cluster, origin.topic, ends.join(","))
+    });
+    let fitting = origins.take_while(|origin| {
+        bytes += origin.len() + 1;
+        bytes <= VALUE_BYTES_MAX
+    });
+    Some(fitting.collect::<Vec<_>>().join(";")).filter(|value| !value.is_empty())
+}

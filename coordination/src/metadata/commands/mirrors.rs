@@ -1,0 +1,221 @@
+//! Commands about mirror topics and frozen topics. Each of them may be repeated.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{MirrorEnded, MirrorReported, MirrorSourceChanged, TopicFrozen};
+use flowstone_protocol::{ControlFormat, Error, ErrorCode, Timestamp, TopicId, TopicName, TopicPartition};
+use flowstone_storage::feature_level;
+
+use super::super::mirror::{Mirror, MirrorProgress, MirrorSource};
+use super::super::records::{show_created, show_topic};
+use super::super::table::{MetadataTable, Topic};
+use super::topics::{planned, user_topic};
+use super::{CreateTopic, Decided, MetadataReply, unknown_partition, unknown_topic_id};
+
+/// Maximum length of a source's cluster id, and of its topic's name.
+const SOURCE_BYTES_MAX: usize = 249;
+
+/// A change of mirror topics or frozen topics.
+#[derive(Clone, Debug)]
+pub enum MirrorCommand {
+    /// Creates a mirror topic, unless it exists with this mirror and source. The reply is [`MetadataReply::Topic`].
+    Create { topic: CreateTopic, mirror: String, source: MirrorSource },
+    /// Lets a mirror topic continue from a topic that was restored from its source.
+    ChangeSource { topic: TopicId, from: MirrorSource, to: MirrorSource },
+    /// Stores a copier's report, if a partition has changed or the stored times are old. Skips promoted topics.
+    Report(Vec<(TopicId, MirrorProgress)>),
+    /// Promotes topics of a mirror.
+    End { mirror: String, topics: Vec<String>, validate_only: bool },
+    /// Makes topics read-only, or with `undo` writable again.
+    Freeze { topics: Vec<String>, undo: bool, validate_only: bool },
+}
+
+pub(super) fn decide(table: &MetadataTable, command: MirrorCommand, now: Timestamp) -> Result<Decided, Error> {
+    check_mirror_level(table)?;
+    let (records, validate_only) = match command {
+        MirrorCommand::Create { topic, mirror, source } => return create(table, topic, mirror, source, now),
+        MirrorCommand::ChangeSource { topic, from, to } => (change_source(table, topic, &from, &to)?, false),
+        MirrorCommand::Report(reports) => (report(table, reports), false),
+        MirrorCommand::End { mirror, topics, validate_only } => (end(table, &mirror, topics, now)?, validate_only),
+        MirrorCommand::Freeze { topics, undo, validate_only } => (freeze(table, topics, !undo, now)?, validate_only),
+    };
+    Ok((if validate_only { Vec::new() } else { records }, MetadataReply::Done))
+}
+
+/// Checks that all brokers know mirror topics and frozen topics.
+///
+/// # Errors
+/// `UNSUPPORTED` if the cluster's feature level is too low.
+pub fn check_mirror_level(table: &MetadataTable) -> Result<(), Error> {
+    let (level, needed) = (table.feature_level(), feature_level::MIRRORS);
+    if level >= needed.cast_signed() {
+        return Ok(());
+    }
+    let text = format!(
+        "mirrors and frozen topics need feature level {needed}, and the cluster has {level}; upgrade all brokers"
+    );
+    Err(Error::new(ErrorCode::Unsupported, text))
+}
+
+/// Returns the topic of `tp`, if a copier may store a group's offset of that partition.
+///
+/// # Errors
+/// `NOT_A_MIRROR` if the topic is promoted or an ordinary one; `UNKNOWN_TOPIC` or `UNKNOWN_PARTITION`.
+pub fn copy_target(table: &MetadataTable, tp: TopicPartition) -> Result<&Arc<Topic>, Error> {
+    let topic = table.topic(tp.topic).ok_or_else(|| unknown_topic_id(tp.topic))?;
+    topic.live_mirror().ok_or_else(|| not_a_mirror(topic))?;
+    topic.partition(tp.partition).ok_or_else(|| unknown_partition(topic, tp.partition.get()))?;
+    Ok(topic)
+}
+
+fn not_a_mirror(topic: &Topic) -> Error {
+    let name = &topic.name;
+    let text = match &topic.mirror {
+        Some(mirror) => format!(
+            "topic `{name}` was promoted, so mirror `{}` copies nothing into it any more; to copy it again, delete it",
+            mirror.name
+        ),
+        None => format!("topic `{name}` is no mirror topic; `flowstone mirror list` shows the mirrors"),
+    };
+    Error::new(ErrorCode::NotAMirror, text).with_topic(name.as_str())
+}
+
+fn check_source(source: &MirrorSource) -> Result<(), Error> {
+    let is_valid = |text: &str| (1..=SOURCE_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
+    if is_valid(&source.cluster) && is_valid(&source.topic) {
+        return Ok(());
+    }
+    let text = format!(
+        "a source's cluster id and topic name have 1 to {SOURCE_BYTES_MAX} bytes and no control characters; send both \
+         as the source reports them"
+    );
+    Err(Error::new(ErrorCode::InvalidRequest, text))
+}
+
+fn create(
+    table: &MetadataTable,
+    create: CreateTopic,
+    name: String,
+    source: MirrorSource,
+    now: Timestamp,
+) -> Result<Decided, Error> {
+    if TopicName::new(name.as_str()).is_err() {
+        let text = "a mirror's name has 1 to 249 letters, digits, `.`, `_` and `-`; choose another one";
+        return Err(Error::new(ErrorCode::InvalidRequest, text));
+    }
+    check_source(&source)?;
+    if let Some(existing) = table.topic_named(&create.name).filter(|topic| !topic.internal) {
+        check_same(existing, &name, &source)?;
+        return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
+    }
+    let siblings = table.topics().filter_map(|topic| topic.live_mirror()).filter(|mirror| mirror.name == name);
+    let clusters: BTreeSet<&str> = siblings.map(|mirror| mirror.source.cluster.as_str()).collect();
+    if let Some(other) = clusters.first().filter(|_| !clusters.contains(source.cluster.as_str())) {
+        let text = format!(
+            "mirror `{name}` copies from cluster {other}, not from {}; check the source's address, or give this mirror \
+             another name",
+            source.cluster
+        );
+        return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(create.name));
+    }
+    let validate_only = create.validate_only;
+    let mirror = Mirror { name, source, created_at: now, end: None, progress: MirrorProgress::default() };
+    // An election must not take an offset, since all offsets belong to the source.
+    let control_format = ControlFormat::WithoutOffset;
+    let topic = Topic { mirror: Some(Arc::new(mirror)), control_format, ..planned(table, create, None)? };
+    let records = if validate_only { Vec::new() } else { vec![show_created(&topic)] };
+    Ok((records, MetadataReply::Topic(Arc::new(topic))))
+}
+
+/// Checks that the topic `existing` is the mirror topic that a copier wants to create.
+fn check_same(existing: &Topic, name: &str, source: &MirrorSource) -> Result<(), Error> {
+    const PREFIX: &str = "set another `prefix` in the copier's file, or delete the topic";
+    let why = match existing.mirror.as_deref() {
+        None => format!("is no mirror topic; {PREFIX}"),
+        Some(mirror) if mirror.name != name => format!("belongs to mirror `{}`; {PREFIX}", mirror.name),
+        Some(mirror) if mirror.end.is_some() => return Err(not_a_mirror(existing)),
+        Some(mirror) if mirror.source == *source => return Ok(()),
+        Some(mirror) if (&mirror.source.cluster, &mirror.source.topic) == (&source.cluster, &source.topic) => {
+            "copies an earlier topic of that name, which the source has deleted; to copy the new one, delete this topic"
+                .to_owned()
+        }
+        Some(Mirror { source, .. }) => format!("copies `{}` of cluster {}; {PREFIX}", source.topic, source.cluster),
+    };
+    let text = format!("topic `{}` exists already and {why}", existing.name);
+    Err(Error::new(ErrorCode::TopicAlreadyExists, text).with_topic(existing.name.as_str()))
+}
+
+fn change_source(
+    table: &MetadataTable,
+    id: TopicId,
+    from: &MirrorSource,
+    to: &MirrorSource,
+) -> Result<Vec<Kind>, Error> {
+    check_source(to)?;
+    let topic = table.topic(id).ok_or_else(|| unknown_topic_id(id))?;
+    let source = &topic.live_mirror().ok_or_else(|| not_a_mirror(topic))?.source;
+    if source == to {
+        return Ok(Vec::new());
+    }
+    if source != from {
+        let text = format!("topic `{}` has another source by now; list the mirror again", topic.name);
+        return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()));
+    }
+    Ok(vec![Kind::MirrorSourceChanged(MirrorSourceChanged { topic_id: show_topic(id), source: Some(to.show()) })])
+}
+
+fn report(table: &MetadataTable, reports: Vec<(TopicId, MirrorProgress)>) -> Vec<Kind> {
+    let (mut records, mut is_due) = (Vec::new(), false);
+    for (id, mut report) in reports {
+        let Some(topic) = table.topic(id) else { continue };
+        let Some(mirror) = topic.live_mirror() else { continue };
+        report.partitions.retain(|partition, _| topic.partition(*partition).is_some());
+        let news = mirror.progress.news_in(report);
+        if news != MirrorProgress::default() {
+            is_due |= mirror.progress.is_due(&news);
+            records
+                .push(Kind::MirrorReported(MirrorReported { topic_id: show_topic(id), progress: Some(news.show()) }));
+        }
+    }
+    // All topics are stored together, so that they become due together.
+    if is_due { records } else { Vec::new() }
+}
+
+fn end(table: &MetadataTable, name: &str, topics: Vec<String>, now: Timestamp) -> Result<Vec<Kind>, Error> {
+    let mut records = Vec::new();
+    for topic in BTreeSet::from_iter(topics) {
+        let topic = user_topic(table, &topic)?;
+        let mirror = topic.mirror.as_deref().ok_or_else(|| not_a_mirror(topic))?;
+        if mirror.name != name {
+            let text = format!("topic `{}` belongs to mirror `{}`; promote it with that one", topic.name, mirror.name);
+            return Err(Error::new(ErrorCode::NotAMirror, text).with_topic(topic.name.as_str()));
+        }
+        if mirror.end.is_none() {
+            let (topic_id, writers_version) = (show_topic(topic.id), topic.next_writers_version(now));
+            records.push(Kind::MirrorEnded(MirrorEnded { topic_id, at: now.get(), writers_version }));
+        }
+    }
+    Ok(records)
+}
+
+fn freeze(table: &MetadataTable, topics: Vec<String>, is_frozen: bool, now: Timestamp) -> Result<Vec<Kind>, Error> {
+    let mut records = Vec::new();
+    for topic in BTreeSet::from_iter(topics) {
+        let topic = user_topic(table, &topic)?;
+        if let Some(mirror) = topic.live_mirror() {
+            let text = format!(
+                "topic `{}` belongs to mirror `{}`, so only its copier writes to it; stop the copier to hold it still, \
+                 or promote it to let clients write",
+                topic.name, mirror.name
+            );
+            return Err(Error::new(ErrorCode::InvalidRequest, text).with_topic(topic.name.as_str()));
+        }
+        if topic.is_frozen != is_frozen {
+            let (topic_id, writers_version) = (show_topic(topic.id), topic.next_writers_version(now));
+            records.push(Kind::TopicFrozen(TopicFrozen { topic_id, is_frozen, writers_version }));
+        }
+    }
+    Ok(records)
+}

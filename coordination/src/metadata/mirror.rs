@@ -1,0 +1,181 @@
+//! What the metadata stores about a mirror topic: its source, its copier's reports, and its promotion.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flowstone_protocol::internal::{CopiedTopic, CopyProgress, CopyTrouble, MirrorState};
+use flowstone_protocol::{PartitionId, Timestamp, TopicId, pb};
+
+/// Time by which a report must be ahead of the stored one to be stored, if no partition has changed. Reports come every
+/// few seconds, and each stored one costs a flush on every broker.
+pub const STORED_EVERY: Duration = Duration::from_secs(60);
+
+/// The state of a topic that was created as a mirror topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mirror {
+    /// Name of the mirror, which all topics of one copier share.
+    pub name: String,
+    pub source: MirrorSource,
+    pub created_at: Timestamp,
+    /// `None` until the topic is promoted.
+    pub end: Option<MirrorEnd>,
+    pub progress: MirrorProgress,
+}
+
+/// The topic that a mirror topic copies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirrorSource {
+    pub cluster: String,
+    pub topic: String,
+    pub topic_id: TopicId,
+}
+
+/// The promotion of a mirror topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MirrorEnd {
+    pub at: Timestamp,
+    /// Number of partitions at that time. Later ones never had a copier.
+    pub partitions: u32,
+}
+
+/// What copiers have reported about a topic. `mirror.proto` defines the times.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MirrorProgress {
+    pub synced_at: Option<Timestamp>,
+    pub caught_up_at: Option<Timestamp>,
+    /// The metadata leaves out partitions without trouble.
+    pub partitions: BTreeMap<PartitionId, Trouble>,
+}
+
+/// What went wrong while a partition was copied.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Trouble {
+    /// Why the partition is not copied any more; empty while it is copied.
+    pub stopped: String,
+    /// Whether no later report may end the stop.
+    pub stopped_for_good: bool,
+    /// Offsets that the source deleted before they were copied.
+    pub skipped_offsets: u64,
+}
+
+impl Mirror {
+    pub fn to_pb(&self) -> pb::MirrorOrigin {
+        let MirrorSource { cluster, topic, topic_id } = self.source.clone();
+        pb::MirrorOrigin {
+            mirror: self.name.clone(),
+            source: Some(pb::MirrorSource {
+                cluster_id: cluster,
+                topic,
+                topic_id: topic_id.to_bytes().to_vec().into(),
+            }),
+            created_at_ms: self.created_at.get(),
+            promoted_at_ms: self.end.map_or(0, |end| end.at.get()),
+        }
+    }
+
+    pub(super) fn show(&self) -> MirrorState {
+        MirrorState {
+            name: self.name.clone(),
+            source: Some(self.source.show()),
+            created_at: self.created_at.get(),
+            ended_at: self.end.map_or(0, |end| end.at.get()),
+            ended_partitions: self.end.map_or(0, |end| end.partitions),
+            progress: Some(self.progress.show()),
+        }
+    }
+
+    /// Returns `None` if the source is malformed.
+    pub(super) fn parse(shown: MirrorState) -> Option<Self> {
+        let end = MirrorEnd { at: Timestamp::new(shown.ended_at), partitions: shown.ended_partitions };
+        Some(Self {
+            name: shown.name,
+            source: MirrorSource::parse(shown.source)?,
+            created_at: Timestamp::new(shown.created_at),
+            end: (end.partitions > 0).then_some(end),
+            progress: MirrorProgress::parse(shown.progress),
+        })
+    }
+}
+
+impl MirrorSource {
+    pub(super) fn show(&self) -> CopiedTopic {
+        let topic_id = self.topic_id.to_bytes().to_vec().into();
+        CopiedTopic { cluster_id: self.cluster.clone(), name: self.topic.clone(), topic_id }
+    }
+
+    pub(super) fn parse(shown: Option<CopiedTopic>) -> Option<Self> {
+        let CopiedTopic { cluster_id, name, topic_id } = shown?;
+        Some(Self { cluster: cluster_id, topic: name, topic_id: TopicId::from_slice(&topic_id)? })
+    }
+}
+
+impl MirrorProgress {
+    /// Returns the number of stopped partitions.
+    pub fn stopped(&self) -> usize {
+        self.partitions.values().filter(|trouble| !trouble.stopped.is_empty()).count()
+    }
+
+    /// Forgets both times. They do not hold for a topic that has lost records.
+    pub fn forget_times(&mut self) {
+        (self.synced_at, self.caught_up_at) = (None, None);
+    }
+
+    /// Returns the parts of `report` that change this state.
+    pub(super) fn news_in(&self, mut report: Self) -> Self {
+        let none = Trouble::default();
+        report.partitions.retain(|partition, new| {
+            let old = self.partitions.get(partition).unwrap_or(&none);
+            new.skipped_offsets = new.skipped_offsets.max(old.skipped_offsets);
+            if old.stopped_for_good {
+                *new = Trouble { skipped_offsets: new.skipped_offsets, ..old.clone() };
+            }
+            new != old
+        });
+        report.synced_at = report.synced_at.filter(|at| Some(*at) > self.synced_at);
+        report.caught_up_at = report.caught_up_at.filter(|at| Some(*at) > self.caught_up_at);
+        report
+    }
+
+    /// Returns whether `news`, a result of [`Self::news_in`], must be stored now.
+    pub(super) fn is_due(&self, news: &Self) -> bool {
+        let is_far = |old, new: Option<Timestamp>| new.is_some_and(|new| old <= Some(new.before(STORED_EVERY)));
+        !news.partitions.is_empty()
+            || is_far(self.synced_at, news.synced_at)
+            || is_far(self.caught_up_at, news.caught_up_at)
+    }
+
+    pub(super) fn apply(&mut self, news: Self) {
+        self.synced_at = self.synced_at.max(news.synced_at);
+        self.caught_up_at = self.caught_up_at.max(news.caught_up_at);
+        self.partitions.extend(news.partitions);
+        self.partitions.retain(|_, trouble| *trouble != Trouble::default());
+    }
+
+    pub(super) fn show(&self) -> CopyProgress {
+        let partitions = self.partitions.iter().map(|(partition, trouble)| CopyTrouble {
+            partition: partition.get(),
+            stopped: trouble.stopped.clone(),
+            skipped_offsets: trouble.skipped_offsets,
+            stopped_for_good: trouble.stopped_for_good,
+        });
+        CopyProgress {
+            synced_at: self.synced_at.map_or(0, Timestamp::get),
+            caught_up_at: self.caught_up_at.map_or(0, Timestamp::get),
+            partitions: partitions.collect(),
+        }
+    }
+
+    pub(super) fn parse(shown: Option<CopyProgress>) -> Self {
+        let CopyProgress { synced_at, caught_up_at, partitions } = shown.unwrap_or_default();
+        let partitions =
+            partitions.into_iter().map(|CopyTrouble { partition, stopped, skipped_offsets, stopped_for_good }| {
+                (PartitionId::new(partition), Trouble { stopped, stopped_for_good, skipped_offsets })
+            });
+        Self { synced_at: if_ever(synced_at), caught_up_at: if_ever(caught_up_at), partitions: partitions.collect() }
+    }
+}
+
+/// Converts milliseconds since 1970 in which 0 stands for never.
+pub fn if_ever(time_ms: i64) -> Option<Timestamp> {
+    (time_ms > 0).then(|| Timestamp::new(time_ms))
+}

@@ -1,0 +1,172 @@
+//! Tests of the commands about mirror topics and frozen topics, and of the setting `flowstone.key.index`.
+
+use flowstone_protocol::{Error, ErrorCode, PartitionId, Timestamp, TopicId, TopicPartition};
+
+use super::commands::{AddPartitions, AlterClusterConfig, AlterTopic, MetadataCommand, MirrorCommand, copy_target};
+use super::mirror::{MirrorProgress, MirrorSource, Trouble};
+use super::table::{MetadataTable, Topic};
+use super::testing::Cluster;
+use crate::access::Authority;
+use crate::config::topic::KEY_INDEX;
+use crate::coordinator::StateMachine;
+
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::of(1);
+    cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
+    cluster
+}
+
+fn source(cluster: &str, id: u128) -> MirrorSource {
+    MirrorSource { cluster: cluster.to_owned(), topic: "orders".to_owned(), topic_id: TopicId::new(id) }
+}
+
+fn pairs(configs: &[(&str, &str)]) -> Vec<(String, String)> {
+    configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+/// Returns the code of an error, or `None` for success.
+fn code<T>(result: Result<T, Error>) -> Option<ErrorCode> {
+    result.err().map(|error| error.code)
+}
+
+impl Cluster {
+    /// Returns the number of records that the command writes.
+    fn mirror(&mut self, command: MirrorCommand) -> Result<usize, Error> {
+        let before = self.log.len();
+        self.run(MetadataCommand::Mirror(command)).map(|_| self.log.len() - before)
+    }
+
+    fn create_mirror(&mut self, name: &str, mirror: &str, source: MirrorSource) -> Result<usize, Error> {
+        let topic = self.creation(name, 2, 1);
+        self.mirror(MirrorCommand::Create { topic, mirror: mirror.to_owned(), source })
+    }
+
+    fn promote(&mut self, mirror: &str, topics: &[&str]) -> Result<usize, Error> {
+        let topics = topics.iter().map(|name| (*name).to_owned()).collect();
+        self.mirror(MirrorCommand::End { mirror: mirror.to_owned(), topics, validate_only: false })
+    }
+
+    fn freeze(&mut self, topic: &str, undo: bool) -> Result<usize, Error> {
+        self.mirror(MirrorCommand::Freeze { topics: vec![topic.to_owned()], undo, validate_only: false })
+    }
+
+    fn alter_to(&mut self, name: &str, set: &[(&str, &str)], unset: &[&str], partitions: i32) -> Option<ErrorCode> {
+        let (name, unset) = (name.to_owned(), unset.iter().map(|key| (*key).to_owned()).collect());
+        let alter = AlterTopic { name, set: pairs(set), unset, partitions, seed: 1, validate_only: false };
+        code(self.run(MetadataCommand::AlterTopic(alter)))
+    }
+}
+
+#[test]
+fn nothing_new_is_stored_below_feature_level_3() {
+    let mut cluster = Cluster::of(1);
+    cluster.create("plain", 1, 1);
+    assert_eq!(code(cluster.create_mirror("copy", "edge", source("a", 7))), Some(ErrorCode::Unsupported));
+    assert_eq!(code(cluster.freeze("plain", false)), Some(ErrorCode::Unsupported));
+    assert_eq!(cluster.alter_to("plain", &[(KEY_INDEX, "false")], &[], 0), Some(ErrorCode::InvalidConfig));
+}
+
+#[test]
+fn mirror_topic_is_created_once_and_never_over_another_topic() {
+    let mut cluster = cluster();
+    cluster.create("plain", 1, 1);
+    assert_eq!(cluster.create_mirror("copy", "edge", source("a", 7)), Ok(1));
+    assert_eq!(cluster.create_mirror("copy", "edge", source("a", 7)), Ok(0));
+    for (name, mirror, source, code, hint) in [
+        ("plain", "edge", source("a", 7), ErrorCode::TopicAlreadyExists, "`prefix`"),
+        ("copy", "other", source("a", 7), ErrorCode::TopicAlreadyExists, "`prefix`"),
+        ("copy", "edge", source("b", 7), ErrorCode::TopicAlreadyExists, "`prefix`"),
+        ("copy", "edge", source("a", 8), ErrorCode::TopicAlreadyExists, "the source has deleted"),
+        ("new", "edge", source("b", 9), ErrorCode::InvalidRequest, "copies from cluster a"),
+        ("new", "a b", source("a", 9), ErrorCode::InvalidRequest, "a mirror's name"),
+        ("new", "edge", source("", 9), ErrorCode::InvalidRequest, "cluster id"),
+        ("__consumer_offsets", "edge", source("a", 9), ErrorCode::InternalTopic, "own topics"),
+    ] {
+        let error = cluster.create_mirror(name, mirror, source).expect_err(hint);
+        assert!(error.code == code && error.message.contains(hint), "{error}");
+    }
+    let change = |from| MirrorCommand::ChangeSource { topic: cluster.topic("copy").id, from, to: source("b", 9) };
+    let (wrong, right) = (change(source("a", 8)), change(source("a", 7)));
+    assert_eq!(code(cluster.mirror(wrong)), Some(ErrorCode::InvalidRequest));
+    assert_eq!((cluster.mirror(right.clone()), cluster.mirror(right)), (Ok(1), Ok(0)));
+    assert_eq!(cluster.create_mirror("copy", "edge", source("b", 9)), Ok(0));
+}
+
+#[test]
+fn promotion_is_final_and_each_change_of_writers_has_a_higher_version() {
+    let mut cluster = cluster();
+    cluster.create("plain", 1, 1);
+    cluster.create_mirror("copy", "edge", source("a", 7)).expect("created");
+    let tp = TopicPartition::new(cluster.topic("copy").id, PartitionId::new(1));
+    assert_eq!(code(cluster.freeze("copy", true)), Some(ErrorCode::InvalidRequest));
+    assert_eq!(code(cluster.promote("edge", &["copy", "plain"])), Some(ErrorCode::NotAMirror));
+    assert_eq!(code(cluster.promote("other", &["copy"])), Some(ErrorCode::NotAMirror));
+    assert_eq!(code(copy_target(cluster.table(), tp)), None);
+
+    assert_eq!((cluster.promote("edge", &["copy", "copy"]), cluster.promote("edge", &["copy"])), (Ok(1), Ok(0)));
+    assert_eq!(code(copy_target(cluster.table(), tp)), Some(ErrorCode::NotAMirror));
+    assert_eq!(code(cluster.create_mirror("copy", "edge", source("a", 7))), Some(ErrorCode::NotAMirror));
+    let promoted = cluster.topic("copy").writers_version;
+    assert_eq!((cluster.freeze("copy", false), cluster.freeze("copy", false)), (Ok(1), Ok(0)));
+    assert_eq!(cluster.alter_to("copy", &[], &[], 3), Some(ErrorCode::InvalidPartitions));
+    let restored = MetadataTable::from_checkpoint(&cluster.table().checkpoint()).expect("valid");
+    let writers = |topic: &Topic| (topic.mirror.clone(), topic.is_frozen, topic.writers_version);
+    assert_eq!(writers(restored.topic(tp.topic).expect("stored")), writers(&cluster.topic("copy")));
+
+    assert_eq!((cluster.freeze("copy", true), cluster.alter_to("copy", &[], &[], 3)), (Ok(1), None));
+    let topic = cluster.topic("copy");
+    assert_eq!((topic.is_frozen, topic.writers_version), (false, promoted + 2));
+    assert_eq!([1, 2].map(|partition| topic.begins_copied(PartitionId::new(partition))), [true, false]);
+}
+
+#[test]
+fn report_is_stored_if_a_partition_changes_or_a_minute_has_passed() {
+    let mut cluster = cluster();
+    cluster.create_mirror("copy", "edge", source("a", 7)).expect("created");
+    let id = cluster.topic("copy").id;
+    // The reported second, partition, reason and skipped offsets; then the stored second, stops and skipped offsets.
+    for (reported, stored) in [
+        ((100, 0, "", 0), (100, 0, 0)),
+        ((159, 0, "", 0), (100, 0, 0)),
+        ((160, 0, "", 0), (160, 0, 0)),
+        ((161, 1, "why", 5), (161, 1, 5)),
+        ((162, 9, "no such partition", 1), (161, 1, 5)),
+        ((50, 1, "", 0), (161, 0, 5)),
+        ((170, 0, "for good", 0), (170, 1, 5)),
+        ((171, 0, "", 0), (170, 1, 5)),
+    ] {
+        let (second, partition, stopped, skipped_offsets) = reported;
+        let trouble = Trouble { stopped: stopped.to_owned(), stopped_for_good: stopped == "for good", skipped_offsets };
+        let report = MirrorProgress {
+            synced_at: Some(Timestamp::new(second * 1000)),
+            caught_up_at: None,
+            partitions: [(PartitionId::new(partition), trouble)].into(),
+        };
+        cluster.mirror(MirrorCommand::Report(vec![(id, report)])).expect("accepted");
+        let table = MetadataTable::from_checkpoint(&cluster.table().checkpoint()).expect("valid");
+        let progress = &table.topic(id).and_then(|topic| topic.live_mirror()).expect("a mirror").progress;
+        let skipped: u64 = progress.partitions.values().map(|trouble| trouble.skipped_offsets).sum();
+        assert_eq!((progress.synced_at.map_or(0, Timestamp::get) / 1000, progress.stopped(), skipped), stored);
+    }
+}
+
+#[test]
+fn indexed_topic_keeps_its_records_flushes_and_partitions() {
+    let (invalid, on) = (Some(ErrorCode::InvalidConfig), (KEY_INDEX, "true"));
+    let mut cluster = cluster();
+    cluster.create("events", 1, 1);
+    assert_eq!(cluster.alter_to("events", &[on], &[], 0), invalid);
+    assert_eq!(cluster.alter_to("events", &[on, ("cleanup.policy", "compact,delete")], &[], 0), invalid);
+    assert_eq!(cluster.alter_to("events", &[on, ("retention.ms", "-1")], &[], 2), Some(ErrorCode::InvalidPartitions));
+    assert_eq!(cluster.alter_to("events", &[on, ("retention.ms", "-1")], &[], 1), None);
+    assert_eq!(cluster.alter_to("events", &[("flowstone.flush", "relaxed")], &[], 0), invalid);
+    assert_eq!(cluster.alter_to("events", &[], &["retention.ms"], 0), invalid);
+    assert_eq!(cluster.alter_to("events", &[("cleanup.policy", "compact")], &["retention.ms"], 0), None);
+    let add = AddPartitions { name: "events".to_owned(), total: 2, assigned: None, seed: 1, validate_only: false };
+    assert_eq!(code(cluster.run(MetadataCommand::AddPartitions(add))), Some(ErrorCode::InvalidPartitions));
+    for default in [("topic.flowstone.flush", "relaxed"), ("topic.flowstone.key.index", "true")] {
+        let (set, authority) = (pairs(&[default]), Authority::Local);
+        let alter = AlterClusterConfig { set, unset: Vec::new(), authority, validate_only: false };
+        assert_eq!(code(cluster.run(MetadataCommand::AlterClusterConfig(alter))), invalid, "{default:?}");
+    }
+}
