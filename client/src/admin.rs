@@ -16,9 +16,10 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use crate::address::ServerAddress;
-use crate::archive::TopicOrigin;
+use crate::archive::{TopicOrigin, if_not_empty};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
+use crate::mirror::MirrorOrigin;
 use crate::offsets::{known_partition, list_offsets};
 
 pub use crate::offsets::{OffsetInfo, OffsetSpec};
@@ -85,6 +86,12 @@ pub struct TopicSummary {
     pub replication_factor: i32,
     /// Whether the topic is an internal topic of the cluster.
     pub internal: bool,
+    /// Name of the mirror that fills the topic; `None` for other topics, and after a promotion.
+    pub mirror: Option<String>,
+    /// Whether the topic is frozen, and so takes no records.
+    pub frozen: bool,
+    /// Whether the topic has `flowstone.key.index`.
+    pub key_index: bool,
 }
 
 /// Full description of a topic.
@@ -105,6 +112,10 @@ pub struct TopicDescription {
     pub partitions: Vec<PartitionDescription>,
     /// If the topic was restored from a backup: the topics that it continues, the latest first.
     pub origins: Vec<TopicOrigin>,
+    /// Set if the topic was created as a mirror topic, even after its promotion.
+    pub mirror: Option<MirrorOrigin>,
+    /// Whether the topic is frozen, and so takes no records.
+    pub frozen: bool,
 }
 
 /// The effective value of a configuration key.
@@ -661,6 +672,9 @@ impl TopicSummary {
             partitions: topic.partitions,
             replication_factor: topic.replication_factor,
             internal: topic.internal,
+            mirror: if_not_empty(topic.mirror),
+            frozen: topic.frozen,
+            key_index: topic.key_index,
         }
     }
 }
@@ -701,6 +715,8 @@ fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> 
         configs: topic.configs.into_iter().map(ConfigValue::from_pb).collect(),
         partitions: partitions.collect(),
         origins: topic.origins.into_iter().map(TopicOrigin::from_pb).collect(),
+        mirror: topic.mirror.map(MirrorOrigin::from_pb),
+        frozen: topic.frozen,
         name: topic.name,
         replication_factor: topic.replication_factor,
         internal: topic.internal,

@@ -34,6 +34,8 @@ pub struct ClusterHealth {
     pub partitions: Vec<PartitionHealth>,
     /// State of the backups; `None` if the archive is not enabled. Its problems do not make the cluster unhealthy.
     pub archive: Option<ArchiveStatus>,
+    /// Mirrors that have stopped partitions, or were not synced for 5 minutes. They do not make the cluster unhealthy.
+    pub mirror_problems: Vec<HealthCause>,
 }
 
 impl ClusterHealth {
@@ -222,6 +224,7 @@ impl Admin {
                 leaderless: health.leaderless,
                 partitions: health.partitions.into_iter().map(PartitionHealth::from_pb).collect(),
                 archive: health.archive.map(ArchiveStatus::from_pb),
+                mirror_problems: health.mirror_problems.into_iter().map(HealthCause::from_pb).collect(),
             })
         })
     }

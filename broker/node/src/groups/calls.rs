@@ -6,6 +6,7 @@
 //! send separate heartbeat requests instead of keeping a stream open.
 
 pub mod classic;
+pub mod copied_offsets;
 pub mod delete_offsets;
 pub mod describe;
 pub mod earliest;

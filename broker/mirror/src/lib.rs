@@ -1,0 +1,132 @@
+//! Mirroring's part in a broker: what a destination does besides appending copied batches, and frozen topics. A broker
+//! never connects to a source, and stores no address or password of one.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`topics`] | creates mirror topics, promotes them, and freezes topics |
+//! | `writers` | brings a promotion or a freeze from the metadata into the logs of the partitions |
+//! | [`offsets`] | passes copied offsets to their groups' coordinators |
+//! | [`reports`], [`status`], `metrics` | take copiers' reports at the controller, and show them |
+//!
+//! The broker that receives a call checks the permissions. The brokers to which it passes the call check none.
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "only the broker's other crates use this one")]
+
+mod heard;
+mod metrics;
+pub mod offsets;
+pub mod reports;
+pub mod status;
+pub mod topics;
+mod writers;
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::cluster::feature_calls::{FeatureCalls, call_controller};
+use flowstone_broker_node::node::Node;
+use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply, MirrorCommand, check_mirror_level};
+use flowstone_protocol::{Error, ErrorCode, TopicId};
+use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
+use prost::Message;
+
+use self::heard::Heard;
+
+/// One broker's state of mirroring.
+pub struct Mirrors {
+    node: Arc<Node>,
+    /// Used only on the controller. The lock is never held across an `await`.
+    heard: Mutex<Heard>,
+}
+
+impl fmt::Debug for Mirrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mirrors").finish_non_exhaustive()
+    }
+}
+
+impl Mirrors {
+    /// Connects mirroring to `node`. Returns it with its task, which the caller spawns, and aborts at the end.
+    pub fn start(node: &Arc<Node>) -> (Arc<Self>, BoxFuture<'static, ()>) {
+        let mirrors = Arc::new(Self { node: Arc::clone(node), heard: Mutex::default() });
+        let weak = Arc::downgrade(&mirrors);
+        node.feature_calls.add(weak.clone());
+        node.metrics.watch(metrics::Gauges(weak));
+        (mirrors, Box::pin(writers::follow(Arc::clone(node))))
+    }
+
+    /// Returns what this broker has heard from copiers since it became the controller.
+    fn heard(&self) -> MutexGuard<'_, Heard> {
+        let term = self.node.control.metadata().status().term;
+        let mut heard = self.heard.lock();
+        heard.enter(term);
+        heard
+    }
+
+    /// Sends the call `method` to the controller.
+    async fn at_controller<T: Message + Default>(&self, method: &str, request: &impl Message) -> Result<T, Error> {
+        self.node.table.with(check_mirror_level)?;
+        decode(call_controller(&self.node, method, request.encode_to_vec().into()).await?)
+    }
+
+    /// Submits `command` on the controller, and waits until it is committed.
+    async fn decide(&self, command: MirrorCommand) -> Result<MetadataReply, Error> {
+        self.node.control.command(MetadataCommand::Mirror(command)).await
+    }
+}
+
+impl FeatureCalls for Mirrors {
+    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
+        macro_rules! run {
+            ($function:path) => {
+                Box::pin(async move { Ok($function(&self, decode(request)?).await?.encode_to_vec().into()) })
+            };
+        }
+        Some(match method {
+            topics::CREATE => run!(topics::run_create),
+            topics::CHANGE_SOURCE => run!(topics::run_change_source),
+            topics::END => run!(topics::run_end),
+            topics::FREEZE => run!(topics::run_freeze),
+            writers::SETTLE => run!(writers::run_settle),
+            offsets::COPY => run!(offsets::run_copy),
+            reports::REPORT => run!(reports::run_report),
+            status::LIST => run!(status::run_list),
+            _ => return None,
+        })
+    }
+}
+
+/// Checks the permissions of a copier on a topic. Ordinary producers lack `alter`.
+fn check_copier(caller: &Caller, topic: &str) -> Result<(), Error> {
+    caller.check(Operation::Write, Resource::Topic(topic))?;
+    caller.check(Operation::Alter, Resource::Topic(topic))
+}
+
+/// Waits briefly for newer metadata if this broker does not know one of the topics with these ids.
+async fn look_up(node: &Node, ids: &mut (dyn Iterator<Item = &Bytes> + Send)) {
+    let mut ids = ids.filter_map(|id| TopicId::from_slice(id));
+    if node.table.with(|table| ids.any(|id| table.topic(id).is_none())) {
+        node.control.caught_up_soon().await;
+    }
+}
+
+fn parse_id(id: &[u8]) -> Result<TopicId, Error> {
+    TopicId::from_slice(id).ok_or_else(|| invalid(format!("a `topic_id` has {} bytes; send 16", id.len())))
+}
+
+fn show_id(id: TopicId) -> Bytes {
+    Bytes::copy_from_slice(&id.to_bytes())
+}
+
+fn invalid(text: impl Into<String>) -> Error {
+    Error::new(ErrorCode::InvalidRequest, text)
+}
+
+/// Decodes a message from another broker.
+fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
+    M::decode(message).map_err(|error| invalid(format!("another broker's message about mirrors is malformed: {error}")))
+}

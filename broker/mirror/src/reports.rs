@@ -1,0 +1,113 @@
+//! Takes the reports of copiers. The metadata stores what must outlive the controller, and [`crate::heard`] the rest.
+
+use std::sync::Arc;
+
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::clock::now;
+use flowstone_coordination::metadata::commands::MirrorCommand;
+use flowstone_coordination::metadata::mirror::{MirrorProgress, Trouble, if_ever};
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::{Error, PartitionId, Timestamp, TopicId, pb};
+use futures::future::BoxFuture;
+
+use crate::heard::{Heard, HeardCopier, still_true};
+use crate::{Mirrors, check_copier, look_up};
+
+pub(crate) const REPORT: &str = "ReportMirror";
+
+const PROBLEMS_MAX: usize = 20;
+const TEXT_BYTES_MAX: usize = 1_000;
+
+pub fn report<'a>(
+    mirrors: &'a Mirrors,
+    caller: &'a Caller,
+    mut request: pb::ReportMirrorRequest,
+) -> BoxFuture<'a, Result<pb::ReportMirrorResponse, Error>> {
+    Box::pin(async move {
+        let ids: Vec<_> = request.topics.iter().map(|report| &report.topic_id).collect();
+        look_up(&mirrors.node, &mut ids.into_iter()).await;
+        for report in std::mem::take(&mut request.topics) {
+            if let Some(topic) = mirrors.node.table.with(|table| named(table, &request.mirror, &report).cloned()) {
+                check_copier(caller, &topic.name)?;
+                request.topics.push(report);
+            }
+        }
+        mirrors.at_controller(REPORT, &request).await
+    })
+}
+
+/// Returns the topic of a report, if that is part of the mirror `name` and not promoted.
+fn named<'a>(table: &'a MetadataTable, name: &str, report: &pb::MirrorTopicReport) -> Option<&'a Arc<Topic>> {
+    let topic = table.topic(TopicId::from_slice(&report.topic_id)?)?;
+    topic.live_mirror().is_some_and(|mirror| mirror.name == name).then_some(topic)
+}
+
+pub(crate) async fn run_report(
+    mirrors: &Mirrors,
+    request: pb::ReportMirrorRequest,
+) -> Result<pb::ReportMirrorResponse, Error> {
+    let (table, at) = (&mirrors.node.table, now());
+    let reports = table.with(|table| {
+        let known = request.topics.iter().filter_map(|it| Some((named(table, &request.mirror, it)?.id, it)));
+        known.map(|(id, report)| (id, progress(table, id, report, at))).collect()
+    });
+    mirrors.decide(MirrorCommand::Report(reports)).await?;
+    let mut heard = mirrors.heard();
+    table.with(|table| remember(&mut heard, table, request, at));
+    Ok(pb::ReportMirrorResponse { clock_ms: now().get() })
+}
+
+fn progress(table: &MetadataTable, id: TopicId, report: &pb::MirrorTopicReport, now: Timestamp) -> MirrorProgress {
+    let partitions = report.partitions.iter().map(|partition| {
+        let trouble = Trouble {
+            stopped: tidy(&partition.stopped),
+            stopped_for_good: partition.stopped_for_good && !partition.stopped.is_empty(),
+            skipped_offsets: partition.skipped_offsets,
+        };
+        (PartitionId::new(partition.partition), trouble)
+    });
+    let (synced_at, caught_up_at) = times(table, id, report, now);
+    MirrorProgress { synced_at, caught_up_at, partitions: partitions.collect() }
+}
+
+/// Returns `synced_at` and `caught_up_at` of a report. A time in the future would keep the age from growing.
+fn times(
+    table: &MetadataTable,
+    id: TopicId,
+    report: &pb::MirrorTopicReport,
+    now: Timestamp,
+) -> (Option<Timestamp>, Option<Timestamp>) {
+    let time = |ms: i64| still_true(table, id, if_ever(ms.min(now.get())));
+    (time(report.synced_at_ms), time(report.caught_up_at_ms))
+}
+
+fn remember(heard: &mut Heard, table: &MetadataTable, request: pb::ReportMirrorRequest, now: Timestamp) {
+    let (known, mut has_topic) = (heard.topics.len(), false);
+    for report in &request.topics {
+        let Some(topic) = named(table, &request.mirror, report) else { continue };
+        has_topic = true;
+        let (kept, (synced_at, caught_up_at)) =
+            (heard.topics.entry(topic.id).or_default(), times(table, topic.id, report, now));
+        kept.synced_at = kept.synced_at.max(synced_at);
+        kept.caught_up_at = kept.caught_up_at.max(caught_up_at);
+        kept.lags.resize(topic.partitions.len(), -1);
+        for partition in &report.partitions {
+            if let Some(lag) = usize::try_from(partition.partition).ok().and_then(|number| kept.lags.get_mut(number)) {
+                *lag = partition.lag_offsets.max(-1);
+            }
+        }
+    }
+    // Only a topic shows that the caller is the mirror's copier.
+    if has_topic {
+        let problems = request.problems.iter().take(PROBLEMS_MAX).map(|problem| tidy(problem)).collect();
+        heard.copiers.insert(request.mirror, HeardCopier { at: now, problems });
+    }
+    if heard.topics.len() > known {
+        heard.prune(table);
+    }
+}
+
+/// Cuts a copier's text, and replaces the characters that would control an operator's terminal.
+fn tidy(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].replace(char::is_control, " ")
+}

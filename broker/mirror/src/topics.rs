@@ -1,0 +1,146 @@
+//! Creates mirror topics, changes their sources, promotes them, and freezes topics.
+
+use std::fmt::Arguments;
+use std::time::Duration;
+
+use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::admin::creation::{Created, wait_for_leaders};
+use flowstone_broker_node::admin::describe::well_named;
+use flowstone_broker_node::admin::odd_answer;
+use flowstone_broker_node::admin::topics::{entries, fresh_id, refuse_given};
+use flowstone_coordination::metadata::commands::{CreateTopic, MetadataReply, MirrorCommand, unknown_topic_id};
+use flowstone_coordination::metadata::mirror::MirrorSource;
+use flowstone_protocol::{Error, pb};
+use futures::future::BoxFuture;
+
+use crate::{Mirrors, check_copier, invalid, look_up, parse_id, status, writers};
+
+pub(crate) const CREATE: &str = "CreateMirrorTopic";
+pub(crate) const CHANGE_SOURCE: &str = "ChangeMirrorSource";
+pub(crate) const END: &str = "EndMirror";
+pub(crate) const FREEZE: &str = "FreezeTopics";
+
+/// Maximum number of topics that one call promotes or freezes.
+const TOPICS_MAX: usize = 1_000;
+/// Maximum time for which the answer about a new topic waits for its leaders.
+const LEADERS_MAX: Duration = Duration::from_secs(5);
+
+pub fn create<'a>(
+    mirrors: &'a Mirrors,
+    caller: &'a Caller,
+    request: pb::CreateMirrorTopicRequest,
+) -> BoxFuture<'a, Result<pb::CreateMirrorTopicResponse, Error>> {
+    Box::pin(async move {
+        well_named(&request.name)?;
+        caller.check_change(Operation::Create, Resource::Topic(&request.name), &request)?;
+        refuse_given(&request.name, request.configs.iter().map(|entry| &entry.key))?;
+        let response: pb::CreateMirrorTopicResponse = mirrors.at_controller(CREATE, &request).await?;
+        if let Some(topic) = response.topic.as_ref().filter(|_| !request.validate_only) {
+            let created = Created { id: parse_id(&topic.topic_id)?, partitions: topic.partition_count as usize };
+            wait_for_leaders(&mirrors.node, vec![created], LEADERS_MAX).await;
+        }
+        Ok(response)
+    })
+}
+
+pub(crate) async fn run_create(
+    mirrors: &Mirrors,
+    request: pb::CreateMirrorTopicRequest,
+) -> Result<pb::CreateMirrorTopicResponse, Error> {
+    let topic = CreateTopic {
+        name: request.name,
+        partitions: request.partitions,
+        replication_factor: request.replication_factor,
+        configs: entries(request.configs),
+        topic_id: fresh_id(),
+        seed: rand::random(),
+        validate_only: request.validate_only,
+    };
+    let command = MirrorCommand::Create { topic, mirror: request.mirror, source: parse_source(request.source)? };
+    let MetadataReply::Topic(topic) = mirrors.decide(command).await? else { return Err(odd_answer()) };
+    let heard = mirrors.heard();
+    let topic = mirrors.node.table.with(|table| status::of_topic(table, &heard, &topic, false));
+    Ok(pb::CreateMirrorTopicResponse { topic })
+}
+
+pub fn change_source<'a>(
+    mirrors: &'a Mirrors,
+    caller: &'a Caller,
+    request: pb::ChangeMirrorSourceRequest,
+) -> BoxFuture<'a, Result<pb::ChangeMirrorSourceResponse, Error>> {
+    Box::pin(async move {
+        let id = parse_id(&request.topic_id)?;
+        look_up(&mirrors.node, &mut [&request.topic_id].into_iter()).await;
+        let topic = mirrors.node.table.with(|table| table.topic(id).cloned()).ok_or_else(|| unknown_topic_id(id))?;
+        check_copier(caller, &topic.name)?;
+        caller.check_change(Operation::Alter, Resource::Topic(&topic.name), &request)?;
+        mirrors.at_controller(CHANGE_SOURCE, &request).await
+    })
+}
+
+pub(crate) async fn run_change_source(mirrors: &Mirrors, request: pb::ChangeMirrorSourceRequest) -> Result<(), Error> {
+    let (topic, from, to) = (parse_id(&request.topic_id)?, parse_source(request.from)?, parse_source(request.to)?);
+    mirrors.decide(MirrorCommand::ChangeSource { topic, from, to }).await.map(drop)
+}
+
+pub fn end<'a>(
+    mirrors: &'a Mirrors,
+    caller: &'a Caller,
+    request: pb::EndMirrorRequest,
+) -> BoxFuture<'a, Result<pb::EndMirrorResponse, Error>> {
+    Box::pin(async move {
+        let pb::EndMirrorRequest { mirror, topics, validate_only } = &request;
+        well_named(mirror).map_err(|_| invalid("no mirror has such a name; see `flowstone mirror list`"))?;
+        check_all(caller, topics, format_args!("EndMirror {{ mirror: {mirror:?}, validate_only: {validate_only} }}"))?;
+        let response = mirrors.at_controller(END, &request).await?;
+        if !validate_only {
+            tracing::info!(%mirror, topics = topics.len(), by = %caller, "promoted mirror topics");
+            writers::settle(&mirrors.node, topics).await?;
+        }
+        Ok(response)
+    })
+}
+
+pub(crate) async fn run_end(mirrors: &Mirrors, request: pb::EndMirrorRequest) -> Result<(), Error> {
+    let pb::EndMirrorRequest { mirror, topics, validate_only } = request;
+    mirrors.decide(MirrorCommand::End { mirror, topics, validate_only }).await.map(drop)
+}
+
+pub fn freeze<'a>(
+    mirrors: &'a Mirrors,
+    caller: &'a Caller,
+    request: pb::FreezeTopicsRequest,
+) -> BoxFuture<'a, Result<pb::FreezeTopicsResponse, Error>> {
+    Box::pin(async move {
+        let pb::FreezeTopicsRequest { topics, undo, validate_only } = &request;
+        check_all(caller, topics, format_args!("FreezeTopics {{ undo: {undo}, validate_only: {validate_only} }}"))?;
+        let response = mirrors.at_controller(FREEZE, &request).await?;
+        if !validate_only {
+            tracing::info!(topics = topics.len(), by = %caller, "{} topics", if *undo { "unfroze" } else { "froze" });
+            writers::settle(&mirrors.node, topics).await?;
+        }
+        Ok(response)
+    })
+}
+
+pub(crate) async fn run_freeze(mirrors: &Mirrors, request: pb::FreezeTopicsRequest) -> Result<(), Error> {
+    let pb::FreezeTopicsRequest { topics, undo, validate_only } = request;
+    mirrors.decide(MirrorCommand::Freeze { topics, undo, validate_only }).await.map(drop)
+}
+
+/// Checks that the caller may alter all `topics`. Only then writes the change `what` of each to the audit log.
+fn check_all(caller: &Caller, topics: &[String], what: Arguments<'_>) -> Result<(), Error> {
+    if !(1..=TOPICS_MAX).contains(&topics.len()) {
+        return Err(invalid(format!("the request names {} topics; name 1 to {TOPICS_MAX}", topics.len())));
+    }
+    for topic in topics {
+        well_named(topic)?;
+        caller.check(Operation::Alter, Resource::Topic(topic))?;
+    }
+    topics.iter().try_for_each(|topic| caller.check_change(Operation::Alter, Resource::Topic(topic), &what))
+}
+
+fn parse_source(source: Option<pb::MirrorSource>) -> Result<MirrorSource, Error> {
+    let source = source.ok_or_else(|| invalid("the request names no source; send its cluster, topic and topic id"))?;
+    Ok(MirrorSource { topic_id: parse_id(&source.topic_id)?, cluster: source.cluster_id, topic: source.topic })
+}

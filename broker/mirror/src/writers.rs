@@ -1,0 +1,188 @@
+//! Brings a promotion or a freeze from the metadata into the logs of the partitions.
+//!
+//! Only a partition's log decides who may append, because it orders the change with the batches. Each leader writes the
+//! change by itself ([`follow`]), so an interrupted call is completed too. A call waits for all of them ([`settle`]).
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_broker_node::cluster::feature_calls::call;
+use flowstone_broker_node::node::Node;
+use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition, pause_between_looks};
+use flowstone_broker_node::records::copied::set_writers;
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, ReplicaId, Term, TopicId, TopicPartition};
+use futures::future::join_all;
+use prost::Message;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{Mirrors, decode, show_id};
+
+pub(crate) const SETTLE: &str = "SettleWriters";
+
+/// Maximum time that a leader waits until its entries are committed.
+const WRITE_MAX: Duration = Duration::from_secs(2);
+/// Time after which a call without progress names the partitions that have not confirmed the change.
+const SETTLE_MAX: Duration = Duration::from_secs(6);
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Maximum number of partitions in one call to a leader.
+const ASKED_MAX: usize = 2_000;
+/// Number of partitions that an error names.
+const NAMED_MAX: usize = 5;
+
+/// The request and the response of [`SETTLE`]: the partitions to settle, and those that are.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Partitions {
+    #[prost(message, repeated, tag = "1")]
+    rows: Vec<Row>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Row {
+    #[prost(bytes = "bytes", tag = "1")]
+    topic_id: Bytes,
+    #[prost(int32, tag = "2")]
+    partition: i32,
+}
+
+impl Partitions {
+    fn of(partitions: impl IntoIterator<Item = TopicPartition>) -> Self {
+        let row = |tp: TopicPartition| Row { topic_id: show_id(tp.topic), partition: tp.partition.get() };
+        Self { rows: partitions.into_iter().map(row).collect() }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = TopicPartition> {
+        self.rows.iter().filter_map(|row| TopicPartition::from_fields(&row.topic_id, row.partition))
+    }
+}
+
+fn led_here(node: &Node, tp: TopicPartition) -> Option<Arc<OpenPartition>> {
+    let LocalReplica::Open(partition) = node.replicas.get(tp)? else { return None };
+    partition.replica.status().is_ready().then_some(partition)
+}
+
+/// Returns whether the log of `partition` has committed the latest change of writers of its `topic`, or a later one.
+async fn write(topic: &Topic, partition: &OpenPartition) -> bool {
+    let Some((writers, version)) = topic.wanted_writers() else { return true };
+    matches!(timeout(WRITE_MAX, set_writers(partition, writers, version)).await, Ok(Ok(())))
+}
+
+/// The topics that were ever promoted or frozen.
+#[derive(Default)]
+struct Changed {
+    topics: HashSet<TopicId>,
+    /// The recovery and the offset of the metadata up to which `topics` is complete.
+    seen: Option<(i64, Offset)>,
+}
+
+impl Changed {
+    fn update(&mut self, table: &MetadataTable) -> Vec<Arc<Topic>> {
+        let seen = self.seen.filter(|(recovery, at)| *recovery == table.recovery() && *at <= table.applied());
+        let changed = table.changed_since(seen.map_or(Offset::new(-1), |(_, at)| at));
+        self.topics.extend(changed.filter(|topic| topic.wanted_writers().is_some()).map(|topic| topic.id));
+        self.topics.retain(|id| table.topic(*id).is_some());
+        self.seen = Some((table.recovery(), table.applied()));
+        self.topics.iter().filter_map(|id| table.topic(*id).cloned()).collect()
+    }
+}
+
+/// Writes each change of writers into the logs that this broker leads. A new leader asks its log again, because a
+/// recovery may have lost the entry.
+pub(crate) async fn follow(node: Arc<Node>) {
+    let (mut metadata, mut replicas) = (node.table.changes(), node.replicas.changes());
+    let mut changed = Changed::default();
+    let mut written = HashMap::<TopicPartition, (ReplicaId, Term, u64)>::new();
+    loop {
+        metadata.borrow_and_update();
+        replicas.borrow_and_update();
+        let topics = node.table.with(|table| changed.update(table));
+        let (before, mut due) = (std::mem::take(&mut written), Vec::new());
+        for topic in &topics {
+            for partition in topic.entries().filter_map(|(tp, _)| led_here(&node, tp)) {
+                let wanted = (partition.replica_id, partition.replica.status().term, topic.writers_version);
+                if before.get(&partition.tp) == Some(&wanted) {
+                    written.insert(partition.tp, wanted);
+                } else {
+                    due.push(async move { write(topic, &partition).await.then_some((partition.tp, wanted)) });
+                }
+            }
+        }
+        let results = join_all(due).await;
+        let has_failed = results.contains(&None);
+        written.extend(results.into_iter().flatten());
+        if !topics.is_empty() {
+            sleep(pause_between_looks(topics.iter().map(|topic| topic.partitions.len()).sum())).await;
+        }
+        tokio::select! {
+            result = metadata.changed() => if result.is_err() { return },
+            result = replicas.changed(), if !topics.is_empty() => if result.is_err() { return },
+            () = sleep(RETRY_AFTER), if has_failed => {}
+        }
+    }
+}
+
+/// Waits until the log of each partition of `topics` has the change of writers that the metadata has now.
+///
+/// # Errors
+/// `TIMED_OUT`, with the partitions that have not confirmed it.
+pub(crate) async fn settle(node: &Node, topics: &[String]) -> Result<(), Error> {
+    node.control.caught_up().await?;
+    let mut open: BTreeSet<TopicPartition> = node.table.with(|table| {
+        let topics = topics.iter().filter_map(|name| table.topic_named(name));
+        let changed = topics.filter(|topic| topic.wanted_writers().is_some());
+        changed.flat_map(|topic| topic.entries().map(|(tp, _)| tp)).collect()
+    });
+    let mut deadline = Instant::now() + SETTLE_MAX;
+    loop {
+        let mut by_leader = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
+        for (tp, leader) in open.iter().filter_map(|tp| Some((*tp, node.leader(*tp).by?))) {
+            by_leader.entry(leader).or_default().push(tp);
+        }
+        let calls = by_leader.into_iter().map(|(leader, partitions)| {
+            let request = Partitions::of(partitions.into_iter().take(ASKED_MAX)).encode_to_vec().into();
+            call(node, leader, SETTLE, request, WRITE_MAX + WRITE_MAX / 2)
+        });
+        let answers = join_all(calls).await;
+        let before = open.len();
+        for settled in answers.into_iter().filter_map(|answer| answer.and_then(decode::<Partitions>).ok()) {
+            for tp in settled.iter() {
+                open.remove(&tp);
+            }
+        }
+        node.table.with(|table| open.retain(|tp| table.topic(tp.topic).is_some()));
+        if open.is_empty() {
+            return Ok(());
+        } else if open.len() < before {
+            deadline = Instant::now() + SETTLE_MAX;
+        } else if Instant::now() >= deadline {
+            return Err(node.table.with(|table| unsettled(table, &open)));
+        } else {
+            sleep(RETRY_AFTER).await;
+        }
+    }
+}
+
+pub(crate) async fn run_settle(mirrors: &Mirrors, asked: Partitions) -> Result<Partitions, Error> {
+    let node = &*mirrors.node;
+    node.control.caught_up().await?;
+    let writes: Vec<_> = asked.iter().map(|tp| settle_here(node, tp)).collect();
+    Ok(Partitions::of(join_all(writes).await.into_iter().flatten()))
+}
+
+async fn settle_here(node: &Node, tp: TopicPartition) -> Option<TopicPartition> {
+    let (topic, partition) = (node.table.with(|table| table.topic(tp.topic).cloned())?, led_here(node, tp)?);
+    write(&topic, &partition).await.then_some(tp)
+}
+
+fn unsettled(table: &MetadataTable, open: &BTreeSet<TopicPartition>) -> Error {
+    let named = open.iter().filter_map(|tp| Some(format!("{}-{}", table.topic(tp.topic)?.name, tp.partition)));
+    let text = format!(
+        "the change is stored, but {} partition(s) have not confirmed it, such as {}; it takes effect there once they \
+         have a leader and a majority: see `flowstone cluster health`, and repeat the command to wait for them",
+        open.len(),
+        named.take(NAMED_MAX).collect::<Vec<_>>().join(", ")
+    );
+    Error::new(ErrorCode::TimedOut, text)
+}
