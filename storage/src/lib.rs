@@ -65,6 +65,7 @@ pub use compaction::{
     AbortedTransaction, Cleanness, Compaction, CompactionConfig, CompactionLimits, CompactionStep, CompactionTotals,
     Settled,
 };
+pub use data_dir::layout::KEYS_DIR_NAME;
 pub use data_dir::{DataDir, DataDirError};
 pub use disk::flush::FlushPool;
 pub use disk::mapped_files::MappedFrom;

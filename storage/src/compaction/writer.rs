@@ -108,7 +108,7 @@ impl Writer {
     pub(crate) fn skip(&mut self, to: Offset, epoch: LeaderEpoch) -> Result<(), StorageError> {
         assert!(to > self.next, "offsets of {} are contiguous", self.name.log_file());
         let (from, gap_epoch) = *self.gap.get_or_insert((self.next, epoch));
-        if gap_epoch != epoch || to.get() - from.get() > i64::from(i32::MAX) {
+        if gap_epoch != epoch || to.get() - from.get() > 1 << 31 {
             self.close_gap()?;
             self.gap = Some((self.next, epoch));
         }

@@ -7,6 +7,9 @@ use flowstone_protocol::TopicPartition;
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 pub(crate) const TOPICS_NAME: &str = "topics";
 pub(crate) const JOURNAL_NAME: &str = "journal";
+/// Name of the folder for the key index in a replica's directory. The log never reads it, and removes it together with
+/// its own files.
+pub const KEYS_DIR_NAME: &str = "keys";
 
 /// Returns the directory of a partition's replica in the data directory `root`.
 pub(crate) fn replica_dir(root: &Path, tp: TopicPartition) -> PathBuf {

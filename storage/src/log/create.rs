@@ -14,6 +14,7 @@ use crate::checkpoint::{Checkpoint, MANIFEST_NAME, ReplicaIdentity};
 use crate::disk::small_file::{FrameError, temporary_path};
 use crate::disk::{Disk, DiskFile, FileSystem, OpenMode};
 use crate::error::StorageError;
+use crate::repair::incoming::remove_entry;
 use crate::segment::segment_name::SegmentName;
 
 /// One of the logs that [`Log::create_many`] creates.
@@ -112,8 +113,7 @@ fn write_checkpoint_and_segment(
     }
     disk.create_dir_all(dir).map_err(StorageError::io("create", dir))?;
     for name in disk.read_dir(dir).map_err(StorageError::io("read", dir))? {
-        let path = dir.join(name);
-        disk.remove_file(&path).map_err(StorageError::io("remove", &path))?;
+        remove_entry(disk, dir, &name)?;
     }
     let file = write_new(disk, &dir.join(Checkpoint::file_name(checkpoint.applied)), &checkpoint.encode())?;
     let path = SegmentName::of_raft(checkpoint.end_offset_at_applied, checkpoint.applied.next()).log_path(dir);

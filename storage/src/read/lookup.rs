@@ -26,7 +26,7 @@ use crate::read::{
 use crate::segment::SegmentMap;
 use crate::segment::batch_index::Slot;
 use crate::segment::segment_name::SegmentName;
-use crate::segment::slots::{ActiveSlots, Extent, KeptSlots, NoSlot, Slots, View};
+use crate::segment::slots::{ActiveBatches, ActiveSlots, Batches, Extent, KeptSlots, NoSlot, Slots, View};
 
 /// Size up to which a read of the active segment is copied instead of mapped. The copy costs no more than checking
 /// the map's pages, and far less than mapping a file again that has grown.
@@ -401,7 +401,7 @@ impl Log {
             }
             before -= segment.records;
         }
-        let offset = self.with_slots(which, false, |slots, view| view.offset_of_record(slots, before, None))?;
+        let offset = self.count_in(which, |slots, view, batches| view.offset_of_record(slots, before, batches))?;
         Ok(offset.max(self.log_start))
     }
 
@@ -541,7 +541,7 @@ impl Log {
         if offset >= self.end_offset_of_segment(which) {
             return Ok(in_earlier + in_this);
         }
-        Ok(in_earlier + self.with_slots(which, false, |slots, view| view.records_before(slots, offset, None))?)
+        Ok(in_earlier + self.count_in(which, |slots, view, batches| view.records_before(slots, offset, batches))?)
     }
 
     fn records_before_about(&self, offset: Offset) -> u64 {
@@ -652,7 +652,6 @@ impl Log {
             readable: self.committed_batches(which),
             end_offset: self.end_offset_of_segment(which),
             end,
-            has_holes: self.name_of(which).is_cleaned(),
         }
     }
 
@@ -674,6 +673,21 @@ impl Log {
                 ask(&mut KeptSlots { kept: &mut self.index_blocks, files, waits }, &view)
             }
         }
+    }
+
+    /// Like [`Self::with_slots`] without waiting, for a count of records. The count may need a thinned batch. In a
+    /// sealed segment, that is left to a job. The active segment has such batches only in a mirror, and reads them at
+    /// once, because no job can use its index.
+    fn count_in<T>(
+        &mut self,
+        which: Which,
+        ask: impl FnOnce(&mut dyn Slots, &View, Option<&dyn Batches>) -> Result<T, NoSlot>,
+    ) -> Result<T, NoSlot> {
+        if which != Which::Active {
+            return self.with_slots(which, false, |slots, view| ask(slots, view, None));
+        }
+        let batches = ActiveBatches { file: &*self.active.log, name: self.active.name, dir: &self.dir };
+        ask(&mut ActiveSlots(&self.active.slots), &self.view(which), Some(&batches))
     }
 
     /// Returns the segment index's entry for the batch at position `number` in the given segment. Waits for the disk if

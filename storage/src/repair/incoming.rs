@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::checkpoint::MANIFEST_NAME;
+use crate::data_dir::layout::KEYS_DIR_NAME;
 use crate::disk::Disk;
 use crate::error::StorageError;
 
@@ -49,8 +50,14 @@ pub(crate) fn remove_dir(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), Storage
         names => names.map_err(StorageError::io("read", dir))?,
     };
     for name in names {
-        let path = dir.join(name);
-        disk.remove_file(&path).map_err(StorageError::io("remove", &path))?;
+        remove_entry(disk, dir, &name)?;
     }
     disk.remove_dir(dir).map_err(StorageError::io("remove", dir))
+}
+
+/// Removes a file of the replica's directory `dir`, or the folder of its key index.
+pub(crate) fn remove_entry(disk: &Arc<dyn Disk>, dir: &Path, name: &str) -> Result<(), StorageError> {
+    let path = dir.join(name);
+    let removed = if name == KEYS_DIR_NAME { disk.remove_dir_all(&path) } else { disk.remove_file(&path) };
+    removed.map_err(StorageError::io("remove", &path))
 }

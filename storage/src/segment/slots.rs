@@ -62,6 +62,13 @@ pub(crate) trait Slots {
     fn slot(&mut self, number: usize) -> Result<Slot, NoSlot>;
 }
 
+/// Access to the batches of one segment. Needed for a batch with fewer records than offsets, which compaction has
+/// thinned: in this log, or at the source of a mirror.
+pub(crate) trait Batches {
+    /// Returns the offsets of a batch's records in ascending order. Blocks on disk I/O.
+    fn offsets_of(&self, slot: &Slot) -> Result<Vec<Offset>, StorageError>;
+}
+
 /// A segment's offset range, size and batch counts, which are known without reading its index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View {
@@ -73,8 +80,6 @@ pub(crate) struct View {
     pub(crate) end_offset: Offset,
     /// Position in the segment's file after the last byte of the last batch.
     pub(crate) end: u64,
-    /// Whether batches may have fewer records than offsets, as in a segment that compaction has cleaned.
-    pub(crate) has_holes: bool,
 }
 
 /// Byte range and offset range of the batches that a read returns.
@@ -192,7 +197,7 @@ impl View {
         &self,
         slots: &mut dyn Slots,
         offset: Offset,
-        files: Option<&SealedFiles>,
+        files: Option<&dyn Batches>,
     ) -> Result<u64, NoSlot> {
         if offset <= self.base_offset {
             return Ok(0);
@@ -213,7 +218,7 @@ impl View {
     /// records that the batch has now.
     fn is_thinned(&self, slots: &mut dyn Slots, number: usize, slot: &Slot, records: u64) -> Result<bool, NoSlot> {
         let offsets = self.offset_after(slots, number)?.get() - slot.base_offset(self.base_offset).get();
-        Ok(self.has_holes && records < offsets as u64)
+        Ok(records < offsets as u64)
     }
 
     /// Returns the offset of one record of the segment. `before` is the number of records that precede it in the
@@ -223,7 +228,7 @@ impl View {
         &self,
         slots: &mut dyn Slots,
         before: u64,
-        files: Option<&SealedFiles>,
+        files: Option<&dyn Batches>,
     ) -> Result<Offset, NoSlot> {
         let number = Self::search(slots, 0, self.batches, |slot| u64::from(slot.records) <= before)?;
         let slot = slots.slot(number)?;
@@ -273,6 +278,41 @@ impl Slots for ActiveSlots<'_> {
     fn slot(&mut self, number: usize) -> Result<Slot, NoSlot> {
         Ok(self.0[number])
     }
+}
+
+/// The batches of the active segment, whose file is in the directory `dir`.
+pub(crate) struct ActiveBatches<'a> {
+    pub(crate) file: &'a dyn DiskFile,
+    pub(crate) name: SegmentName,
+    pub(crate) dir: &'a Path,
+}
+
+impl Batches for ActiveBatches<'_> {
+    fn offsets_of(&self, slot: &Slot) -> Result<Vec<Offset>, StorageError> {
+        read_offsets(self.file, self.name, self.dir, slot)
+    }
+}
+
+impl Batches for Arc<SealedFiles> {
+    fn offsets_of(&self, slot: &Slot) -> Result<Vec<Offset>, StorageError> {
+        read_offsets(&*self.log()?, self.name, &self.dir, slot)
+    }
+}
+
+fn read_offsets(file: &dyn DiskFile, name: SegmentName, dir: &Path, slot: &Slot) -> Result<Vec<Offset>, StorageError> {
+    let mut batch = vec![0; slot.batch_bytes as usize];
+    let (position, offset) = (u64::from(slot.position), slot.base_offset(name.base_offset));
+    file.read_exact_at(&mut batch, position).map_err(StorageError::io_at("read", || name.log_path(dir)))?;
+    let read = || -> Result<Vec<Offset>, BatchError> {
+        verify_crc(&batch)?;
+        records(Bytes::from(batch), DECOMPRESSED_BYTES_MAX)?.map(|record| Ok(record?.offset)).collect()
+    };
+    read().map_err(|error| StorageError::Corrupt {
+        segment: name.log_file(),
+        position,
+        offset,
+        detail: error.to_string(),
+    })
 }
 
 /// Reads a sealed segment's index entries through the log's cache of index blocks.
@@ -413,24 +453,6 @@ impl SealedFiles {
         let path = self.log_path();
         let file = self.disk.open(&path, OpenMode::Read).map_err(StorageError::io("open", &path))?;
         Ok(Arc::clone(state.log.insert(file)))
-    }
-
-    /// Returns the offsets of a batch's records in ascending order.
-    fn offsets_of(&self, slot: &Slot) -> Result<Vec<Offset>, StorageError> {
-        let mut batch = vec![0; slot.batch_bytes as usize];
-        let (position, offset) = (u64::from(slot.position), slot.base_offset(self.name.base_offset));
-        let read = self.log()?.read_exact_at(&mut batch, position);
-        read.map_err(StorageError::io_at("read", || self.log_path()))?;
-        let read = || -> Result<Vec<Offset>, BatchError> {
-            verify_crc(&batch)?;
-            records(Bytes::from(batch), DECOMPRESSED_BYTES_MAX)?.map(|record| Ok(record?.offset)).collect()
-        };
-        read().map_err(|error| StorageError::Corrupt {
-            segment: self.name.log_file(),
-            position,
-            offset,
-            detail: error.to_string(),
-        })
     }
 
     /// Records that the segment is no longer a sealed segment of the log: it was deleted, or a truncation made it the
