@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::{
-    BatchHeader, Error, ErrorCode, Marker, Offset, ProducerId, Term, Timestamp, TransactionNumber,
+    BatchHeader, Error, ErrorCode, Marker, Offset, ProducerId, Term, Timestamp, TransactionNumber, WritersState,
 };
 use flowstone_replication::{Admission, Commanded, Machine, MachineEntry};
 use flowstone_storage::AbortedTransaction;
@@ -99,6 +99,14 @@ impl PartitionMachine {
         }
     }
 
+    /// Marks the machine of a partition that was created as a mirror, even if it was promoted since. Call it before the
+    /// replica is opened.
+    pub fn begin_as_mirror(&mut self) {
+        if let Self::Records(producers) = self {
+            producers.begin_as_mirror();
+        }
+    }
+
     /// Returns the metadata's state machine, and a view of its committed state.
     pub fn metadata(empty: MetadataTable) -> (Self, Published<MetadataTable>) {
         let (coordinator, view) = Coordinator::new(empty);
@@ -146,6 +154,19 @@ impl Machine for PartitionMachine {
                 ErrorCode::InternalTopic,
                 "transactions cannot write to a coordinator's log",
             )),
+        }
+    }
+
+    fn writers(&self) -> Option<WritersState> {
+        match self {
+            Self::Records(producers) => Some(producers.writers()),
+            _ => None,
+        }
+    }
+
+    fn set_writers(&mut self, state: WritersState) {
+        if let Self::Records(producers) = self {
+            producers.set_writers(state);
         }
     }
 

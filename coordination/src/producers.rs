@@ -28,6 +28,8 @@
 //! The summary lets the partition tell a returning producer that its state has expired. It also lets a producer that
 //! uses transaction protocol version 1 continue.
 //!
+//! The machine also keeps who may append ([`WritersState`]). A mirror's batches are copies, and leave no state here.
+//!
 //! Only the list of aborted transactions may differ between replicas. Each replica compacts its log by itself, and then
 //! forgets the aborted transactions whose records it has removed.
 
@@ -36,6 +38,7 @@ mod forgotten;
 mod producer;
 mod restored;
 mod transactions;
+mod writers;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -46,7 +49,7 @@ use flowstone_protocol::control::decode_marker;
 use flowstone_protocol::internal::ProducersExpired;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, RaftIndex, Sequence, Timestamp,
-    TransactionNumber,
+    TransactionNumber, WritersState,
 };
 use flowstone_replication::{Admission, MachineBody, MachineEntry};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
@@ -79,6 +82,10 @@ pub struct Producers {
     idle: BTreeMap<ProducerId, (RaftIndex, Timestamp)>,
     /// Idle time after which the partition discards a producer's state.
     expiration: Duration,
+    /// This leader's last entry about who may append, committed or not; `None` if it has proposed none.
+    proposed_writers: Option<Box<WritersState>>,
+    /// Whether the partition was created as a mirror. It may have been promoted since.
+    began_as_mirror: bool,
 }
 
 /// The latest change of the log start offset, as recorded in a control entry. Holds the new log start offset, and the
@@ -104,6 +111,8 @@ struct Known {
     /// Offset at which the log continues a backup; 0 if it was never restored. No coordinator will end a transaction
     /// that begins below it.
     restored_to: Offset,
+    /// The log's last entry about who may append; `None` if there was none.
+    writers: Option<Box<WritersState>>,
 }
 
 impl Known {
@@ -196,7 +205,14 @@ impl Producers {
     /// Returns a state machine without producers. It discards a producer's state once the producer has been idle for
     /// `expiration`.
     pub fn new(expiration: Duration) -> Self {
-        Self { committed: Known::default(), overlay: HashMap::new(), idle: BTreeMap::new(), expiration }
+        Self {
+            committed: Known::default(),
+            overlay: HashMap::new(),
+            idle: BTreeMap::new(),
+            expiration,
+            proposed_writers: None,
+            began_as_mirror: false,
+        }
     }
 
     fn known(&self, id: ProducerId) -> Option<Cow<'_, Producer>> {
@@ -213,6 +229,10 @@ impl Producers {
     /// Decides whether a producer's batch may be appended. `number` identifies the batch's transaction under Kafka's
     /// transaction protocol version 1, where successive transactions share a producer epoch.
     pub fn admit(&self, batch: &BatchHeader, number: Option<TransactionNumber>) -> Admission {
+        self.unless_read_only(self.admit_by_producer(batch, number))
+    }
+
+    fn admit_by_producer(&self, batch: &BatchHeader, number: Option<TransactionNumber>) -> Admission {
         let id = batch.producer_id;
         if id == ProducerId::NONE {
             return Admission::Append;
@@ -355,6 +375,9 @@ impl Producers {
 
     /// Decides whether a transaction's commit or abort marker may be appended to the partition.
     pub fn admit_marker(&self, marker: &Marker) -> Admission {
+        if let Some(refusal) = self.refuse_marker_in_mirror() {
+            return refusal;
+        }
         let id = marker.producer_id;
         // The markers of a producer are ordered by this pair.
         let position = (marker.producer_epoch, marker.number);
@@ -422,7 +445,9 @@ impl Producers {
 
     /// Updates the leader's view of the producer state with a log entry that is appended but not committed yet.
     pub fn appended(&mut self, entry: &MachineEntry<'_>) {
-        if let Some(said) = Self::said(entry) {
+        if !Self::is_copy(Some(&self.writers()))
+            && let Some(said) = Self::said(entry)
+        {
             let known = || self.committed.get(said.id()).map_or_else(Producer::unknown, Cow::into_owned);
             self.overlay.entry(said.id()).or_insert_with(known).take(&said);
         }
@@ -439,8 +464,12 @@ impl Producers {
                     }
                 }
                 ControlType::ProducerExpiry => self.forget(payload),
+                ControlType::Writers => self.commit_writers(payload),
                 _ => {}
             }
+            return;
+        }
+        if Self::is_copy(self.committed.writers.as_deref()) {
             return;
         }
         let Some(said) = Self::said(entry) else { return };
@@ -552,6 +581,7 @@ impl Producers {
     /// may now never be committed.
     pub fn step_down(&mut self) {
         self.overlay.clear();
+        self.proposed_writers = None;
         self.idle.clear();
     }
 
@@ -561,7 +591,7 @@ impl Producers {
 
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
         let committed = checkpoint::decode(checkpoint)?;
-        *self = Self { committed, ..Self::new(self.expiration) };
+        *self = Self { committed, began_as_mirror: self.began_as_mirror, ..Self::new(self.expiration) };
         Ok(())
     }
 }

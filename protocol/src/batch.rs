@@ -1,4 +1,4 @@
-//! The record batch in Kafka's format v2: header, CRC, and validation of produced batches.
+//! The record batch in Kafka's format v2: header, CRC, and validation of produced and copied batches.
 //!
 //! ```text
 //!  0         8        12        16      17    21      23       27       35       43       51     53       57       61
@@ -11,14 +11,17 @@
 //! All integers are big-endian. "Stamped" means that storage overwrites the first 16 bytes when it appends the batch.
 //! This sets the base offset and the leader epoch; the batch length between them keeps its value.
 
+mod copied;
+
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::copied::{COPIED_OFFSETS_MAX, CopyLimits, split_copied, validate_copied};
 use crate::compression::{Compression, CompressionError};
 use crate::error::{Error, ErrorCode};
-use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use crate::ids::{LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use crate::record::{RecordError, walk};
 
 /// Size of a batch's header, in bytes. The records follow the header.
@@ -392,14 +395,7 @@ pub fn validate_produced(batch: &[u8], limits: &ValidationLimits) -> Result<Batc
     if batch.len() > limits.max_bytes {
         return Err(BatchError::TooLarge { bytes: batch.len(), bytes_max: limits.max_bytes });
     }
-    let header = BatchHeader::parse(batch)?;
-    if header.total_bytes() != batch.len() {
-        return Err(BatchError::Length { header: header.batch_length, found: Some(batch.len() - LOG_OVERHEAD) });
-    }
-    let computed = crc_of(batch);
-    if computed != header.crc {
-        return Err(BatchError::Crc { header: header.crc, computed });
-    }
+    let header = checked_header(batch)?;
     let attributes = header.attributes;
     if attributes.is_control() {
         return Err(BatchError::NotAllowed { what: "the control bit" });
@@ -438,6 +434,20 @@ pub fn validate_produced(batch: &[u8], limits: &ValidationLimits) -> Result<Batc
     }
     let max_timestamp = walk(&header, compression, &batch[HEADER_BYTES..], limits)?;
     Ok(if limits.any_timestamp { header } else { BatchHeader { max_timestamp, ..header } })
+}
+
+/// Returns the header of `batch`, if that is exactly one batch with a correct CRC.
+#[inline]
+fn checked_header(batch: &[u8]) -> Result<BatchHeader, BatchError> {
+    let header = BatchHeader::parse(batch)?;
+    if header.total_bytes() != batch.len() {
+        return Err(BatchError::Length { header: header.batch_length, found: Some(batch.len() - LOG_OVERHEAD) });
+    }
+    let computed = crc_of(batch);
+    if computed != header.crc {
+        return Err(BatchError::Crc { header: header.crc, computed });
+    }
+    Ok(header)
 }
 
 /// Reasons why a batch is invalid or refused.
@@ -560,6 +570,46 @@ pub enum BatchError {
         /// Index of the record within the batch, from 0.
         record: i32,
     },
+    /// A record has no key, although its topic has a key index.
+    #[error("record {record} has no key: a topic with `flowstone.key.index=true` needs one in every record")]
+    UnkeyedRecord {
+        /// Index of the record within the batch, from 0.
+        record: i32,
+    },
+    /// A record of a topic with a key index is not in the partition of its key.
+    #[error(
+        "the key of record {record} belongs in partition {partition}, because the topic has \
+         `flowstone.key.index=true`: let the producer choose partitions by murmur2 (in librdkafka: \
+         `partitioner=murmur2_random`)"
+    )]
+    MisplacedKey {
+        /// Index of the record within the batch, from 0.
+        record: i32,
+        /// Partition of the record's key.
+        partition: PartitionId,
+    },
+    /// A mirror cannot store a batch of its source.
+    #[error("the record batch cannot be copied: {what}")]
+    NotCopied {
+        /// What is wrong with the batch.
+        what: &'static str,
+    },
+    /// A copied batch is larger than the broker accepts.
+    #[error("copied record batch of {bytes} bytes exceeds the limit of {bytes_max}: raise `limits.request_bytes`")]
+    CopyTooLarge {
+        /// Size of the batch, in bytes.
+        bytes: usize,
+        /// Maximum size, in bytes.
+        bytes_max: usize,
+    },
+    /// A copied batch would get other offsets than it has at its source.
+    #[error("copied record batch begins at offset {found} instead of {expected}: fill gaps with empty batches")]
+    BaseOffset {
+        /// Base offset in the batch header.
+        found: Offset,
+        /// Offset that the batch would get.
+        expected: Offset,
+    },
     /// A record is malformed.
     #[error("record {record} of the batch is malformed: {problem}")]
     Record {
@@ -603,15 +653,20 @@ impl BatchError {
             | Self::Compression(_)
             | Self::Control { .. } => ErrorCode::CorruptBatch,
             Self::Magic { .. } | Self::UnknownControlType { .. } => ErrorCode::Unsupported,
-            Self::TooLarge { .. } | Self::TooManyRecords { .. } | Self::DecompressedTooLarge { .. } => {
-                ErrorCode::BatchTooLarge
-            }
+            Self::TooLarge { .. }
+            | Self::CopyTooLarge { .. }
+            | Self::TooManyRecords { .. }
+            | Self::DecompressedTooLarge { .. } => ErrorCode::BatchTooLarge,
             Self::Empty
             | Self::RecordCount { .. }
             | Self::LastOffsetDelta { .. }
             | Self::NotAllowed { .. }
             | Self::Producer { .. }
             | Self::MissingKey { .. }
+            | Self::UnkeyedRecord { .. }
+            | Self::MisplacedKey { .. }
+            | Self::NotCopied { .. }
+            | Self::BaseOffset { .. }
             | Self::Record { .. } => ErrorCode::InvalidRecord,
             Self::UnknownCompression { .. } => ErrorCode::UnsupportedCompression,
             Self::Timestamp { .. } => ErrorCode::InvalidTimestamp,

@@ -100,6 +100,8 @@ pub enum ControlType {
     ProducerExpiry = 103,
     /// Change of the list of the partition's objects in the archive. The storage module encodes the payload.
     Archived = 104,
+    /// Change of who may append to the partition. Payload: [`WritersState`](crate::WritersState).
+    Writers = 105,
 }
 
 impl ControlType {
@@ -117,6 +119,7 @@ impl ControlType {
             102 => Self::LogStart,
             103 => Self::ProducerExpiry,
             104 => Self::Archived,
+            105 => Self::Writers,
             _ => return None,
         })
     }

@@ -28,6 +28,7 @@ pub mod murmur2;
 pub mod record;
 pub mod rewrite;
 mod varint;
+mod writers;
 
 /// The generated types and services of package `flowstone.v1`; their documentation is in `proto/flowstone/v1`.
 // Generated code: its documentation is in the .proto files, and its style is the generator's.
@@ -62,3 +63,4 @@ pub use ids::{
     ReplicaId, Sequence, Term, Timestamp, TopicId, TopicName, TopicNameError, TopicPartition, TransactionNumber,
 };
 pub use record::{Record, RecordBatchBuilder, RecordIter};
+pub use writers::{Writers, WritersState};

@@ -56,8 +56,8 @@ pub enum RecordError {
     /// The lengths of the record's parts do not add up to its length.
     #[error("its fields do not add up to its length")]
     Sum,
-    /// The record's offset delta is not its index in the batch. The deltas of a produced batch must be 0, 1, 2 and so
-    /// on.
+    /// The record's offset delta is out of order, or outside its batch. The deltas of a produced batch must be 0, 1, 2
+    /// and so on.
     #[error("its offset delta does not follow that of the previous record")]
     OffsetDelta,
 }

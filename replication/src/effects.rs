@@ -7,8 +7,8 @@ use flowstone_protocol::{
 };
 use flowstone_storage::read::LookupTicket;
 use flowstone_storage::{
-    AbortedRecords, CheckpointDone, CheckpointJob, CountTicket, FlushDone, FlushJob, HardState, LogEntry, ReadError,
-    ReadTicket, RecordCount, StorageError, VisibleFromEnd,
+    AbortedRecords, CheckpointDone, CheckpointJob, Cleanness, CountTicket, FlushDone, FlushJob, HardState, LogEntry,
+    ReadError, ReadTicket, RecordCount, StorageError, VisibleFromEnd,
 };
 
 use crate::archive::ArchiveRequest;
@@ -19,6 +19,7 @@ use crate::request::{
     FoundOffset, GroupStatus, OffsetQuery, Produce, Produced, ReadAnswer, ReadRequest, Reconfigure, TrimTo,
 };
 use crate::state_machine::Machine;
+use crate::writers::{WritersAnswer, WritersRequest};
 
 /// Input to [`Replica::step`](crate::Replica::step): a request, a peer message, a tick, or the result of a background
 /// job.
@@ -65,6 +66,15 @@ pub enum Event<M: Machine> {
         appended: Option<Reply<Result<(), Error>>>,
         /// Channel for the result, which is sent once the marker is committed.
         reply: Reply<Result<(), Error>>,
+    },
+    /// Append a copier's batches, or change who may append.
+    Writers {
+        /// What to append.
+        request: WritersRequest,
+        /// Share of the shard thread's memory budget that the request occupies.
+        permit: Permit,
+        /// Channel for the result, which is sent once all that it reports is committed.
+        reply: Reply<Result<WritersAnswer, Error>>,
     },
     /// Change settings of the running replica.
     Reconfigure(Reconfigure),
@@ -151,6 +161,7 @@ impl<M: Machine> Event<M> {
             Self::ListOffset { reply, .. } => Answer::ListOffset { reply, result: Err(error) },
             Self::Trim { reply, .. } => Answer::Trim { reply, result: Err(error) },
             Self::Marker { reply, .. } => Answer::Marker { reply, result: Err(error) },
+            Self::Writers { reply, permit, .. } => Answer::Writers { reply, result: Err(error), permit },
             Self::ChangeMembership { reply, .. } | Self::TransferLeader { reply, .. } => {
                 Answer::ChangeMembership { reply, result: Err(error) }
             }
@@ -352,6 +363,15 @@ pub enum Answer<M: Machine> {
         /// `Ok` if the transaction marker was appended, or else the error.
         result: Result<(), Error>,
     },
+    /// Response to a copier's append, or to a change of who may append.
+    Writers {
+        /// Channel on which the result is sent.
+        reply: Reply<Result<WritersAnswer, Error>>,
+        /// The log's end and who may append, or the error.
+        result: Result<WritersAnswer, Error>,
+        /// Share of the memory budget that the request occupies. It is released when the answer is sent.
+        permit: Permit,
+    },
     /// Response to a change of members or to a leadership transfer.
     ChangeMembership {
         /// Channel on which the result of the membership change or leadership transfer is sent.
@@ -385,6 +405,10 @@ impl<M: Machine> Answer<M> {
             Self::Produce { reply, result, permit } => {
                 // The permit is released first, so that the caller finds its share of the budget free when the answer
                 // wakes it.
+                drop(permit);
+                reply.send(result);
+            }
+            Self::Writers { reply, result, permit } => {
                 drop(permit);
                 reply.send(result);
             }
@@ -426,15 +450,14 @@ pub struct ReadOrder {
     pub last_stable_offset: Offset,
     /// Producer id and first offset of each aborted transaction that may have batches in the result of the read.
     pub aborted: Vec<(ProducerId, Offset)>,
-    /// Offset below which the segments of `ticket` may lack tombstones.
-    pub tombstones_removed_to: Offset,
+    /// How far the segments of `ticket` are compacted.
+    pub cleanness: Cleanness,
 }
 
 impl ReadOrder {
     /// Reads the batches, blocking on the disk. Returns the response and the channel to send it on.
     pub fn run(self) -> (Reply<Result<ReadAnswer, Error>>, Result<ReadAnswer, ReadError>) {
-        let Self { ticket, reply, log_start, high_watermark, last_stable_offset, mut aborted, tombstones_removed_to } =
-            self;
+        let Self { ticket, reply, log_start, high_watermark, last_stable_offset, mut aborted, cleanness } = self;
         let answer = ticket.run().map(|bytes| {
             aborted.retain(|(_, first)| *first < bytes.next);
             // The answer may be kept for a while until its reader takes it.
@@ -445,7 +468,8 @@ impl ReadOrder {
                 high_watermark,
                 last_stable_offset,
                 aborted,
-                tombstones_removed_to,
+                tombstones_removed_to: cleanness.dropped_to,
+                clean_to: cleanness.clean_to,
                 archived: None,
             }
         });

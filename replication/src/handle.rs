@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use flowstone_protocol::{BatchHeader, BrokerId, Error, ErrorCode, Marker, Offset, ReplicaId, TopicPartition};
+use flowstone_protocol::murmur2::murmur2;
+use flowstone_protocol::{BatchHeader, BrokerId, Error, ErrorCode, Marker, Offset, ReplicaId, TopicPartition, Writers};
 
 use crate::effects::Event;
 use crate::inbox::Refused;
@@ -14,11 +15,12 @@ use crate::membership::MembershipChange;
 use crate::port::{Message, Port, SlotKey};
 use crate::reply::{Permit, Reply};
 use crate::request::{
-    Acks, FoundOffset, GroupStatus, Health, OffsetQuery, Produce, Produced, ReadAnswer, ReadRequest, Reconfigure,
-    ReplicaStatus, TrimTo,
+    Acks, BatchKeys, FoundOffset, GroupStatus, Health, OffsetQuery, Produce, Produced, ReadAnswer, ReadRequest,
+    Reconfigure, ReplicaStatus, TrimTo,
 };
 use crate::state_machine::Machine;
 use crate::status_cell::StatusCell;
+use crate::writers::{Copied, WritersAnswer, WritersRequest};
 
 /// Handle for sending requests to a replica from any thread. Cheap to clone. Methods that take a [`Reply`] return
 /// immediately and deliver their result through it later.
@@ -131,7 +133,7 @@ impl<M: Machine> ReplicaHandle<M> {
         permit: Permit,
         reply: Reply<Result<Produced, Error>>,
     ) {
-        self.append(Produce { batch, header, number: None, acks, permit, reply });
+        self.append(Produce { batch, header, number: None, keys: None, acks, permit, reply });
     }
 
     /// Appends a client's validated batch. Unlike [`Self::produce`], this also accepts the number of the batch's
@@ -139,6 +141,38 @@ impl<M: Machine> ReplicaHandle<M> {
     /// the same producer epoch.
     pub fn append(&self, produce: Produce) {
         self.send(Event::Produce(produce));
+    }
+
+    /// Appends a validated batch whose records all have `key`, unless that key has a record from the offset
+    /// `indexed_to` on, committed or not. `reply` is called once the batch is committed.
+    ///
+    /// Errors: `INDEX_NOT_READY` if the key has such a record, or the leader cannot tell. Nothing was appended then, and
+    /// the caller may try again once its index is beyond `indexed_to`. `INVALID_REQUEST` for a transactional batch, and
+    /// in the relaxed flush mode.
+    pub fn append_if_unchanged(
+        &self,
+        batch: Bytes,
+        header: BatchHeader,
+        key: &[u8],
+        indexed_to: Offset,
+        permit: Permit,
+        reply: Reply<Result<Produced, Error>>,
+    ) {
+        let keys = Some(Box::new(BatchKeys { hashes: vec![murmur2(key)], unchanged_from: Some(indexed_to) }));
+        self.append(Produce { batch, header, number: None, keys, acks: Acks::Quorum, permit, reply });
+    }
+
+    /// Appends a copier's batches if the log ends at their expected offset. Leader only. Fails with `NOT_A_MIRROR` if
+    /// the partition was promoted, or never was a mirror.
+    pub fn append_copied(&self, copied: Copied, permit: Permit, reply: Reply<Result<WritersAnswer, Error>>) {
+        self.send(Event::Writers { request: WritersRequest::Copy(copied), permit, reply });
+    }
+
+    /// Changes who may append, unless the log has `version` or a higher one. Leader only. `reply` is called once such a
+    /// version is committed. No partition can become a mirror in this way. Needs feature level 3.
+    pub fn set_writers(&self, writers: Writers, version: u64, reply: Reply<Result<WritersAnswer, Error>>) {
+        let request = WritersRequest::Set { writers, version };
+        self.send(Event::Writers { request, permit: Permit::unbounded(), reply });
     }
 
     /// Runs `command` on the replica's state machine, such as a group coordinator. `reply` gets the result once the

@@ -52,6 +52,7 @@ mod status_cell;
 mod transport;
 mod wall_clock;
 mod workers;
+mod writers;
 
 pub use archive::{ArchiveRequest, ArchiveState, ArchiveStatus, Cut, Offloading};
 pub use effects::{Answer, Effects, Ended, Event};
@@ -64,8 +65,8 @@ pub use poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
 pub use replica::{CannotOpen, Replica, ReplicaConfig, SoftState};
 pub use reply::{Permit, Reply};
 pub use request::{
-    Acks, FlushMode, FoundOffset, GroupStatus, Health, MemberStatus, OffsetQuery, Produce, Produced, ReadAnswer,
-    ReadRequest, Reconfigure, ReplicaSpec, ReplicaStatus, Role, SoftStates, Start, TrimTo,
+    Acks, BatchKeys, FlushMode, FoundOffset, GroupStatus, Health, MemberStatus, OffsetQuery, Produce, Produced,
+    ReadAnswer, ReadRequest, Reconfigure, ReplicaSpec, ReplicaStatus, Role, SoftStates, Start, TrimTo,
 };
 pub use shard::config::{Clock, ShardsConfig, StartError, system_clock};
 pub use shards::{ManualShards, Shards};
@@ -73,3 +74,4 @@ pub use state_machine::{Admission, Commanded, Machine, MachineBody, MachineEntry
 pub use transport::{GroupMessage, NoPeers, PeerTransport, PullAnswer, PullRequest, PullWhat};
 pub use wall_clock::{ClockJump, WallClock};
 pub use workers::{JobKind, Workers};
+pub use writers::{Copied, WritersAnswer, WritersRequest};

@@ -8,6 +8,7 @@ use crate::effects::Answer;
 use crate::reply::{Permit, Reply};
 use crate::request::{Produced, ReadAnswer, ReadRequest};
 use crate::state_machine::Machine;
+use crate::writers::WritersAnswer;
 
 /// A response that the leader holds back until the request's log entry is committed or flushed.
 #[derive(Debug)]
@@ -16,6 +17,7 @@ pub(crate) enum Waiting<M: Machine> {
     Command { reply: Reply<Result<M::Reply, Error>>, answer: M::Reply },
     Trim { reply: Reply<Result<Offset, Error>>, to: Offset },
     Marker { reply: Reply<Result<(), Error>> },
+    Writers { reply: Reply<Result<WritersAnswer, Error>>, answer: WritersAnswer, permit: Permit },
     Membership { reply: Reply<Result<(), Error>> },
 }
 
@@ -26,6 +28,7 @@ impl<M: Machine> Waiting<M> {
             Self::Command { reply, answer } => Answer::Command { reply, result: Ok(answer) },
             Self::Trim { reply, to } => Answer::Trim { reply, result: Ok(log_start.max(to)) },
             Self::Marker { reply } => Answer::Marker { reply, result: Ok(()) },
+            Self::Writers { reply, answer, permit } => Answer::Writers { reply, result: Ok(answer), permit },
             Self::Membership { reply } => Answer::ChangeMembership { reply, result: Ok(()) },
         }
     }
@@ -44,6 +47,7 @@ impl<M: Machine> Waiting<M> {
             }
             Self::Trim { reply, .. } => Answer::Trim { reply, result: Err(error) },
             Self::Marker { reply } => Answer::Marker { reply, result: Err(error) },
+            Self::Writers { reply, permit, .. } => Answer::Writers { reply, result: Err(error), permit },
             Self::Membership { reply } => Answer::ChangeMembership { reply, result: Err(error) },
         }
     }

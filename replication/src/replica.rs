@@ -33,6 +33,7 @@ mod retention;
 mod rollbacks;
 mod state;
 mod status;
+mod writers;
 
 use flowstone_protocol::{Error, ErrorCode, RaftIndex, ReplicaId, Term, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
@@ -46,7 +47,7 @@ pub(crate) use self::state::SLOW_FLUSH_TICKS;
 pub use self::state::SoftState;
 use self::state::{
     ArchiveWaits, Backlog, Checkpoints, HardStates, Leadership, LeadershipTransfer, Linearizable, LinearizableReads,
-    LogFlushes, Members, ReadableRecords, RollbackGuard, Truncation, UnflushedReadies, UnflushedReady,
+    LogFlushes, Members, ReadableRecords, RecentKeys, RollbackGuard, Truncation, UnflushedReadies, UnflushedReady,
 };
 use crate::archive::Offloading;
 use crate::effects::{Answer, Effects, Ended, Event};
@@ -86,6 +87,7 @@ pub struct Replica<M: Machine> {
     proposals: Vec<Entry>,
     /// Whether this leader has yet to abort the transactions that were open in a backup.
     must_abort_orphans: bool,
+    recent_keys: RecentKeys,
 
     hard_states: HardStates,
     flushes: LogFlushes,
@@ -183,6 +185,7 @@ impl<M: Machine> Replica<M> {
             guard: Box::new(RollbackGuard::new(hard_state.term)),
             proposals: Vec::new(),
             must_abort_orphans: false,
+            recent_keys: RecentKeys::default(),
             hard_states: HardStates::new(hard_state),
             flushes: LogFlushes::new(config.flush),
             unflushed: UnflushedReadies::default(),
@@ -303,6 +306,7 @@ impl<M: Machine> Replica<M> {
             Event::ListOffset { query, reply } => self.list_offset(query, reply, fx),
             Event::Trim { to, reply } => self.trim(to, reply, fx),
             Event::Marker { marker, appended, reply } => self.marker(&marker, appended, reply, now, fx),
+            Event::Writers { request, permit, reply } => self.writers_request(request, permit, reply, fx),
             Event::ChangeMembership { change, reply } => self.propose_membership(change, reply, fx),
             Event::ReadIndex { reply } => self.linearize(Linearizable::Read { reply }, fx),
             Event::Group { reply } => fx.answers.push(Answer::Group { reply, result: Ok(self.group()) }),
@@ -551,6 +555,7 @@ impl<M: Machine> Replica<M> {
         if self.leadership.term() == term {
             return;
         }
+        self.recent_keys.clear();
         if self.leadership != Leadership::None {
             if !is_injected(Bug::KeepOverlay) {
                 self.machine.step_down();

@@ -8,7 +8,7 @@ use flowstone_protocol::{
     BatchHeader, BrokerId, ControlFormat, Error, LeaderEpoch, Offset, ProducerId, RaftIndex, ReplicaId, Term,
     Timestamp, TopicPartition, TransactionNumber,
 };
-use flowstone_storage::{ArchivedRead, Checkpoint, LogConfig, ReadBytes, RetentionConfig};
+use flowstone_storage::{ArchivedRead, Checkpoint, Cleanness, LogConfig, ReadBytes, RetentionConfig};
 
 use crate::archive::ArchiveStatus;
 use crate::membership::Membership;
@@ -177,9 +177,18 @@ pub struct ReadAnswer {
     pub aborted: Vec<(ProducerId, Offset)>,
     /// Offset below which the segments that were read may lack tombstones; 0 if compaction has removed none.
     pub tombstones_removed_to: Offset,
+    /// Offset below which the segments that were read have only the last record of each key.
+    pub clean_to: Offset,
     /// Set if only the archive has the batches. `bytes` is then empty, and the caller must load the batches. `aborted`
     /// covers all batches that it may load.
     pub archived: Option<Box<ArchivedRead>>,
+}
+
+impl ReadAnswer {
+    /// Returns how far the segments or objects that were read are compacted.
+    pub fn cleanness(&self) -> Cleanness {
+        Cleanness { clean_to: self.clean_to, dropped_to: self.tombstones_removed_to }
+    }
 }
 
 /// Which offset to look up in a partition. Searches by time and from the end cover only the records on the replica's
@@ -418,12 +427,23 @@ pub struct Produce {
     /// Number that the transaction coordinator assigned to the batch's transaction. `None` if the batch is not
     /// transactional or its transaction has no number.
     pub number: Option<TransactionNumber>,
+    /// Keys of the batch. `None` unless the topic has a key index.
+    pub keys: Option<Box<BatchKeys>>,
     /// When to answer the request.
     pub acks: Acks,
     /// Share of the shard thread's memory budget that the batch occupies.
     pub permit: Permit,
     /// Callback or channel that gets the batch's offset, or the error.
     pub reply: Reply<Result<Produced, Error>>,
+}
+
+/// Keys of a batch for a topic with a key index. The leader needs them to decide conditional appends.
+#[derive(Debug, Clone)]
+pub struct BatchKeys {
+    /// The [`murmur2`](flowstone_protocol::murmur2::murmur2) hash of each key in the batch.
+    pub hashes: Vec<u32>,
+    /// Condition of the append: none of the keys has a record from this offset on. `None` for a plain write.
+    pub unchanged_from: Option<Offset>,
 }
 
 /// Settings that can be changed while a replica runs.

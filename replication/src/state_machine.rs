@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, RaftIndex, Term, Timestamp,
-    TransactionNumber,
+    TransactionNumber, WritersState,
 };
 use flowstone_storage::AbortedTransaction;
 
@@ -41,6 +41,17 @@ pub trait Machine: Debug + Send + 'static {
     fn admit_marker(&mut self, marker: &Marker, now: Timestamp) -> Admission {
         let _ = (marker, now);
         Admission::Refuse(Error::new(ErrorCode::InternalTopic, "transactions cannot write to this log"))
+    }
+
+    /// Leader only: returns who may append, taking uncommitted entries into account. Returns `None` if the log can be
+    /// neither mirrored nor frozen.
+    fn writers(&self) -> Option<WritersState> {
+        None
+    }
+
+    /// Leader only: called when the leader proposes a [`ControlType::Writers`] entry with this state.
+    fn set_writers(&mut self, state: WritersState) {
+        let _ = state;
     }
 
     /// Leader only: called periodically to find producers that have been idle for too long, according to the leader's

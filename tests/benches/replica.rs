@@ -78,6 +78,7 @@ fn step(c: &mut Criterion) {
                         .map(|_| {
                             Event::Produce(Produce {
                                 number: None,
+                                keys: None,
                                 batch: batch.clone(),
                                 header,
                                 acks: Acks::Quorum,

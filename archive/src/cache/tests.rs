@@ -94,6 +94,7 @@ impl Bench {
             last_stable_offset: object.end,
             aborted: Vec::new(),
             tombstones_removed_to: Offset::ZERO,
+            clean_to: Offset::ZERO,
             archived: Some(Box::new(read)),
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flowstone_coordination::metadata::change::Leader;
 use flowstone_coordination::metadata::commands::being_restored;
+use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use flowstone_replication::Role;
 
@@ -80,11 +81,26 @@ impl Node {
             let message =
                 format!("this broker's replica is unavailable; send the request to the leader: {}", error.message);
             Error::new(ErrorCode::NotLeader, message)
+        } else if error.code == ErrorCode::TopicReadOnly {
+            self.table
+                .with(|table| table.topic(partition.tp.topic).and_then(|topic| read_only_mirror(topic)))
+                .unwrap_or(error)
         } else {
             error
         };
         let error = error.with_topic(&*partition.topic).with_partition(partition.tp.partition);
         self.with_leader_hint(error, partition.tp)
+    }
+
+    /// Fails with `TOPIC_READ_ONLY` if the partition belongs to a mirror that is not promoted.
+    pub(crate) async fn check_no_mirror(&self, tp: TopicPartition) -> Result<(), Error> {
+        let refusal = || self.table.with(|table| table.topic(tp.topic).and_then(|topic| read_only_mirror(topic)));
+        if refusal().is_none() {
+            return Ok(());
+        }
+        // The client may know of a promotion that this broker has not applied yet.
+        self.control.caught_up_soon().await;
+        refusal().map_or(Ok(()), Err)
     }
 
     /// Returns whether another broker has a replica of the partition.
@@ -112,6 +128,17 @@ impl Node {
     pub fn client_address(&self, broker: BrokerId) -> Option<String> {
         self.table.with(|table| table.broker(broker).map(|broker| broker.client_address.clone()))
     }
+}
+
+/// Returns the error for a client that writes to `topic`, if that is a mirror.
+pub(crate) fn read_only_mirror(topic: &Topic) -> Option<Error> {
+    let what = format!(
+        "topic `{}` belongs to mirror `{}`, and takes only copied records; write to its source, or promote it with \
+         `flowstone mirror promote`",
+        topic.name,
+        topic.live_mirror()?.name
+    );
+    Some(Error::new(ErrorCode::TopicReadOnly, what))
 }
 
 /// Returns this broker's replica of `tp`, if the caller may perform `operation` on the topic. Does not check that the

@@ -8,6 +8,7 @@ use flowstone_protocol::internal::{
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Timestamp, TransactionNumber,
 };
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use prost::Message;
 
 use super::forgotten::RemovedProducer;
@@ -42,6 +43,7 @@ pub(super) fn encode(known: &Known) -> Bytes {
         log_start,
         aborts_forgotten_to: known.transactions.aborts_forgotten_to.get(),
         restored_to: known.restored_to.get(),
+        writers: known.writers.as_deref().map(|state| (*state).into()),
     };
     checkpoint.encode_to_vec().into()
 }
@@ -78,9 +80,10 @@ fn state(id: ProducerId, producer: &Producer) -> ProducerState {
 /// # Errors
 /// `CORRUPT_LOG` if the bytes are not a valid checkpoint.
 pub(super) fn decode(bytes: &[u8]) -> Result<Known, Error> {
-    let ProducersCheckpoint { producers, aborted, forgotten, log_start, aborts_forgotten_to, restored_to } =
+    let ProducersCheckpoint { producers, aborted, forgotten, log_start, aborts_forgotten_to, restored_to, writers } =
         ProducersCheckpoint::decode(bytes).map_err(|error| malformed(&format!("is malformed: {error}")))?;
-    let mut known = Known { restored_to: Offset::new(restored_to), ..Known::default() };
+    let writers = writers.filter(|_| !is_injected(Bug::ForgetWriters)).map(|entry| Box::new(entry.into()));
+    let mut known = Known { restored_to: Offset::new(restored_to), writers, ..Known::default() };
     for state in producers {
         let id = ProducerId::new(state.producer_id);
         known.insert(id, producer(state)?);

@@ -23,6 +23,7 @@ impl Producers {
         known.idle.clear();
         known.forgotten = Forgotten::default();
         known.restored_to = end;
+        self.restore_writers();
     }
 
     /// Returns an abort marker for each transaction that was open in the backup and is still open.

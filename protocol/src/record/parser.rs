@@ -270,7 +270,7 @@ pub(super) fn parts(source: &mut impl Source) -> Result<Parts, SourceError> {
     Ok(Parts { timestamp_delta, offset_delta, key, value, header_count, headers_at })
 }
 
-/// Checks every record of a produced batch against the batch header and the validation limits. Returns the maximum
+/// Checks every record of a batch against the batch header and the validation limits. Returns the maximum
 /// timestamp of the records.
 pub(crate) fn walk(
     header: &BatchHeader,
@@ -308,6 +308,7 @@ fn walk_source(
 ) -> Result<Timestamp, BatchError> {
     let rules = RecordRules::new(limits);
     let mut max_timestamp = i64::MIN;
+    let mut previous_delta = -1;
     for record in 0..header.record_count {
         let start = source.position();
         let parts = match source.record() {
@@ -318,9 +319,12 @@ fn walk_source(
             }
             Err(error) => return Err(error.of_record(record)),
         };
-        if parts.offset_delta != record {
+        // Each later record needs an offset too. So in a produced batch, the delta must be the record's index.
+        let delta_max = header.last_offset_delta - (header.record_count - 1 - record);
+        if parts.offset_delta <= previous_delta || parts.offset_delta > delta_max {
             return Err(BatchError::Record { record, problem: RecordError::OffsetDelta });
         }
+        previous_delta = parts.offset_delta;
         let timestamp = header.base_timestamp.get().wrapping_add(parts.timestamp_delta);
         rules.check(record, Timestamp::new(timestamp), parts.key.is_some())?;
         max_timestamp = max_timestamp.max(timestamp);

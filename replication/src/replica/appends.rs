@@ -16,7 +16,7 @@ use crate::effects::{Answer, Effects, Ended};
 use crate::parked::Waiting;
 use crate::raft_adapter;
 use crate::reply::{Permit, Reply};
-use crate::request::{Acks, Produce, Produced, TrimTo};
+use crate::request::{Acks, FlushMode, Produce, Produced, TrimTo};
 use crate::state_machine::{Admission, Commanded, Machine, MachineBody, MachineEntry};
 
 /// Maximum size of a control batch without its payload.
@@ -86,8 +86,35 @@ impl<M: Machine> Replica<M> {
             )
             .with_partition(self.config.tp.partition));
         }
+        self.check_condition(produce, now).map_err(|error| error.with_partition(self.config.tp.partition))?;
         let (index, base_offset) = self.accept(produce.batch.clone(), &produce.header)?;
+        match &produce.keys {
+            Some(keys) => {
+                let (offsets, stable) = (base_offset..self.leadership.next_offset(), self.last_stable_offset());
+                self.recent_keys.add(&keys.hashes, offsets, stable, now);
+            }
+            None => self.recent_keys.clear(),
+        }
         Ok((index, produced(base_offset, produce.header.max_timestamp, false)))
+    }
+
+    /// Refuses a conditional append if its keys may have records that the key index had not read.
+    fn check_condition(&mut self, produce: &Produce, now: Timestamp) -> Result<(), Error> {
+        let Some(keys) = &produce.keys else { return Ok(()) };
+        let Some(from) = keys.unchanged_from else { return Ok(()) };
+        let is_durable = produce.acks == Acks::Quorum && self.config.flush == FlushMode::Quorum;
+        if !is_durable || produce.header.attributes.is_transactional() {
+            let why = "a conditional append must be outside of transactions, and flushed by a majority: the offset of \
+                       a lost record could be used again; use a topic with `flowstone.flush=quorum`";
+            return Err(Error::new(ErrorCode::InvalidRequest, why));
+        }
+        if is_injected(Bug::AppendWithoutRecentKeys)
+            || self.recent_keys.are_unchanged(&keys.hashes, from, self.leadership.next_offset(), now)
+        {
+            return Ok(());
+        }
+        let why = format!("the key may have records from offset {from} on, which are not indexed yet; try again");
+        Err(Error::new(ErrorCode::IndexNotReady, why))
     }
 
     pub(super) fn command(
@@ -223,7 +250,7 @@ impl<M: Machine> Replica<M> {
 
     /// Queues a batch as a Raft proposal, and returns its Raft index and base offset. The caller must have reserved
     /// disk space for it.
-    fn queue_proposal(&mut self, batch: Bytes, header: &BatchHeader) -> (RaftIndex, Offset) {
+    pub(super) fn queue_proposal(&mut self, batch: Bytes, header: &BatchHeader) -> (RaftIndex, Offset) {
         let index = self.next_index();
         let term = self.raft.term();
         let base_offset = self.leadership.take_offsets(header.offsets());
@@ -255,13 +282,13 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the index that the next accepted entry will get.
-    fn next_index(&self) -> RaftIndex {
+    pub(super) fn next_index(&self) -> RaftIndex {
         self.raft.last_index().plus(self.proposals.len() as u64 + 1)
     }
 
     /// Reserves disk space for a batch. Called before the batch is proposed, so that no proposal fails for lack of
     /// space.
-    fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
         let partition = self.config.tp.partition;
         let reserved = if self.config.internal {
             self.raft.log_mut().reserve_privileged(bytes)

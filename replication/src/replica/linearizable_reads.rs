@@ -51,9 +51,10 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Returns whether a produce error means that this replica does not know the producer or the producer's earlier
-/// batches. A deposed leader must not send such an error, because the new leader may have those batches. The error
-/// would then cause the producer to write a duplicate.
+/// Returns whether a produce error tells the producer that the log lacks this batch for good, or earlier ones. A
+/// deposed leader must not send such an error, because the new leader may have those batches. The error would then
+/// cause the producer to write a duplicate.
 pub(super) fn reports_missing_batches(error: &Error) -> bool {
-    matches!(error.code, ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer | ErrorCode::ProducerExpired)
+    use ErrorCode::{OutOfOrderSequence, ProducerExpired, TopicReadOnly, UnknownProducer};
+    matches!(error.code, OutOfOrderSequence | UnknownProducer | ProducerExpired | TopicReadOnly)
 }

@@ -1,7 +1,7 @@
 //! Reads of committed batches, and reads that wait for new records.
 
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset};
-use flowstone_storage::{Read, ReadBytes};
+use flowstone_storage::{Cleanness, Read, ReadBytes};
 
 use super::Replica;
 use crate::effects::{Answer, Effects, ReadOrder, read_error};
@@ -156,13 +156,13 @@ impl<M: Machine> Replica<M> {
         let below = if request.committed { last_stable_offset } else { log.high_watermark() };
         let read = log.read_below(from, request.max_bytes, below);
         // The log replaces its segments and these offsets together, so the offsets fit the segments of this read.
-        let (clean_to, tombstones_removed_to) = match &read {
-            Ok(Read::Archived(read)) => (read.cleanness.clean_to, read.cleanness.dropped_to),
-            _ => (log.clean_to(), log.cleanness().dropped_to),
+        let cleanness = match &read {
+            Ok(Read::Archived(read)) => read.cleanness,
+            _ => Cleanness { clean_to: log.clean_to(), ..log.cleanness() },
         };
         // A state from an older checkpoint may remember a transaction whose abort marker compaction has removed. Without
         // the marker, a client would take the producer's later transactions for aborted, too.
-        let dirty_from = from.max(clean_to);
+        let dirty_from = from.max(cleanness.clean_to);
         let aborted = |to| match request.committed {
             true => self.machine.aborted_between(dirty_from, to),
             false => Vec::new(),
@@ -174,7 +174,8 @@ impl<M: Machine> Replica<M> {
                 high_watermark,
                 last_stable_offset,
                 aborted,
-                tombstones_removed_to,
+                tombstones_removed_to: cleanness.dropped_to,
+                clean_to: cleanness.clean_to,
                 archived,
             })
         };
@@ -203,7 +204,7 @@ impl<M: Machine> Replica<M> {
                     high_watermark,
                     last_stable_offset,
                     aborted,
-                    tombstones_removed_to,
+                    cleanness,
                 });
             }
             Err(error) => {

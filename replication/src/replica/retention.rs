@@ -25,6 +25,7 @@ impl<M: Machine> Replica<M> {
     pub fn may_retain(&self, now: Timestamp) -> bool {
         self.checkpoints.has_failed()
             || self.machine.may_expire()
+            || self.recent_keys.is_in_use()
             || self.change_for_settings().is_some()
             || self.log().may_retain(&self.config.retention, now)
     }
@@ -43,6 +44,8 @@ impl<M: Machine> Replica<M> {
         log.roll_if_due(&retention, now)?;
         self.retain(now);
         self.expire(now);
+        let stable = self.last_stable_offset();
+        self.recent_keys.expire(stable, now);
         self.follow_archive_settings();
         delete_trimmed(self.raft.log_mut());
         self.offload(now)?;

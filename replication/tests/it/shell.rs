@@ -300,7 +300,10 @@ impl<M: Machine> Shell<M> {
 
 pub fn produce<M: Machine>((batch, header): (Bytes, BatchHeader), acks: Acks) -> (Event<M>, Answer<Produced>) {
     let (reply, answer) = reply();
-    (Event::Produce(Produce { batch, header, number: None, acks, permit: Permit::unbounded(), reply }), answer)
+    (
+        Event::Produce(Produce { batch, header, number: None, keys: None, acks, permit: Permit::unbounded(), reply }),
+        answer,
+    )
 }
 
 pub fn reply<T>() -> (Reply<Result<T, Error>>, Answer<T>) {

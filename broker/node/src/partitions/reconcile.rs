@@ -506,7 +506,10 @@ impl Reconciler {
                 close(&shards, tp, false).await;
             }
             drop(earlier);
-            let (machine, view) = PartitionMachine::behind(&topic.name, &rules);
+            let (mut machine, view) = PartitionMachine::behind(&topic.name, &rules);
+            if topic.begins_copied(tp.partition) {
+                machine.begin_as_mirror();
+            }
             let opened = match start_of(&wanted, data_dir, starts).await {
                 Ok(start) => open_handle(&shards, ReplicaSpec { start, ..spec }, machine).await,
                 // The reader of the archive has logged it, once for all partitions.

@@ -1,15 +1,20 @@
 //! Checks a produced batch against the rules of its topic, and converts it to the form in which the topic stores it.
 
 use bytes::Bytes;
-use flowstone_coordination::config::topic::{CompressionPolicy, TimestampPolicy, TopicConfig};
+use flowstone_coordination::config::topic::{CompressionPolicy, TimestampPolicy};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::batch::validate_produced;
+use flowstone_protocol::murmur2::placed_key_hashes;
 use flowstone_protocol::record::rules::bad_records;
-use flowstone_protocol::{BatchError, BatchHeader, Compression, Error, ValidationLimits, rewrite};
+use flowstone_protocol::{
+    BatchError, BatchHeader, Compression, Error, ErrorCode, PartitionId, ValidationLimits, rewrite,
+};
+use flowstone_replication::BatchKeys;
 use flowstone_storage::feature_level;
 
 use crate::clock::now;
 use crate::node::Node;
+use crate::partitions::open::OpenPartition;
 
 /// Maximum decompressed size of a batch that is checked on the thread of its connection. A larger batch is checked on a
 /// separate thread, so that it does not delay other connections. The limit applies to the decompressed size, because a
@@ -32,17 +37,29 @@ impl From<Error> for Refused {
     }
 }
 
+/// A batch that has passed its checks, in the form in which its topic stores it.
+#[derive(Debug)]
+pub(super) struct Valid {
+    pub(super) batch: Bytes,
+    pub(super) header: BatchHeader,
+    /// Keys of the batch; `None` unless the topic has a key index.
+    pub(super) keys: Option<Box<BatchKeys>>,
+}
+
 /// Rules for the batches of one topic, from the settings of the topic and the broker: limits that a batch must obey,
 /// and changes that the broker makes before it stores the batch.
 pub(super) struct Rules {
     limits: ValidationLimits,
     codec: Option<Compression>,
     log_append_time: bool,
+    /// The partition to which all keys must belong, and the topic's number of partitions. `None` unless the topic has a
+    /// key index.
+    key_place: Option<(PartitionId, i32)>,
 }
 
 impl Rules {
-    pub(super) fn new(node: &Node, topic: &TopicConfig) -> Self {
-        let config = &node.config;
+    pub(super) fn new(node: &Node, partition: &OpenPartition) -> Self {
+        let (config, topic, tp) = (&node.config, partition.config(), partition.tp);
         let level = node.table.with(MetadataTable::feature_level).unsigned_abs();
         let log_append_time = topic.timestamps == TimestampPolicy::LogAppendTime;
         // The replica itself checks the topic's maximum batch size. If that maximum was lowered, a batch that is sent
@@ -61,12 +78,18 @@ impl Rules {
             CompressionPolicy::Producer => None,
             CompressionPolicy::Codec(codec) => Some(codec),
         };
-        Self { limits, codec, log_append_time }
+        // A mirror has its source's keys, and its replica refuses producers with a better reason.
+        let partitions = |table: &MetadataTable| {
+            let topic = table.topic(tp.topic).filter(|topic| topic.live_mirror().is_none())?;
+            i32::try_from(topic.partitions.len()).ok()
+        };
+        let key_place = if topic.key_index { node.table.with(partitions).map(|all| (tp.partition, all)) } else { None };
+        Self { limits, codec, log_append_time, key_place }
     }
 
     /// Checks a batch like [`Self::check`], if that is quick. Returns `None` for slow work, which must be done on another
     /// thread: a change of the compression, many decompressed bytes, or the search for all bad records.
-    pub(super) fn check_inline(&self, batch: &Bytes) -> Option<Result<(Bytes, BatchHeader), Error>> {
+    pub(super) fn check_inline(&self, batch: &Bytes) -> Option<Result<Valid, Error>> {
         // A batch with an unreadable header is refused at once.
         let sent = compression_of(batch);
         if sent.zip(self.codec).is_some_and(|(sent, wanted)| sent != wanted) {
@@ -83,7 +106,7 @@ impl Rules {
     }
 
     /// Validates a batch, and applies the topic's compression and timestamp settings.
-    pub(super) fn check(&self, mut batch: Bytes) -> Result<(Bytes, BatchHeader), Refused> {
+    pub(super) fn check(&self, mut batch: Bytes) -> Result<Valid, Refused> {
         let mut validated = validate_produced(&batch, &self.limits);
         if matches!(validated, Err(BatchError::Compression(_))) && compression_of(&batch) == Some(Compression::Zstd) {
             // Levels 20 to 22 name a larger window than readers must support, even for a few bytes.
@@ -100,8 +123,16 @@ impl Rules {
         }
     }
 
-    /// Converts a valid batch to the form in which its topic stores batches: compression and timestamps.
-    fn rewritten(&self, mut batch: Bytes, header: BatchHeader) -> Result<(Bytes, BatchHeader), Error> {
+    /// Checks the keys of a well-formed batch, and gives it the compression and timestamps of its topic.
+    fn rewritten(&self, mut batch: Bytes, header: BatchHeader) -> Result<Valid, Error> {
+        let keys = match self.key_place {
+            None => None,
+            Some((partition, partitions)) => {
+                let bytes_max = self.limits.max_decompressed_bytes;
+                let hashes = placed_key_hashes(batch.clone(), bytes_max, partition, partitions)?;
+                Some(Box::new(BatchKeys { hashes, unchanged_from: None }))
+            }
+        };
         let mut rewritten = false;
         if let Some(corrected) = rewrite::with_max_timestamp(&batch, header.max_timestamp)? {
             batch = corrected;
@@ -117,12 +148,22 @@ impl Rules {
             batch = rewrite::with_log_append_time(&batch, self.limits.now)?;
             rewritten = true;
         }
-        if !rewritten {
-            return Ok((batch, header));
-        }
-        let header = BatchHeader::parse(&batch)?;
-        Ok((batch, header))
+        let header = if rewritten { BatchHeader::parse(&batch)? } else { header };
+        Ok(Valid { batch, header, keys })
     }
+}
+
+/// Runs a slow check of batches on another thread.
+pub(super) async fn check_aside<T: Send + 'static>(
+    node: &Node,
+    check: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    // Limits the concurrent checks to the number of cores, because each may need memory for a whole decompressed batch.
+    // The semaphore is never closed.
+    let _turn = node.checks.acquire().await;
+    let interrupted =
+        |_| Error::new(ErrorCode::Internal, "the validation of this batch was interrupted; send it again");
+    tokio::task::spawn_blocking(check).await.map_err(interrupted)
 }
 
 /// Returns the codec of a batch; `None` if its header cannot be read.
@@ -143,7 +184,7 @@ mod tests {
     }
 
     fn rules(codec: Option<Compression>, log_append_time: bool) -> Rules {
-        Rules { limits: ValidationLimits::new(1 << 20, Timestamp::new(2_000)), codec, log_append_time }
+        Rules { limits: ValidationLimits::new(1 << 20, Timestamp::new(2_000)), codec, log_append_time, key_place: None }
     }
 
     #[test]
@@ -165,9 +206,9 @@ mod tests {
     #[test]
     fn batch_is_rewritten_in_the_form_of_its_topic() {
         let sent = batch(Compression::None, 1_000);
-        let (kept, _) = rules(None, false).check(sent.clone()).expect("valid");
+        let Valid { batch: kept, .. } = rules(None, false).check(sent.clone()).expect("valid");
         assert_eq!(kept, sent);
-        let (stored, header) = rules(Some(Compression::Lz4), true).check(sent).expect("valid");
+        let Valid { batch: stored, header, .. } = rules(Some(Compression::Lz4), true).check(sent).expect("valid");
         assert_eq!(header, BatchHeader::parse(&stored).expect("a batch"));
         assert_eq!(header.attributes.compression(), Ok(Compression::Lz4));
         assert_eq!(header.max_timestamp, Timestamp::new(2_000));

@@ -21,12 +21,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use flowstone_coordination::transactions::commands::{Addition, AdditionKind, check_id};
 use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_protocol::{BatchHeader, Error, ErrorCode, TopicPartition, TransactionNumber};
+use flowstone_protocol::{Error, ErrorCode, TopicPartition, TransactionNumber};
 use flowstone_replication::{Acks, Permit, Produce, Produced, Reply};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::batch_rules::{Refused, Rules};
+use super::batch_rules::{Refused, Rules, Valid, check_aside};
 use crate::access::{Caller, Operation, Resource};
 use crate::metrics::Api;
 use crate::node::Node;
@@ -105,8 +105,7 @@ struct Checked<T> {
     received: Instant,
     acks: Acks,
     partition: Arc<OpenPartition>,
-    batch: Bytes,
-    header: BatchHeader,
+    valid: Valid,
 }
 
 impl<T: Send + 'static> Writer<T> {
@@ -178,10 +177,10 @@ impl<T: Send + 'static> Writer<T> {
             Ok(partition) => partition,
             Err(error) => return self.refuse(sender, error),
         };
-        let rules = Rules::new(&self.node, &partition.config());
+        let rules = Rules::new(&self.node, &partition);
         match rules.check_inline(&batch) {
-            Some(Ok((batch, header))) => {
-                self.admit(Checked { sender, transactional_id, version, received, acks, partition, batch, header });
+            Some(Ok(valid)) => {
+                self.admit(Checked { sender, transactional_id, version, received, acks, partition, valid });
             }
             Some(Err(error)) => {
                 let error = self.node.explain(error, &partition);
@@ -190,19 +189,10 @@ impl<T: Send + 'static> Writer<T> {
             None => {
                 let node = Arc::clone(&self.node);
                 self.preparing = Some(Preparing::Check(Box::pin(async move {
-                    // Limits the concurrent checks to the number of cores, because each may need memory for a whole
-                    // decompressed batch. The semaphore is never closed.
-                    let _turn = Arc::clone(&node.checks).acquire_owned().await;
-                    let checked = tokio::task::spawn_blocking(move || rules.check(batch)).await;
-                    match checked.unwrap_or_else(|_| {
-                        Err(Error::new(
-                            ErrorCode::Internal,
-                            "the validation of this batch was interrupted; send it again",
-                        )
-                        .into())
-                    }) {
-                        Ok((batch, header)) => {
-                            Ok(Checked { sender, transactional_id, version, received, acks, partition, batch, header })
+                    match check_aside(&node, move || rules.check(batch)).await.unwrap_or_else(|error| Err(error.into()))
+                    {
+                        Ok(valid) => {
+                            Ok(Checked { sender, transactional_id, version, received, acks, partition, valid })
                         }
                         Err(refused) => {
                             Err((sender, Refused { error: node.explain(refused.error, &partition), ..refused }))
@@ -232,7 +222,8 @@ impl<T: Send + 'static> Writer<T> {
             let error = self.node.explain(error, &checked.partition);
             return self.refuse(checked.sender, error);
         }
-        let bytes = checked.batch.len().max(REQUEST_BYTES_MIN);
+        let Valid { batch, keys, .. } = &checked.valid;
+        let bytes = (batch.len() + keys.as_ref().map_or(0, |keys| size_of_val(&*keys.hashes))).max(REQUEST_BYTES_MIN);
         if let Some(permit) = checked.partition.replica.try_reserve(bytes) {
             return self.append(checked, permit);
         }
@@ -246,7 +237,7 @@ impl<T: Send + 'static> Writer<T> {
 
     fn check_transaction(&self, checked: &Checked<T>) -> Result<(), Error> {
         let id = checked.transactional_id.as_str();
-        check_transaction(id, checked.header.attributes.is_transactional(), checked.acks)?;
+        check_transaction(id, checked.valid.header.attributes.is_transactional(), checked.acks)?;
         if id.is_empty() { Ok(()) } else { self.caller.check(Operation::Write, Resource::TransactionalId(id)) }
     }
 
@@ -259,7 +250,7 @@ impl<T: Send + 'static> Writer<T> {
             self.adding_count += 1;
             return;
         }
-        let (producer, epoch) = (checked.header.producer_id, checked.header.producer_epoch);
+        let (producer, epoch) = (checked.valid.header.producer_id, checked.valid.header.producer_epoch);
         if checked.transactional_id.is_empty() {
             return self.append_now(checked, None, permit);
         }
@@ -298,7 +289,7 @@ impl<T: Send + 'static> Writer<T> {
         self.adding_count -= waiting.len();
         let mut first = None;
         for (checked, permit) in waiting {
-            let of = (checked.header.producer_id, checked.header.producer_epoch);
+            let of = (checked.valid.header.producer_id, checked.valid.header.producer_epoch);
             match &added {
                 // If the partition could not be added, all waiting batches of the same transaction fail. Batches of
                 // other transactions start their own request.
@@ -312,7 +303,7 @@ impl<T: Send + 'static> Writer<T> {
     }
 
     fn append_now(&self, checked: Checked<T>, number: Option<TransactionNumber>, permit: Permit) {
-        let Checked { sender, received, acks, partition, batch, header, .. } = checked;
+        let Checked { sender, received, acks, partition, valid: Valid { batch, header, keys }, .. } = checked;
         let (node, answer) = (Arc::clone(&self.node), self.answer);
         let replica = partition.replica.clone();
         let (producer, bytes, records) = (header.producer_id, batch.len(), header.data_records());
@@ -329,7 +320,7 @@ impl<T: Send + 'static> Writer<T> {
             }
             answer(sender, produced.map_err(|error| node.explain(error, &partition).into()));
         });
-        replica.append(Produce { batch, header, number, acks, permit, reply });
+        replica.append(Produce { batch, header, number, keys, acks, permit, reply });
     }
 }
 

@@ -95,8 +95,12 @@ pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Added {
 ///
 /// # Errors
 /// The errors of [`add`], but all retriable errors are replaced by `CONCURRENT_TRANSACTIONS`. This error tells the
-/// producer that the batch was not written.
+/// producer that the batch was not written. `TOPIC_READ_ONLY` for a mirror, where the transaction's marker would take
+/// an offset of the source.
 pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Added {
+    if let Some(tp) = addition.partition {
+        node.check_no_mirror(tp).await?;
+    }
     let adding = add(node, addition);
     let unwritten = |message| Err(Error::new(ErrorCode::ConcurrentTransactions, message));
     match tokio::time::timeout(ADD_BATCH_MAX, adding).await {

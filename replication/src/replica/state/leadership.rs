@@ -53,6 +53,14 @@ impl Leadership {
         }
     }
 
+    /// Returns the offset that the next accepted batch will get.
+    ///
+    /// # Panics
+    /// Panics unless the replica is a leader that serves requests.
+    pub(crate) fn next_offset(mut self) -> Offset {
+        self.take_offsets(0)
+    }
+
     /// Reserves `count` offsets for an accepted batch. Returns the first of them.
     ///
     /// # Panics
