@@ -8,7 +8,7 @@ use crate::error::{Error, ErrorCode, Result};
 
 /// Address of a server.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct ServerAddress {
+pub struct ServerAddress {
     /// `HOST:PORT`, `unix:PATH`, or `node ID`. IPv6 hosts keep their brackets.
     text: String,
     kind: Kind,
@@ -52,7 +52,7 @@ const SOCKET_PREFIX: &str = "unix:";
 impl ServerAddress {
     /// Parses `HOST:PORT`, and rejects `unix:PATH`. Addresses received from brokers go through this function, so a
     /// broker cannot direct the client to a local socket.
-    pub(crate) fn parse(text: &str) -> Result<Self> {
+    pub fn parse(text: &str) -> Result<Self> {
         let refuse = |why: &str| {
             Err(Error::new(
                 ErrorCode::InvalidRequest,
@@ -105,7 +105,7 @@ impl ServerAddress {
 
     /// Parses a comma-separated list of addresses and drops duplicates. Fails if the list is empty, or if it combines a
     /// `unix:PATH` address with any other address.
-    pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>> {
+    pub fn parse_list(text: &str) -> Result<Vec<Self>> {
         let mut list = Vec::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let address = Self::parse_given(part)?;
@@ -140,18 +140,18 @@ impl ServerAddress {
     }
 
     /// Returns the path of a local socket; `None` for `HOST:PORT`.
-    pub(crate) fn socket_path(&self) -> Option<&str> {
+    pub fn socket_path(&self) -> Option<&str> {
         self.text.strip_prefix(SOCKET_PREFIX).filter(|_| self.kind == Kind::Socket)
     }
 
     /// Returns the host of `HOST:PORT`, without brackets.
-    pub(crate) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         self.text.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']))
     }
 
     /// Returns whether the host is `localhost` or a loopback IP address. Other host names are not resolved, because DNS
     /// could give a different answer when the client connects.
-    pub(crate) fn is_loopback(&self) -> bool {
+    pub fn is_loopback(&self) -> bool {
         let host = self.host();
         host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
     }

@@ -75,10 +75,15 @@ impl Secret {
     /// Returns the secret's current text. If the secret is stored in a file, blocks the calling thread to read the
     /// file.
     pub(crate) fn text_blocking(&self) -> Result<SecretText> {
-        match &self.0 {
-            Source::Text(text) => Ok(text.clone()),
-            Source::File(file) => Ok(file.read()?.swap_remove(0)),
-        }
+        Ok(passwords(self)?.swap_remove(0))
+    }
+}
+
+/// Returns the passwords that `secret` may stand for, the likeliest first. Blocks the calling thread to read a file.
+pub fn passwords(secret: &Secret) -> Result<Vec<SecretText>> {
+    match &secret.0 {
+        Source::Text(text) => Ok(vec![text.clone()]),
+        Source::File(file) => file.read(),
     }
 }
 

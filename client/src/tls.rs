@@ -49,7 +49,7 @@ impl Tls {
 
 /// Turns the current content of a client's TLS files into a configuration for rustls.
 #[derive(Debug)]
-pub(crate) struct TlsFiles {
+pub struct TlsFiles {
     tls: Tls,
     /// The trusted CAs and the client's certificate, from the last successful read of their files. The lock is not held
     /// while the files are read.
@@ -61,7 +61,7 @@ impl TlsFiles {
     ///
     /// # Errors
     /// `INVALID_REQUEST` with the path of the file that is missing or unusable.
-    pub(crate) fn read(tls: Tls) -> Result<Self> {
+    pub fn read(tls: Tls) -> Result<Self> {
         let roots = match &tls.ca {
             Some(path) => read_roots(path)?,
             None => Roots::system().map_err(|error| Error::new(ErrorCode::InvalidRequest, error.to_string()))?,
@@ -75,8 +75,8 @@ impl TlsFiles {
     }
 
     /// Returns the rustls configuration for a new connection. Rereads the CA, certificate and key files first, which
-    /// blocks the calling thread.
-    pub(crate) fn config(&self) -> Arc<ClientConfig> {
+    /// blocks the calling thread. `alpn` lists the application protocols to offer.
+    pub fn config(&self, alpn: &[&[u8]]) -> Arc<ClientConfig> {
         let usable = |error: &Error| tracing::warn!("{error}; using its previous content");
         // A pipe can be read only once.
         let ca = self.tls.ca.as_deref().filter(|path| path.is_file());
@@ -90,7 +90,7 @@ impl TlsFiles {
         if identity.is_some() {
             last.1 = identity;
         }
-        tls::client_config(&last.0, last.1.as_ref(), &[tls::ALPN_H2])
+        tls::client_config(&last.0, last.1.as_ref(), alpn)
     }
 }
 

@@ -7,6 +7,7 @@
 
 mod filter;
 pub mod moment;
+pub mod name_pattern;
 pub mod position;
 pub mod record_json;
 mod record_view;

@@ -23,7 +23,7 @@ pub mod session;
 pub mod tls;
 #[cfg(feature = "server")]
 pub mod token;
-mod utf16;
+pub mod utf16;
 
 pub use random::random;
 pub use rustls;

@@ -4,7 +4,7 @@ use zeroize::Zeroizing;
 
 /// Returns the text of a file, without its byte order mark. Returns `None` unless the file is valid UTF-16 and begins
 /// with that mark.
-pub(crate) fn decode(file: &[u8]) -> Option<Zeroizing<String>> {
+pub fn decode(file: &[u8]) -> Option<Zeroizing<String>> {
     let ([mark, pairs @ ..], []) = file.as_chunks::<2>() else { return None };
     let unit = match mark {
         [0xff, 0xfe] => u16::from_le_bytes,

@@ -53,7 +53,7 @@ impl TlsConnections {
     pub(super) async fn open(&self, address: &ServerAddress) -> Result<Connection> {
         let name = tls::server_name(address.host()).map_err(|why| Error::new(ErrorCode::InvalidRequest, why))?;
         let files = self.files.clone();
-        let connector = TlsConnector::from(crate::run_blocking(move || files.config()).await?);
+        let connector = TlsConnector::from(crate::run_blocking(move || files.config(&[tls::ALPN_H2])).await?);
         // The lookup does not count: with a name server down it takes 5 s, the whole default timeout.
         let found = tokio::net::lookup_host(address.to_string()).await;
         let found: Vec<_> = found.map_err(|error| Error::cannot_reach(address, error).into_refusal())?.collect();
