@@ -1,0 +1,90 @@
+//! Sends the partitions' appends, and counts what is unanswered.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_protocol::{ErrorCode, TopicPartition, pb};
+
+use crate::context::{Context, Purpose};
+use crate::partition::{Append, Sent};
+use crate::problems::Lasts;
+use crate::requests::{Note, Request};
+use crate::topics::{MirrorPartition, Standing, Topics, key};
+
+#[derive(Debug, Default)]
+pub(crate) struct Appends {
+    pub(crate) unanswered_bytes: usize,
+    /// Bytes that the destination has committed.
+    pub(crate) copied_bytes: u64,
+    /// Offsets that were skipped in the appends that the destination has committed.
+    pub(crate) skipped_offsets: u64,
+}
+
+impl Appends {
+    pub(crate) fn send(&mut self, cx: &mut Context, topic: &Arc<str>, tp: TopicPartition, append: Append) {
+        self.unanswered_bytes += append.sent.bytes;
+        let request = pb::AppendCopiedRequest {
+            request_id: 0,
+            topic_id: Bytes::copy_from_slice(&tp.topic.to_bytes()),
+            partition: tp.partition.get(),
+            expected_offset: append.sent.expected.get(),
+            previous_epoch: append.previous_epoch.get(),
+            source_epoch: append.epoch.get(),
+            skipped_to: append.sent.skipped_to.get(),
+            batches: append.batches,
+        };
+        cx.ask(Purpose::Append(tp, append.sent), Request::Append { topic: topic.clone(), request });
+    }
+
+    /// Asks for the ends of the partitions where that is due.
+    pub(crate) fn ask_for_ends(&mut self, cx: &mut Context, topics: &mut Topics) {
+        for (id, topic) in &mut topics.mirrored {
+            if !matches!(topic.standing, Standing::Copied(_) | Standing::Restored { .. }) {
+                continue;
+            }
+            for (index, partition) in topic.partitions.iter_mut().enumerate() {
+                if let Some(question) = partition.copy.ask_for_end(cx.now, &cx.settings) {
+                    self.send(cx, &topic.name, key(*id, index), question);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn answered(
+        &mut self,
+        cx: &mut Context,
+        topics: &mut Topics,
+        (tp, sent): (TopicPartition, Sent),
+        result: &pb::AppendCopiedResult,
+    ) {
+        self.unanswered_bytes -= sent.bytes;
+        let Some(topic) = topics.mirrored.get_mut(&tp.topic) else { return };
+        let (name, index) = (&topic.name, tp.partition);
+        let Some(MirrorPartition { copy, .. }) = topic.partitions.get_mut(index.get() as usize) else { return };
+        if result.error.is_none() {
+            self.copied_bytes += sent.bytes as u64;
+            if let skipped @ 1.. = sent.skipped_to.get() - sent.expected.get() {
+                self.skipped_offsets += skipped as u64;
+                cx.note(Note::Problem(format!(
+                    "{name}/{index} skips {skipped} offsets, from {} to before {}, which the source has deleted \
+                     before they were copied; raise the source's retention",
+                    sent.expected, sent.skipped_to
+                )));
+            }
+        }
+        let had_rival = copy.has_rival();
+        let error = copy.answered(cx.now, sent, result, &cx.settings);
+        if copy.has_rival() != had_rival {
+            cx.note(Note::Progress(match had_rival {
+                false => format!("another copier writes to {name}/{index}; this one waits until it stops"),
+                true => format!("no other copier writes to {name}/{index} any more; this one continues"),
+            }));
+        }
+        let Some(error) = error else { return };
+        match error.code {
+            ErrorCode::NotAMirror | ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => cx.is_outdated = true,
+            ErrorCode::NotLeader | ErrorCode::LeaderNotReady => {}
+            _ => cx.problem(Lasts::UntilRound, format!("cannot append at the destination: {}", error.message)),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! What all parts of a copier share: its job, its clock, its open requests and its problems.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_protocol::{Timestamp, TopicId, TopicPartition};
+
+use crate::partition::Sent;
+use crate::problems::{Lasts, Problems};
+use crate::requests::{Effect, LinkId, Note, Outcome, Request, RequestId};
+use crate::settings::{Job, Mode, Settings};
+use crate::time::Clock;
+
+/// Why a request was made.
+#[derive(Clone, Debug)]
+pub(crate) enum Purpose {
+    /// A listing of either cluster, for following the source's topics.
+    Look,
+    Change(Change),
+    Read(LinkId),
+    Append(TopicPartition, Sent),
+    Snapshot,
+    /// With the names of its groups.
+    CopyOffsets(Vec<String>),
+    /// With the recovery points that it carries.
+    Report(Vec<(TopicId, Timestamp)>),
+    End,
+}
+
+/// A change of a mirror topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Change {
+    /// With the topic's name at the destination.
+    Create(Arc<str>),
+    Source(TopicId),
+    Alter(TopicId),
+    Trim(TopicPartition),
+}
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) job: Job,
+    pub(crate) settings: Settings,
+    pub(crate) mode: Mode,
+    pub(crate) now: Duration,
+    pub(crate) clock: Clock,
+    /// Largest batch that the destination takes.
+    pub(crate) batch_bytes_max: usize,
+    /// Whether something suggests that a listing of the source or the destination is out of date.
+    pub(crate) is_outdated: bool,
+    pub(crate) problems: Problems,
+    pub(crate) outcome: Option<Outcome>,
+    pub(crate) effects: Vec<Effect>,
+    /// The unanswered requests, each with the moment at which it was made.
+    pub(crate) open: BTreeMap<RequestId, (Duration, Purpose)>,
+    /// Number of requests so far.
+    pub(crate) requests: u64,
+}
+
+impl Context {
+    pub(crate) fn new(job: Job, settings: Settings, mode: Mode) -> Self {
+        Self {
+            problems: Problems::new(settings.follow_interval),
+            job,
+            settings,
+            mode,
+            now: Duration::ZERO,
+            clock: Clock::default(),
+            batch_bytes_max: usize::MAX,
+            is_outdated: false,
+            outcome: None,
+            effects: Vec::new(),
+            open: BTreeMap::new(),
+            requests: 0,
+        }
+    }
+
+    pub(crate) fn ask(&mut self, purpose: Purpose, mut request: Request) {
+        self.requests += 1;
+        if let Request::Append { request, .. } = &mut request {
+            request.request_id = self.requests;
+        }
+        self.open.insert(RequestId(self.requests), (self.now, purpose));
+        self.effects.push(Effect::Ask(RequestId(self.requests), request));
+    }
+
+    pub(crate) fn note(&mut self, note: Note) {
+        self.effects.push(Effect::Note(note));
+    }
+
+    /// Records a problem for the reports, and tells the operator unless that has just been done.
+    pub(crate) fn problem(&mut self, lasts: Lasts, text: String) {
+        if self.problems.raise(self.now, lasts, &text) {
+            self.note(Note::Problem(text));
+        }
+    }
+
+    /// Ends the copier's work, unless it has ended.
+    pub(crate) fn finish(&mut self, outcome: Outcome) {
+        self.outcome.get_or_insert(outcome);
+    }
+
+    pub(crate) fn is_promoting(&self) -> bool {
+        matches!(self.mode, Mode::Promote(_))
+    }
+}

@@ -1,0 +1,201 @@
+//! [`Copier`]: joins the parts into one state machine, and hands each answer to the part that has asked.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::appends::Appends;
+use crate::context::{Context, Purpose};
+use crate::follow::Follow;
+use crate::links::Links;
+use crate::promotion::Promotion;
+use crate::report::Reports;
+use crate::requests::{Answer, Effect, Note, Outcome, RequestId};
+use crate::round::SyncRound;
+use crate::settings::{Job, Mode, Settings};
+use crate::snapshot::Snapshots;
+use crate::topics::Topics;
+
+/// All decisions of a copier. It does no I/O and reads no clock.
+pub struct Copier {
+    cx: Context,
+    topics: Topics,
+    follow: Follow,
+    links: Links,
+    appends: Appends,
+    snapshots: Snapshots,
+    round: SyncRound,
+    reports: Reports,
+    promotion: Option<Promotion>,
+    /// When all partitions are looked at again. That takes too long to be done for each answer.
+    scan_at: Duration,
+    is_source_connected: bool,
+    is_destination_connected: bool,
+}
+
+/// How far a copier has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// Offsets that the source is known to have and the mirror lacks.
+    pub lag_offsets: u64,
+    /// Bytes of this copier's batches that the destination has committed.
+    pub bytes: u64,
+    /// Offsets that this copier has skipped, because the source had deleted them.
+    pub skipped_offsets: u64,
+    /// Whether the last listing of the source has succeeded.
+    pub is_source_connected: bool,
+    /// Whether the last listing or report at the destination has succeeded.
+    pub is_destination_connected: bool,
+    /// Whether the destination has been asked to promote the topics.
+    pub is_promoting: bool,
+}
+
+impl Copier {
+    /// Creates a copier, which begins with the first [`Self::poll`].
+    pub fn new(job: Job, settings: Settings, mode: Mode) -> Self {
+        Self {
+            promotion: if let Mode::Promote(selection) = &mode {
+                Some(Promotion::new(selection.clone()))
+            } else {
+                None
+            },
+            cx: Context::new(job, settings, mode),
+            topics: Topics::default(),
+            follow: Follow::default(),
+            links: Links::default(),
+            appends: Appends::default(),
+            snapshots: Snapshots::default(),
+            round: SyncRound::default(),
+            reports: Reports::default(),
+            scan_at: Duration::ZERO,
+            is_source_connected: false,
+            is_destination_connected: false,
+        }
+    }
+
+    /// Returns what has to be done, in order. Call it after answers, and at least every [`Settings::tick`]. `now`
+    /// counts from any fixed moment, and never decreases.
+    pub fn poll(&mut self, now: Duration) -> Vec<Effect> {
+        self.cx.now = now;
+        if self.cx.outcome.is_none() {
+            self.follow.poll(&mut self.cx);
+            if now >= self.scan_at {
+                self.scan();
+            }
+        }
+        if self.follow.has_begun && self.cx.outcome.is_none() {
+            self.links.poll(&mut self.cx, &mut self.topics, &self.appends);
+        }
+        std::mem::take(&mut self.cx.effects)
+    }
+
+    fn scan(&mut self) {
+        let Self { cx, topics, .. } = self;
+        self.scan_at = cx.now + cx.settings.tick / 2;
+        cx.problems.expire(cx.now);
+        if let Some(cluster) = self.follow.cluster.clone().filter(|_| self.follow.has_begun) {
+            self.appends.ask_for_ends(cx, topics);
+            self.follow.continue_restored(cx, topics);
+            self.snapshots.poll(cx, &cluster);
+            if self.round.poll(cx, topics) {
+                self.reports.hurry();
+            }
+            if let Some(promotion) = &mut self.promotion {
+                promotion.poll(cx, topics, self.round.synced_at);
+            }
+        }
+        if !matches!(cx.mode, Mode::DryRun) {
+            self.reports.poll(cx, topics);
+        }
+    }
+
+    /// Takes the answer to a request.
+    ///
+    /// # Panics
+    /// If the answer is not of the kind that the request gives.
+    pub fn answered(&mut self, now: Duration, id: RequestId, answer: Answer) {
+        let Self { cx, topics, .. } = self;
+        cx.now = now;
+        let Some((asked, purpose)) = cx.open.remove(&id).filter(|_| cx.outcome.is_none()) else { return };
+        match &answer {
+            Answer::Topics(result) => connected(cx, &mut self.is_source_connected, result.is_ok(), "source"),
+            Answer::Mirror(result) => connected(cx, &mut self.is_destination_connected, result.is_ok(), "destination"),
+            Answer::Reported(result) => {
+                connected(cx, &mut self.is_destination_connected, result.is_ok(), "destination")
+            }
+            _ => {}
+        }
+        let mut has_looked = false;
+        match (purpose, answer) {
+            (Purpose::Append(tp, sent), Answer::Appended(result)) => {
+                self.appends.answered(cx, topics, (tp, sent), &result)
+            }
+            (Purpose::Read(link), Answer::Fetched(answer)) => {
+                self.links.fetched(cx, topics, &mut self.appends, (link, asked), answer);
+            }
+            (Purpose::Read(link), Answer::Checked(answer)) => self.links.checked(cx, topics, link, answer),
+            (Purpose::Look, Answer::Topics(listing)) => has_looked = self.follow.listed(cx, topics, listing),
+            (Purpose::Look, Answer::Mirror(mirror)) => has_looked = self.follow.described(cx, topics, asked, mirror),
+            (Purpose::Change(change), Answer::Done(result)) => self.follow.changed(cx, topics, change, result),
+            (Purpose::Snapshot, answer) => {
+                let Some(snapshot) = self.snapshots.answered(cx, answer).map(Arc::new) else { return };
+                if let Some(promotion) = &mut self.promotion {
+                    promotion.observe(cx, topics, &snapshot);
+                }
+                self.round.take(cx, topics, snapshot);
+            }
+            (Purpose::CopyOffsets(groups), Answer::OffsetsCopied(answer)) => {
+                if self.round.answered(cx, topics, &groups, answer) {
+                    self.reports.hurry();
+                }
+            }
+            (Purpose::Report(points), Answer::Reported(answer)) => {
+                self.reports.answered(cx, topics, (asked, points), answer)
+            }
+            (Purpose::End, Answer::Done(result)) => {
+                if let Some(promotion) = &mut self.promotion {
+                    promotion.ended(cx, result);
+                }
+            }
+            (purpose, answer) => panic!("the request for {purpose:?} was answered with {answer:?}"),
+        }
+        if has_looked {
+            self.links.arrange(cx, topics);
+            if !self.follow.has_begun {
+                self.reports.hurry();
+            }
+            self.scan_at = now;
+        }
+    }
+
+    /// Returns how the copier's work has ended, if it has. It then asks for nothing more.
+    pub fn outcome(&self) -> Option<&Outcome> {
+        self.cx.outcome.as_ref()
+    }
+
+    /// Returns the figures for metrics and progress. It looks at every partition.
+    pub fn status(&self) -> Status {
+        let lags = self.topics.live().flat_map(|(_, topic)| &topic.partitions).filter_map(|it| it.copy.lag());
+        Status {
+            lag_offsets: lags.fold(0, |sum: u64, lag| sum.saturating_add(lag as u64)),
+            bytes: self.appends.copied_bytes,
+            skipped_offsets: self.appends.skipped_offsets,
+            is_source_connected: self.is_source_connected,
+            is_destination_connected: self.is_destination_connected,
+            is_promoting: self.promotion.as_ref().is_some_and(Promotion::is_ending),
+        }
+    }
+}
+
+fn connected(cx: &mut Context, was: &mut bool, is: bool, side: &str) {
+    if is && !*was {
+        cx.note(Note::Progress(format!("connected to the {side}")));
+    }
+    *was = is;
+}
+
+impl fmt::Debug for Copier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Copier").field("job", &self.cx.job).field("topics", &self.topics).finish_non_exhaustive()
+    }
+}

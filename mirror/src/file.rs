@@ -1,0 +1,141 @@
+//! Reads and checks the copier's file, which says what to mirror, from where and to where.
+//!
+//! Reading uses no network. It reports all mistakes at once, each with its line. Paths are relative to the file.
+
+mod names;
+mod sides;
+mod table;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use flowstone_coordination::config::{topic, units};
+use flowstone_protocol::TopicName;
+
+pub use names::Names;
+pub use sides::Destination;
+use table::{Mistake, Mistakes, Table};
+
+use crate::source::SourceSettings;
+
+/// The keys outside the tables `from`, `to` and `topic`.
+const KEYS: &[&str] = &["name", "topics", "groups", "prefix", "bytes_per_second", "from", "to", "topic"];
+
+/// The checked content of a copier's file.
+#[derive(Clone, Debug)]
+pub struct MirrorFile {
+    /// Name of the mirror at the destination.
+    pub name: String,
+    /// The source's topics to copy. There is at least one name or pattern.
+    pub topics: Names,
+    /// The source's groups whose offsets to copy.
+    pub groups: Names,
+    /// Text before the names of topics and groups at the destination.
+    pub prefix: String,
+    /// Limit on the copied bytes; never 0.
+    pub bytes_per_second: Option<u64>,
+    /// The source.
+    pub from: SourceSettings,
+    /// The destination.
+    pub to: Destination,
+    /// Settings of the mirror's topics that do not follow the source, in canonical form.
+    pub topic: BTreeMap<String, String>,
+}
+
+/// All mistakes in a copier's file. It prints one in each line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FileError {
+    path: PathBuf,
+    mistakes: Vec<Mistake>,
+}
+
+impl MirrorFile {
+    /// Reads the file at `path`, and checks the certificates, keys and passwords that it names. Blocks the thread.
+    pub fn read(path: &Path) -> Result<MirrorFile, FileError> {
+        let text = text::read(path).map_err(|mistake| FileError { path: path.to_owned(), mistakes: vec![mistake] })?;
+        Self::parse(&text, path)
+    }
+
+    /// Parses `text` as the content of the file at `path`.
+    pub fn parse(text: &str, path: &Path) -> Result<MirrorFile, FileError> {
+        let fail = |mistakes| FileError { path: path.to_owned(), mistakes };
+        let document = text::parse(text).map_err(|mistake| fail(vec![mistake]))?;
+        let mistakes = Mistakes::new(document.raw());
+        let mut folder = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        folder.pop();
+        let file = Self::from_table(&Table::top(document.as_table(), &mistakes), &folder);
+        let mistakes = mistakes.into_sorted();
+        file.filter(|_| mistakes.is_empty()).ok_or_else(|| fail(mistakes))
+    }
+
+    /// Returns `None` only after noting a mistake. Reads every key first, so that all mistakes are noted.
+    fn from_table(top: &Table<'_>, folder: &Path) -> Option<MirrorFile> {
+        top.allow(KEYS, &[]);
+        top.require("name", "name = \"standby\"");
+        top.require("topics", "topics = [\"orders\", \"sensors.*\"]");
+        top.require("from", "from = { kafka = \"127.0.0.1:9092\" }");
+        top.require("to", "to = { server = \"127.0.0.1:7070\" }");
+        let name = top.text("name", name);
+        let topics = top.list("topics", names::topic).map(Names::from_items);
+        if top.is_empty_list("topics") {
+            top.note("topics", "`topics` is empty; list names or patterns, or write [\".*\"] for all topics");
+        }
+        let groups = top.list("groups", names::item).map(Names::from_items).unwrap_or_default();
+        let prefix = top.text("prefix", prefix).unwrap_or_default();
+        let bytes_per_second = top.scalar("bytes_per_second", rate);
+        let from = top.table("from").and_then(|from| sides::source(&from, folder, KEYS));
+        let to = top.table("to").and_then(|to| sides::destination(&to, folder, KEYS));
+        let topic = top.table("topic").map(|topic| topic.settings(setting)).unwrap_or_default();
+        Some(MirrorFile { name: name?, topics: topics?, groups, prefix, bytes_per_second, from: from?, to: to?, topic })
+    }
+}
+
+fn name(name: &str) -> Result<String, String> {
+    match TopicName::new(name) {
+        Ok(_) => Ok(name.to_owned()),
+        Err(_) => Err(format!("write 1 to {} letters, digits, `.`, `_` or `-`", TopicName::BYTES_MAX)),
+    }
+}
+
+fn prefix(prefix: &str) -> Result<String, String> {
+    if prefix.starts_with("__") {
+        return Err("names that begin with `__` are for internal topics; choose another prefix".to_owned());
+    }
+    match TopicName::new(format!("{prefix}x")) {
+        Ok(_) => Ok(prefix.to_owned()),
+        Err(_) => {
+            Err("it begins the names of topics, so write letters, digits, `.`, `_` or `-`, as in \"edge7.\"".into())
+        }
+    }
+}
+
+fn rate(text: &str) -> Result<u64, String> {
+    match units::parse_bytes(text.trim().strip_suffix("/s").unwrap_or(text))? {
+        0 => Err("0 would copy nothing; remove the key for no limit".to_owned()),
+        bytes => Ok(bytes),
+    }
+}
+
+fn setting(key: &str, value: &str) -> Result<String, String> {
+    if KEYS.contains(&key) {
+        return Err(table::misplaced(key));
+    }
+    topic::canonical_value(key, value).map_err(|error| error.message)
+}
+
+impl fmt::Display for FileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = self.path.display();
+        let lines = self.mistakes.iter().map(|Mistake { line, message }| match line {
+            Some(line) => format!("{path}, line {line}: {message}"),
+            None => format!("{path}: {message}"),
+        });
+        f.write_str(&lines.collect::<Vec<_>>().join("\n"))
+    }
+}
+
+impl std::error::Error for FileError {}

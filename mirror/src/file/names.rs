@@ -1,0 +1,83 @@
+//! Lists of names and patterns that select topics or groups.
+
+use std::fmt;
+
+use flowstone_notation::name_pattern;
+use flowstone_protocol::TopicName;
+use regex::Regex;
+
+/// Names and patterns, as `flowstone consume` takes them. A pattern must match a whole name.
+#[derive(Clone, Debug, Default)]
+pub struct Names(Vec<Item>);
+
+/// A name, or a pattern with its compiled form.
+#[derive(Clone, Debug)]
+pub(super) struct Item {
+    text: String,
+    pattern: Option<Regex>,
+}
+
+impl Item {
+    fn matches(&self, name: &str) -> bool {
+        self.pattern.as_ref().map_or(self.text == name, |pattern| pattern.is_match(name))
+    }
+}
+
+impl Names {
+    /// Parses names and patterns.
+    ///
+    /// # Errors
+    /// A message for the user if an item is empty or is an invalid pattern.
+    pub fn parse(items: &[String]) -> Result<Names, String> {
+        items.iter().map(|text| item(text)).collect::<Result<_, _>>().map(Names)
+    }
+
+    pub(super) fn from_items(items: Vec<Item>) -> Names {
+        Names(items)
+    }
+
+    /// Returns whether any item selects `name`.
+    pub fn matches(&self, name: &str) -> bool {
+        self.0.iter().any(|item| item.matches(name))
+    }
+
+    /// Returns whether there are no items.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the items that select none of `names`.
+    pub fn unmatched<'a>(&'a self, names: &[&str]) -> Vec<&'a str> {
+        let unmatched = self.0.iter().filter(|item| !names.iter().any(|name| item.matches(name)));
+        unmatched.map(|item| item.text.as_str()).collect()
+    }
+}
+
+impl fmt::Display for Names {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(|item| item.text.as_str()).collect::<Vec<_>>().join(", "))
+    }
+}
+
+pub(super) fn item(text: &str) -> Result<Item, String> {
+    if text.is_empty() {
+        return Err("a name is empty".to_owned());
+    }
+    Ok(Item { text: text.to_owned(), pattern: name_pattern::parse(text)? })
+}
+
+/// Parses an item that selects topics. Refuses one that can never match.
+pub(super) fn topic(text: &str) -> Result<Item, String> {
+    let item = item(text)?;
+    // A comma is valid in a pattern's `{1,3}`.
+    if text.contains(char::is_whitespace) || (text.contains(',') && !text.contains('{')) {
+        return Err(format!("no topic can match `{text}`; put each name in its own quotes, as in [\"a\", \"b.*\"]"));
+    }
+    if text.starts_with("__") {
+        return Err(format!("`{text}` is internal, and is never mirrored; `groups` copies the offsets of groups"));
+    }
+    if item.pattern.is_none() {
+        TopicName::new(text).map_err(|why| format!("`{text}` is not a topic's name: {why}"))?;
+    }
+    Ok(item)
+}

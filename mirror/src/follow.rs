@@ -1,0 +1,354 @@
+//! Follows the source's topics: creates their mirrors, and keeps partitions, settings and log starts equal. It never
+//! deletes a topic.
+//!
+//! A *look* lists both clusters, and asks for the changes that follow from the two lists. Before a new mirror gets its
+//! first topic, all creations are tried without effect, so that a mistake is found before anything has changed.
+
+mod pairing;
+mod topic_settings;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_protocol::{Error, ErrorCode, Offset, pb};
+
+use self::pairing::{ahead_of, own_output, source_of, take_mirror, take_source};
+use self::topic_settings::{follows_retention, for_mirror};
+use crate::context::{Change, Context, Purpose};
+use crate::problems::{Lasts, some_of};
+use crate::requests::{Action, Destination, Listing, Note, Outcome, PlannedTopic, Refusal, Request};
+use crate::settings::Mode;
+use crate::source::{self, Cluster, ErrorKind};
+use crate::time::{Backoff, Clock};
+use crate::topics::{Standing, Topics, key};
+
+#[derive(Debug, Default)]
+pub(crate) struct Follow {
+    /// When the last look began; `None` before the first.
+    began: Option<Duration>,
+    is_looking: bool,
+    listing: Option<source::Result<Listing>>,
+    destination: Option<Result<Destination, Error>>,
+    /// Limits the looks that come before their time.
+    hurry: Backoff,
+    changes: BTreeSet<Change>,
+    /// The creations that are being tried without effect.
+    trial: Option<Vec<PlannedTopic>>,
+    /// The refusal that ends the copier once the trial is over.
+    refusal: Option<Refusal>,
+    /// Whether the copier may change anything.
+    pub(crate) has_begun: bool,
+    /// The source, as the last look has found it.
+    pub(crate) cluster: Option<Arc<Cluster>>,
+}
+
+impl Follow {
+    pub(crate) fn poll(&mut self, cx: &mut Context) {
+        let is_due = self.began.is_none_or(|began| cx.now >= began + cx.settings.follow_interval);
+        if self.is_looking || self.trial.is_some() || !(is_due || (cx.is_outdated && self.hurry.is_over(cx.now))) {
+            return;
+        }
+        if std::mem::take(&mut cx.is_outdated) {
+            self.hurry.fail(cx.now, &cx.settings);
+        } else {
+            self.hurry.succeed();
+        }
+        (self.began, self.is_looking) = (Some(cx.now), true);
+        cx.ask(Purpose::Look, Request::Topics { with_settings: true });
+        cx.ask(Purpose::Look, Request::Mirror);
+    }
+
+    /// Takes the source's answer. Returns whether the look is complete, and the topics may have changed.
+    pub(crate) fn listed(&mut self, cx: &mut Context, topics: &mut Topics, listing: source::Result<Listing>) -> bool {
+        self.listing = Some(listing);
+        self.compare(cx, topics)
+    }
+
+    /// Takes the destination's answer. Returns the same as [`Self::listed`].
+    pub(crate) fn described(
+        &mut self,
+        cx: &mut Context,
+        topics: &mut Topics,
+        asked: Duration,
+        destination: Result<Destination, Error>,
+    ) -> bool {
+        if let Ok(Destination { listed, .. }) = &destination {
+            cx.clock = Clock { read: listed.clock_ms.into(), asked, answered: cx.now };
+            cx.batch_bytes_max = usize::try_from(listed.batch_bytes_max).unwrap_or(usize::MAX);
+        }
+        self.destination = Some(destination);
+        self.compare(cx, topics)
+    }
+
+    fn compare(&mut self, cx: &mut Context, topics: &mut Topics) -> bool {
+        let Some(listing) = self.listing.take_if(|_| self.destination.is_some()) else { return false };
+        let Some(destination) = self.destination.take() else { return false };
+        self.is_looking = false;
+        match &destination {
+            Ok(destination) => take_mirror(cx, topics, destination),
+            Err(error) => self.obstacle(cx, refusal_of(error), format!("cannot use the destination: {error}")),
+        }
+        match &listing {
+            Ok(listing) => {
+                take_source(cx, topics, listing);
+                self.cluster = Some(Arc::new(listing.cluster.clone()));
+            }
+            Err(error) => {
+                let cause = match error.kind {
+                    ErrorKind::Denied => Refusal::Denied,
+                    ErrorKind::Unsupported => Refusal::Invalid,
+                    _ => Refusal::Unreachable,
+                };
+                self.obstacle(cx, cause, error.message.clone());
+            }
+        }
+        if let (Ok(listing), Ok(destination)) = (listing, destination) {
+            self.plan(cx, topics, &listing, &destination.cluster_id);
+        }
+        self.settle(cx);
+        true
+    }
+
+    /// Handles a cluster that cannot be used. Only a copier that has not begun gives up.
+    fn obstacle(&self, cx: &mut Context, cause: Refusal, message: String) {
+        cx.is_outdated = true;
+        if self.has_begun || (cause == Refusal::Unreachable && matches!(cx.mode, Mode::Run)) {
+            cx.problem(Lasts::UntilLook, message);
+        } else {
+            cx.finish(Outcome::Refused { cause, message });
+        }
+    }
+
+    fn plan(&mut self, cx: &mut Context, topics: &mut Topics, listing: &Listing, destination: &str) {
+        let cluster = &listing.cluster;
+        if *cluster.id == *destination && cx.job.prefix.is_empty() {
+            let message = format!(
+                "`from` and `to` are the same cluster, {destination}, so a mirror would have the name of its source; \
+                 correct an address, or set a `prefix`"
+            );
+            return self.obstacle(cx, Refusal::Invalid, message);
+        }
+        if cluster.topics.is_empty() {
+            let text = "no topic of the source matches `topics`, or the copier's user may not describe one";
+            cx.problem(Lasts::UntilLook, text.to_owned());
+        }
+        topics.left_out = own_output(cx, topics, listing, destination);
+        let is_dry = matches!(cx.mode, Mode::DryRun);
+        if is_dry || (!self.has_begun && topics.mirrored.is_empty()) {
+            self.trial = Some(planned(cx, topics, cluster));
+        } else {
+            self.has_begun = true;
+            self.adjust(cx, topics, listing);
+        }
+        // If the address leads to another cluster, its topics must not join the mirror.
+        let mut sources = topics.live().map(|(_, topic)| &topic.source.cluster_id).peekable();
+        if sources.peek().is_some() && sources.all(|id| **id != *cluster.id) {
+            return;
+        }
+        for (topic, settings) in cluster.topics.iter().zip(&listing.settings) {
+            let is_new = topics.of_source(&topic.name).is_none() && !topics.left_out.contains(&topic.name);
+            let Some(settings) = settings.as_ref().ok().filter(|_| is_new) else { continue };
+            let settings = for_mirror(&cx.job, settings).into_iter();
+            let request = pb::CreateMirrorTopicRequest {
+                mirror: cx.job.name.clone(),
+                source: Some(source_of(cluster, topic)),
+                name: cx.job.name_at_destination(&topic.name),
+                partitions: topic.partitions.len() as i32,
+                replication_factor: 0,
+                configs: settings.filter_map(|(key, value)| Some(pb::ConfigEntry { key, value: value? })).collect(),
+                validate_only: self.trial.is_some(),
+            };
+            self.change(cx, Change::Create(request.name.as_str().into()), Request::Create(request));
+        }
+        if let Some(trial) = &mut self.trial {
+            for (topic, error) in cluster
+                .topics
+                .iter()
+                .zip(&listing.settings)
+                .filter_map(|(topic, settings)| Some((topic, settings.as_ref().err()?)))
+            {
+                let cause = if error.kind == ErrorKind::Denied { Refusal::Denied } else { Refusal::Unreachable };
+                self.refusal.get_or_insert(cause);
+                stop_planned(trial, &cx.job.name_at_destination(&topic.name), error.message.clone());
+            }
+        }
+    }
+
+    /// Brings the partitions, settings and log starts of the existing mirror topics in line with the source.
+    fn adjust(&mut self, cx: &mut Context, topics: &mut Topics, listing: &Listing) {
+        for (id, topic) in topics.mirrored.iter_mut().filter(|(_, it)| matches!(it.standing, Standing::Copied(_))) {
+            if let Some((source, Some(settings))) = listing.find(&topic.source.topic) {
+                let (settings, partitions) = (for_mirror(&cx.job, settings), source.partitions.len());
+                if topic.settings.as_ref() != Some(&settings) || partitions > topic.partitions.len() {
+                    let (name, partitions) = (topic.name.to_string(), partitions as i32);
+                    let request = Request::Alter { topic: name, partitions, settings: settings.clone() };
+                    topic.settings = self.change(cx, Change::Alter(*id), request).then_some(settings);
+                }
+            }
+            for (index, partition) in topic.partitions.iter_mut().enumerate() {
+                let (tp, offset) = (key(*id, index), partition.copy.wanted_start(follows_retention(&cx.job)));
+                let request = || Request::Trim { topic: topic.name.to_string(), partition: tp.partition, offset };
+                if offset > partition.trimmed_to && self.change(cx, Change::Trim(tp), request()) {
+                    partition.trimmed_to = offset;
+                }
+            }
+        }
+    }
+
+    /// Lets each mirror of a restored topic continue, once its ends are known and none is too high.
+    pub(crate) fn continue_restored(&mut self, cx: &mut Context, topics: &mut Topics) {
+        for (id, topic) in &mut topics.mirrored {
+            let Standing::Restored { to, ends } = &topic.standing else { continue };
+            if topic.partitions.iter().any(|it| it.copy.committed().is_none() && it.copy.stopped().is_none()) {
+                continue;
+            }
+            let request = pb::ChangeMirrorSourceRequest {
+                topic_id: Bytes::copy_from_slice(&id.to_bytes()),
+                from: Some(topic.source.clone()),
+                to: Some(to.clone()),
+            };
+            topic.standing = ahead_of(topic, ends).unwrap_or(Standing::Waiting);
+            if topic.standing == Standing::Waiting {
+                self.change(cx, Change::Source(*id), Request::ChangeSource(request));
+            }
+        }
+    }
+
+    /// Asks for a change, unless the same kind of change is under way. Returns whether it has asked.
+    fn change(&mut self, cx: &mut Context, change: Change, request: Request) -> bool {
+        let is_new = self.changes.insert(change.clone());
+        if is_new {
+            cx.ask(Purpose::Change(change), request);
+        }
+        is_new
+    }
+
+    pub(crate) fn changed(&mut self, cx: &mut Context, topics: &mut Topics, change: Change, result: Result<(), Error>) {
+        self.changes.remove(&change);
+        let id = match &change {
+            Change::Create(name) => {
+                self.created(cx, name, result);
+                return self.settle(cx);
+            }
+            Change::Source(id) | Change::Alter(id) => *id,
+            Change::Trim(tp) => tp.topic,
+        };
+        if let Some(topic) = topics.mirrored.get_mut(&id) {
+            match (change, result) {
+                (Change::Trim(_), Ok(())) => {}
+                (Change::Source(_), Ok(())) => {
+                    cx.note(Note::Progress(format!("topic {} continues from its restored source", topic.name)));
+                    cx.is_outdated = true;
+                }
+                (_, Ok(())) => cx.is_outdated = true,
+                (change, Err(error)) => {
+                    let (name, why) = (topic.name.clone(), error.message);
+                    let what = match change {
+                        Change::Trim(tp) => {
+                            topics.partition(tp).into_iter().for_each(|it| it.trimmed_to = Offset::ZERO);
+                            "log start"
+                        }
+                        _ => {
+                            topic.settings = None;
+                            "changes"
+                        }
+                    };
+                    cx.problem(Lasts::UntilLook, format!("topic {name} cannot follow the source's {what}: {why}"));
+                }
+            }
+        }
+        self.settle(cx);
+    }
+
+    fn created(&mut self, cx: &mut Context, name: &str, result: Result<(), Error>) {
+        let error = match result {
+            Ok(()) if self.trial.is_some() => return,
+            Ok(()) => {
+                cx.is_outdated = true;
+                return cx.note(Note::Progress(format!("created the mirror topic {name}")));
+            }
+            Err(error) => error,
+        };
+        let hint = match error.code {
+            ErrorCode::TopicAlreadyExists if !error.message.contains("`prefix`") => {
+                "; set a `prefix` in the copier's file"
+            }
+            ErrorCode::InvalidConfig => "; override the setting under `topic` in the copier's file",
+            _ => "",
+        };
+        let text = format!("cannot create the mirror topic {name}: {}{hint}", error.message);
+        match &mut self.trial {
+            Some(trial) => {
+                self.refusal.get_or_insert(refusal_of(&error));
+                stop_planned(trial, name, text);
+            }
+            None => {
+                cx.is_outdated |= error.is_retriable();
+                cx.problem(Lasts::UntilLook, text);
+            }
+        }
+    }
+
+    /// Concludes a look once all its changes are answered.
+    fn settle(&mut self, cx: &mut Context) {
+        if self.is_looking || !self.changes.is_empty() {
+            return;
+        }
+        cx.problems.end(Lasts::UntilLook, self.began.unwrap_or_default());
+        let Some(trial) = self.trial.take() else { return };
+        if let Some(cause) = self.refusal.take() {
+            let reasons =
+                trial.into_iter().filter_map(|it| if let Action::Stop(why) = it.action { Some(why) } else { None });
+            self.obstacle(cx, cause, some_of(&reasons.collect::<Vec<_>>(), "\n"));
+        } else if matches!(cx.mode, Mode::DryRun) {
+            cx.finish(Outcome::Planned(trial));
+        } else {
+            (self.has_begun, self.began) = (true, None);
+        }
+    }
+}
+
+fn refusal_of(error: &Error) -> Refusal {
+    match error.code {
+        ErrorCode::Unauthenticated | ErrorCode::PermissionDenied => Refusal::Denied,
+        _ if error.is_retriable() => Refusal::Unreachable,
+        _ => Refusal::Invalid,
+    }
+}
+
+/// Returns what would happen to each topic if all creations succeed.
+fn planned(cx: &Context, topics: &Topics, cluster: &Cluster) -> Vec<PlannedTopic> {
+    let entry = |source: &str, partitions: usize, action| PlannedTopic {
+        source: source.to_owned(),
+        name: cx.job.name_at_destination(source),
+        partitions: partitions as i32,
+        action,
+    };
+    let existing = topics.mirrored.values().map(|topic| {
+        let action = match (&topic.standing, topic.partitions.iter().find_map(|it| topic.stop_of(it))) {
+            (Standing::Promoted, _) => Action::LeaveOut("it is promoted".to_owned()),
+            (Standing::Missing { .. }, _) => Action::LeaveOut("the source does not list it".to_owned()),
+            (_, Some(why)) => Action::Stop(why),
+            (_, None) => Action::Continue,
+        };
+        entry(&topic.source.topic, topic.partitions.len(), action)
+    });
+    let new = cluster.topics.iter().filter(|topic| topics.of_source(&topic.name).is_none()).map(|topic| {
+        let action = match topics.left_out.contains(&topic.name) {
+            true => Action::LeaveOut("it is a copy of one of the destination's topics".to_owned()),
+            false => Action::Create,
+        };
+        entry(&topic.name, topic.partitions.len(), action)
+    });
+    let mut planned: Vec<_> = existing.chain(new).collect();
+    planned.sort_by(|a, b| a.source.cmp(&b.source));
+    planned
+}
+
+fn stop_planned(planned: &mut [PlannedTopic], name: &str, why: String) {
+    if let Some(topic) = planned.iter_mut().find(|topic| topic.name == name) {
+        topic.action = Action::Stop(why);
+    }
+}

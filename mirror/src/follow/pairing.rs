@@ -1,0 +1,166 @@
+//! Pairs the topics of the source with those of the mirror, by their names and ids.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_protocol::{Offset, Timestamp, TopicId, pb};
+
+use super::topic_settings::{mirror_of, restored_ends, tombstone_time};
+use crate::context::Context;
+use crate::partition::PartitionCopy;
+use crate::problems::Lasts;
+use crate::requests::{Destination, Listing, Note};
+use crate::source::{Cluster, Setting, Topic};
+use crate::stop::Stop;
+use crate::topics::{MirrorPartition, MirrorTopic, Standing, Topics};
+
+impl Listing {
+    /// Returns the topic of this name, and its settings if they could be read.
+    pub(super) fn find(&self, name: &str) -> Option<(&Topic, Option<&[Setting]>)> {
+        let at = self.cluster.topics.binary_search_by(|topic| (*topic.name).cmp(name)).ok()?;
+        Some((&self.cluster.topics[at], self.settings.get(at).and_then(|settings| settings.as_deref().ok())))
+    }
+}
+
+pub(super) fn source_of(cluster: &Cluster, topic: &Topic) -> pb::MirrorSource {
+    let topic_id = Bytes::copy_from_slice(&topic.id.to_bytes());
+    pb::MirrorSource { cluster_id: cluster.id.to_string(), topic: topic.name.to_string(), topic_id }
+}
+
+/// Makes `topics` those that the destination has listed, and that belong to the job.
+pub(super) fn take_mirror(cx: &mut Context, topics: &mut Topics, destination: &Destination) {
+    let mut before = std::mem::take(&mut topics.mirrored);
+    topics.by_source.clear();
+    for listed in destination.listed.mirrors.iter().flat_map(|mirror| &mirror.topics) {
+        let (Some(id), Some(origin)) = (TopicId::from_slice(&listed.topic_id), &listed.origin) else { continue };
+        let Some(source) = &origin.source else { continue };
+        if !(cx.job.wants_topic)(&source.topic) || listed.name != cx.job.name_at_destination(&source.topic) {
+            continue;
+        }
+        let mut topic = before.remove(&id).unwrap_or_else(|| MirrorTopic {
+            name: listed.name.as_str().into(),
+            source: source.clone(),
+            standing: Standing::Waiting,
+            created_at: Timestamp::new(origin.created_at_ms),
+            tombstone_time: None,
+            settings: None,
+            synced_at: None,
+            partitions: Vec::new(),
+        });
+        topic.source = source.clone();
+        let count = topic.partitions.len().max(listed.partition_count as usize);
+        topic
+            .partitions
+            .resize_with(count, || MirrorPartition { copy: PartitionCopy::new(cx.requests), ..Default::default() });
+        for partition in &mut topic.partitions {
+            partition.copy.was_caught_up(Timestamp::new(listed.caught_up_at_ms));
+        }
+        for stopped in listed.partitions.iter().filter(|partition| partition.stopped_for_good) {
+            if let Some(partition) = topic.partitions.get_mut(stopped.partition as usize) {
+                partition.copy.stop(Stop::Earlier(stopped.stopped.clone()));
+            }
+        }
+        if origin.promoted_at_ms != 0 && topic.standing != Standing::Promoted {
+            if topic.standing != Standing::Waiting && !cx.is_promoting() {
+                cx.note(Note::Progress(format!("topic {} is promoted, and is not copied any more", topic.name)));
+            }
+            topic.standing = Standing::Promoted;
+        }
+        topics.by_source.insert(source.topic.clone(), id);
+        topics.mirrored.insert(id, topic);
+    }
+}
+
+/// Decides for each mirror topic whether it continues from the source's topic, and tells its partitions their leaders.
+pub(super) fn take_source(cx: &mut Context, topics: &mut Topics, listing: &Listing) {
+    for error in listing.settings.iter().filter_map(|settings| settings.as_ref().err()) {
+        cx.problem(Lasts::UntilLook, error.message.clone());
+    }
+    for topic in topics.mirrored.values_mut() {
+        let found = listing.find(&topic.source.topic);
+        let standing = standing(cx, topic, &listing.cluster, found);
+        if matches!(standing, Standing::Restored { .. }) && standing != topic.standing {
+            // Appends from the old source may still be on their way.
+            topic.partitions.iter_mut().for_each(|partition| partition.copy.forget_end());
+        }
+        topic.standing = standing;
+        let found = found.filter(|_| matches!(topic.standing, Standing::Copied(_)));
+        if let Some((_, Some(settings))) = found {
+            topic.tombstone_time = tombstone_time(settings);
+        }
+        for (index, partition) in topic.partitions.iter_mut().enumerate() {
+            let source = found.and_then(|(found, _)| found.partitions.get(index));
+            if partition.source.as_ref() != source {
+                partition.source = source.cloned();
+                partition.copy.distrust_source();
+            }
+            cx.is_outdated |= source.is_some_and(|source| source.leader.is_none());
+        }
+    }
+}
+
+fn standing(
+    cx: &Context,
+    mirror: &MirrorTopic,
+    cluster: &Cluster,
+    found: Option<(&Topic, Option<&[Setting]>)>,
+) -> Standing {
+    let is_same_cluster = *cluster.id == mirror.source.cluster_id;
+    let other_cluster = || {
+        Standing::Foreign(format!(
+            "it is a mirror of cluster {}, but cluster {} answers at the source's address; correct the address, or \
+             give this source a `name` and a `prefix` of its own",
+            mirror.source.cluster_id, cluster.id
+        ))
+    };
+    match (&mirror.standing, found) {
+        (Standing::Promoted, _) => Standing::Promoted,
+        (_, None) if !is_same_cluster => other_cluster(),
+        (&Standing::Missing { since, .. }, None) => {
+            Standing::Missing { since, gone: cx.now >= since + cx.settings.follow_interval / 2 }
+        }
+        (_, None) => Standing::Missing { since: cx.now, gone: false },
+        (before, Some((topic, settings))) if source_of(cluster, topic) == mirror.source => {
+            // The settings say whether tombstones can be missed.
+            let is_known = settings.is_some() || *before == Standing::Copied(topic.id);
+            if is_known { Standing::Copied(topic.id) } else { Standing::Waiting }
+        }
+        (Standing::Foreign(why), Some((_, None))) => Standing::Foreign(why.clone()),
+        (_, Some((_, None))) => Standing::Waiting,
+        (_, Some((topic, Some(settings)))) => match restored_ends(settings, &mirror.source) {
+            Some(ends) => ahead_of(mirror, &ends).unwrap_or(Standing::Restored { to: source_of(cluster, topic), ends }),
+            None if !is_same_cluster => other_cluster(),
+            None => Standing::Foreign(format!(
+                "topic {} was deleted and created again at the source; delete the topic at the destination to copy \
+                 the new one",
+                topic.name
+            )),
+        },
+    }
+}
+
+/// Returns the standing of a mirror that is known to have records behind the `ends` of its restored source.
+pub(super) fn ahead_of(mirror: &MirrorTopic, ends: &[Offset]) -> Option<Standing> {
+    mirror.partitions.iter().enumerate().find_map(|(index, partition)| {
+        let (end, restored) = (partition.copy.committed()?, ends.get(index).copied().unwrap_or_default());
+        (end > restored).then(|| {
+            Standing::Foreign(format!(
+                "the source was restored up to offset {restored} of partition {index}, and the mirror has records up \
+                 to offset {end}; a mirror is never truncated, so promote it with `--force`, or delete the topic at \
+                 the destination to copy it again"
+            ))
+        })
+    })
+}
+
+/// Returns the source's topics that have no mirror and are copies of the destination's topics. Copying them would
+/// never end.
+pub(super) fn own_output(cx: &Context, topics: &Topics, listing: &Listing, destination: &str) -> BTreeSet<Arc<str>> {
+    let is_own = |name: &str| match *listing.cluster.id == *destination {
+        true => name.starts_with(&cx.job.prefix),
+        false => listing.find(name).and_then(|(_, settings)| mirror_of(settings?)) == Some(destination),
+    };
+    let names = listing.cluster.topics.iter().map(|topic| &topic.name);
+    names.filter(|name| topics.of_source(name).is_none() && is_own(name)).cloned().collect()
+}

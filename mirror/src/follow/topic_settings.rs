@@ -1,0 +1,72 @@
+//! Which settings a mirror topic takes from its source, and what the source's settings say about it.
+
+use std::time::Duration;
+
+use flowstone_protocol::{Offset, TopicId, pb};
+
+use crate::settings::Job;
+use crate::source::Setting;
+
+const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
+/// Settings that decide which records a topic keeps and takes. They are copied even if they are the source's defaults,
+/// because the destination's defaults may be others.
+const ALWAYS: [&str; 7] = [
+    "cleanup.policy",
+    "delete.retention.ms",
+    "max.message.bytes",
+    "message.timestamp.type",
+    "min.compaction.lag.ms",
+    RETENTION[0],
+    RETENTION[1],
+];
+/// Settings that are copied if the source's topic sets them. Those of durability and of the archive are in neither
+/// list: they are the destination's own business.
+const IF_SET: [&str; 7] = [
+    "compression.type",
+    "flowstone.key.index",
+    "max.compaction.lag.ms",
+    "message.timestamp.after.max.ms",
+    "min.cleanable.dirty.ratio",
+    "segment.bytes",
+    "segment.ms",
+];
+
+/// Returns whether the mirror keeps records as long as the source does.
+pub(super) fn follows_retention(job: &Job) -> bool {
+    !RETENTION.iter().any(|name| job.topic_settings.contains_key(*name))
+}
+
+/// Returns the settings that the mirror topic should have, and `None` for those that it should not set.
+pub(super) fn for_mirror(job: &Job, source: &[Setting]) -> Vec<(String, Option<String>)> {
+    let followed = ALWAYS.iter().chain(&IF_SET).filter(|name| !job.topic_settings.contains_key(**name));
+    let followed = followed.map(|name| {
+        let setting = source.iter().find(|setting| setting.name == *name && (setting.is_own || ALWAYS.contains(name)));
+        let setting = setting.filter(|_| follows_retention(job) || !RETENTION.contains(name));
+        ((*name).to_owned(), setting.map(|setting| setting.value.clone()))
+    });
+    followed.chain(job.topic_settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())))).collect()
+}
+
+fn value<'a>(source: &'a [Setting], name: &str) -> Option<&'a str> {
+    source.iter().find(|setting| setting.name == name).map(|setting| setting.value.as_str())
+}
+
+/// Returns for how long a compacted source keeps tombstones; `None` if it is not compacted, or keeps them for ever.
+pub(super) fn tombstone_time(source: &[Setting]) -> Option<Duration> {
+    value(source, "cleanup.policy").filter(|policy| policy.contains("compact"))?;
+    value(source, "delete.retention.ms")?.parse().ok().map(Duration::from_millis)
+}
+
+/// Returns the id of the cluster that the source's topic is a mirror of, if it is one.
+pub(super) fn mirror_of(source: &[Setting]) -> Option<&str> {
+    value(source, "flowstone.mirror.of")
+}
+
+/// Returns the offsets up to which the source's topic has the records of `old`, if it was restored from that.
+pub(super) fn restored_ends(source: &[Setting], old: &pb::MirrorSource) -> Option<Vec<Offset>> {
+    value(source, "flowstone.restored.from")?.split(';').find_map(|origin| {
+        let [cluster, topic, ends] = origin.split('/').collect::<Vec<_>>()[..] else { return None };
+        let is_old = cluster == old.cluster_id && topic.parse().ok() == TopicId::from_slice(&old.topic_id);
+        ends.split(',').map(|end| end.parse().ok()).collect::<Option<_>>().filter(|_| is_old)
+    })
+}

@@ -1,0 +1,49 @@
+//! The copier: copies topics, at their offsets, and the offsets of consumer groups from a source cluster into mirror
+//! topics of a Flowstone cluster.
+//!
+//! A mirror never has a record twice, at another offset, or from an aborted transaction. The copier stores nothing:
+//! each append names the offset at which the mirror must end, so the mirror's log is all its state.
+//!
+//! [`Copier`] makes all decisions, and knows no socket, clock or runtime. The simulator runs it as it is. `task` carries
+//! out its requests, with `source` and the client. docs/internals/mirroring.md gives the reasons.
+//!
+//! | file | decides |
+//! |---|---|
+//! | `follow` | which topics have mirrors, with which partitions, settings and log starts |
+//! | `links` | what is fetched next, over which connection |
+//! | `partition`, `batches`, `stop` | what is appended, and when a partition stops |
+//! | `snapshot`, `round` | when the groups' offsets are copied |
+//! | `promotion` | when a mirror ends |
+//! | `report`, `problems` | what the destination and the operator are told |
+
+#![forbid(unsafe_code)]
+
+mod appends;
+mod batches;
+mod context;
+mod copier;
+#[cfg(feature = "net")]
+pub mod file;
+mod follow;
+mod links;
+mod partition;
+mod problems;
+mod promotion;
+mod report;
+mod requests;
+mod round;
+mod settings;
+mod snapshot;
+pub mod source;
+mod stop;
+#[cfg(feature = "net")]
+pub mod task;
+mod time;
+mod topics;
+
+pub use copier::{Copier, Status};
+pub use requests::{
+    Action, Answer, Checked, Destination, Effect, LinkId, Listing, Note, Outcome, PlannedTopic, Refusal, Request,
+    RequestId,
+};
+pub use settings::{Job, Mode, Selection, Settings};

@@ -1,0 +1,422 @@
+//! [`PartitionCopy`]: the decisions about one partition.
+//!
+//! ```text
+//!            the mirror's end            the source has
+//!            is known                    what the mirror has
+//! Unknown ----------------> Unchecked ---------------------> Copying ---> Stopped
+//!    ^                          ^                               |
+//!    |                          +-- source fails, new leader ---+
+//!    +------------------------------ an append fails -----------+
+//! ```
+//!
+//! No batch is kept for sending it again. After a failure the copier asks where the mirror ends, and fetches from there.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, Timestamp, pb};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+
+use crate::batches::{Rules, convert};
+use crate::requests::Checked;
+use crate::settings::Settings;
+use crate::source::Fetched;
+use crate::stop::Stop;
+use crate::time::Backoff;
+
+/// Most unanswered appends of a partition. Further records wait at the source, and are fetched together.
+const APPENDS_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Unknown,
+    Unchecked,
+    Copying,
+    Stopped(Stop),
+    /// The destination takes no more copies.
+    Promoted,
+}
+
+/// An append, without its topic and partition. One without batches asks where the mirror ends.
+#[derive(Clone, Debug)]
+pub(crate) struct Append {
+    pub(crate) sent: Sent,
+    pub(crate) previous_epoch: LeaderEpoch,
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) batches: Bytes,
+}
+
+/// What is needed of an append when its answer arrives.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sent {
+    attempt: u64,
+    at: Duration,
+    pub(crate) expected: Offset,
+    /// End of the offsets that count as skipped; 0 if none do.
+    pub(crate) skipped_to: Offset,
+    pub(crate) bytes: usize,
+}
+
+/// What a partition needs from the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Nothing,
+    /// Nothing now, but a fetch as soon as the destination has answered.
+    Answers,
+    /// Nothing now, but something within a few ticks.
+    Time,
+    /// The end of this epoch.
+    Check(LeaderEpoch),
+    Fetch(Offset),
+}
+
+/// An end that the source's partition had after the moment `at`, according to the leader of an epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct End {
+    pub(crate) offset: Offset,
+    pub(crate) leader_epoch: LeaderEpoch,
+    pub(crate) at: Duration,
+}
+
+/// Copies one partition.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PartitionCopy {
+    phase: Phase,
+    first_attempt: u64,
+    /// Grows when an append fails. The answers to the appends of earlier attempts are ignored.
+    attempt: u64,
+    /// Grows when the answer to a running check or fetch becomes useless.
+    ticket: u64,
+    backoff: Backoff,
+    is_asking: bool,
+    /// The mirror had its committed end at this moment or later. `partition recover` can shorten a mirror, so an idle
+    /// one is asked again whenever this is before `source_seen_at`.
+    confirmed_at: Duration,
+    source_seen_at: Duration,
+    /// The mirror's end and source epoch once the appends that were sent have succeeded.
+    next: Offset,
+    epoch: LeaderEpoch,
+    /// The mirror's committed end.
+    committed: Option<Offset>,
+    /// How far the mirror is known to equal the source, and which of the source's leaders has confirmed that.
+    verified: Option<(Offset, LeaderEpoch)>,
+    /// How far the appends of earlier attempts reach. They may still arrive, and are not those of another copier.
+    abandoned_to: Offset,
+    /// Set while another copier writes: when it was last seen to move the mirror's end.
+    rival_seen_at: Option<Duration>,
+    unanswered: usize,
+    unanswered_bytes: usize,
+    source_start: Offset,
+    source_stable: Offset,
+    source_end: Option<Offset>,
+    /// A time and the source's end after it, which the mirror has not reached yet.
+    mark: Option<(Timestamp, End)>,
+    /// The mirror has everything that the source had at this time.
+    caught_up_at: Timestamp,
+    /// When this copier asked for the mirror's first records.
+    began_at: Timestamp,
+    /// The mirror has only empty batches before this offset, where the source's log began.
+    empty_to: Offset,
+    /// The destination's count of the offsets that the source deleted before they were copied.
+    skipped: u64,
+}
+
+impl PartitionCopy {
+    /// `serial` must be higher than that of an earlier copy of the partition, whose requests may still be answered.
+    pub(crate) fn new(serial: u64) -> Self {
+        let first = serial << 24;
+        Self { first_attempt: first, attempt: first, ticket: first, epoch: LeaderEpoch::NONE, ..Self::default() }
+    }
+
+    /// Returns a request for the mirror's end if one is due.
+    pub(crate) fn ask_for_end(&mut self, now: Duration, settings: &Settings) -> Option<Append> {
+        let is_due = match self.phase {
+            Phase::Unknown => true,
+            Phase::Stopped(_) | Phase::Promoted => false,
+            _ if self.unanswered > 0 => false,
+            _ if self.confirmed_at < self.source_seen_at => true,
+            _ => self.rival_seen_at.is_some() && now >= self.confirmed_at + settings.rival_pause / 10,
+        };
+        if !is_due || self.is_asking || !self.backoff.is_over(now) {
+            return None;
+        }
+        self.is_asking = true;
+        let (sent, epoch) = (self.send(now, self.next, 0), self.epoch);
+        Some(Append { sent, previous_epoch: epoch, epoch, batches: Bytes::new() })
+    }
+
+    /// Returns what to ask the source. Its answer counts only if [`Self::ticket`] is still the same then.
+    pub(crate) fn need(&self, now: Duration, settings: &Settings) -> Need {
+        match self.phase {
+            Phase::Stopped(_) | Phase::Promoted => Need::Nothing,
+            Phase::Unknown => Need::Time,
+            _ if !self.backoff.is_over(now) => Need::Time,
+            Phase::Unchecked => Need::Check(self.epoch),
+            Phase::Copying if self.rival_seen_at.is_some() => Need::Time,
+            Phase::Copying if self.unanswered >= APPENDS_MAX => Need::Answers,
+            Phase::Copying if self.unanswered_bytes > settings.partition_bytes_max => Need::Answers,
+            Phase::Copying => Need::Fetch(self.position()),
+        }
+    }
+
+    pub(crate) fn ticket(&self) -> u64 {
+        self.ticket
+    }
+
+    /// Checks the source again before the next fetch. Call it for each new connection and each new leader.
+    pub(crate) fn distrust_source(&mut self) {
+        self.ticket += 1;
+        if self.phase == Phase::Copying {
+            self.phase = Phase::Unchecked;
+        }
+    }
+
+    /// Handles an error that the source has given for this partition.
+    pub(crate) fn read_failed(&mut self, now: Duration, settings: &Settings) {
+        self.distrust_source();
+        self.backoff.fail(now, settings);
+    }
+
+    /// Handles the answer to [`Need::Check`], from the leader of `leader_epoch`.
+    pub(crate) fn checked(&mut self, checked: &Checked, leader_epoch: LeaderEpoch) {
+        let end = self.next;
+        let lost = match checked.epoch_end {
+            _ if is_injected(Bug::SkipEpochCheck) => None,
+            Some(found) if found.end < end => Some(Some(found.end)),
+            // The source forgets the epochs before its log start.
+            _ if end <= checked.log_start => None,
+            Some(found) => (found.epoch != self.epoch).then_some(None),
+            None if checked.high_watermark < end => Some(Some(checked.high_watermark)),
+            None => (self.epoch != LeaderEpoch::NONE).then_some(None),
+        };
+        self.source_end = Some(checked.high_watermark);
+        if let Some(from) = lost {
+            return self.stop(Stop::LostRecords { from, end });
+        }
+        (self.source_start, self.source_stable) = (checked.log_start, checked.high_watermark);
+        self.verified = Some((end, leader_epoch));
+        self.phase = Phase::Copying;
+    }
+
+    /// Handles the answer to [`Need::Fetch`], which was sent after `asked_at`. Returns the appends to send, in order.
+    pub(crate) fn fetched(
+        &mut self,
+        now: Duration,
+        fetched: &Fetched,
+        asked_at: Timestamp,
+        rules: Rules,
+    ) -> Vec<Append> {
+        let is_first = self.next == Offset::ZERO;
+        let rules = Rules { may_miss_tombstones: rules.may_miss_tombstones && !is_first, ..rules };
+        let (pieces, stop) = convert(fetched, self.position(), self.next, rules);
+        // What a source deleted before it had a mirror was not skipped.
+        let is_new = is_first && self.caught_up_at == Timestamp::default();
+        if is_first {
+            self.began_at = asked_at;
+        }
+        if fetched.records.is_empty() && self.unanswered == 0 {
+            self.backoff.succeed();
+        }
+        self.source_start = self.source_start.max(fetched.log_start);
+        (self.source_stable, self.source_end) = (fetched.last_stable, Some(fetched.high_watermark));
+        let mut appends = Vec::with_capacity(pieces.len());
+        for piece in pieces {
+            let skips = piece.skipped_to > piece.offsets.start;
+            if skips && is_first {
+                self.empty_to = piece.skipped_to;
+            }
+            let skipped_to = if skips && !is_new { piece.skipped_to } else { Offset::ZERO };
+            let sent = Sent { skipped_to, ..self.send(now, piece.offsets.start, piece.batches.len()) };
+            appends.push(Append { sent, previous_epoch: self.epoch, epoch: piece.epoch, batches: piece.batches });
+            (self.next, self.epoch) = (piece.offsets.end, piece.epoch);
+        }
+        self.verified = self.verified.map(|(_, leader_epoch)| (self.next, leader_epoch));
+        if let Some(stop) = stop {
+            self.stop(stop);
+        }
+        appends
+    }
+
+    /// Handles the answer to an append. Returns its error, unless that needs nothing from the caller.
+    pub(crate) fn answered(
+        &mut self,
+        now: Duration,
+        sent: Sent,
+        result: &pb::AppendCopiedResult,
+        settings: &Settings,
+    ) -> Option<Error> {
+        if sent.attempt < self.first_attempt {
+            return None;
+        }
+        self.unanswered -= 1;
+        self.unanswered_bytes -= sent.bytes;
+        self.skipped = self.skipped.max(result.skipped_offsets);
+        let (end, is_question) = (Offset::new(result.end_offset), sent.bytes == 0);
+        let error = result.error.as_ref().map(Error::from_detail);
+        if error.as_ref().is_some_and(|error| error.code == ErrorCode::NotAMirror) {
+            (self.phase, self.ticket) = (Phase::Promoted, self.ticket + 1);
+            return error;
+        }
+        self.is_asking &= !is_question;
+        let is_over = match &self.phase {
+            Phase::Promoted => true,
+            Phase::Stopped(Stop::Refused { at, .. }) => sent.expected >= *at,
+            // After any other stop, the batches before it still have to arrive.
+            Phase::Stopped(stop) => is_question || (stop.is_for_good() && error.is_some()),
+            _ => false,
+        };
+        if sent.attempt != self.attempt || is_over {
+            return None;
+        }
+        match error {
+            Some(error) if error.code != ErrorCode::UnexpectedOffset => {
+                if is_question || !refuses_batches(error.code) {
+                    self.abandon();
+                    self.backoff.fail(now, settings);
+                    return Some(error);
+                }
+                self.stop(Stop::Refused { at: sent.expected, why: error.message });
+                return None;
+            }
+            None if self.phase != Phase::Unknown => {
+                self.committed = self.committed.max(Some(end));
+                self.rival_seen_at.take_if(|seen_at| sent.at >= *seen_at + settings.rival_pause);
+                if !is_question {
+                    self.backoff.succeed();
+                }
+            }
+            _ => self.found_end(now, sent.expected, end, LeaderEpoch::new(result.source_epoch)),
+        }
+        self.confirmed_at = self.confirmed_at.max(sent.at);
+        None
+    }
+
+    /// Continues at the end that the destination has named.
+    fn found_end(&mut self, now: Duration, expected: Offset, end: Offset, epoch: LeaderEpoch) {
+        let may_be_own = self.rival_seen_at.is_none() && end <= self.abandoned_to;
+        if self.committed.is_some() && end > expected && !may_be_own {
+            self.rival_seen_at = Some(now);
+        }
+        if self.committed > Some(end) {
+            (self.caught_up_at, self.began_at) = Default::default();
+        }
+        self.abandon();
+        (self.next, self.epoch, self.committed) = (end, epoch, Some(end));
+        self.phase = Phase::Unchecked;
+    }
+
+    /// Gives up the appends that were sent.
+    fn abandon(&mut self) {
+        let committed = self.committed.unwrap_or_default();
+        self.abandoned_to = self.abandoned_to.max(self.next);
+        // The records behind the committed end may turn out to be those of another copier.
+        self.verified = self.verified.map(|(offset, leader_epoch)| (offset.min(committed), leader_epoch));
+        if committed == Offset::ZERO {
+            (self.began_at, self.empty_to) = (Timestamp::default(), Offset::ZERO);
+        }
+        (self.attempt, self.ticket, self.phase) = (self.attempt + 1, self.ticket + 1, Phase::Unknown);
+    }
+
+    fn send(&mut self, at: Duration, expected: Offset, bytes: usize) -> Sent {
+        self.unanswered += 1;
+        self.unanswered_bytes += bytes;
+        Sent { attempt: self.attempt, at, expected, skipped_to: Offset::ZERO, bytes }
+    }
+
+    /// Stops the partition, unless it has ended for good.
+    pub(crate) fn stop(&mut self, stop: Stop) {
+        if self.phase != Phase::Promoted && !self.stopped().is_some_and(Stop::is_for_good) {
+            (self.phase, self.ticket) = (Phase::Stopped(stop), self.ticket + 1);
+        }
+    }
+
+    /// Notes an end of the source. `at` is `end.at` on the destination's clock.
+    pub(crate) fn saw_end(&mut self, at: Timestamp, end: End) {
+        (self.source_end, self.source_seen_at) = (Some(end.offset), end.at);
+        self.pass_mark();
+        if self.mark.is_none_or(|(_, mark)| end.offset < mark.offset || end.leader_epoch < mark.leader_epoch) {
+            self.mark = Some((at, end));
+        }
+    }
+
+    /// Raises [`Self::caught_up_at`] if the mirror has reached an end that the source had.
+    pub(crate) fn pass_mark(&mut self) {
+        if let Some((at, _)) = self.mark.filter(|(_, end)| self.has(*end)) {
+            self.mark = None;
+            self.was_caught_up(at);
+        }
+    }
+
+    pub(crate) fn was_caught_up(&mut self, at: Timestamp) {
+        self.caught_up_at = self.caught_up_at.max(at);
+    }
+
+    /// Returns whether the mirror has committed the source's records up to `end`.
+    pub(crate) fn has(&self, end: End) -> bool {
+        self.stopped().is_none()
+            && self.confirmed_at >= end.at
+            && self.committed >= Some(end.offset)
+            && self.verified.is_some_and(|(offset, epoch)| offset >= end.offset && epoch >= end.leader_epoch)
+    }
+
+    /// Returns the log start that the mirror should have. Unless it `follows` that of the source, only the empty
+    /// batches before its first record go.
+    pub(crate) fn wanted_start(&self, follows: bool) -> Offset {
+        let start = if follows { self.source_start } else { self.empty_to };
+        self.committed.filter(|_| self.phase == Phase::Copying).unwrap_or_default().min(start)
+    }
+
+    fn position(&self) -> Offset {
+        self.next.max(self.source_start)
+    }
+
+    /// Returns whether a fetch would find records at once.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.position() < self.source_stable
+    }
+
+    pub(crate) fn has_rival(&self) -> bool {
+        self.rival_seen_at.is_some()
+    }
+
+    /// Asks again where the mirror ends. Until the answer, [`Self::committed`] is unknown.
+    pub(crate) fn forget_end(&mut self) {
+        if matches!(self.phase, Phase::Unknown | Phase::Unchecked | Phase::Copying) {
+            self.abandon();
+            (self.committed, self.verified, self.mark) = (None, None, None);
+        }
+    }
+
+    pub(crate) fn stopped(&self) -> Option<&Stop> {
+        if let Phase::Stopped(stop) = &self.phase { Some(stop) } else { None }
+    }
+
+    pub(crate) fn committed(&self) -> Option<Offset> {
+        self.committed
+    }
+
+    /// Returns the number of offsets that the source has and the mirror lacks, if that is known.
+    pub(crate) fn lag(&self) -> Option<i64> {
+        Some(self.source_end?.get().saturating_sub(self.committed?.get()).max(0))
+    }
+
+    pub(crate) fn caught_up_at(&self) -> Timestamp {
+        self.caught_up_at
+    }
+
+    /// Returns a time before which the source had compacted no tombstone that the mirror needs and lacks.
+    pub(crate) fn has_tombstones_of(&self) -> Timestamp {
+        self.caught_up_at.max(self.began_at)
+    }
+
+    pub(crate) fn skipped(&self) -> u64 {
+        self.skipped
+    }
+}
+
+/// Returns whether the destination will answer the same batches with this error again.
+fn refuses_batches(code: ErrorCode) -> bool {
+    use ErrorCode::{BatchTooLarge, CorruptBatch, InvalidRecord, InvalidRequest, Unsupported, UnsupportedCompression};
+    matches!(code, CorruptBatch | InvalidRecord | BatchTooLarge | UnsupportedCompression | Unsupported | InvalidRequest)
+}

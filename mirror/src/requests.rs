@@ -1,0 +1,236 @@
+//! What a [`Copier`](crate::Copier) asks of the two clusters, what they answer, and how its work ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_protocol::{Error, LeaderEpoch, Offset, PartitionId, pb};
+
+use crate::source::{self, Bound, Broker, Cluster, EpochEnd, Fetched, Group, Partition, Setting};
+
+/// Size at which a list of offsets or partitions continues in another request. A broker takes 1 MiB by default.
+pub(crate) const REQUEST_BYTES: usize = 256 << 10;
+
+/// Connects an answer with its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RequestId(pub u64);
+
+/// Names a connection to a broker of the source. It has one request at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LinkId(pub u64);
+
+/// What the owner of a copier has to do.
+#[derive(Clone, Debug)]
+pub enum Effect {
+    /// Carry out the request, and give the copier exactly one answer. That of a lost request is an error.
+    Ask(RequestId, Request),
+    /// Close the connection. It has no request, and is not used again.
+    Close(LinkId),
+    /// Tell the operator.
+    Note(Note),
+}
+
+/// A message for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// Something went as it should.
+    Progress(String),
+    /// Something hinders the copier, or records are missing.
+    Problem(String),
+}
+
+/// A request to the source or the destination.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Lists the source's topics that the job wants. Gives [`Answer::Topics`].
+    Topics {
+        /// Whether the topics' settings are needed.
+        with_settings: bool,
+    },
+    /// Reads the offsets of the wanted groups at the source. Gives [`Answer::Groups`].
+    Groups {
+        /// The source, as it was last listed.
+        cluster: Arc<Cluster>,
+        /// Whether to fail while a transaction has offsets pending.
+        stable: bool,
+    },
+    /// Looks up offsets at the source's leaders. Gives [`Answer::Offsets`].
+    Offsets {
+        /// The partitions, in the order of the answer.
+        partitions: Vec<Partition>,
+        /// The offset to look up.
+        bound: Bound,
+    },
+    /// Opens the connection unless it is open, and asks where leader epochs end. Gives [`Answer::Checked`].
+    Check {
+        /// The connection.
+        link: LinkId,
+        /// The partitions' leader.
+        broker: Broker,
+        /// The partitions, each with its epoch or [`LeaderEpoch::NONE`].
+        partitions: Vec<(Partition, LeaderEpoch)>,
+    },
+    /// Fetches committed records. It fails if the connection is not open. Gives [`Answer::Fetched`].
+    Fetch {
+        /// The connection.
+        link: LinkId,
+        /// The partitions, each with the first offset to fetch.
+        partitions: Vec<(Partition, Offset)>,
+        /// Limit of the whole answer. One partition may use all of it.
+        bytes_max: usize,
+        /// How long the source may wait for a record.
+        wait: Duration,
+    },
+    /// Lists this mirror at the destination, with its partitions. Gives [`Answer::Mirror`].
+    Mirror,
+    /// Creates a mirror topic. Gives [`Answer::Done`].
+    Create(pb::CreateMirrorTopicRequest),
+    /// Lets a mirror topic continue from a restored source. Gives [`Answer::Done`].
+    ChangeSource(pb::ChangeMirrorSourceRequest),
+    /// Changes a mirror topic where it differs from this. Gives [`Answer::Done`].
+    Alter {
+        /// Name at the destination.
+        topic: String,
+        /// Least number of partitions.
+        partitions: i32,
+        /// Settings; `None` for one that the topic should not set.
+        settings: Vec<(String, Option<String>)>,
+    },
+    /// Moves the log start of a mirror's partition forward. Gives [`Answer::Done`].
+    Trim {
+        /// Name at the destination.
+        topic: String,
+        /// The partition.
+        partition: PartitionId,
+        /// The new log start.
+        offset: Offset,
+    },
+    /// Sends an append to the partition's leader, after the partition's earlier ones. Gives [`Answer::Appended`].
+    Append {
+        /// Name at the destination.
+        topic: Arc<str>,
+        /// The append. Its `request_id` is the [`RequestId`].
+        request: pb::AppendCopiedRequest,
+    },
+    /// Stores groups' offsets. Gives [`Answer::OffsetsCopied`].
+    CopyOffsets(pb::CopyOffsetsRequest),
+    /// Reports the copier's progress. Gives [`Answer::Reported`].
+    Report(pb::ReportMirrorRequest),
+    /// Promotes topics. Gives [`Answer::Done`].
+    End(pb::EndMirrorRequest),
+}
+
+/// The answer to a [`Request`].
+#[derive(Clone, Debug)]
+pub enum Answer {
+    /// Answers [`Request::Topics`].
+    Topics(source::Result<Listing>),
+    /// Answers [`Request::Groups`].
+    Groups(source::Result<Vec<Group>>),
+    /// Answers [`Request::Offsets`].
+    Offsets(Vec<source::Result<Offset>>),
+    /// Answers [`Request::Check`]. After an outer error the connection is closed.
+    Checked(source::Result<Vec<source::Result<Checked>>>),
+    /// Answers [`Request::Fetch`]. After an outer error the connection is closed.
+    Fetched(source::Result<Vec<source::Result<Fetched>>>),
+    /// Answers [`Request::Mirror`].
+    Mirror(Result<Destination, Error>),
+    /// Answers [`Request::Append`].
+    Appended(pb::AppendCopiedResult),
+    /// Answers [`Request::CopyOffsets`].
+    OffsetsCopied(Result<pb::CopyOffsetsResponse, Error>),
+    /// Answers [`Request::Report`].
+    Reported(Result<pb::ReportMirrorResponse, Error>),
+    /// Answers any other change at the destination.
+    Done(Result<(), Error>),
+}
+
+/// The source's topics.
+#[derive(Clone, Debug)]
+pub struct Listing {
+    /// The cluster, with the wanted topics sorted by name.
+    pub cluster: Cluster,
+    /// The settings of each topic. Empty unless they were requested.
+    pub settings: Vec<source::Result<Vec<Setting>>>,
+}
+
+/// The bounds of a partition at the source.
+#[derive(Clone, Copy, Debug)]
+pub struct Checked {
+    /// End of the epoch that was asked for, or of the last one before it. `None` if the source knows none.
+    pub epoch_end: Option<EpochEnd>,
+    /// The first offset.
+    pub log_start: Offset,
+    /// The offset after the last replicated record.
+    pub high_watermark: Offset,
+}
+
+/// The mirror at the destination.
+#[derive(Clone, Debug)]
+pub struct Destination {
+    /// Id of the destination's cluster.
+    pub cluster_id: String,
+    /// The mirror, if it has topics.
+    pub listed: pb::ListMirrorsResponse,
+}
+
+/// How a copier's work has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The copier cannot begin, and has changed nothing.
+    Refused {
+        /// The kind of obstacle.
+        cause: Refusal,
+        /// What failed, and what to do.
+        message: String,
+    },
+    /// The result of a dry run: each topic of the source that the job wants, and each that the mirror has.
+    Planned(Vec<PlannedTopic>),
+    /// The promotion has not succeeded, for this reason.
+    NotPromoted(String),
+    /// The topics are promoted.
+    Promoted {
+        /// Their names at the destination.
+        topics: Vec<String>,
+        /// The source's partitions that have got records since they were last copied.
+        moved: Vec<String>,
+        /// Why `moved` is unknown, if the source could not be read once more.
+        unverified: Option<String>,
+    },
+}
+
+/// Why a copier cannot begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The job does not fit the clusters.
+    Invalid,
+    /// A login was refused, or a permission is missing.
+    Denied,
+    /// A cluster does not answer. A copier in [`Mode::Run`](crate::Mode::Run) waits for it instead.
+    Unreachable,
+}
+
+/// What a copier would do with a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlannedTopic {
+    /// Name at the source.
+    pub source: String,
+    /// Name at the destination.
+    pub name: String,
+    /// Number of partitions.
+    pub partitions: i32,
+    /// What would happen.
+    pub action: Action,
+}
+
+/// What would happen to a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Its mirror would be created.
+    Create,
+    /// Its mirror exists, and would be continued.
+    Continue,
+    /// It needs no copying, for this reason.
+    LeaveOut(String),
+    /// It cannot be copied, for this reason.
+    Stop(String),
+}

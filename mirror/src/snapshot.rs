@@ -1,0 +1,153 @@
+//! Reads the source's groups and ends at regular intervals.
+//!
+//! The order matters. A group commits an offset after it has written the output for it. So ends that are read after
+//! the offsets include that output, even in a topic that was created in between.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_protocol::Offset;
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+
+use crate::context::{Context, Purpose};
+use crate::partition::End;
+use crate::problems::Lasts;
+use crate::requests::{Answer, Request};
+use crate::source::{self, Bound, Cluster, ErrorKind, Group, Partition, SourceError, Topic};
+
+/// What the source had after the moment `at`.
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) at: Duration,
+    /// When the last answer arrived.
+    pub(crate) read_at: Duration,
+    /// `None` if they could not be read.
+    pub(crate) groups: Option<Vec<Group>>,
+    pub(crate) cluster: Arc<Cluster>,
+    /// The high watermark of each partition of each topic, where it could be read.
+    ends: Vec<Vec<Option<Offset>>>,
+    /// The last stable offsets, read after `ends`. Only a promotion reads them.
+    stable: Vec<Vec<Option<Offset>>>,
+    /// Why a part is missing, if one is.
+    pub(crate) failure: Option<String>,
+}
+
+impl Snapshot {
+    /// Returns the topics, each with the end of each partition.
+    pub(crate) fn topics(&self) -> impl Iterator<Item = (&Topic, Vec<Option<End>>)> {
+        self.cluster.topics.iter().zip(&self.ends).map(|(topic, offsets)| {
+            let end = |(partition, offset): (&Partition, &Option<Offset>)| {
+                offset.map(|offset| End { offset, leader_epoch: partition.leader_epoch, at: self.at })
+            };
+            (topic, topic.partitions.iter().zip(offsets).map(end).collect())
+        })
+    }
+
+    pub(crate) fn topic(&self, name: &str) -> Option<(&Topic, &[Option<Offset>])> {
+        let at = self.cluster.topics.binary_search_by(|topic| (*topic.name).cmp(name)).ok()?;
+        Some((&self.cluster.topics[at], self.ends.get(at)?))
+    }
+
+    /// Returns the partitions that have an open transaction.
+    pub(crate) fn open_transactions(&self) -> impl Iterator<Item = &Partition> {
+        let offsets = self.ends.iter().flatten().zip(self.stable.iter().flatten());
+        let partitions = self.cluster.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.zip(offsets).filter(|(_, (end, stable))| stable < end).map(|(partition, _)| partition)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Groups,
+    Topics,
+    Offsets(Bound),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Snapshots {
+    due: Duration,
+    /// The snapshot that is being read, and its steps from the last to the present one.
+    reading: Option<(Snapshot, Vec<Step>)>,
+}
+
+impl Snapshots {
+    /// Begins a snapshot if one is due. `cluster` is the source as it was last listed.
+    pub(crate) fn poll(&mut self, cx: &mut Context, cluster: &Arc<Cluster>) {
+        if self.reading.is_some() || cx.now < self.due {
+            return;
+        }
+        self.due = cx.now + cx.settings.round_interval / if cx.is_promoting() { 5 } else { 1 };
+        let mut steps = vec![Step::Offsets(Bound::End), Step::Topics];
+        if cx.is_promoting() {
+            steps.insert(0, Step::Offsets(Bound::Stable));
+        }
+        if cx.job.has_groups {
+            steps.insert(if is_injected(Bug::EndsBeforeOffsets) { 0 } else { steps.len() }, Step::Groups);
+        }
+        let (at, groups, cluster) = (cx.now, Some(Vec::new()), cluster.clone());
+        let snapshot =
+            Snapshot { at, read_at: at, groups, cluster, ends: Vec::new(), stable: Vec::new(), failure: None };
+        self.step(cx, snapshot, steps);
+    }
+
+    /// Returns the snapshot if this answer completes it.
+    pub(crate) fn answered(&mut self, cx: &mut Context, answer: Answer) -> Option<Snapshot> {
+        let (mut snapshot, mut steps) = self.reading.take()?;
+        match (steps.pop()?, answer) {
+            (_, Answer::Groups(groups)) => snapshot.groups = passed(cx, &mut snapshot.failure, groups),
+            (_, Answer::Topics(listing)) => match passed(cx, &mut snapshot.failure, listing) {
+                Some(listing) => {
+                    // Groups name their topics, so their offsets may be those of a topic that is gone.
+                    if is_replaced(&snapshot.cluster, &listing.cluster) {
+                        snapshot.failure = Some("a topic of the source was created again".to_owned());
+                        cx.is_outdated = true;
+                    }
+                    snapshot.cluster = Arc::new(listing.cluster);
+                }
+                None => steps.clear(),
+            },
+            (step, Answer::Offsets(offsets)) => {
+                let mut offsets = offsets.into_iter().map(|offset| passed(cx, &mut snapshot.failure, offset));
+                let of_topic = |topic: &Topic| topic.partitions.iter().map(|_| offsets.next().flatten()).collect();
+                let offsets = snapshot.cluster.topics.iter().map(of_topic).collect();
+                *(if step == Step::Offsets(Bound::End) { &mut snapshot.ends } else { &mut snapshot.stable }) = offsets;
+            }
+            (step, answer) => unreachable!("{step:?} of a snapshot was answered with {answer:?}"),
+        }
+        self.step(cx, snapshot, steps)
+    }
+
+    fn step(&mut self, cx: &mut Context, snapshot: Snapshot, steps: Vec<Step>) -> Option<Snapshot> {
+        let request = match steps.last() {
+            None => return Some(Snapshot { read_at: cx.now, ..snapshot }),
+            Some(Step::Groups) => Request::Groups { cluster: snapshot.cluster.clone(), stable: cx.is_promoting() },
+            Some(Step::Topics) => Request::Topics { with_settings: false },
+            Some(&Step::Offsets(bound)) => {
+                let partitions = snapshot.cluster.topics.iter().flat_map(|topic| &topic.partitions).cloned().collect();
+                Request::Offsets { partitions, bound }
+            }
+        };
+        cx.ask(Purpose::Snapshot, request);
+        self.reading = Some((snapshot, steps));
+        None
+    }
+}
+
+/// Returns the value of a result. Of several errors, only the first of a snapshot is told.
+fn passed<T>(cx: &mut Context, failure: &mut Option<String>, result: source::Result<T>) -> Option<T> {
+    if let (Err(SourceError { kind, message }), None) = (&result, &failure) {
+        *failure = Some(message.clone());
+        cx.is_outdated |= *kind != ErrorKind::Denied;
+        cx.problem(Lasts::UntilRound, message.clone());
+    }
+    result.ok()
+}
+
+/// Returns whether a name stands for another topic in `later` than in `earlier`.
+fn is_replaced(earlier: &Cluster, later: &Cluster) -> bool {
+    earlier.id != later.id
+        || earlier.topics.iter().any(|topic| {
+            let found = later.topics.binary_search_by(|it| it.name.cmp(&topic.name));
+            found.is_ok_and(|at| later.topics[at].id != topic.id)
+        })
+}

@@ -1,0 +1,35 @@
+//! Reads the source of a mirror with Kafka's protocol. The source is Apache Kafka, Redpanda or Flowstone.
+//!
+//! The client only reads, and never creates a topic. It does not retry: an error's [`ErrorKind`] tells the caller what
+//! to do. Every answer has a maximum size, and a silent connection fails. Every future may be dropped at any time.
+
+mod answers;
+#[cfg(feature = "net")]
+mod client;
+#[cfg(feature = "net")]
+mod connection;
+#[cfg(feature = "net")]
+mod groups;
+#[cfg(feature = "net")]
+mod link;
+#[cfg(feature = "net")]
+mod login;
+#[cfg(feature = "net")]
+mod metadata;
+#[cfg(feature = "net")]
+mod partitions;
+#[cfg(feature = "net")]
+mod refusals;
+#[cfg(feature = "net")]
+mod settings;
+#[cfg(all(test, feature = "net"))]
+mod tests;
+
+pub use answers::{
+    Bound, Broker, Cluster, EpochEnd, ErrorKind, FetchFrom, Fetched, Group, GroupOffset, Partition, Result, Setting,
+    SourceError, Topic,
+};
+#[cfg(feature = "net")]
+pub(crate) use login::{Login, Mechanism};
+#[cfg(feature = "net")]
+pub use {client::Source, link::Link, partitions::FETCH_PARTITIONS_MAX, settings::SourceSettings};

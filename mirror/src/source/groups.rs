@@ -1,0 +1,86 @@
+//! Reads the committed offsets of the groups that one broker coordinates.
+
+use bytestring::ByteString;
+use flowstone_kafka::messages::{ListGroupsRequest, OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse};
+use flowstone_kafka::{ApiKey, ErrorCode};
+use flowstone_protocol::{Offset, PartitionId};
+
+use super::answers::{ErrorKind, Group, GroupOffset, Result, SourceError};
+use super::link::Link;
+use super::refusals::quoted;
+
+/// First version of `OffsetFetch` that asks for several groups.
+const SEVERAL_GROUPS: i16 = 8;
+/// Maximum number of groups in one request.
+const GROUPS_AT_ONCE: usize = 100;
+
+/// One partition in an answer of any version: topic, partition, offset, metadata and error code.
+type Row<'a> = (&'a ByteString, i32, i64, &'a Option<ByteString>, ErrorCode);
+
+impl Link {
+    pub(super) async fn groups(&mut self, wanted: &(dyn Fn(&str) -> bool + Sync), stable: bool) -> Result<Vec<Group>> {
+        let listed = self.ready().await?.call(&ListGroupsRequest::default()).await?;
+        if listed.error_code != ErrorCode::NONE {
+            return Err(SourceError::refused(self.address(), listed.error_code, "list its groups", "Describe"));
+        }
+        // Share groups have no committed offsets.
+        let listed = listed.groups.into_iter().filter(|group| group.protocol_type != "share");
+        let names: Vec<ByteString> = listed.map(|group| group.group_id).filter(|name| wanted(name)).collect();
+        let takes_several = self.connection.version(ApiKey::OffsetFetch)? >= SEVERAL_GROUPS;
+        let mut groups = Vec::new();
+        for names in names.chunks(if takes_several { GROUPS_AT_ONCE } else { 1 }) {
+            let group = |name: &ByteString| OffsetFetchRequestGroup { group_id: name.clone(), ..Default::default() };
+            // A version leaves out the fields that it does not have.
+            let request = OffsetFetchRequest {
+                group_id: names[0].clone(),
+                topics: None,
+                groups: names.iter().map(group).collect(),
+                require_stable: stable,
+            };
+            let answer = self.ready().await?.call(&request).await?;
+            for name in names {
+                let group = if takes_several { self.one_of_several(name, &answer) } else { self.only(name, &answer) }?;
+                groups.extend(Some(group).filter(|group| !group.offsets.is_empty()));
+            }
+        }
+        Ok(groups)
+    }
+
+    fn only(&self, name: &str, answer: &OffsetFetchResponse) -> Result<Group> {
+        let rows = answer.topics.iter().flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions.map(|p| (&topic.name, p.partition_index, p.committed_offset, &p.metadata, p.error_code))
+        });
+        self.group(name, answer.error_code, rows.collect())
+    }
+
+    fn one_of_several(&self, name: &str, answer: &OffsetFetchResponse) -> Result<Group> {
+        let Some(group) = answer.groups.iter().find(|group| *group.group_id == *name) else {
+            return Err(self.connection.error(ErrorKind::Outdated, format!("left out group `{}`", quoted(name))));
+        };
+        let rows = group.topics.iter().flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions.map(|p| (&topic.name, p.partition_index, p.committed_offset, &p.metadata, p.error_code))
+        });
+        self.group(name, group.error_code, rows.collect())
+    }
+
+    fn group(&self, name: &str, code: ErrorCode, rows: Vec<Row<'_>>) -> Result<Group> {
+        // The group or a topic may have been deleted since the groups were listed.
+        let harmless = [ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
+        if let Some(code) = rows.iter().map(|row| row.4).chain([code]).find(|code| !harmless.contains(code)) {
+            let action = format!("send the offsets of group `{}`", quoted(name));
+            return Err(SourceError::refused(self.address(), code, action, "Describe"));
+        }
+        let committed = rows
+            .into_iter()
+            .filter(|(_, index, offset, _, code)| *index >= 0 && *offset >= 0 && *code == ErrorCode::NONE);
+        let offsets = committed.map(|(topic, index, offset, metadata, _)| GroupOffset {
+            topic: topic.to_string(),
+            partition: PartitionId::new(index),
+            offset: Offset::new(offset),
+            metadata: metadata.as_deref().unwrap_or_default().to_owned(),
+        });
+        Ok(Group { name: name.to_owned(), offsets: offsets.collect() })
+    }
+}

@@ -1,0 +1,110 @@
+//! Why a partition is not copied any further.
+
+use std::fmt;
+
+use flowstone_protocol::Offset;
+
+const COPY_AGAIN: &str = "delete the topic at the destination to copy it again";
+
+/// The reason for which a partition stops. The mirror stays readable, and has everything before the offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// The source no longer has the mirror's records from `from` on, or from an unknown offset.
+    LostRecords {
+        from: Option<Offset>,
+        end: Offset,
+    },
+    /// The source may have removed a tombstone that the mirror lacks.
+    MissedTombstones {
+        at: Offset,
+    },
+    /// A batch of records begins before the mirror's end, and ends after it.
+    Straddles {
+        at: Offset,
+    },
+    /// A batch has one of Kafka's formats 0 and 1.
+    OldFormat {
+        at: Offset,
+        format: u8,
+    },
+    Damaged {
+        at: Offset,
+        why: String,
+    },
+    TooLarge {
+        at: Offset,
+        bytes: usize,
+        bytes_max: usize,
+    },
+    GapTooLarge {
+        at: Offset,
+        to: Offset,
+    },
+    /// The destination does not accept the batches.
+    Refused {
+        at: Offset,
+        why: String,
+    },
+    /// The destination has stored this reason, which [`Stop::is_for_good`].
+    Earlier(String),
+}
+
+impl Stop {
+    /// Returns whether no copier may ever continue. Such a stop is stored at the destination, because retention or a
+    /// changed setting at the source can hide its cause.
+    pub(crate) fn is_for_good(&self) -> bool {
+        matches!(self, Self::LostRecords { .. } | Self::MissedTombstones { .. } | Self::Earlier(_))
+    }
+}
+
+impl fmt::Display for Stop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::LostRecords { from: Some(from), end } => write!(
+                f,
+                "the source has lost records from offset {from} on, and the mirror has them up to offset {end}; a \
+                 mirror is never truncated, so {COPY_AGAIN}"
+            ),
+            Self::LostRecords { from: None, end } => write!(
+                f,
+                "the source has lost records before offset {end}, where the mirror ends; a mirror is never truncated, \
+                 so {COPY_AGAIN}"
+            ),
+            Self::MissedTombstones { at } => write!(
+                f,
+                "the source has compacted the records from offset {at} on, and the mirror has been behind for longer \
+                 than `delete.retention.ms`, so it may miss a tombstone; raise that setting at the source, and \
+                 {COPY_AGAIN}"
+            ),
+            Self::Straddles { at } => write!(
+                f,
+                "the mirror ends at offset {at}, inside one of the source's batches, so the two logs differ; \
+                 {COPY_AGAIN}"
+            ),
+            Self::OldFormat { at, format } => write!(
+                f,
+                "the records at offset {at} have Kafka's old format {format}, and only format 2 can be copied; delete \
+                 these records at the source, and restart the copier"
+            ),
+            Self::Damaged { at, why } => {
+                write!(f, "the source's batch at offset {at} is damaged ({why}); repair it, and restart the copier")
+            }
+            Self::TooLarge { at, bytes, bytes_max } => write!(
+                f,
+                "the batch at offset {at} has {bytes} bytes, and the destination takes {bytes_max}; raise \
+                 `limits.request_bytes` there, and restart the copier"
+            ),
+            Self::GapTooLarge { at, to } => write!(
+                f,
+                "the source has no records from offset {at} to {to}, and a mirror can skip at most 2^44 offsets at \
+                 once; leave this topic out"
+            ),
+            Self::Refused { at, why } => write!(
+                f,
+                "the destination refuses the batches from offset {at} on ({why}); remove the cause, and restart the \
+                 copier"
+            ),
+            Self::Earlier(why) => f.write_str(why),
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Runs a [`Copier`]: carries out its requests, and gives it the answers and the time. It takes no decisions.
+
+mod appender;
+mod destination_calls;
+mod metrics;
+mod source_calls;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::MissedTickBehavior;
+
+use self::appender::Appender;
+use self::destination_calls::DestinationCalls;
+pub use self::metrics::Metrics;
+use self::source_calls::SourceCalls;
+use crate::copier::{Copier, Status};
+use crate::file::MirrorFile;
+use crate::requests::{Answer, Effect, LinkId, Note, Outcome, Request, RequestId};
+use crate::settings::{Job, Mode, Settings};
+use crate::source::Link;
+
+/// Target of the copier's log events.
+pub const LOG_TARGET: &str = "flowstone::mirror";
+
+/// A copier with its connections.
+pub struct Task {
+    file: MirrorFile,
+    settings: Settings,
+    mode: Mode,
+    timeout: Duration,
+    on_note: Option<Box<dyn Fn(Note) + Send + Sync>>,
+    status: watch::Sender<Status>,
+}
+
+/// A finished call, and the connection to the source that it has left open.
+type Called = (RequestId, Answer, Option<(LinkId, Link)>);
+
+impl Task {
+    /// Creates the task. It connects once it runs.
+    pub fn new(file: MirrorFile, settings: Settings, mode: Mode) -> Self {
+        let (timeout, status) = (Duration::from_secs(10), watch::Sender::default());
+        Self { file, settings, mode, timeout, on_note: None, status }
+    }
+
+    /// Sets the time limit of a call to the destination; 10 s by default.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Gives the messages for the operator to `tell`, instead of logging them.
+    #[must_use]
+    pub fn on_note(self, tell: impl Fn(Note) + Send + Sync + 'static) -> Self {
+        Self { on_note: Some(Box::new(tell)), ..self }
+    }
+
+    /// Returns the copier's figures, which are updated every [`Settings::tick`].
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+
+    /// Runs the copier until its work ends. It may be dropped at any time, which closes its connections.
+    pub fn run(self) -> BoxFuture<'static, Outcome> {
+        Box::pin(async move { self.drive().await })
+    }
+
+    /// Runs the copier in a process that has other work. A copier that is refused logs why, and tries again.
+    pub fn run_without_end(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Outcome::Refused { message, .. } = self.drive().await {
+                tracing::error!(target: LOG_TARGET, mirror = self.file.name, "the copier cannot begin: {message}");
+                self.status.send_replace(Status::default());
+                tokio::time::sleep(self.settings.follow_interval).await;
+            }
+        })
+    }
+
+    async fn drive(&self) -> Outcome {
+        let Self { file, settings, mode, timeout, on_note, status } = self;
+        let mut ticks = tokio::time::interval(settings.tick);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut copier, began) = (Copier::new(job(file), settings.clone(), mode.clone()), Instant::now());
+        let (source, destination) = (Arc::new(SourceCalls::new(file)), Arc::new(DestinationCalls::new(file, *timeout)));
+        let mut appender = Appender::new(destination.clone());
+        let (mut calls, mut links) = (JoinSet::<Called>::new(), HashMap::new());
+        loop {
+            for effect in copier.poll(began.elapsed()) {
+                match effect {
+                    Effect::Ask(_, Request::Append { topic, request }) => appender.send(topic, request),
+                    Effect::Ask(id, request @ (Request::Check { link, .. } | Request::Fetch { link, .. })) => {
+                        let (source, open) = (source.clone(), links.remove(&link));
+                        calls.spawn(async move {
+                            let (answer, open) = source.read(open, request).await;
+                            (id, answer, open.map(|open| (link, open)))
+                        });
+                    }
+                    Effect::Ask(
+                        id,
+                        request @ (Request::Topics { .. } | Request::Groups { .. } | Request::Offsets { .. }),
+                    ) => {
+                        let source = source.clone();
+                        calls.spawn(async move { (id, source.ask(request).await, None) });
+                    }
+                    Effect::Ask(id, request) => {
+                        let destination = destination.clone();
+                        calls.spawn(async move { (id, destination.ask(request).await, None) });
+                    }
+                    Effect::Close(link) => drop(links.remove(&link)),
+                    Effect::Note(note) => match (on_note, note) {
+                        (Some(tell), note) => tell(note),
+                        (None, Note::Progress(text)) => {
+                            tracing::info!(target: LOG_TARGET, mirror = file.name, "{text}")
+                        }
+                        (None, Note::Problem(text)) => tracing::warn!(target: LOG_TARGET, mirror = file.name, "{text}"),
+                    },
+                }
+            }
+            if let Some(outcome) = copier.outcome() {
+                return outcome.clone();
+            }
+            tokio::select! {
+                Some(called) = calls.join_next() => {
+                    let (id, answer, link) = finished(called);
+                    links.extend(link);
+                    copier.answered(began.elapsed(), id, answer);
+                }
+                results = appender.results() => {
+                    for result in results {
+                        copier.answered(began.elapsed(), RequestId(result.request_id), Answer::Appended(result));
+                    }
+                }
+                _ = ticks.tick() => drop(status.send_replace(copier.status())),
+            }
+        }
+    }
+}
+
+/// Returns the result of a task that nothing aborts. Its panic continues here.
+fn finished<T>(joined: Result<T, JoinError>) -> T {
+    match joined.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down. This ends the copier's task without a message.
+        Err(Err(cancelled)) => std::panic::resume_unwind(Box::new(cancelled)),
+    }
+}
+
+fn job(file: &MirrorFile) -> Job {
+    let topics = file.topics.clone();
+    Job {
+        name: file.name.clone(),
+        prefix: file.prefix.clone(),
+        wants_topic: Arc::new(move |name| topics.matches(name)),
+        has_groups: !file.groups.is_empty(),
+        topic_settings: file.topic.clone(),
+        bytes_per_second: file.bytes_per_second,
+    }
+}
+
+impl fmt::Debug for Task {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Task").field("name", &self.file.name).field("mode", &self.mode).finish_non_exhaustive()
+    }
+}

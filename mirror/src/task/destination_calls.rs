@@ -1,0 +1,114 @@
+//! Carries out a copier's requests to the destination, except for appends.
+
+use std::time::Duration;
+
+use flowstone_client::mirror::Copying;
+use flowstone_client::{AlterTopic, Client, ClientBuilder, ConfigSource};
+use flowstone_protocol::{Error, ErrorCode, ErrorKind, pb};
+use tokio::sync::{OnceCell, Semaphore};
+
+use crate::file::MirrorFile;
+use crate::requests::{Answer, Destination, Request};
+
+/// Most changes of topics that run at the same time. The others wait.
+const CHANGES_MAX: usize = 16;
+/// Time after which a silent connection counts as broken. On a slow link, a ping waits behind the batches.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+pub(super) struct DestinationCalls {
+    mirror: String,
+    builder: ClientBuilder,
+    client: OnceCell<Client>,
+    changes: Semaphore,
+}
+
+impl DestinationCalls {
+    pub(super) fn new(file: &MirrorFile, timeout: Duration) -> Self {
+        let builder = file.to.client().client_id("flowstone-mirror");
+        Self {
+            mirror: file.name.clone(),
+            builder: builder.request_timeout(timeout).keep_alive_timeout(KEEP_ALIVE_TIMEOUT),
+            client: OnceCell::new(),
+            changes: Semaphore::new(CHANGES_MAX),
+        }
+    }
+
+    async fn client(&self) -> flowstone_client::Result<&Client> {
+        self.client.get_or_try_init(|| self.builder.clone().connect()).await
+    }
+
+    pub(super) async fn copying(&self) -> flowstone_client::Result<Copying> {
+        Ok(self.client().await?.mirrors().copying())
+    }
+
+    pub(super) async fn ask(&self, request: Request) -> Answer {
+        match request {
+            Request::Mirror => Answer::Mirror(self.list().await.map_err(plain)),
+            Request::CopyOffsets(request) => {
+                let _turn = self.changes.acquire().await;
+                Answer::OffsetsCopied(async { self.copying().await?.copy_offsets(request).await }.await.map_err(plain))
+            }
+            Request::Report(request) => {
+                Answer::Reported(async { self.copying().await?.report(request).await }.await.map_err(plain))
+            }
+            change => {
+                let _turn = self.changes.acquire().await;
+                Answer::Done(self.change(change).await.map_err(plain))
+            }
+        }
+    }
+
+    async fn list(&self) -> flowstone_client::Result<Destination> {
+        let request = pb::ListMirrorsRequest { name: self.mirror.clone(), with_partitions: true };
+        let listed = self.copying().await?.list(request).await?;
+        Ok(Destination { cluster_id: self.client().await?.cluster_id(), listed })
+    }
+
+    async fn change(&self, request: Request) -> flowstone_client::Result<()> {
+        let (admin, copying) = (self.client().await?.admin(), self.copying().await?);
+        match request {
+            Request::Create(request) => copying.create_topic(request).await.map(drop),
+            Request::ChangeSource(request) => copying.change_source(request).await.map(drop),
+            Request::End(request) => copying.end(request).await.map(drop),
+            Request::Trim { topic, partition, offset } => {
+                admin.trim(&topic, partition.get(), offset.get()).await.map(drop)
+            }
+            Request::Alter { topic, partitions, settings } => {
+                let described = admin.describe_topic(&topic).await?;
+                // The name may belong to another topic by now, or the topic may be promoted.
+                if !described.mirror.as_ref().is_some_and(|it| it.mirror == self.mirror && it.promoted_at_ms.is_none())
+                {
+                    return Ok(());
+                }
+                // A call of its own, so that a refused setting does not hold the partitions back.
+                if described.partitions.len() < partitions as usize {
+                    admin.alter_topic(AlterTopic::new(&topic).partitions(partitions)).await?;
+                }
+                let own =
+                    |key: &str| described.configs.iter().find(|it| it.key == key && it.source == ConfigSource::Topic);
+                let mut different = settings
+                    .into_iter()
+                    .filter(|(key, value)| own(key).map(|it| &it.value) != value.as_ref())
+                    .peekable();
+                if different.peek().is_some() {
+                    let change = different.fold(AlterTopic::new(&topic), |change, (key, value)| match value {
+                        Some(value) => change.set(key, value),
+                        None => change.unset(key),
+                    });
+                    admin.alter_topic(change).await?;
+                }
+                Ok(())
+            }
+            other => unreachable!("{other:?} is no change at the destination"),
+        }
+    }
+}
+
+/// Converts an error of the client into the protocol's, which the state machine knows.
+pub(super) fn plain(error: flowstone_client::Error) -> Error {
+    let code = ErrorCode::try_from(i32::from(error.code())).unwrap_or(ErrorCode::Unspecified);
+    let mut plain = Error::new(code, error.message());
+    plain.kind = if error.is_retriable() { ErrorKind::Retriable } else { ErrorKind::Fatal };
+    plain
+}

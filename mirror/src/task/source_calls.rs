@@ -1,0 +1,94 @@
+//! Carries out a copier's requests to the source.
+
+use flowstone_protocol::LeaderEpoch;
+
+use crate::file::{MirrorFile, Names};
+use crate::requests::{Answer, Checked, Listing, Request};
+use crate::source::{Bound, Broker, ErrorKind, FetchFrom, Link, Partition, Result, Source, SourceError};
+
+#[derive(Debug)]
+pub(super) struct SourceCalls {
+    source: Source,
+    topics: Names,
+    groups: Names,
+}
+
+impl SourceCalls {
+    pub(super) fn new(file: &MirrorFile) -> Self {
+        Self { source: Source::new(file.from.clone()), topics: file.topics.clone(), groups: file.groups.clone() }
+    }
+
+    /// Carries out a request that needs no particular connection.
+    pub(super) async fn ask(&self, request: Request) -> Answer {
+        match request {
+            Request::Topics { with_settings } => Answer::Topics(self.list(with_settings).await),
+            Request::Groups { cluster, stable } => {
+                Answer::Groups(self.source.groups(&cluster, &|name| self.groups.matches(name), stable).await)
+            }
+            Request::Offsets { partitions, bound } => {
+                Answer::Offsets(self.source.offsets(&partitions.iter().collect::<Vec<_>>(), bound).await)
+            }
+            other => unreachable!("{other:?} is no request to the source"),
+        }
+    }
+
+    async fn list(&self, with_settings: bool) -> Result<Listing> {
+        let cluster = self.source.cluster(&|name| self.topics.matches(name)).await?;
+        if !with_settings || cluster.topics.is_empty() {
+            return Ok(Listing { cluster, settings: Vec::new() });
+        }
+        // The leaders are of use even without the settings.
+        let settings = self.source.settings(&cluster, &cluster.topics.iter().collect::<Vec<_>>()).await;
+        let settings = settings.unwrap_or_else(|error| vec![Err(error); cluster.topics.len()]);
+        Ok(Listing { cluster, settings })
+    }
+
+    /// Carries out a check or a fetch. Also returns the connection, unless it has failed.
+    pub(super) async fn read(&self, mut link: Option<Link>, request: Request) -> (Answer, Option<Link>) {
+        match request {
+            Request::Check { broker, partitions, .. } => {
+                let checked = self.check(&mut link, &broker, &partitions).await;
+                let link = link.filter(|_| checked.is_ok());
+                (Answer::Checked(checked), link)
+            }
+            Request::Fetch { partitions, bytes_max, wait, .. } => {
+                let from =
+                    partitions.iter().map(|(partition, offset)| FetchFrom { partition, offset: *offset, bytes_max });
+                let fetched = match &mut link {
+                    Some(link) => link.fetch(&from.collect::<Vec<_>>(), bytes_max, wait).await,
+                    None => Err(SourceError {
+                        kind: ErrorKind::Unreachable,
+                        message: "the connection to the source is closed".to_owned(),
+                    }),
+                };
+                let link = link.filter(|_| fetched.is_ok());
+                (Answer::Fetched(fetched), link)
+            }
+            other => unreachable!("{other:?} has no connection"),
+        }
+    }
+
+    async fn check(
+        &self,
+        link: &mut Option<Link>,
+        broker: &Broker,
+        asked: &[(Partition, LeaderEpoch)],
+    ) -> Result<Vec<Result<Checked>>> {
+        let link = match link {
+            Some(link) => link,
+            None => link.insert(self.source.connect(broker).await?),
+        };
+        let known = asked.iter().filter(|(_, epoch)| *epoch != LeaderEpoch::NONE);
+        let known: Vec<_> = known.map(|(partition, epoch)| (partition, *epoch)).collect();
+        let mut epoch_ends = if known.is_empty() { Vec::new() } else { link.epoch_ends(&known).await? }.into_iter();
+        // The log start comes after the epochs, so that it explains any epoch that the source has forgotten.
+        let partitions: Vec<_> = asked.iter().map(|(partition, _)| partition).collect();
+        let starts = link.offsets(&partitions, Bound::Start).await?;
+        let ends = link.offsets(&partitions, Bound::End).await?;
+        let checked = asked.iter().zip(starts).zip(ends).map(|(((_, epoch), start), end)| {
+            let epoch_end = if *epoch == LeaderEpoch::NONE { None } else { epoch_ends.next().transpose()?.flatten() };
+            Ok(Checked { epoch_end, log_start: start?, high_watermark: end? })
+        });
+        Ok(checked.collect())
+    }
+}

@@ -1,0 +1,115 @@
+//! The mirror topics that a copier knows, with the state of each partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_protocol::{Offset, PartitionId, Timestamp, TopicId, TopicPartition, pb};
+
+use crate::partition::PartitionCopy;
+use crate::requests::LinkId;
+use crate::source::Partition;
+
+/// How a mirror topic relates to the source's topic of its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It copies the topic with this id.
+    Copied(TopicId),
+    /// It waits for the source's settings, or for the destination to store a new source.
+    Waiting,
+    /// The source is a restored topic, which has the old one's records up to these offsets. The mirror continues if it
+    /// is not ahead of them.
+    Restored {
+        to: pb::MirrorSource,
+        ends: Vec<Offset>,
+    },
+    /// The source's listings have lacked the topic since this moment. One broker's metadata may be out of date, so
+    /// the topic is not `gone` at once.
+    Missing {
+        since: Duration,
+        gone: bool,
+    },
+    /// It cannot continue from the source's topic, for this reason.
+    Foreign(String),
+    Promoted,
+}
+
+#[derive(Debug)]
+pub(crate) struct MirrorTopic {
+    /// Name at the destination.
+    pub(crate) name: Arc<str>,
+    /// The source that the destination has stored.
+    pub(crate) source: pb::MirrorSource,
+    pub(crate) standing: Standing,
+    pub(crate) created_at: Timestamp,
+    /// The source's `delete.retention.ms`, if the source is compacted.
+    pub(crate) tombstone_time: Option<Duration>,
+    /// The settings that the destination was last asked to have, unless that has failed.
+    pub(crate) settings: Option<Vec<(String, Option<String>)>>,
+    /// The recovery point, until the destination has it.
+    pub(crate) synced_at: Option<Timestamp>,
+    pub(crate) partitions: Vec<MirrorPartition>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct MirrorPartition {
+    pub(crate) copy: PartitionCopy,
+    /// The partition to read. `None` unless the topic is [`Standing::Copied`].
+    pub(crate) source: Option<Partition>,
+    pub(crate) link: Option<LinkId>,
+    /// The log start that the mirror is known to have.
+    pub(crate) trimmed_to: Offset,
+    /// Whether the operator has been told that the partition has stopped.
+    pub(crate) is_stop_noted: bool,
+}
+
+impl MirrorTopic {
+    /// Returns why the whole topic is stopped, if it is.
+    pub(crate) fn stopped(&self) -> Option<String> {
+        match &self.standing {
+            Standing::Foreign(why) => Some(why.clone()),
+            Standing::Missing { gone: true, .. } => Some(format!(
+                "topic {} was deleted at the source, or the copier's user may no longer describe it; promote the \
+                 mirror topic with `--force`, or delete it",
+                self.source.topic
+            )),
+            _ => None,
+        }
+    }
+
+    /// Returns why one of the topic's partitions is stopped, if it is.
+    pub(crate) fn stop_of(&self, partition: &MirrorPartition) -> Option<String> {
+        self.stopped().or_else(|| partition.copy.stopped().map(ToString::to_string))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Topics {
+    /// By the topics' ids at the destination.
+    pub(crate) mirrored: BTreeMap<TopicId, MirrorTopic>,
+    /// Those ids, by the topics' names at the source.
+    pub(crate) by_source: BTreeMap<String, TopicId>,
+    /// Wanted topics of the source that are copies of the destination's own topics.
+    pub(crate) left_out: BTreeSet<Arc<str>>,
+}
+
+impl Topics {
+    pub(crate) fn of_source(&self, name: &str) -> Option<(TopicId, &MirrorTopic)> {
+        let id = *self.by_source.get(name)?;
+        Some((id, self.mirrored.get(&id)?))
+    }
+
+    pub(crate) fn partition(&mut self, tp: TopicPartition) -> Option<&mut MirrorPartition> {
+        self.mirrored.get_mut(&tp.topic)?.partitions.get_mut(tp.partition.get() as usize)
+    }
+
+    /// Returns the topics that are not promoted.
+    pub(crate) fn live(&self) -> impl Iterator<Item = (TopicId, &MirrorTopic)> {
+        self.mirrored.iter().map(|(id, topic)| (*id, topic)).filter(|(_, topic)| topic.standing != Standing::Promoted)
+    }
+}
+
+/// Returns the key of the partition at this place of a topic's list.
+pub(crate) fn key(topic: TopicId, index: usize) -> TopicPartition {
+    TopicPartition::new(topic, PartitionId::new(index as i32))
+}
