@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `plan` | settings of a run with an archive |
-//! | `tasks`, `process`, `cluster`, `store` | the surroundings of the procedures: executor, clock, calls, object store |
+//! | `cluster`, `store` | the surroundings of the procedures: calls between brokers, the object store |
 //! | `archiver` | starts the procedures on a broker |
 //! | `operator`, `writers` | what people and further clients do meanwhile |
 //! | `needed` | invariant: every object of a catalog, a kept backup or a hold exists |
@@ -20,10 +20,8 @@ mod ledger;
 mod needed;
 mod operator;
 mod plan;
-mod process;
 mod scenario;
 mod store;
-mod tasks;
 mod writers;
 
 use flowstone_archive::backup::Loaded;

@@ -22,6 +22,7 @@ use flowstone_storage::{
 use super::archive::Archiver;
 use super::group_coordinators::Grouping;
 use super::groups::{Group, Kind, ReplicaLocation};
+use super::host::Hosting;
 use super::invariants::Seen;
 use super::machine::{Ears, Listener, SimMachine};
 use super::outbox::{Out, Outbox, SimTransport};
@@ -116,6 +117,8 @@ pub(crate) struct Running {
     pub(crate) grouping: Grouping,
     /// The archive's tasks. `None` in a run without an archive, and until the broker has a view of the metadata.
     pub(crate) archiver: Option<Archiver>,
+    /// The tasks of mirrors and key indexes. `None` in a run without them, and until the broker has a view.
+    pub(crate) host: Option<Hosting>,
     pub(crate) is_stopping: bool,
 }
 
@@ -214,13 +217,13 @@ impl SimBroker {
             shards: 1,
             checkpoint_entries: plan.checkpoint_entries,
             checkpoint_bytes: 1 << 20,
-            retention_every: Duration::from_secs(if plan.archive.is_some() { 1 } else { 2 }),
+            retention_every: Duration::from_secs(if plan.has_few_clients() { 1 } else { 2 }),
             relaxed_flush_within: Duration::from_millis(300),
             scrub_every: Duration::from_secs(3),
-            // With an archive, it matters that some replicas are compacted much further than others.
-            compaction_every: Duration::from_millis(match plan.archive {
-                Some(_) => [300, 900, 6_000][index % 3],
-                None => 900,
+            // For an archive and an index, it matters that some replicas are compacted much further than others.
+            compaction_every: Duration::from_millis(match plan.archive.is_some() || plan.index.is_some() {
+                true => [300, 900, 6_000][index % 3],
+                false => 900,
             }),
             compaction_memory_bytes: [1 << 10, 4 << 10, 1 << 20][plan.seed as usize % 3],
             created_together_min: [2, 16][index % 2],
@@ -262,6 +265,7 @@ impl SimBroker {
             transacting: Transacting::default(),
             grouping: None,
             archiver: None,
+            host: None,
             is_stopping: false,
         }));
         Ok(())
@@ -321,13 +325,17 @@ struct AssignedReplica {
     start: Start,
     control_format: ControlFormat,
     archive: Option<ArchiveConfig>,
+    begins_copied: bool,
 }
 
 impl Running {
-    /// Tells the archive's tasks which replicas are open.
+    /// Tells the broker's tasks which replicas are open.
     pub(crate) fn show_replicas(&self) {
         if let Some(archiver) = &self.archiver {
             archiver.set_replicas(&self.replicas);
+        }
+        if let Some(hosting) = &self.host {
+            hosting.host.process.replicas.lock().clone_from(&self.replicas);
         }
     }
 
@@ -360,6 +368,7 @@ impl Running {
             },
             control_format: ControlFormat::WithOffset,
             archive: None,
+            begins_copied: false,
         });
         self.reconcile_replica(METADATA, wanted, plan);
         if let Some(view) = &self.view {
@@ -379,13 +388,15 @@ impl Running {
             self.reconcile_replica(tp, None, plan);
         }
         for replica in wanted {
-            let LocalReplica { tp, replica, peers, mut start, restored, control_format, archive } = replica;
+            let LocalReplica { tp, replica, peers, mut start, restored, control_format, archive, begins_copied } =
+                replica;
             if let Some(voter) = restored.filter(|_| !self.replicas.contains_key(&tp) && !self.has_files(tp, replica)) {
                 let read = self.archiver.as_mut().and_then(|archiver| archiver.start_of(tp.partition, replica, voter));
                 let Some(read) = read else { continue };
                 start = read;
             }
-            self.reconcile_replica(tp, Some(AssignedReplica { replica, peers, start, control_format, archive }), plan);
+            let wanted = AssignedReplica { replica, peers, start, control_format, archive, begins_copied };
+            self.reconcile_replica(tp, Some(wanted), plan);
         }
     }
 
@@ -419,13 +430,10 @@ impl Running {
     }
 
     fn open(&mut self, tp: TopicPartition, wanted: AssignedReplica, plan: &Plan) {
-        let AssignedReplica { replica, peers, start, control_format, archive } = wanted;
+        let AssignedReplica { replica, peers, start, control_format, archive, begins_copied } = wanted;
         let who = Listener { tp, replica };
         let kind = Kind::of(tp.topic);
-        let (inner, view) = match (kind, &self.view) {
-            (Kind::Records | Kind::Plain | Kind::Keyed | Kind::Temporary | Kind::Copy, _) => {
-                (LogMachine::forgetful_records(plan.producers_kept), View::None)
-            }
+        let (mut inner, view) = match (kind, &self.view) {
             (Kind::Transactions, _) => {
                 let (machine, view) = LogMachine::transactions();
                 (machine, View::Transactions(view))
@@ -440,7 +448,11 @@ impl Running {
                 self.view = Some(view);
                 (machine, View::None)
             }
+            _ => (LogMachine::forgetful_records(plan.producers_kept), View::None),
         };
+        if begins_copied {
+            inner.begin_as_mirror();
+        }
         // Without an archive, the topics of coordinators are not internal, so that operators can move their partitions.
         let is_internal = matches!(kind, Kind::Transactions | Kind::Groups);
         let control_format = if is_internal { ControlFormat::WithOffset } else { control_format };
@@ -473,7 +485,8 @@ impl Running {
 /// compaction happens even in a short run.
 fn compaction(plan: &Plan, kind: Kind) -> Option<CompactionConfig> {
     let (tombstones_kept, dirty_per_mille_min) = match kind {
-        Kind::Records | Kind::Plain | Kind::Temporary | Kind::Copy | Kind::Metadata => return None,
+        Kind::Records | Kind::Plain | Kind::Temporary | Kind::Copy | Kind::Mirror | Kind::Metadata => return None,
+        Kind::Indexed | Kind::IndexedMirror => (plan.index.as_ref()?.tombstones_kept()?, 50),
         Kind::Keyed => (plan.tombstones_kept(), plan.archive.as_ref().map_or(50, |plan| plan.dirty_permille)),
         Kind::Transactions | Kind::Groups => (Duration::from_secs(2), 300),
     };
@@ -484,7 +497,7 @@ fn settings(plan: &Plan, tp: TopicPartition, archive: Option<ArchiveConfig>) -> 
     let kind = Kind::of(tp.topic);
     let compaction = compaction(plan, kind);
     let segment_bytes = match kind {
-        Kind::Metadata | Kind::Transactions | Kind::Groups if plan.archive.is_some() => 16 << 10,
+        Kind::Metadata | Kind::Transactions | Kind::Groups if plan.has_few_clients() => 16 << 10,
         // Only sealed segments are compacted, and small segments are sealed early.
         _ if compaction.is_some() => plan.segment_bytes.min(6 << 10),
         _ => plan.segment_bytes,

@@ -192,8 +192,7 @@ impl World {
             for number in 0..self.plan.producers {
                 self.add_producer(group, number as i64 + 1, SenderKind::IDEMPOTENT, Acks::Quorum);
             }
-            // A run with an archive spends its time on that instead.
-            let has_all = self.plan.archive.is_none();
+            let has_all = !self.plan.has_few_clients();
             if has_all && self.random.one_in(2) {
                 self.add_producer(group, -1, SenderKind::PLAIN, Acks::Quorum);
             }
@@ -213,6 +212,8 @@ impl World {
         self.make_transactors();
         self.make_members();
         self.make_keyed();
+        self.start_copiers();
+        self.start_key_clients();
     }
 
     fn add_producer(&mut self, group: usize, id: i64, kind: SenderKind, acks: Acks) {
@@ -292,8 +293,13 @@ impl World {
         // A partition remembers only the last few batches of a producer. So the producer must not get further ahead of
         // its oldest batch without an acknowledgement.
         let oldest = it.in_flight.front().map_or(it.next_number, |pending| pending.number);
-        let window_is_open = it.next_number < oldest + if self.plan.archive.is_some() { 2 } else { BATCHES_MAX as u64 };
-        if !self.stops_sending && !self.is_resting() && window_is_open && self.random.below(4) > 0 {
+        let window_is_open = it.next_number < oldest + if self.plan.has_few_clients() { 2 } else { BATCHES_MAX as u64 };
+        if !self.stops_sending
+            && !self.is_resting()
+            && !self.mirroring.stops_clients
+            && window_is_open
+            && self.random.below(4) > 0
+        {
             let pending = self.new_batch(it);
             it.in_flight.push_back(pending);
         }
@@ -542,7 +548,7 @@ impl World {
                 self.note("acked", &[base_offset.get() as u64, sequence as u64], || {
                     format!("group {}: producer {} sequence {sequence} at {base_offset}", it.group, it.id)
                 });
-                Some(if self.plan.archive.is_some() { self.plan.produce_gap } else { Duration::from_micros(100) })
+                Some(if self.plan.has_few_clients() { self.plan.produce_gap } else { Duration::from_micros(100) })
             }
             other => {
                 let why = match &other {

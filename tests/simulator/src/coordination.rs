@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flowstone_coordination::config::topic::TopicConfig;
 use flowstone_coordination::coordinator::Published;
+use flowstone_coordination::groups::commands::GroupReply;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{
@@ -29,7 +30,7 @@ use flowstone_coordination::metadata::wanted_replica::{RestoredVoter, WantedRepl
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionMachine, PartitionReply};
 use flowstone_protocol::{
     BatchHeader, BrokerId, ClusterId, ControlFormat, DirectoryId, Error, LeaderEpoch, Marker, Offset, ProducerId,
-    ReplicaId, Term, Timestamp, TopicId, TopicPartition, TransactionNumber,
+    ReplicaId, Term, Timestamp, TopicId, TopicPartition, TransactionNumber, WritersState,
 };
 use flowstone_replication::membership_plan::PlanStep;
 use flowstone_replication::{Admission, Commanded, GroupStatus, Health, Machine, MachineEntry, Start};
@@ -60,6 +61,14 @@ impl Answer {
     /// Formats this command result for the simulator's trace.
     pub(crate) fn describe(&self) -> String {
         format!("{:?}", self.0)
+    }
+
+    /// Returns the reply to a command for a group coordinator.
+    pub(crate) fn of_groups(self) -> GroupReply {
+        match self.0 {
+            PartitionReply::Groups(reply) => reply,
+            other => unreachable!("no group coordinator answers {other:?}"),
+        }
     }
 
     /// Returns the reply to a command for the controller.
@@ -101,6 +110,11 @@ impl LogMachine {
         Self(PartitionMachine::metadata_again(&view.0))
     }
 
+    /// Makes a leader treat the partition as a mirror until its log says who may append.
+    pub(crate) fn begin_as_mirror(&mut self) {
+        self.0.begin_as_mirror();
+    }
+
     /// Serializes the leader's state, including the effects of uncommitted entries, as a checkpoint. Returns `None` on
     /// followers, and for state machines that apply only committed entries.
     pub(crate) fn live_checkpoint(&self) -> Option<Bytes> {
@@ -118,6 +132,14 @@ impl Machine for LogMachine {
 
     fn admit_marker(&mut self, marker: &Marker, now: Timestamp) -> Admission {
         self.0.admit_marker(marker, now)
+    }
+
+    fn writers(&self) -> Option<WritersState> {
+        self.0.writers()
+    }
+
+    fn set_writers(&mut self, state: WritersState) {
+        self.0.set_writers(state);
     }
 
     fn expired(&mut self, now: Timestamp) -> Option<Bytes> {
@@ -256,6 +278,8 @@ pub(crate) struct LocalReplica {
     pub archive: Option<ArchiveConfig>,
     /// Log format of the replica: whether its internal control batches, such as Raft no-ops, occupy offsets.
     pub control_format: ControlFormat,
+    /// Whether the log began as a mirror.
+    pub begins_copied: bool,
 }
 
 /// A broker that is registered in the metadata.
@@ -339,7 +363,8 @@ impl MetadataView {
                 let WantedReplica { tp, replica, peers, start, restored } =
                     WantedReplica::in_directory(tp, entry, directory)?;
                 let (control_format, archive) = (topic.control_format, archive_config(table, topic));
-                Some(LocalReplica { tp, replica, peers, start, restored, control_format, archive })
+                let begins_copied = topic.begins_copied(tp.partition);
+                Some(LocalReplica { tp, replica, peers, start, restored, control_format, archive, begins_copied })
             });
             wanted.collect()
         })

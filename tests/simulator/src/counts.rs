@@ -209,4 +209,70 @@ counts! {
     topics_restored,
     /// Number of backups that were restored into another cluster, and then read.
     clusters_restored,
+    /// Number of appends of copiers that a mirror has stored.
+    appends_copied,
+    /// Number of appends of copiers that a mirror refused, because it ends at another offset.
+    copies_misplaced,
+    /// Number of appends of copiers that a promoted mirror refused.
+    copies_after_promotion,
+    /// Number of times that a copier was killed.
+    copier_deaths,
+    /// Number of times that a copier paused a partition, because another one writes to it.
+    copier_rivalries,
+    /// Number of aborted batches for which a mirror has an empty batch.
+    aborted_batches_left_out,
+    /// Number of batches that compaction removed before they were copied.
+    compacted_batches_left_out,
+    /// Number of batches that retention deleted before they were copied.
+    deleted_batches_left_out,
+    /// Number of partitions that a copier stopped, because the source has lost records.
+    stops_for_lost_records,
+    /// Number of partitions that a copier stopped, because the mirror may miss a tombstone.
+    stops_for_tombstones,
+    /// Number of reported `synced at` times that were checked.
+    recovery_points,
+    /// Number of groups' offsets that a mirror has stored.
+    offsets_copied,
+    /// Number of copied offsets that were not stored, because the group has committed its own.
+    own_offsets_kept,
+    /// Number of times that the source's topics were frozen.
+    freezes,
+    /// Number of clients' batches that a mirror refused before its promotion.
+    writes_refused_by_mirror,
+    /// Number of planned promotions that succeeded.
+    promotions_planned,
+    /// Number of planned promotions that gave up.
+    promotions_refused,
+    /// Number of forced promotions.
+    promotions_forced,
+    /// Number of checked answers with a key's newest record.
+    key_gets,
+    /// Number of checked pages of a key's history.
+    key_pages,
+    /// Number of such pages that retention or compaction may have thinned.
+    key_pages_incomplete,
+    /// Number of calls by key that failed with `INDEX_NOT_READY`.
+    key_calls_not_ready,
+    /// Number of conditional appends that were stored.
+    key_appends,
+    /// Number of those that end with a tombstone.
+    key_deletes,
+    /// Number of conditional appends that got `KEY_CHANGED`.
+    key_conflicts,
+    /// Number of times that a shard refused a conditional append because of the recent keys.
+    key_appends_held_back,
+    /// Number of resent appends that were found by their id.
+    key_appends_found,
+    /// Number of resent appends whose outcome retention or compaction has hidden.
+    key_appends_unknown,
+    /// Number of transactions in the indexed topic that were aborted.
+    key_transactions_aborted,
+    /// Number of runs in which a bit was flipped, or that were removed.
+    index_runs_damaged,
+    /// Number of times that an index dropped runs and read the log again.
+    index_rebuilds,
+    /// Number of times that an index copied runs from a peer.
+    index_copies,
+    /// Number of indexes that were compared with their logs at the end of a run.
+    indexes_verified,
 }

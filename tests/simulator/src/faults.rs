@@ -210,6 +210,7 @@ impl World {
                 }
             }
             _ if Fault::OF_ARCHIVE.contains(&fault) => self.inject_into_archive(fault, broker),
+            _ if Fault::OF_INDEX.contains(&fault) => self.inject_into_index(fault, broker),
             _ => {}
         }
     }
@@ -252,6 +253,7 @@ impl World {
             && !running.is_stopping
         {
             running.is_stopping = true;
+            running.host.iter().for_each(|hosting| hosting.host.indexes.save());
             running.shards.stop();
             self.counts.stops += 1;
             self.after(broker);

@@ -36,14 +36,30 @@ pub(crate) enum Kind {
     Groups,
     /// Metadata of the cluster.
     Metadata,
+    /// Topic with a key index.
+    Indexed,
+    /// Mirror of the topic [`Self::Records`].
+    Mirror,
+    /// Mirror of the topic [`Self::Indexed`]. It has an index too.
+    IndexedMirror,
 }
 
 /// Number that a restored cluster adds to the id of each topic.
 pub(crate) const RESTORED_IDS: u128 = 100;
 
 impl Kind {
-    const ALL: [Self; 7] =
-        [Self::Records, Self::Plain, Self::Keyed, Self::Temporary, Self::Copy, Self::Transactions, Self::Groups];
+    const ALL: [Self; 10] = [
+        Self::Records,
+        Self::Plain,
+        Self::Keyed,
+        Self::Temporary,
+        Self::Copy,
+        Self::Transactions,
+        Self::Groups,
+        Self::Indexed,
+        Self::Mirror,
+        Self::IndexedMirror,
+    ];
 
     /// Returns the name of the topic. Without an archive, the coordinators' topics have these ordinary names instead of
     /// their reserved internal names, so that the simulated operator can move their partitions too.
@@ -57,6 +73,9 @@ impl Kind {
             Self::Transactions => "transactions",
             Self::Groups => "groups",
             Self::Metadata => "metadata",
+            Self::Indexed => "indexed",
+            Self::Mirror => "mirror.simulated",
+            Self::IndexedMirror => "mirror.indexed",
         }
     }
 
@@ -70,7 +89,19 @@ impl Kind {
             Self::Transactions => TopicId::new(9),
             Self::Groups => TopicId::new(10),
             Self::Metadata => METADATA.topic,
+            Self::Indexed => TopicId::new(14),
+            Self::Mirror => TopicId::new(15),
+            Self::IndexedMirror => TopicId::new(16),
         }
+    }
+
+    /// Returns the first partition of the topic.
+    pub(crate) fn first(self) -> TopicPartition {
+        self.partition(0)
+    }
+
+    pub(crate) fn partition(self, number: i32) -> TopicPartition {
+        TopicPartition::new(self.topic_id(), PartitionId::new(number))
     }
 
     /// Returns the kind of the topic with this id.
@@ -245,6 +276,7 @@ impl World {
     pub(crate) fn on_table(&mut self, broker: usize) {
         let metadata = self.metadata();
         self.start_archiver(broker);
+        self.start_host(broker);
         let it = &mut self.brokers[broker];
         let directory = it.directory_id();
         let Some(running) = &mut it.running else { return };
@@ -406,6 +438,7 @@ impl World {
         self.control(broker);
         self.coordinate(broker, true);
         self.coordinate_groups(broker);
+        self.drive_host(broker);
         self.after(broker);
     }
 

@@ -19,33 +19,41 @@
 //!
 //! Reading order: [`Plan`] (settings of a run), [`World`] (the cluster and its queue of events), `faults` (what can go
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
-//! checked at the end), `archive` (uploads, backups, sweeps and restores).
+//! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index).
 
 #![forbid(unsafe_code)]
 
 mod archive;
 mod broker;
+mod callers;
 mod clients;
 mod controller;
 mod coordination;
 mod counts;
 mod faults;
+mod features;
 mod group_coordinators;
 mod groups;
+mod host;
+mod index;
 mod invariants;
 mod keyed;
 mod machine;
 mod members;
+mod mirror;
 mod network;
 mod outbox;
 mod plan;
+mod process;
 mod random;
 mod scenario;
 mod scripted;
+mod tasks;
 mod time;
 mod trace;
 mod transactions;
 mod transactors;
+mod transcript;
 mod workers;
 mod world;
 
@@ -53,6 +61,8 @@ use std::ops::Range;
 
 pub use archive::{ArchivePlan, Begun};
 pub use counts::Counts;
+pub use index::{Cleanup, IndexPlan};
+pub use mirror::{MirrorPlan, Promotion};
 #[doc(hidden)]
 pub use network::Weather;
 pub use plan::{Fault, Plan};

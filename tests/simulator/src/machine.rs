@@ -6,7 +6,7 @@ use crate::coordination::{Answer, Command, LogMachine};
 use bytes::Bytes;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, Marker, Offset, ProducerId, RaftIndex, ReplicaId, Term, Timestamp, TopicPartition,
-    TransactionNumber,
+    TransactionNumber, WritersState,
 };
 use flowstone_replication::{Admission, Commanded, Machine, MachineBody, MachineEntry};
 use flowstone_storage::AbortedTransaction;
@@ -132,6 +132,14 @@ impl Machine for SimMachine {
 
     fn admit_marker(&mut self, marker: &Marker, now: Timestamp) -> Admission {
         self.inner.admit_marker(marker, now)
+    }
+
+    fn writers(&self) -> Option<WritersState> {
+        self.inner.writers()
+    }
+
+    fn set_writers(&mut self, state: WritersState) {
+        self.inner.set_writers(state);
     }
 
     fn expired(&mut self, now: Timestamp) -> Option<Bytes> {

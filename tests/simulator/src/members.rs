@@ -247,6 +247,9 @@ impl World {
         if it.work.is_some() {
             return self.work_on(client, it);
         }
+        if self.mirroring.stops_clients {
+            return Some(HEARTBEAT / 2);
+        }
         if it.in_transactions && it.owner.is_none() {
             self.ask_transactions(client, it, Wait::Init, Ask::Init { id: it.transactional_id() });
             return None;

@@ -9,6 +9,8 @@ use flowstone_storage::{RetentionConfig, feature_level};
 
 use super::archive::ArchivePlan;
 use super::groups::{Kind, RESTORED_IDS};
+use super::index::{Cleanup, IndexPlan};
+use super::mirror::MirrorPlan;
 use super::network::Weather;
 use super::random::Random;
 
@@ -86,6 +88,12 @@ pub enum Fault {
     DeleteTopic,
     /// Changes a topic's local limit, or whether it is archived.
     AlterTopic,
+    /// Flips a bit in a run of a key index, or removes the run.
+    RotRun,
+    /// Stops the key indexes of a broker from following their logs for a while.
+    StarveIndex,
+    /// Turns a replica's key index off and on again.
+    RemoveIndex,
 }
 
 impl Fault {
@@ -100,6 +108,9 @@ impl Fault {
         Self::DeleteTopic,
         Self::AlterTopic,
     ];
+
+    /// The kinds of faults that need a key index.
+    pub const OF_INDEX: [Self; 3] = [Self::RotRun, Self::StarveIndex, Self::RemoveIndex];
 
     /// All other kinds of faults.
     pub const ALL: [Self; 26] = [
@@ -207,6 +218,10 @@ pub struct Plan {
     pub offsets_kept: Duration,
     /// Settings of the archive; `None` if the cluster has none.
     pub archive: Option<ArchivePlan>,
+    /// Settings of the copiers and the promotion; `None` if no topic has a mirror.
+    pub mirror: Option<MirrorPlan>,
+    /// Settings of the topic with a key index; `None` if there is none.
+    pub index: Option<IndexPlan>,
     /// Whether every event is printed.
     pub prints: bool,
 }
@@ -247,12 +262,18 @@ impl Plan {
             producers_kept: Self::PRODUCERS_KEPT,
             offsets_kept: Self::OFFSETS_KEPT,
             archive: None,
+            mirror: None,
+            index: None,
             prints: false,
         }
     }
 
     /// Derives random settings from a seed. About half of all seeds include transactions, and a quarter an archive.
+    /// One in six has mirrors and a key index.
     pub fn drawn(seed: u64) -> Self {
+        if Random::new(seed, 40).one_in(6) {
+            return Self::with_features(seed, true, true);
+        }
         if Random::new(seed, 9).one_in(4) { Self::archived(seed) } else { Self::unarchived(seed) }
     }
 
@@ -309,6 +330,8 @@ impl Plan {
             producers_kept: Self::PRODUCERS_KEPT,
             offsets_kept: Self::OFFSETS_KEPT,
             archive: None,
+            mirror: None,
+            index: None,
             prints: false,
         }
     }
@@ -349,6 +372,11 @@ impl Plan {
             let copied = if archive.copied == Kind::Records { self.groups as i32 } else { 1 };
             topics.extend([(Kind::Temporary, 1), (Kind::Copy, copied)]);
         }
+        topics.extend(self.index.as_ref().map(|_| (Kind::Indexed, 1)));
+        if self.mirror.is_some() {
+            topics.push((Kind::Mirror, self.groups as i32));
+            topics.extend(self.index.as_ref().map(|_| (Kind::IndexedMirror, 1)));
+        }
         topics.extend((self.transactional_ids > 0).then_some((Kind::Transactions, 1)));
         topics.extend((self.members > 0).then_some((Kind::Groups, 1)));
         topics
@@ -356,6 +384,16 @@ impl Plan {
 
     pub(crate) fn cluster(&self) -> ClusterId {
         ClusterId::new(u128::from(self.seed))
+    }
+
+    /// Returns whether the run has mirrors or a key index.
+    pub(crate) fn has_features(&self) -> bool {
+        self.mirror.is_some() || self.index.is_some()
+    }
+
+    /// Returns whether the main topic has few and slow clients, because the run spends its time on something else.
+    pub(crate) fn has_few_clients(&self) -> bool {
+        self.archive.is_some() || self.has_features()
     }
 
     /// Returns whether this is the cluster into which another run restores a backup.
@@ -376,12 +414,12 @@ impl Plan {
         self.internal(kind).map_or(kind.topic(), InternalTopic::name)
     }
 
-    /// Returns the time from which the operator creates the topic of this kind; `None` if only a restore does.
+    /// Returns the time from which the operator creates the topic of this kind; `None` if a restore or a copier does.
     pub(crate) fn created_at(&self, kind: Kind) -> Option<Duration> {
         match (&self.archive, kind) {
             (Some(archive), _) if archive.is_restored => None,
             (Some(archive), Kind::Temporary) => Some(archive.temporary_at),
-            (_, Kind::Copy) => None,
+            (_, Kind::Copy | Kind::Mirror | Kind::IndexedMirror) => None,
             _ => Some(Duration::ZERO),
         }
     }
@@ -421,8 +459,11 @@ impl Plan {
 
     /// Returns the retention settings of a topic.
     pub(crate) fn retention(&self, topic: TopicId) -> RetentionConfig {
-        match Kind::of(topic) {
-            Kind::Records | Kind::Plain => RetentionConfig { time: self.keeps_for, bytes: None },
+        match (Kind::of(topic), self.index.as_ref().map(|index| index.cleanup)) {
+            (Kind::Records | Kind::Plain | Kind::Mirror, _) => RetentionConfig { time: self.keeps_for, bytes: None },
+            (Kind::Indexed | Kind::IndexedMirror, Some(Cleanup::Delete { after })) => {
+                RetentionConfig { time: Some(after), bytes: None }
+            }
             _ => RetentionConfig::default(),
         }
     }

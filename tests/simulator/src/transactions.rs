@@ -154,9 +154,10 @@ impl Transacting {
 }
 
 /// Returns whether a request that failed with this error may succeed later or at another broker. That is the case for
-/// any retriable error, such as a lost leadership, and for a failed or quarantined replica.
+/// any retriable error, such as a lost leadership, for a failed or quarantined replica, and for a frozen topic.
 pub(crate) fn may_pass(error: &Error) -> bool {
-    error.is_retriable() || matches!(error.code, ErrorCode::Quarantined | ErrorCode::StorageFailed)
+    error.is_retriable()
+        || matches!(error.code, ErrorCode::Quarantined | ErrorCode::StorageFailed | ErrorCode::TopicReadOnly)
 }
 
 /// Returns whether this error forces a producer that uses transaction protocol version 1 to request a new epoch.
@@ -229,7 +230,15 @@ impl World {
         };
         let reply =
             running.outbox.reply(move |result| Out::Transacted { operation, of: (tp, header.producer_id), result });
-        handle.append(Produce { batch, header, number, acks: Acks::Quorum, permit: Permit::unbounded(), reply });
+        handle.append(Produce {
+            batch,
+            header,
+            number,
+            keys: None,
+            acks: Acks::Quorum,
+            permit: Permit::unbounded(),
+            reply,
+        });
     }
 
     /// Sends the result of a transactional append to the producer. If the append failed with `ConcurrentTransactions`,

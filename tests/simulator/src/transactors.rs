@@ -199,6 +199,9 @@ impl World {
             self.ask_coordinator(client, it, Ask::Init { id: it.id() });
             return None;
         };
+        if it.open.is_none() && self.mirroring.stops_clients {
+            return Some(self.sleep(it, 100, 200));
+        }
         if !self.stops_sending && self.random.one_in(150) {
             self.interfere(client, it);
         }

@@ -20,16 +20,20 @@ use crate::coordination::METADATA;
 
 use self::queue::Queue;
 use self::transfers::Asked;
-use super::archive::Archive;
+use super::archive::{Archive, Archiver};
 use super::broker::{Running, SimBroker, broker_id, broker_index};
+use super::callers::Callers;
 use super::clients::{Client, Operation};
 use super::counts::Counts;
 use super::faults::{Behind, Strikes};
 use super::groups::Group;
+use super::host::Hosting;
+use super::index::KeyLog;
 use super::invariants::{self, Cut, Glance, Invariant, Seen, Sight};
 use super::keyed::KeyedLog;
 use super::machine::{CommittedBody, CommittedEntry, Heard, Listener};
 use super::members::Ownership;
+use super::mirror::Mirroring;
 use super::network::{Network, Node};
 use super::outbox::{Answer, Out};
 use super::plan::Plan;
@@ -37,6 +41,7 @@ use super::random::{Random, mix};
 use super::time::{LocalClock, RATE_ONE};
 use super::trace::Trace;
 use super::transactors::Fences;
+use super::transcript::Transcripts;
 
 pub(crate) use self::queue::Event;
 
@@ -100,6 +105,10 @@ pub struct World {
     pub(crate) ownership: Ownership,
     pub(crate) keyed: KeyedLog,
     pub(crate) archive: Archive,
+    pub(crate) callers: Callers,
+    pub(crate) transcripts: Transcripts,
+    pub(crate) mirroring: Mirroring,
+    pub(crate) key_log: KeyLog,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
     /// Raft appends and vote requests that a scenario test records to deliver again later, each with its sender and
@@ -155,6 +164,10 @@ impl World {
             ownership: Ownership::default(),
             keyed: KeyedLog::default(),
             archive: Archive::new(&plan),
+            callers: Callers::default(),
+            transcripts: Transcripts::default(),
+            mirroring: Mirroring::default(),
+            key_log: KeyLog::default(),
             strikes: Strikes::default(),
             behind: None,
             copies: None,
@@ -236,7 +249,9 @@ impl World {
             self.read_everything();
             self.judge_pipeline();
         }
-        if self.broken.is_none() && self.plan.archive.is_some() && self.finish_archive().is_none() {
+        if self.plan.has_features() {
+            self.finish_features();
+        } else if self.broken.is_none() && self.plan.archive.is_some() && self.finish_archive().is_none() {
             self.fail("the archive was not judged");
         }
         if self.broken.is_none() {
@@ -418,6 +433,7 @@ impl World {
         }
         self.note("round", &[broker as u64], || format!("broker {}", broker_id(broker)));
         self.look(broker);
+        self.note_group_offsets(broker);
         self.after(broker);
     }
 
@@ -490,6 +506,7 @@ impl World {
             if self.plan.archive.is_some() {
                 self.look_at_catalog(&sight);
             }
+            self.look_at_mirror(who.tp, &status);
             let group = self.group_of(who.tp);
             if matches!(status.role, Role::Elected | Role::Leader)
                 && self.elected.insert((group, status.term.get()), who.replica).is_none()
@@ -533,6 +550,9 @@ impl World {
         if self.plan.archive.is_some() {
             let has_gap = !known.is_empty() && index > known.len() && !self.groups[group].was_recovered;
             self.archive.ledger.note(tp, entry, self.now, has_gap);
+        }
+        if self.plan.has_features() {
+            self.transcripts.note(tp, entry, self.now);
         }
         if known.len() <= index {
             known.resize(index + 1, None);
@@ -597,6 +617,7 @@ impl World {
                 invariant.recovered(who.tp, cut);
                 Ok(())
             });
+            self.transcripts.recovered(who.tp, cut.index);
             self.committed[group].truncate(cut.index as usize + 1);
             self.with_records[group].split_off(&cut.offset);
             self.history.recovered(self.logs[group], cut.offset);
@@ -608,6 +629,7 @@ impl World {
     /// process ends.
     pub(crate) fn count(&mut self, broker: usize) {
         let Some(running) = &self.brokers[broker].running else { return };
+        running.host.iter().for_each(|hosting| hosting.host.indexes.count(&mut self.counts));
         let journal = running.shards.shards().journal_metrics();
         self.counts.journal_entries += journal.entries;
         self.counts.journal_refusals += journal.refusals;
@@ -665,11 +687,11 @@ impl World {
     /// Lets a broker's tasks run until all of them wait, unless the broker is paused.
     fn run_tasks(&mut self, broker: usize) {
         let it = &mut self.brokers[broker];
-        if let Some(archiver) = it.running.as_mut().and_then(|running| running.archiver.as_mut())
-            && !it.is_paused
-        {
+        let Some(Running { archiver, host, .. }) = it.running.as_deref_mut().filter(|_| !it.is_paused) else { return };
+        if archiver.is_some() || host.is_some() {
             it.clock.set(self.now);
-            archiver.run_tasks();
+            // The tasks of one wake those of the other.
+            while archiver.as_mut().is_some_and(Archiver::run_tasks) | host.as_mut().is_some_and(Hosting::run_tasks) {}
         }
     }
 

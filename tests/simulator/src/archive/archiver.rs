@@ -12,14 +12,12 @@ use flowstone_archive::{Env, Store, Uploads};
 use flowstone_coordination::metadata::wanted_replica::RestoredVoter;
 use flowstone_protocol::{Error, PartitionId, ReplicaId, TopicPartition};
 use flowstone_replication::{ReadAnswer, Start};
-use parking_lot::Mutex;
 
-use super::process::Process;
-use super::tasks::Tasks;
 use crate::broker::Local;
 use crate::clients::{PATIENCE, READ_BYTES};
 use crate::outbox::{Answer, Out};
-use crate::random::Random;
+use crate::process::Process;
+use crate::tasks::Tasks;
 use crate::world::World;
 
 /// Interval at which the controller continues a restore.
@@ -84,9 +82,13 @@ impl Archiver {
         self.tasks.spawn(task(self.services.clone()));
     }
 
-    /// Polls the tasks until all of them wait.
-    pub(crate) fn run_tasks(&mut self) {
-        self.tasks.run();
+    /// Polls the tasks until all of them wait. Returns whether it has polled one.
+    pub(crate) fn run_tasks(&mut self) -> bool {
+        self.tasks.run()
+    }
+
+    pub(crate) fn cache(&self) -> Arc<Cache> {
+        Arc::clone(&self.services.cache)
     }
 
     /// Tells the tasks which replicas the broker has.
@@ -135,27 +137,15 @@ impl Services {
 impl World {
     /// Starts the archive's tasks on a broker, once it has a view of the metadata.
     pub(crate) fn start_archiver(&mut self, broker: usize) {
-        let it = &mut self.brokers[broker];
-        let Some(running) = it.running.as_mut().filter(|it| it.archiver.is_none() && self.plan.archive.is_some())
-        else {
+        if self.plan.archive.is_none() || self.archiver(broker).is_some() {
+            return;
+        }
+        let (Some(process), Some(running)) = (Process::of(self, broker, 21), &mut self.brokers[broker].running) else {
             return;
         };
-        let Some(view) = running.view.clone() else { return };
         // All simulated brokers have the same store, so none needs to compare its id.
         running.shards.shards().allow_offloading(Duration::from_secs(3_600));
-        it.clock.set(self.now);
-        running.archiver = Archiver::new(Process {
-            broker,
-            plan: self.plan.clone(),
-            outbox: Arc::clone(&running.outbox),
-            workers: Arc::clone(&running.workers),
-            clock: Arc::clone(&it.clock),
-            began: it.clock.now(),
-            random: Mutex::new(Random::new(running.incarnation, 21)),
-            view,
-            pause: running.transacting.pause(),
-            replicas: Mutex::new(running.replicas.clone()),
-        });
+        running.archiver = Archiver::new(process);
     }
 
     pub(super) fn archiver(&mut self, broker: usize) -> Option<&mut Archiver> {

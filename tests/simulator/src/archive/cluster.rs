@@ -12,42 +12,22 @@ use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::transactions::pause::Pause;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Term, TopicId, TopicPartition};
-use flowstone_replication::{ReplicaHandle, Reply};
-use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::archiver::Services;
-use super::process::{Process, Waiting};
 use crate::broker::{broker_id, broker_index};
 use crate::coordination::{Answer, Command, METADATA};
 use crate::groups::Kind;
-use crate::machine::SimMachine;
 use crate::network::Node;
+use crate::process::{Process, Waiting, reply_to};
 use crate::transactions::nobody_there;
 use crate::world::World;
 
 /// Timeout of the call that brings a backup's offsets to a group coordinator.
 const CALL_MAX: Duration = Duration::from_secs(1);
 
-/// Sends a request to a replica with `send`, and waits for the reply.
-pub(super) async fn reply_to<T: Send + 'static>(send: impl FnOnce(Reply<Result<T, Error>>)) -> Result<T, Error> {
-    let (sender, result) = oneshot::channel();
-    send(Reply::new(move |answer| drop(sender.send(answer))));
-    result.await.unwrap_or_else(|_| Err(Error::shutting_down()))
-}
-
 impl Process {
-    pub(super) fn handle(&self, tp: TopicPartition) -> Result<ReplicaHandle<SimMachine>, Error> {
-        self.replicas.lock().get(&tp).and_then(|local| local.handle.clone()).ok_or_else(nobody_there)
-    }
-
-    /// Submits a command to this broker's replica of `tp`.
-    pub(super) async fn submit(&self, tp: TopicPartition, command: Command) -> Result<Answer, Error> {
-        let handle = self.handle(tp)?;
-        reply_to(|reply| handle.command(command, reply)).await?
-    }
-
     pub(super) fn is_enabled(&self) -> bool {
         self.view.published().with(|table| table.archive().id().is_some())
     }

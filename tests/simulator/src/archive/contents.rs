@@ -11,10 +11,10 @@ use flowstone_replication::{Machine, ReadRequest};
 use flowstone_storage::Checkpoint;
 
 use super::archiver::Services;
-use super::cluster::reply_to;
 use super::store::Files;
 use crate::clients::READ_BYTES;
 use crate::coordination::LogMachine;
+use crate::process::reply_to;
 use crate::transactors::Aborted;
 
 /// The batches of a partition from the offset `start` to the offset `end`.

@@ -14,7 +14,6 @@ use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicPartition, pb};
 use flowstone_replication::TrimTo;
 
 use super::archiver::Services;
-use super::cluster::reply_to;
 use super::contents::Records;
 use super::judge::Restored;
 use super::needed::at_once;
@@ -22,6 +21,7 @@ use super::operator::cluster_settings;
 use super::store::Files;
 use crate::groups::Kind;
 use crate::members::GROUP;
+use crate::process::reply_to;
 use crate::time::moment_of_wall;
 use crate::world::{Event, World};
 

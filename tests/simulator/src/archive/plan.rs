@@ -76,6 +76,18 @@ impl ArchivePlan {
         }
     }
 
+    /// Returns settings for a run that only uploads and offloads records.
+    pub(crate) fn without_backups(random: &mut Random) -> Self {
+        let (drawn, calm) = (Self::drawn(random), Self::calm());
+        Self {
+            enabled_at: Duration::ZERO,
+            extra_sweeps_within: None,
+            timing: calm.timing,
+            temporary_at: Duration::MAX,
+            ..drawn
+        }
+    }
+
     fn drawn(random: &mut Random) -> Self {
         let millis = Duration::from_millis;
         let pause = millis([200, 600][random.index(2)]);

@@ -10,9 +10,9 @@ use flowstone_archive::{Listed, Request, Store, StoreError};
 use futures::future;
 use parking_lot::Mutex;
 
-use super::process::{Process, Waiting};
 use crate::broker::broker_id;
 use crate::plan::Plan;
+use crate::process::{Process, Waiting};
 use crate::random::Random;
 use crate::world::World;
 

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use flowstone_simulator::{Counts, Plan, Report, World, hear_panics, take_panic};
 #[cfg(feature = "injected_bugs")]
 use flowstone_storage::injected_bugs::{Bug, inject};
@@ -49,6 +49,9 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
+    /// Run only seeds with these features (for example `mirrors,keys`); by default, some seeds have both.
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
+    with: Vec<Feature>,
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     threads: usize,
@@ -60,9 +63,20 @@ struct Arguments {
     findings: u64,
 }
 
+/// What a run may have besides plain topics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Feature {
+    /// Mirror topics, with copiers and promotions.
+    Mirrors,
+    /// A topic with a key index.
+    Keys,
+}
+
 impl Arguments {
     fn plan(&self, seed: u64) -> Plan {
+        let (has_mirror, has_index) = (self.with.contains(&Feature::Mirrors), self.with.contains(&Feature::Keys));
         let mut plan = match (self.coordinators, self.archive) {
+            _ if has_mirror || has_index => Plan::with_features(seed, has_mirror, has_index),
             (Some(_), _) => Plan::plain(seed),
             (None, Some(true)) => Plan::archived(seed),
             (None, Some(false)) => Plan::unarchived(seed),
@@ -114,14 +128,23 @@ fn main() -> std::process::ExitCode {
 #[cfg(feature = "injected_bugs")]
 fn bugs_named(names: &str) -> Vec<Bug> {
     let is_named = |bug: &Bug| names.split('+').any(|name| format!("{bug:?}").eq_ignore_ascii_case(name));
-    Bug::ALL.into_iter().chain(Bug::OF_JOURNAL).chain(Bug::OF_ARCHIVE).filter(is_named).collect()
+    let all = [&Bug::ALL[..], &Bug::OF_JOURNAL, &Bug::OF_ARCHIVE, &Bug::OF_MIRRORS, &Bug::OF_KEYS];
+    all.concat().into_iter().filter(is_named).collect()
 }
 
 /// Prints how many seeds the simulator needs to find each injected bug.
 #[cfg(feature = "injected_bugs")]
 fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
     let mut missed = false;
-    let all: &[Bug] = if arguments.archive == Some(true) { &Bug::OF_ARCHIVE } else { &Bug::ALL };
+    let of_feature = |feature: &Feature| match feature {
+        Feature::Mirrors => Bug::OF_MIRRORS.to_vec(),
+        Feature::Keys => Bug::OF_KEYS.to_vec(),
+    };
+    let all = match arguments.archive {
+        _ if !arguments.with.is_empty() => arguments.with.iter().flat_map(of_feature).collect(),
+        Some(true) => Bug::OF_ARCHIVE.to_vec(),
+        _ => Bug::ALL.to_vec(),
+    };
     for bug in if name == "all" { all.iter().map(|&bug| vec![bug]).collect() } else { vec![bugs_named(name)] } {
         inject(bug.iter().copied());
         let found = (arguments.first..arguments.first + arguments.seeds)
@@ -211,6 +234,7 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     let is_whole = arguments.only.is_empty()
         && arguments.without.is_empty()
         && arguments.coordinators.or(arguments.archive).is_none()
+        && arguments.with.is_empty()
         && seeds >= VACUOUS_FROM;
     let missing: Vec<_> = counts.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
     let is_vacuous = is_whole && !missing.is_empty();

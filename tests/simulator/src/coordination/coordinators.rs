@@ -157,7 +157,7 @@ impl Answer {
             PartitionReply::Groups(reply) => match reply {
                 GroupReply::Done | GroupReply::Expired { more: false } => Answered::Done,
                 GroupReply::Joined { epoch, .. } => Answered::Joined(epoch),
-                GroupReply::Offsets(refused) => Answered::Offsets(refused),
+                GroupReply::Offsets(refused) | GroupReply::Copied { refused, .. } => Answered::Offsets(refused),
                 GroupReply::More | GroupReply::Expired { more: true } => Answered::More,
             },
             PartitionReply::Metadata(_) | PartitionReply::Producers(_) => Answered::Other,

@@ -124,7 +124,7 @@ impl World {
             running.round_at = None;
         }
         self.wake(broker);
-        if self.plan.archive.is_some() {
+        if self.plan.archive.is_some() || self.plan.has_features() {
             // Tasks may have been woken meanwhile.
             self.later(Duration::from_nanos(1), move |world| world.after(broker));
         }

@@ -7,34 +7,36 @@ use std::time::{Duration, Instant};
 
 use flowstone_archive::Env;
 use flowstone_coordination::transactions::pause::Pause;
-use flowstone_protocol::{Timestamp, TopicPartition};
-use flowstone_replication::{JobKind, Workers};
+use flowstone_protocol::{Error, Timestamp, TopicPartition};
+use flowstone_replication::{JobKind, ReplicaHandle, Reply, Workers};
 use futures::channel::oneshot;
 use futures::future::{self, BoxFuture};
 use parking_lot::Mutex;
 
 use crate::broker::Local;
-use crate::coordination::MetadataView;
+use crate::coordination::{Answer, Command, MetadataView};
+use crate::machine::SimMachine;
 use crate::outbox::{Out, Outbox};
 use crate::plan::Plan;
 use crate::random::Random;
 use crate::time::LocalClock;
+use crate::transactions::nobody_there;
 use crate::workers::SimWorkers;
 use crate::world::World;
 
 /// One broker process, as its tasks see it. It is their [`Env`], their store and their cluster.
-pub(super) struct Process {
-    pub(super) broker: usize,
-    pub(super) plan: Plan,
-    pub(super) outbox: Arc<Outbox>,
-    pub(super) workers: Arc<SimWorkers>,
-    pub(super) clock: Arc<LocalClock>,
-    pub(super) began: Instant,
-    pub(super) random: Mutex<Random>,
-    pub(super) view: MetadataView,
-    pub(super) pause: Arc<Pause>,
+pub(crate) struct Process {
+    pub(crate) broker: usize,
+    pub(crate) plan: Plan,
+    pub(crate) outbox: Arc<Outbox>,
+    pub(crate) workers: Arc<SimWorkers>,
+    pub(crate) clock: Arc<LocalClock>,
+    pub(crate) began: Instant,
+    pub(crate) random: Mutex<Random>,
+    pub(crate) view: MetadataView,
+    pub(crate) pause: Arc<Pause>,
     /// A copy of the broker's list of replicas.
-    pub(super) replicas: Mutex<BTreeMap<TopicPartition, Local>>,
+    pub(crate) replicas: Mutex<BTreeMap<TopicPartition, Local>>,
 }
 
 impl fmt::Debug for Process {
@@ -44,19 +46,19 @@ impl fmt::Debug for Process {
 }
 
 /// A task that waits for the world. If this is dropped, the task waits for ever.
-pub(super) struct Waiting<T> {
-    pub(super) broker: usize,
+pub(crate) struct Waiting<T> {
+    pub(crate) broker: usize,
     sender: oneshot::Sender<T>,
 }
 
 impl<T: 'static> Waiting<T> {
     /// Lets the task continue with `value` in the step in which it has asked.
-    pub(super) fn answer_now(self, value: T) {
+    pub(crate) fn answer_now(self, value: T) {
         drop(self.sender.send(value));
     }
 
     /// Lets the task continue with `value` after the time `after`.
-    pub(super) fn answer(self, world: &mut World, after: Duration, value: T) {
+    pub(crate) fn answer(self, world: &mut World, after: Duration, value: T) {
         world.later(after, move |world| {
             if self.sender.send(value).is_ok() {
                 world.after(self.broker);
@@ -65,9 +67,46 @@ impl<T: 'static> Waiting<T> {
     }
 }
 
+/// Sends a request to a replica with `send`, and waits for the reply.
+pub(crate) async fn reply_to<T: Send + 'static>(send: impl FnOnce(Reply<Result<T, Error>>)) -> Result<T, Error> {
+    let (sender, result) = oneshot::channel();
+    send(Reply::new(move |answer| drop(sender.send(answer))));
+    result.await.unwrap_or_else(|_| Err(Error::shutting_down()))
+}
+
 impl Process {
+    /// Returns the running process of `broker`, once it has a view of the metadata. `purpose` selects its random numbers.
+    pub(crate) fn of(world: &World, broker: usize, purpose: u64) -> Option<Self> {
+        let it = &world.brokers[broker];
+        let running = it.running.as_ref()?;
+        let view = running.view.clone()?;
+        it.clock.set(world.now);
+        Some(Self {
+            broker,
+            plan: world.plan.clone(),
+            outbox: Arc::clone(&running.outbox),
+            workers: Arc::clone(&running.workers),
+            clock: Arc::clone(&it.clock),
+            began: it.clock.now(),
+            random: Mutex::new(Random::new(running.incarnation, purpose)),
+            view,
+            pause: running.transacting.pause(),
+            replicas: Mutex::new(running.replicas.clone()),
+        })
+    }
+
+    pub(crate) fn handle(&self, tp: TopicPartition) -> Result<ReplicaHandle<SimMachine>, Error> {
+        self.replicas.lock().get(&tp).and_then(|local| local.handle.clone()).ok_or_else(nobody_there)
+    }
+
+    /// Submits a command to this broker's replica of `tp`.
+    pub(crate) async fn submit(&self, tp: TopicPartition, command: Command) -> Result<Answer, Error> {
+        let handle = self.handle(tp)?;
+        reply_to(|reply| handle.command(command, reply)).await?
+    }
+
     /// Has the world run `act` at the end of the broker's step, unless the broker crashes in it. Waits for the answer.
-    pub(super) fn ask<T: Send + 'static>(
+    pub(crate) fn ask<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut World, Waiting<T>) + Send + 'static,
     ) -> BoxFuture<'static, T> {
@@ -83,12 +122,12 @@ impl Process {
     }
 
     /// Has the world run `act` at the end of the broker's step, unless the broker crashes in it.
-    pub(super) fn tell(&self, act: impl FnOnce(&mut World) + Send + 'static) {
+    pub(crate) fn tell(&self, act: impl FnOnce(&mut World) + Send + 'static) {
         self.outbox.put(Out::Act(Box::new(act)));
     }
 
     /// Waits for a random time of `from` to `to` milliseconds.
-    pub(super) fn idle(&self, from: u64, to: u64) -> BoxFuture<'static, ()> {
+    pub(crate) fn idle(&self, from: u64, to: u64) -> BoxFuture<'static, ()> {
         self.sleep(self.random.lock().millis(from, to))
     }
 }

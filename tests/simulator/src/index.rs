@@ -1,0 +1,86 @@
+//! Runs the real key index on every replica of an indexed topic, and judges its answers.
+//!
+//! | module | job |
+//! |---|---|
+//! | `indexes` | starts and stops a broker's indexes, connects them to their peers, and causes their faults |
+//! | `batches` | builds the topic's batches, and remembers their records |
+//! | `clients` | readers and conditional writers |
+//! | `producers` | plain and transactional producers, and trims |
+//! | `judge` | compares answers and appends with the log |
+
+mod batches;
+mod clients;
+mod indexes;
+mod judge;
+mod producers;
+
+use std::time::Duration;
+
+use flowstone_keys::Settings;
+
+pub(crate) use self::batches::{KeyLog, written};
+pub(crate) use self::indexes::Indexes;
+use crate::broker::HEADROOM_BYTES;
+use crate::random::Random;
+
+/// Settings of a run's indexed topic.
+#[derive(Debug, Clone)]
+pub struct IndexPlan {
+    /// How the topic loses old records.
+    pub cleanup: Cleanup,
+    /// Whether the topic gets transactions.
+    pub has_transactions: bool,
+    /// Sizes and times of each index. They are small, so that a short run writes and merges many runs.
+    pub settings: Settings,
+    /// Memory of a broker's tables.
+    pub memory_bytes: usize,
+    /// Time from which brokers have indexes.
+    pub begins_at: Duration,
+}
+
+/// How the indexed topic loses old records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cleanup {
+    /// It keeps them.
+    None,
+    /// By retention and trims.
+    Delete {
+        /// The retention time.
+        after: Duration,
+    },
+    /// By compaction.
+    Compact {
+        /// Time for which a tombstone stays after the first pass over it.
+        tombstones_kept: Duration,
+    },
+}
+
+impl IndexPlan {
+    pub(crate) fn drawn(random: &mut Random) -> Self {
+        let millis = Duration::from_millis;
+        Self {
+            cleanup: match random.below(6) {
+                0 | 1 => Cleanup::None,
+                2 => Cleanup::Delete { after: millis([500, 2_000][random.index(2)]) },
+                _ => Cleanup::Compact { tombstones_kept: millis([100, 1_000, 1_000, 5_000][random.index(4)]) },
+            },
+            has_transactions: random.one_in(2),
+            settings: Settings {
+                table_log_bytes: [300, 1_000, 4_000][random.index(3)],
+                table_age_max: millis([1_000, 60_000][random.index(2)]),
+                block_entries: [2, 4, 170][random.index(3)],
+                read_bytes_max: [300, 4 << 10][random.index(2)],
+                copy_lag_min: [20, 1_000_000][random.index(2)],
+                wait_max: millis(500),
+                headroom_bytes: HEADROOM_BYTES,
+            },
+            memory_bytes: [4 << 10, 1 << 20, 1 << 20][random.index(3)],
+            begins_at: if random.one_in(8) { random.millis(3_000, 6_000) } else { Duration::ZERO },
+        }
+    }
+
+    /// Returns how long the topic keeps tombstones; `None` if it is not compacted.
+    pub(crate) fn tombstones_kept(&self) -> Option<Duration> {
+        if let Cleanup::Compact { tombstones_kept } = self.cleanup { Some(tombstones_kept) } else { None }
+    }
+}

@@ -1,0 +1,197 @@
+//! Starts and stops the key indexes of a broker, connects them to their peers, and causes their faults.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_archive::cache::Cache;
+use flowstone_keys::{Budget, Index, Parts, Remote, Stop, Topic};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, TopicPartition};
+use flowstone_replication::ReadAnswer;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use crate::broker::{broker_id, broker_index};
+use crate::counts::Counts;
+use crate::groups::Kind;
+use crate::network::Node;
+use crate::plan::{Fault, Plan};
+use crate::process::Process;
+use crate::transactions::nobody_there;
+use crate::world::World;
+
+/// The indexes of one broker process.
+#[derive(Clone)]
+pub(crate) struct Indexes {
+    budget: Arc<Budget>,
+    open: Rc<RefCell<BTreeMap<TopicPartition, OpenIndex>>>,
+}
+
+struct OpenIndex {
+    index: Index,
+    replica: ReplicaId,
+    is_stopping: bool,
+    /// Set when its task has ended. Only then may another index use the folder.
+    has_ended: Rc<Cell<bool>>,
+}
+
+impl OpenIndex {
+    fn stop(&mut self, how: Stop) {
+        if !std::mem::replace(&mut self.is_stopping, true) {
+            self.index.stop(how);
+        }
+    }
+
+    fn count(&self, counts: &mut Counts) {
+        let status = self.index.status();
+        counts.index_rebuilds += status.rebuilds;
+        counts.index_copies += status.copies;
+    }
+}
+
+impl Indexes {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        Self { budget: Budget::new(plan.index.as_ref().map_or(0, |plan| plan.memory_bytes)), open: Rc::default() }
+    }
+
+    pub(super) fn get(&self, tp: TopicPartition) -> Result<Index, Error> {
+        let index = self.open.borrow().get(&tp).filter(|it| !it.is_stopping).map(|it| it.index.clone());
+        index.ok_or_else(|| Error::new(ErrorCode::IndexNotReady, "the replica has no index yet"))
+    }
+
+    /// Has each index write its table and end, because the broker stops.
+    pub(crate) fn save(&self) {
+        self.open.borrow_mut().values_mut().for_each(|it| it.stop(Stop::Save));
+    }
+
+    pub(crate) fn count(&self, counts: &mut Counts) {
+        self.open.borrow().values().for_each(|it| it.count(counts));
+    }
+}
+
+/// The archive and the other replicas of a partition, as one index sees them.
+#[derive(Debug)]
+struct Peers {
+    tp: TopicPartition,
+    process: Arc<Process>,
+    cache: Option<Arc<Cache>>,
+}
+
+impl Remote for Peers {
+    fn complete(&self, answer: &mut ReadAnswer, bytes_max: usize) -> Result<Option<BoxFuture<'static, ()>>, Error> {
+        let cache = self.cache.as_ref().expect("only a run with an archive offloads records");
+        Ok(cache.complete(answer, bytes_max)?.map(FutureExt::boxed))
+    }
+
+    fn peers(&self) -> Vec<BrokerId> {
+        let places = self.process.view.partition(self.tp).into_iter().flat_map(|it| [it.wanted, it.leaving].concat());
+        places.map(|place| place.broker).filter(|broker| *broker != broker_id(self.process.broker)).collect()
+    }
+
+    fn call(&self, broker: BrokerId, request: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+        let (tp, from, to) = (self.tp, self.process.broker, broker_index(broker));
+        self.process.ask(move |world, waiting| {
+            let Some(at) = world.way(Node::Broker(from), to) else { return };
+            let after = at - world.now;
+            if world.hosting(to).is_none() {
+                return waiting.answer(world, after, Err(nobody_there()));
+            }
+            world.later(after, move |world| {
+                world.on_host(to, async move |host| {
+                    let result = async { host.indexes.get(tp)?.serve(request).await }.await;
+                    host.process.tell(move |world| {
+                        if let Some(after) = world.way(Node::Broker(to), from).map(|at| at - world.now) {
+                            waiting.answer(world, after, result);
+                        }
+                    });
+                });
+            });
+        })
+    }
+}
+
+impl World {
+    /// Gives each open replica of an indexed topic its index, and stops the indexes of other replicas.
+    pub(crate) fn reconcile_indexes(&mut self, broker: usize) {
+        let Some(plan) = self.plan.index.as_ref().filter(|plan| self.now >= plan.begins_at) else { return };
+        let it = &mut self.brokers[broker];
+        let Some(running) = it.running.as_deref_mut() else { return };
+        let Some(hosting) = &mut running.host else { return };
+        let host = &hosting.host;
+        let mut open = host.indexes.open.borrow_mut();
+        for (tp, it) in open.iter_mut() {
+            if running.replicas.get(tp).is_none_or(|local| local.replica != it.replica || local.is_closing) {
+                it.stop(Stop::Leave);
+            }
+        }
+        open.extract_if(.., |_, it| it.has_ended.get()).for_each(|(_, it)| it.count(&mut self.counts));
+        for (&tp, local) in &running.replicas {
+            let is_indexed = matches!(Kind::of(tp.topic), Kind::Indexed | Kind::IndexedMirror);
+            let is_due = is_indexed && !local.is_closing && !open.contains_key(&tp);
+            let Some(handle) = local.handle.clone().filter(|_| is_due) else { continue };
+            let index = Index::new(Parts {
+                partition: tp.partition,
+                topic: Topic { partitions: 1, is_compacted: plan.tombstones_kept().is_some() },
+                settings: plan.settings,
+                replica_dir: running.data_dir.replica_dir(tp).into(),
+                disk: it.disk.shared(),
+                env: host.process.clone(),
+                budget: Arc::clone(&host.indexes.budget),
+                replica: Arc::new(handle),
+                remote: Arc::new(Peers { tp, process: Arc::clone(&host.process), cache: host.cache.clone() }),
+            });
+            let has_ended = Rc::new(Cell::new(false));
+            let ended = Rc::clone(&has_ended);
+            hosting.followers.spawn(index.run().map(move |()| ended.set(true)));
+            open.insert(tp, OpenIndex { index, replica: local.replica, is_stopping: false, has_ended });
+        }
+    }
+
+    /// Causes one of [`Fault::OF_INDEX`], often on the leader instead of `broker`.
+    pub(crate) fn inject_into_index(&mut self, fault: Fault, broker: usize) {
+        let tp = Kind::Indexed.first();
+        let broker = self.leader_of(self.group_of(tp)).filter(|_| self.random.one_in(2)).unwrap_or(broker);
+        match fault {
+            Fault::RotRun => self.rot_run(broker),
+            Fault::StarveIndex => {
+                let (polls, time) = (self.random.below(20), self.random.millis(200, 3_000));
+                self.starve_indexes(broker, Some(polls));
+                self.later(time, move |world| world.starve_indexes(broker, None));
+            }
+            Fault::RemoveIndex => {
+                let Some(hosting) = self.hosting(broker) else { return };
+                if let Some(it) = hosting.host.indexes.open.borrow_mut().get_mut(&tp) {
+                    it.stop(Stop::Remove);
+                }
+                self.after(broker);
+            }
+            _ => unreachable!("{fault:?} is no fault of an index"),
+        }
+    }
+
+    /// Stops a broker's indexes from following their logs after `polls` more polls, or lets them go on.
+    pub fn starve_indexes(&mut self, broker: usize, polls: Option<u64>) {
+        if let Some(hosting) = self.hosting(broker) {
+            hosting.followers.polls_left = polls;
+            self.after(broker);
+        }
+    }
+
+    /// Damages a run. No replica loses data by that, so it is always allowed.
+    fn rot_run(&mut self, broker: usize) {
+        let it = &self.brokers[broker];
+        let mut runs = it.files();
+        runs.retain(|file| file.extension().is_some_and(|extension| extension == "keys"));
+        let Some(run) = self.random.pick(&runs) else { return };
+        let bytes = it.disk.bytes(run).map_or(0, |bytes| bytes.len() as u64);
+        if bytes == 0 || self.random.one_in(6) {
+            drop(it.disk.shared().remove_file(run));
+        } else {
+            it.disk.flip_bit(run, self.random.below(bytes), self.random.below(8) as u8);
+        }
+        self.counts.index_runs_damaged += 1;
+        self.note("rot", &[broker as u64], || run.display().to_string());
+    }
+}

@@ -1,0 +1,131 @@
+//! Runs real copiers between topics of the simulated cluster, and judges the mirrors. Source and destination are the
+//! same cluster, so both suffer all faults.
+//!
+//! | module | job |
+//! |---|---|
+//! | `copiers` | runs a [`Copier`](flowstone_mirror::Copier), and kills and pauses it |
+//! | `source`, `destination` | the answers to its requests, from real replicas and coordinators |
+//! | `operator` | freezing, promotion, and clients that come too early |
+//! | `promises` | checks what a copier claims, at the moment of its request |
+//! | `judge` | compares each mirror with its source |
+//! | `ending` | expects the mirrors to catch up once the faults have ended |
+
+mod copiers;
+mod destination;
+mod ending;
+mod judge;
+mod operator;
+mod promises;
+mod source;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flowstone_protocol::{Offset, TopicPartition};
+
+pub(crate) use self::destination::Reports;
+use crate::groups::Kind;
+use crate::random::Random;
+use crate::world::World;
+
+const NAME: &str = "standby";
+const PREFIX: &str = "mirror.";
+/// Name of the consumer group at the destination.
+const COPIED_GROUP: &str = "mirror.group";
+/// The kinds of each source topic and of its mirror, sorted by the source's name.
+const PAIRS: [(Kind, Kind); 2] = [(Kind::Indexed, Kind::IndexedMirror), (Kind::Records, Kind::Mirror)];
+
+/// Settings of a run's mirrors.
+#[derive(Debug, Clone)]
+pub struct MirrorPlan {
+    /// Number of copiers that run at the same time.
+    pub copiers: usize,
+    /// How the mirrors end; `None` if they do not.
+    pub promotion: Option<Promotion>,
+    /// Time at which the operator first tries the promotion.
+    pub promotion_at: Duration,
+    /// Whether the group commits an offset of its own at the destination.
+    pub has_own_offset: bool,
+    /// Size of a fetch.
+    pub fetch_bytes: usize,
+    /// Size of an append.
+    pub append_bytes: usize,
+    /// Limit on the bytes that a copier fetches. A low one keeps the mirrors behind.
+    pub bytes_per_second: Option<u64>,
+}
+
+/// How an operator promotes the mirrors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Promotion {
+    /// Without contacting the source.
+    Forced,
+    /// Once the mirrors have everything.
+    Planned {
+        /// Whether the source's clients are stopped first.
+        stops_clients: bool,
+        /// Whether the source's topics are frozen first.
+        freezes: bool,
+    },
+}
+
+impl MirrorPlan {
+    pub(crate) fn drawn(random: &mut Random) -> Self {
+        let planned = Promotion::Planned { stops_clients: !random.one_in(4), freezes: !random.one_in(3) };
+        Self {
+            copiers: 1 + random.index(2),
+            promotion: [None, Some(Promotion::Forced), Some(planned)][random.index(3)],
+            promotion_at: random.millis(3_500, 7_000),
+            has_own_offset: random.one_in(4),
+            fetch_bytes: [400, 4 << 10][random.index(2)],
+            append_bytes: [200, 4 << 10][random.index(2)],
+            bytes_per_second: random.one_in(5).then_some(3_000),
+        }
+    }
+}
+
+/// What the simulator knows of a run's mirrors.
+#[derive(Debug, Default)]
+pub(crate) struct Mirroring {
+    /// Whether the operator has stopped the source's clients for a promotion.
+    pub(crate) stops_clients: bool,
+    is_promoted: bool,
+    /// The group's offsets in sources and mirrors, each with the time at which a coordinator first had it.
+    offsets: BTreeMap<TopicPartition, Vec<(Duration, Offset)>>,
+    /// The mirrors' partitions that a copier has reported as stopped.
+    stopped: BTreeSet<TopicPartition>,
+    /// The latest time that a copier has reported as `synced at` for the main topic.
+    synced_at: Duration,
+    /// When a planned promotion last asked to end the mirrors.
+    end_asked_at: Duration,
+    /// The copiers' latest problem, for the message of a run that is stuck.
+    pub(crate) problem: String,
+}
+
+impl World {
+    /// Returns each source partition with its mirror.
+    fn mirrored(&self) -> Vec<(TopicPartition, TopicPartition)> {
+        let mirror = |tp: TopicPartition| {
+            let (_, kind) = PAIRS.into_iter().find(|(source, _)| source.topic_id() == tp.topic)?;
+            Some((tp, TopicPartition::new(kind.topic_id(), tp.partition)))
+        };
+        self.groups.iter().filter_map(|group| mirror(group.tp)).collect()
+    }
+
+    /// Returns whether a broker's metadata says that the topic of this mirror is promoted.
+    fn is_promoted(&self, mirror: TopicPartition) -> bool {
+        let mut views = self.brokers.iter().filter_map(|broker| broker.running.as_ref()?.view.as_ref());
+        views.any(|view| {
+            view.published().with(|table| table.topic(mirror.topic).is_some_and(|it| it.live_mirror().is_none()))
+        })
+    }
+
+    fn is_compacted(&self, source: TopicPartition) -> bool {
+        source == Kind::Indexed.first() && self.plan.index.as_ref().is_some_and(|it| it.tombstones_kept().is_some())
+    }
+
+    /// Returns whether a partition may have lost committed records, or is about to.
+    fn may_have_lost(&self, tp: TopicPartition) -> bool {
+        let group = &self.groups[self.group_of(tp)];
+        group.was_recovered || group.helpless_since.is_some()
+    }
+}

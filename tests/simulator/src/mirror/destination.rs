@@ -1,0 +1,251 @@
+//! Answers the requests of copiers and operators to the destination. The real controller, coordinator and replicas
+//! decide them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use flowstone_archive::Env;
+use flowstone_coordination::groups::commands::{GroupCommand, GroupReply, NewOffset};
+use flowstone_coordination::metadata::commands::{CreateTopic, MetadataCommand, MirrorCommand, copy_target};
+use flowstone_coordination::metadata::mirror::{MirrorProgress, MirrorSource, Trouble, if_ever};
+use flowstone_coordination::metadata::table::Topic;
+use flowstone_mirror::Destination;
+use flowstone_protocol::batch::{CopyLimits, split_copied};
+use flowstone_protocol::{
+    Error, ErrorCode, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicPartition, Writers, pb,
+};
+use flowstone_replication::{Copied, Permit, Reply, TrimTo, WritersAnswer};
+
+use super::NAME;
+use crate::callers::{Caller, To};
+use crate::coordination::{Command, METADATA};
+use crate::groups::Kind;
+use crate::host::Host;
+use crate::process::reply_to;
+
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The latest reports that a controller has received. It stores few of them in the metadata.
+#[derive(Clone, Default)]
+pub(crate) struct Reports(Rc<RefCell<BTreeMap<TopicId, MirrorProgress>>>);
+
+pub(super) fn topic_id(bytes: &[u8]) -> TopicId {
+    TopicId::from_slice(bytes).expect("a copier sends whole ids")
+}
+
+impl Host {
+    /// Appends the changes of writers that the metadata wants, in the partitions that this broker leads.
+    pub(crate) fn set_writers(&self) {
+        for (tp, local) in self.process.replicas.lock().iter() {
+            if let Some((writers, version)) = self.table(|table| table.topic(tp.topic)?.wanted_writers())
+                && let Some(handle) = local.handle.as_ref().filter(|handle| handle.status().is_ready())
+            {
+                handle.set_writers(writers, version, Reply::nowhere());
+            }
+        }
+    }
+
+    async fn decide(&self, command: MirrorCommand) -> Result<(), Error> {
+        self.process.submit(METADATA, Command::metadata(MetadataCommand::Mirror(command))).await.map(drop)
+    }
+
+    fn listed(&self, topic: &Topic) -> Option<pb::MirrorTopic> {
+        let (mirror, reports) = (topic.mirror.as_ref()?, self.reports.0.borrow());
+        let (stored, reported) = (&mirror.progress, reports.get(&topic.id).unwrap_or(&mirror.progress));
+        let partitions = topic.entries().map(|(tp, _)| {
+            let Trouble { stopped, stopped_for_good, skipped_offsets } =
+                stored.partitions.get(&tp.partition).cloned().unwrap_or_default();
+            pb::MirrorPartition {
+                partition: tp.partition.get(),
+                lag_offsets: -1,
+                stopped,
+                stopped_for_good,
+                skipped_offsets,
+            }
+        });
+        Some(pb::MirrorTopic {
+            name: topic.name.clone(),
+            topic_id: topic.id.to_bytes().to_vec().into(),
+            origin: Some(mirror.to_pb()),
+            partition_count: topic.entries().count() as i32,
+            synced_at_ms: stored.synced_at.max(reported.synced_at).map_or(0, Timestamp::get),
+            caught_up_at_ms: stored.caught_up_at.max(reported.caught_up_at).map_or(0, Timestamp::get),
+            partitions: partitions.collect(),
+            ..Default::default()
+        })
+    }
+}
+
+pub(super) async fn list(caller: &Caller) -> Result<Destination, Error> {
+    let list = async |host: Host| {
+        let handle = host.process.handle(METADATA)?;
+        reply_to(|reply| handle.read_index(reply)).await?;
+        let mut topics: Vec<_> = host.table(|table| table.topics().filter_map(|topic| host.listed(topic)).collect());
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        let mirror = (!topics.is_empty()).then(|| pb::Mirror { name: NAME.to_owned(), topics, ..Default::default() });
+        let listed = pb::ListMirrorsResponse {
+            mirrors: Vec::from_iter(mirror),
+            clock_ms: host.process.now().get(),
+            batch_bytes_max: BATCH_BYTES_MAX as u64,
+        };
+        Ok(Destination { cluster_id: host.process.plan.cluster().to_string(), listed })
+    };
+    caller.call(To::Leader(METADATA), list).await
+}
+
+pub(super) async fn create(caller: &Caller, request: pb::CreateMirrorTopicRequest) -> Result<(), Error> {
+    let create = async move |host: Host| {
+        let pb::MirrorSource { cluster_id, topic, topic_id: id } = request.source.unwrap_or_default();
+        let source = MirrorSource { cluster: cluster_id, topic, topic_id: topic_id(&id) };
+        let topic = CreateTopic {
+            topic_id: Kind::named(&request.name).topic_id(),
+            name: request.name,
+            partitions: request.partitions,
+            replication_factor: host.process.plan.replicas as i32,
+            configs: request.configs.into_iter().map(|entry| (entry.key, entry.value)).collect(),
+            seed: host.process.random() as u64,
+            validate_only: request.validate_only,
+        };
+        host.decide(MirrorCommand::Create { topic, mirror: request.mirror, source }).await
+    };
+    caller.call(To::Leader(METADATA), create).await
+}
+
+pub(super) async fn trim(caller: &Caller, topic: &str, partition: PartitionId, offset: Offset) -> Result<(), Error> {
+    let tp = Kind::named(topic).partition(partition.get());
+    let trim = async move |host: Host| {
+        let handle = host.process.handle(tp)?;
+        reply_to(|reply| handle.trim(TrimTo::Offset(offset), reply)).await.map(drop)
+    };
+    caller.call(To::Leader(tp), trim).await
+}
+
+/// Sends an append to the log. A broker would ask its metadata first, but that may be outdated by any time.
+pub(super) async fn append(caller: &Caller, request: pb::AppendCopiedRequest) -> pb::AppendCopiedResult {
+    let tp = TopicPartition::new(topic_id(&request.topic_id), PartitionId::new(request.partition));
+    let (request_id, expected_offset) = (request.request_id, Offset::new(request.expected_offset));
+    let only_asks = request.batches.is_empty();
+    let append = async move |host: Host| {
+        let limits = CopyLimits { max_bytes: BATCH_BYTES_MAX, max_decompressed_bytes: BATCH_BYTES_MAX };
+        let copied = Copied {
+            expected_offset,
+            previous_epoch: LeaderEpoch::new(request.previous_epoch),
+            skipped_to: Offset::new(request.skipped_to),
+            source_epoch: LeaderEpoch::new(request.source_epoch),
+            batches: split_copied(request.batches, expected_offset, limits)?,
+        };
+        let handle = host.process.handle(tp)?;
+        let result = reply_to(|reply| handle.append_copied(copied, Permit::unbounded(), reply)).await;
+        let outcome = result.as_ref().map(|answer| answer.is_appended).map_err(|error| error.code);
+        host.process.tell(move |world| match outcome {
+            _ if only_asks => {}
+            Ok(true) => world.counts.appends_copied += 1,
+            Ok(false) => world.counts.copies_misplaced += 1,
+            Err(code) => world.counts.copies_after_promotion += u64::from(code == ErrorCode::NotAMirror),
+        });
+        result
+    };
+    let unknown = pb::AppendCopiedResult { request_id, end_offset: -1, source_epoch: -1, ..Default::default() };
+    match caller.call(To::Leader(tp), append).await {
+        Ok(WritersAnswer { is_appended, state, end }) => pb::AppendCopiedResult {
+            end_offset: end.get(),
+            source_epoch: state.source_epoch.get(),
+            skipped_offsets: state.skipped_offsets,
+            error: (!is_appended && !only_asks)
+                .then(|| Error::new(ErrorCode::UnexpectedOffset, "the partition has another end").to_detail()),
+            ..unknown
+        },
+        Err(error) => pb::AppendCopiedResult { error: Some(error.to_detail()), ..unknown },
+    }
+}
+
+pub(super) async fn copy_offsets(
+    caller: &Caller,
+    request: pb::CopyOffsetsRequest,
+) -> Result<pb::CopyOffsetsResponse, Error> {
+    let copy = async move |host: Host| {
+        let mut results = Vec::new();
+        for group in request.groups {
+            let (mut offsets, mut refused) = (Vec::new(), Vec::new());
+            for pb::CopiedOffset { topic_id: id, partition, offset, metadata } in group.offsets {
+                let tp = TopicPartition::new(topic_id(&id), PartitionId::new(partition));
+                let offset = NewOffset { offset: Offset::new(offset), leader_epoch: LeaderEpoch::NONE, metadata };
+                match host.table(|table| copy_target(table, tp).map(drop)) {
+                    Ok(()) => offsets.push((tp, offset)),
+                    Err(error) => refused.push((tp, error)),
+                }
+            }
+            let (count, read_at) = (offsets.len(), Timestamp::new(request.read_at_ms));
+            let command = Command::groups(GroupCommand::Copy { group: group.group.into(), offsets, read_at });
+            let reply = host.process.submit(Kind::Groups.first(), command).await?.of_groups();
+            let GroupReply::Copied { refused: more, kept } = reply else { unreachable!("{reply:?} answers no copy") };
+            let stored = (count - more.len() - kept as usize) as u64;
+            host.process.tell(move |world| {
+                world.counts.offsets_copied += stored;
+                world.counts.own_offsets_kept += kept as u64;
+            });
+            let detail = |(tp, error): (TopicPartition, Error)| {
+                error.with_topic(Kind::of(tp.topic).topic()).with_partition(tp.partition).to_detail()
+            };
+            let refused = refused.into_iter().chain(more).map(detail).collect();
+            results.push(pb::CopiedGroupResult { error: None, refused, kept: kept as u32 });
+        }
+        Ok(pb::CopyOffsetsResponse { results })
+    };
+    caller.call(To::Leader(Kind::Groups.first()), copy).await
+}
+
+pub(super) async fn report(
+    caller: &Caller,
+    request: pb::ReportMirrorRequest,
+) -> Result<pb::ReportMirrorResponse, Error> {
+    let report = async move |host: Host| {
+        let progress = |topic: pb::MirrorTopicReport| {
+            let partitions = topic.partitions.into_iter().map(|it| {
+                let pb::MirrorPartition { stopped, stopped_for_good, skipped_offsets, .. } = it;
+                (PartitionId::new(it.partition), Trouble { stopped, stopped_for_good, skipped_offsets })
+            });
+            let (synced_at, caught_up_at) = (if_ever(topic.synced_at_ms), if_ever(topic.caught_up_at_ms));
+            (topic_id(&topic.topic_id), MirrorProgress { synced_at, caught_up_at, partitions: partitions.collect() })
+        };
+        let reports: Vec<_> = request.topics.into_iter().map(progress).collect();
+        host.decide(MirrorCommand::Report(reports.clone())).await?;
+        for (id, new) in reports {
+            let mut reports = host.reports.0.borrow_mut();
+            let old = reports.entry(id).or_default();
+            (old.synced_at, old.caught_up_at) =
+                (old.synced_at.max(new.synced_at), old.caught_up_at.max(new.caught_up_at));
+        }
+        Ok(pb::ReportMirrorResponse { clock_ms: host.process.now().get() })
+    };
+    caller.call(To::Leader(METADATA), report).await
+}
+
+/// Promotes topics, and waits until each partition takes records from clients.
+pub(super) async fn end(caller: &Caller, topics: Vec<String>) -> Result<(), Error> {
+    let command = MirrorCommand::End { mirror: NAME.to_owned(), topics: topics.clone(), validate_only: false };
+    caller.call(To::Leader(METADATA), async move |host| host.decide(command).await).await?;
+    wait_for_writers(caller, topics, Writers::Clients).await;
+    Ok(())
+}
+
+/// Freezes topics or undoes that, and waits until it holds in each partition.
+pub(super) async fn freeze(caller: &Caller, topics: Vec<String>, undo: bool) {
+    let command = MirrorCommand::Freeze { topics: topics.clone(), undo, validate_only: false };
+    caller.insist(To::Leader(METADATA), async move |host| host.decide(command).await).await;
+    wait_for_writers(caller, topics, if undo { Writers::Clients } else { Writers::Nobody }).await;
+}
+
+async fn wait_for_writers(caller: &Caller, topics: Vec<String>, wanted: Writers) {
+    let all: Vec<_> = caller.with(|world| world.groups.iter().map(|group| group.tp).collect()).await;
+    for tp in all.into_iter().filter(|tp| topics.iter().any(|name| name == Kind::of(tp.topic).topic())) {
+        let ask = async move |host: Host| {
+            let handle = host.process.handle(tp)?;
+            // Version 0 changes nothing.
+            let writers = reply_to(|reply| handle.set_writers(Writers::Clients, 0, reply)).await?.state.writers;
+            (writers == wanted).then_some(()).ok_or_else(|| Error::new(ErrorCode::TimedOut, format!("{writers:?}")))
+        };
+        caller.insist(To::Leader(tp), ask).await;
+    }
+}

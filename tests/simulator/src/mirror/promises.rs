@@ -1,0 +1,135 @@
+//! Checks what a copier claims with a request, at the moment at which it makes the request. A forced promotion at any
+//! later moment relies on these claims.
+
+use std::time::Duration;
+
+use flowstone_mirror::Request;
+use flowstone_protocol::{Offset, Timestamp, TopicPartition, pb};
+
+use super::COPIED_GROUP;
+use super::destination::topic_id;
+use crate::groups::Kind;
+use crate::invariants::Held;
+use crate::members::GROUP;
+use crate::time::moment_of_wall;
+use crate::world::World;
+
+impl World {
+    /// Notes the offsets that a broker's group coordinator has committed, at the source and at the destination.
+    pub(crate) fn note_group_offsets(&mut self, broker: usize) {
+        if self.plan.mirror.is_none() || self.plan.members == 0 {
+            return;
+        }
+        let Some(view) = self.groups_view(broker) else { return };
+        for (group, kind) in [(GROUP, Kind::Records), (COPIED_GROUP, Kind::Mirror)] {
+            for tp in (0..self.plan.groups as i32).map(|number| kind.partition(number)) {
+                let known = self.mirroring.offsets.entry(tp).or_default();
+                let offset = view.offset(group, tp).0.filter(|new| known.last().is_none_or(|(_, old)| new > old));
+                known.extend(offset.map(|offset| (self.now, offset)));
+            }
+        }
+    }
+
+    /// Fails the run if a request claims more than the mirrors have. `began` is when its copier was started.
+    pub(super) fn judge_request(&mut self, request: &Request, began: Duration) {
+        let held = match request {
+            Request::CopyOffsets(request) => {
+                request.groups.iter().flat_map(|group| &group.offsets).try_for_each(|it| self.judge_copied_offset(it))
+            }
+            Request::Report(request) => request.topics.iter().try_for_each(|topic| self.judge_report(topic)),
+            // A promotion that is repeated only waits for the partitions.
+            Request::End(_) if self.is_promoted(Kind::Mirror.first()) => {
+                self.mirroring.end_asked_at = Duration::ZERO;
+                Ok(())
+            }
+            Request::End(_) => {
+                self.mirroring.end_asked_at = self.now;
+                let has_all = |pair| self.has_records(pair, began).and_then(|()| self.has_offset(pair, began));
+                self.mirrored().into_iter().try_for_each(has_all).map_err(|what| format!("promoted early: {what}"))
+            }
+            _ => Ok(()),
+        };
+        if let Err(what) = held {
+            self.fail(&what);
+        }
+    }
+
+    /// Checks a planned promotion that has found the source's ends unchanged.
+    pub(super) fn judge_promotion(&mut self) {
+        let time = self.mirroring.end_asked_at;
+        if let Err(what) = self.mirrored().into_iter().try_for_each(|pair| self.has_records(pair, time)) {
+            self.fail(&format!("promoted early, and says that nothing has moved: {what}"));
+        }
+    }
+
+    /// Checks that the mirrors have all that the source had when the group got to this offset. That includes the
+    /// outputs of the records before it.
+    fn judge_copied_offset(&self, copied: &pb::CopiedOffset) -> Held {
+        let (tp, offset) = (Kind::Records.partition(copied.partition), Offset::new(copied.offset));
+        let known = self.mirroring.offsets.get(&tp).into_iter().flatten().find(|(_, known)| *known >= offset);
+        let (time, _) = known.ok_or_else(|| format!("offset ahead: the group has never committed {offset} in {tp}"))?;
+        let mut live = self.mirrored().into_iter().filter(|(_, mirror)| !self.is_promoted(*mirror));
+        live.try_for_each(|pair| self.has_records(pair, *time))
+            .map_err(|what| format!("offset ahead: the group's offset {offset} in {tp} is copied, but {what}"))
+    }
+
+    fn judge_report(&mut self, report: &pb::MirrorTopicReport) -> Held {
+        let id = topic_id(&report.topic_id);
+        for pair in self.mirrored().into_iter().filter(|(_, mirror)| mirror.topic == id) {
+            let stop = report.partitions.iter().find(|it| it.partition == pair.1.partition.get());
+            if let Some(stop) = stop.filter(|it| !it.stopped.is_empty()) {
+                self.judge_stop(pair, &stop.stopped)?;
+            }
+            // The times are those of the controller's wall clock.
+            if self.counts.clock_jumps == 0 {
+                let [synced, caught_up] =
+                    [report.synced_at_ms, report.caught_up_at_ms].map(|time| moment_of_wall(Timestamp::new(time)));
+                let held = self.has_records(pair, synced.max(caught_up)).and_then(|()| self.has_offset(pair, synced));
+                held.map_err(|what| {
+                    format!("recovery point: synced at {synced:?}, caught up at {caught_up:?}, but {what}")
+                })?;
+                self.counts.recovery_points += u64::from(report.synced_at_ms > 0);
+            }
+        }
+        if id == Kind::Mirror.topic_id() {
+            self.mirroring.synced_at =
+                self.mirroring.synced_at.max(moment_of_wall(Timestamp::new(report.synced_at_ms)));
+        }
+        Ok(())
+    }
+
+    fn judge_stop(&mut self, (source, mirror): (TopicPartition, TopicPartition), why: &str) -> Held {
+        let is_new = u64::from(self.mirroring.stopped.insert(mirror));
+        if self.is_compacted(source) && why.contains("tombstone") {
+            self.counts.stops_for_tombstones += is_new;
+        } else if self.may_have_lost(source) && why.contains("lost records") {
+            self.counts.stops_for_lost_records += is_new;
+        } else {
+            return Err(format!("mirror: {mirror} is stopped without a cause: {why}"));
+        }
+        Ok(())
+    }
+
+    /// Checks that a mirror has committed all that its source had before `time`.
+    fn has_records(&self, (source, mirror): (TopicPartition, TopicPartition), time: Duration) -> Held {
+        let copy = self.transcripts.of(mirror);
+        let (had, has) = (self.transcripts.of(source).end_before(time), copy.end());
+        if has >= had || copy.has_gap || self.may_have_lost(source) {
+            return Ok(());
+        }
+        Err(format!("{source} had reached offset {had} before {time:?}, and its mirror ends at {has}"))
+    }
+
+    /// Checks that the group has the offset in a mirror that it had in its source before `time`, or a later one.
+    fn has_offset(&self, (source, mirror): (TopicPartition, TopicPartition), time: Duration) -> Held {
+        let before = |tp, time| {
+            let known = self.mirroring.offsets.get(&tp)?;
+            known.iter().rfind(|(at, _)| *at < time).map(|(_, offset)| *offset)
+        };
+        let (had, has) = (before(source, time), before(mirror, Duration::MAX));
+        if has >= had {
+            return Ok(());
+        }
+        Err(format!("the group was at {had:?} in {source} before {time:?}, and is at {has:?} in its mirror"))
+    }
+}
