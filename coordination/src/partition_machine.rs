@@ -107,6 +107,13 @@ impl PartitionMachine {
         }
     }
 
+    /// Marks the machine of a partition whose topic is frozen. Call it before the replica is opened.
+    pub fn begin_frozen(&mut self) {
+        if let Self::Records(producers) = self {
+            producers.begin_frozen();
+        }
+    }
+
     /// Returns the metadata's state machine, and a view of its committed state.
     pub fn metadata(empty: MetadataTable) -> (Self, Published<MetadataTable>) {
         let (coordinator, view) = Coordinator::new(empty);

@@ -86,6 +86,8 @@ pub struct Producers {
     proposed_writers: Option<Box<WritersState>>,
     /// Whether the partition was created as a mirror. It may have been promoted since.
     began_as_mirror: bool,
+    /// Whether the topic was frozen when this replica was opened.
+    began_frozen: bool,
 }
 
 /// The latest change of the log start offset, as recorded in a control entry. Holds the new log start offset, and the
@@ -212,6 +214,7 @@ impl Producers {
             expiration,
             proposed_writers: None,
             began_as_mirror: false,
+            began_frozen: false,
         }
     }
 
@@ -591,7 +594,8 @@ impl Producers {
 
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
         let committed = checkpoint::decode(checkpoint)?;
-        *self = Self { committed, began_as_mirror: self.began_as_mirror, ..Self::new(self.expiration) };
+        let Self { began_as_mirror, began_frozen, .. } = *self;
+        *self = Self { committed, began_as_mirror, began_frozen, ..Self::new(self.expiration) };
         Ok(())
     }
 }

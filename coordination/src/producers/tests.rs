@@ -1,3 +1,5 @@
+mod writers;
+
 use std::collections::VecDeque;
 
 use flowstone_protocol::control::{encode_marker, log_start_payload};

@@ -13,11 +13,19 @@ impl Producers {
         self.began_as_mirror = true;
     }
 
+    /// Makes a leader refuse producers until its log has a change of the writers from the metadata. A restored log has
+    /// none at first.
+    pub fn begin_frozen(&mut self) {
+        self.began_frozen = true;
+    }
+
     /// Returns who may append, including the leader's uncommitted entries.
     pub fn writers(&self) -> WritersState {
         let logged = self.proposed_writers.as_deref().or(self.committed.writers.as_deref());
         let writers = if self.began_as_mirror { Writers::Copier } else { Writers::Clients };
-        logged.copied().unwrap_or(WritersState { writers, ..WritersState::default() })
+        let state = logged.copied().unwrap_or(WritersState { writers, ..WritersState::default() });
+        let is_freeze_due = self.began_frozen && state.version == 0 && state.writers == Writers::Clients;
+        if is_freeze_due { WritersState { writers: Writers::Nobody, ..state } } else { state }
     }
 
     /// Updates the leader's view with an entry about the writers that is not committed yet.

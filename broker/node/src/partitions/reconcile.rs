@@ -510,6 +510,9 @@ impl Reconciler {
             if topic.begins_copied(tp.partition) {
                 machine.begin_as_mirror();
             }
+            if topic.is_frozen {
+                machine.begin_frozen();
+            }
             let opened = match start_of(&wanted, data_dir, starts).await {
                 Ok(start) => open_handle(&shards, ReplicaSpec { start, ..spec }, machine).await,
                 // The reader of the archive has logged it, once for all partitions.
