@@ -13,7 +13,9 @@ use crate::connection::{Access, ConnectionSettings, Relay};
 use crate::consumer::ConsumerBuilder;
 use crate::error::{Error, ErrorCode, Result};
 use crate::group::GroupBuilder;
+use crate::keys::Keys;
 use crate::login::Login;
+use crate::mirror::Mirrors;
 use crate::producer::ProducerBuilder;
 use crate::retry::FOREVER;
 use crate::security::Security;
@@ -114,6 +116,16 @@ impl Client {
     /// Returns the API for backups and restores.
     pub fn archive(&self) -> Archive {
         Archive::new(self.cluster.clone())
+    }
+
+    /// Returns the API that reads and writes the records of `topic` by key. The topic needs `flowstone.key.index=true`.
+    pub fn keys(&self, topic: impl AsRef<str>) -> Keys {
+        Keys::new(self.cluster.clone(), topic.as_ref())
+    }
+
+    /// Returns the API for mirrors and frozen topics.
+    pub fn mirrors(&self) -> Mirrors {
+        Mirrors::new(self.cluster.clone())
     }
 
     /// Returns a builder for a producer.

@@ -16,6 +16,7 @@ use crate::address::{Addressing, ServerAddress};
 use crate::any_response::{Answered, AnyAttempt, AnyResponse};
 use crate::connection::{BrokerChannel, ConnectionSettings, ControlConnections, CoordinatorConnection};
 use crate::error::{Error, ErrorCode, Result};
+use crate::key_links::KeyLinks;
 use crate::locked;
 use crate::metadata::{Snapshot, TopicInfo};
 use crate::recent_commits::RecentCommits;
@@ -57,6 +58,7 @@ pub(crate) struct Cluster {
     /// Random starting index into the broker list, so that different clients send their requests to different brokers.
     spread: usize,
     pub(crate) recent_commits: Mutex<RecentCommits>,
+    pub(crate) key_links: KeyLinks,
 }
 
 /// Topics whose cached metadata may be stale.
@@ -104,6 +106,7 @@ impl Cluster {
             waits,
             spread: rand::random_range(0..1 << 16),
             recent_commits: Mutex::default(),
+            key_links: KeyLinks::default(),
         });
         let watched = cluster.watched.subscribe();
         tokio::spawn(watch_metadata(Arc::downgrade(&cluster), cluster.stale_topics.clone(), watched.clone()));

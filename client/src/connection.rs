@@ -21,7 +21,9 @@ use flowstone_protocol::pb::archive_client::ArchiveClient;
 use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
 use flowstone_protocol::pb::groups_client::GroupsClient;
+use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::pb::log_client::LogClient;
+use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::pb::security_client::SecurityClient;
 use flowstone_protocol::pb::transactions_client::TransactionsClient;
 use tonic::transport::Endpoint;
@@ -243,6 +245,14 @@ impl CoordinatorConnection {
 
     pub(crate) fn archive(self) -> ArchiveClient<BrokerChannel> {
         ArchiveClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
+    }
+
+    pub(crate) fn keys(self) -> KeysClient<BrokerChannel> {
+        KeysClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
+    }
+
+    pub(crate) fn mirrors(self) -> MirrorsClient<BrokerChannel> {
+        MirrorsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
     }
 
     pub(crate) fn groups(self) -> GroupsClient<BrokerChannel> {

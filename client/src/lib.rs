@@ -46,6 +46,7 @@
 //!   after its last commit was answered. A member that lost a partition cannot overwrite the group's committed offset
 //!   for it.
 //! - Records and consumed offsets of a [`Transaction`] are committed together or not at all, even if a process crashes.
+//! - [`Keys`] reads a key's newest record or history, and appends only if the key is unchanged.
 //! - The client retries brokers that are down and follows leaders that move. The program sees only a delay.
 //! - With [`Tls`] and a [`Login`], the client logs in at each broker and renews its logins. The program notices only
 //!   credentials that are refused.
@@ -93,8 +94,11 @@ pub mod consumer;
 mod coordinator;
 pub mod error;
 pub mod group;
+mod key_links;
+pub mod keys;
 mod login;
 mod metadata;
+pub mod mirror;
 mod offsets;
 pub mod producer;
 mod quota_kind;
@@ -131,7 +135,9 @@ pub use error::{Error, ErrorCode, ErrorKind, Result};
 pub use group::{
     Assignor, GroupBuilder, GroupConsumer, GroupEvent, GroupEvents, Lease, LeaseHolder, LeaseState, Revocation,
 };
+pub use keys::{Condition, Event, Keys, Version};
 pub use login::Login;
+pub use mirror::Mirrors;
 pub use producer::{Ack, Acks, Partitioner, Producer, ProducerBuilder, ProducerStats};
 pub use record::{Payload, Record, RecordMetadata};
 pub use secret::Secret;
@@ -139,6 +145,14 @@ pub use security::Security;
 pub use tls::Tls;
 pub use transaction::{BodyError, Transaction, TransactionalBuilder, TransactionalProducer};
 pub use waiting::{Wait, WaitFor};
+
+/// Parts that Flowstone's copier shares with the client. They are not part of this crate's interface, and may change.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::address::ServerAddress;
+    pub use crate::secret::passwords;
+    pub use crate::tls::TlsFiles;
+}
 
 /// Locks the mutex, even if a thread panicked while it held the lock. That is safe because the guarded data is
 /// consistent whenever a panic is possible.

@@ -152,12 +152,7 @@ impl<'a> Record<'a> {
     /// # Errors
     /// `INVALID_RECORD` if the value cannot be encoded as JSON.
     pub fn json<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Self> {
-        let text = serde_json::to_vec(value).map_err(|error| {
-            Error::new(ErrorCode::InvalidRecord, format!("the value cannot be written as JSON: {error}"))
-                .at_topic(self.topic)
-                .caused_by(error)
-        })?;
-        self.value = Payload::Owned(text);
+        self.value = json_payload(value).map_err(|error| error.at_topic(self.topic))?;
         Ok(self)
     }
 
@@ -229,6 +224,13 @@ pub struct RecordMetadata {
     /// Timestamp of the record, in milliseconds since 1970: the broker's time if the topic uses log append time,
     /// otherwise the producer's.
     pub timestamp: i64,
+}
+
+/// Encodes `value` as JSON.
+pub(crate) fn json_payload<T: Serialize + ?Sized>(value: &T) -> Result<Payload<'static>> {
+    serde_json::to_vec(value).map(Payload::Owned).map_err(|error| {
+        Error::new(ErrorCode::InvalidRecord, format!("the value cannot be written as JSON: {error}")).caused_by(error)
+    })
 }
 
 /// Returns the milliseconds since 1970 at this time; negative for times before 1970.

@@ -190,7 +190,7 @@ impl TransactionalId {
 /// type, as [`Error::other`] does. If the closure wraps a client [`Error`] in an error of its own, the inner error's
 /// kind still decides whether the transaction is retried.
 #[derive(Debug)]
-pub struct BodyError(Error);
+pub struct BodyError(pub(crate) Error);
 
 impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for BodyError {
     fn from(error: E) -> Self {

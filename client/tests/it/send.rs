@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use flowstone_client::archive::{ReleaseHold, RestoreCluster, RestoreTopic, VerifyBackup};
+use flowstone_client::keys::HistoryPage;
 use flowstone_client::security::{AccessTest, Acl, Operation, PrincipalChange, QuotaKind, Resource};
 use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
-    Admin, AlterClusterConfig, AlterTopic, Client, Consumer, Cursor, GroupConsumer, NewTopic, OffsetSpec, Position,
-    Producer, Record, Result, Secret, Security, StartAt, TransactionalProducer,
+    Admin, AlterClusterConfig, AlterTopic, Client, Condition, Consumer, Cursor, Event, GroupConsumer, Keys, NewTopic,
+    OffsetSpec, Position, Producer, Record, Result, Secret, Security, StartAt, TransactionalProducer,
 };
 
 const SOON: Duration = Duration::from_secs(1);
@@ -40,6 +41,23 @@ fn producer(producer: Producer) {
         }
         producer.flush().await?;
         producer.close(SOON).await
+    });
+}
+
+#[expect(dead_code, reason = "compiled, never run")]
+fn keys(keys: Keys, values: Vec<String>) {
+    spawnable(async move {
+        let version = keys.get("k").await?.version();
+        keys.partition("k").await?;
+        keys.history("k").await?;
+        keys.history_from("k", 1).await?;
+        keys.history_page("k", HistoryPage::new()).await?;
+        keys.append("k", version, values.iter().map(|value| Event::new(value.trim()))).await?;
+        keys.append_with_id("k", version, [Event::new("v")], [0; 16]).await?;
+        keys.delete("k", Condition::Any).await?;
+        keys.update("k", |history| Ok([Event::json(&history.records().len())?])).await?;
+        keys.status().await?;
+        keys.verify(0, 1, |done, total| println!("{done} of {total}")).await
     });
 }
 
@@ -160,6 +178,17 @@ fn cluster(admin: Admin) {
         admin.plan_recovery_from_backup(&name, 0).await?;
         admin.recover_partition_from_backup(&name, 0).await?;
         admin.recover_partition(&name, 0, 1).await
+    });
+}
+
+#[expect(dead_code, reason = "compiled, never run")]
+fn mirrors(mirrors: flowstone_client::Mirrors, name: String, topics: Vec<String>) {
+    tokio::spawn(async move {
+        mirrors.list().await?;
+        mirrors.describe(&name).await?;
+        mirrors.end(&name, &topics, true).await?;
+        mirrors.freeze(&topics, true).await?;
+        mirrors.unfreeze(&topics, true).await
     });
 }
 

@@ -1,0 +1,116 @@
+//! Sends a request about a key to the leader of the key's partition, and again until it is answered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_protocol::murmur2::partition_for_key;
+use flowstone_protocol::pb;
+use flowstone_protocol::pb::key_request::Call;
+use tokio::time::{Instant, timeout_at};
+
+use super::version::Version;
+use crate::address::ServerAddress;
+use crate::cluster::Cluster;
+use crate::error::{Error, ErrorCode, Result};
+use crate::retry::{Backoff, BackoffPolicy};
+use crate::rounding::rounded;
+use crate::waiting::{WaitFor, Waiting};
+
+/// Interval at which a call without an answer checks whether its partition has another leader.
+const DOUBT_AFTER: Duration = Duration::from_millis(500);
+/// Pauses between attempts. The longest one is short, because callers wait for an election with their users.
+const BACKOFF: BackoffPolicy = BackoffPolicy { first: Duration::from_millis(5), most: Duration::from_millis(250) };
+
+/// The topic of a [`Keys`](super::Keys), and the time limit of its calls.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) topic: Arc<str>,
+    pub(super) timeout: Duration,
+}
+
+/// A successful result, and where it came from.
+pub(super) struct Answer {
+    pub(super) partition: i32,
+    pub(super) version: Version,
+    pub(super) result: pb::KeyResult,
+}
+
+/// Sends the call that `make` returns until it succeeds, fails with a fatal error, or times out.
+///
+/// `make` gets the topic's id and `in_doubt`. That flag is set once an attempt may have taken effect.
+pub(super) async fn call(
+    target: &Target,
+    key: &Bytes,
+    in_doubt: &mut bool,
+    make: &(dyn Fn(&[u8], bool) -> Result<Call> + Sync),
+) -> Result<Answer> {
+    let Target { cluster, topic: name, timeout } = target;
+    let deadline = Instant::now() + *timeout;
+    let mut backoff = Backoff::new(BACKOFF);
+    let mut waiting = cluster.waits().begin();
+    let mut topic = cluster.topic(name).await?;
+    loop {
+        let partition = partition_for_key(key, topic.partition_count().max(1)).get();
+        let call = Some(make(&topic.id, *in_doubt).map_err(|error| error.at(name, partition))?);
+        let request = pb::KeyRequest { request_id: 0, topic_id: topic.id.clone(), partition, key: key.clone(), call };
+        let error = match leader(target, partition) {
+            Some(address) => match attempt(target, &address, request, deadline, &mut waiting).await {
+                Ok(result) => {
+                    return Ok(Answer { partition, version: Version::from_pb(&topic.id, result.version)?, result });
+                }
+                Err(error) => {
+                    let is_untouched = error.is_refusal() || error.code() == ErrorCode::IndexNotReady;
+                    *in_doubt |= error.may_have_taken_effect() && !is_untouched;
+                    error
+                }
+            },
+            None => Error::new(ErrorCode::NoLeader, "the partition has no leader; see `flowstone cluster health`"),
+        };
+        let error = error.at(name, partition);
+        // A broker that does not know the topic may be behind. The controller decides below.
+        if !error.is_retriable() && !error.is_not_found() {
+            return Err(error);
+        }
+        cluster.refused(name, partition, &error);
+        waiting.failed(WaitFor::Leader { topic: name.to_string(), partition }, &error);
+        let pause = backoff.failed();
+        if Instant::now() + pause >= deadline {
+            return Err(error);
+        }
+        tokio::time::sleep(pause).await;
+        topic = if error.is_not_found() { cluster.ask_for_topic(name).await? } else { cluster.topic(name).await? };
+    }
+}
+
+fn leader(target: &Target, partition: i32) -> Option<ServerAddress> {
+    let snapshot = target.cluster.snapshot();
+    snapshot.address(snapshot.leader(&target.topic, partition)?).cloned()
+}
+
+/// Sends `request` once. Waits for its answer as long as the broker at `address` counts as the leader.
+async fn attempt(
+    target: &Target,
+    address: &ServerAddress,
+    request: pb::KeyRequest,
+    deadline: Instant,
+    waiting: &mut Waiting,
+) -> Result<pb::KeyResult> {
+    let (cluster, partition) = (&target.cluster, request.partition);
+    let mut answer = cluster.key_links.send(cluster.settings(), cluster.waits(), address, request);
+    loop {
+        if let Ok(answer) = timeout_at(deadline.min(Instant::now() + DOUBT_AFTER), &mut answer).await {
+            return answer.unwrap_or_else(|_| Err(Error::unreachable("the stream to the broker has ended")));
+        }
+        if Instant::now() >= deadline {
+            let message = format!("the broker at {address} did not answer in {:?}", rounded(target.timeout));
+            return Err(Error::unreachable(message + "; is it overloaded, or cut off from the others?"));
+        }
+        if leader(target, partition).is_some_and(|leader| leader != *address) {
+            return Err(Error::new(ErrorCode::NotLeader, "the partition has got another leader; try again"));
+        }
+        waiting.asks(address);
+        cluster.mark_stale(&target.topic);
+    }
+}

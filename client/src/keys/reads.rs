@@ -1,0 +1,190 @@
+//! Reads by key, and their results.
+
+use bytes::Bytes;
+use flowstone_protocol::pb::key_request::{Call, Get, History};
+use futures::future::BoxFuture;
+
+use super::calls::{Answer, Target, call};
+use super::version::Version;
+use crate::consumer::ConsumerRecord;
+use crate::error::Result;
+
+/// The newest record of a key; returned by [`Keys::get`](super::Keys::get).
+#[derive(Clone, Debug)]
+pub struct Newest(KeyHistory);
+
+impl Newest {
+    /// Returns the record; `None` if the key has none or is deleted.
+    pub fn record(&self) -> Option<&ConsumerRecord> {
+        self.0.records.last()
+    }
+
+    /// Like [`record`](Self::record), but gives the record away.
+    pub fn into_record(mut self) -> Option<ConsumerRecord> {
+        self.0.records.pop()
+    }
+
+    /// Returns the version on which to append.
+    pub fn version(&self) -> Version {
+        self.0.version
+    }
+
+    /// Returns the key's partition.
+    pub fn partition(&self) -> i32 {
+        self.0.partition
+    }
+
+    /// Returns the offset from which on retention and compaction have removed no record of the partition.
+    pub fn complete_from(&self) -> i64 {
+        self.0.complete_from
+    }
+}
+
+/// Records of one key, with its tombstones. A `for` loop over a reference visits them.
+#[derive(Clone, Debug)]
+pub struct KeyHistory {
+    records: Vec<ConsumerRecord>,
+    version: Version,
+    partition: i32,
+    /// Lowest offset that was asked for.
+    from: i64,
+    complete_from: i64,
+    next: Option<i64>,
+}
+
+impl KeyHistory {
+    /// Returns the records: oldest first, unless the page asked for the newest first.
+    pub fn records(&self) -> &[ConsumerRecord] {
+        &self.records
+    }
+
+    /// Like [`records`](Self::records), but gives the records away.
+    pub fn into_records(self) -> Vec<ConsumerRecord> {
+        self.records
+    }
+
+    /// Returns the version on which to append. The version of a page also covers the records of later pages.
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Returns the key's partition.
+    pub fn partition(&self) -> i32 {
+        self.partition
+    }
+
+    /// Returns the offset from which on retention and compaction have removed no record of the partition.
+    pub fn complete_from(&self) -> i64 {
+        self.complete_from
+    }
+
+    /// Returns whether retention and compaction have removed none of the offsets that were asked for.
+    pub fn is_complete(&self) -> bool {
+        self.complete_from <= self.from
+    }
+
+    /// Returns [`from`](HistoryPage::from) for the next page, or its [`until`](HistoryPage::until) if the newest records
+    /// come first. `None` if no page follows.
+    pub fn next(&self) -> Option<i64> {
+        self.next
+    }
+
+    fn new(target: &Target, key: &Bytes, from: i64, Answer { partition, version, result }: Answer) -> Self {
+        let records = result.records.into_iter().map(|record| ConsumerRecord {
+            topic: target.topic.clone(),
+            partition,
+            offset: record.offset,
+            timestamp: record.timestamp,
+            key: Some(key.clone()),
+            value: record.value,
+            headers: record.headers.into_iter().map(|header| (header.name, header.value)).collect(),
+        });
+        let (complete_from, next) = (result.complete_from, result.next);
+        Self { records: records.collect(), version, partition, from, complete_from, next }
+    }
+}
+
+impl<'a> IntoIterator for &'a KeyHistory {
+    type Item = &'a ConsumerRecord;
+    type IntoIter = std::slice::Iter<'a, ConsumerRecord>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.records.iter()
+    }
+}
+
+/// Which records [`Keys::history_page`](super::Keys::history_page) returns; by default the oldest ones.
+#[derive(Clone, Copy, Debug, Default)]
+#[must_use]
+pub struct HistoryPage(History);
+
+impl HistoryPage {
+    /// Returns the first page of the whole history.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Leaves out the records below this offset.
+    pub fn from(self, offset: i64) -> Self {
+        Self(History { from: offset, ..self.0 })
+    }
+
+    /// Leaves out the records from this offset on.
+    pub fn until(self, offset: i64) -> Self {
+        Self(History { until: Some(offset), ..self.0 })
+    }
+
+    /// Sets whether the page begins with the newest record.
+    pub fn newest_first(self, newest_first: bool) -> Self {
+        Self(History { newest_first, ..self.0 })
+    }
+
+    /// Sets the most records that the page has; 0 is no limit.
+    pub fn limit(self, records: u32) -> Self {
+        Self(History { records_max: records, ..self.0 })
+    }
+}
+
+#[inline(never)]
+pub(super) fn newest<'a>(target: &'a Target, key: &'a Bytes) -> BoxFuture<'a, Result<Newest>> {
+    Box::pin(async move {
+        let answer = call(target, key, &mut false, &|_, _| Ok(Call::Get(Get {}))).await?;
+        Ok(Newest(KeyHistory::new(target, key, 0, answer)))
+    })
+}
+
+#[inline(never)]
+pub(super) fn page<'a>(target: &'a Target, key: &'a Bytes, page: HistoryPage) -> BoxFuture<'a, Result<KeyHistory>> {
+    Box::pin(async move {
+        let answer = call(target, key, &mut false, &|_, _| Ok(Call::History(page.0))).await?;
+        Ok(KeyHistory::new(target, key, page.0.from, answer))
+    })
+}
+
+/// Adds all pages that follow `history`.
+#[inline(never)]
+pub(super) fn to_end<'a>(
+    target: &'a Target,
+    key: &'a Bytes,
+    mut history: KeyHistory,
+) -> BoxFuture<'a, Result<KeyHistory>> {
+    Box::pin(async move {
+        while let Some(next) = history.next {
+            let mut more = page(target, key, HistoryPage::new().from(next)).await?;
+            if !more.version.is_of_same_topic(&history.version) {
+                // The topic was deleted and created again.
+                history = page(target, key, HistoryPage::new().from(history.from)).await?;
+                continue;
+            }
+            history.records.append(&mut more.records);
+            history.complete_from = history.complete_from.max(more.complete_from);
+            (history.version, history.next) = (more.version, more.next);
+        }
+        Ok(history)
+    })
+}
+
+/// Adds the records that the key has got since `history` was read to its end.
+pub(super) async fn refreshed(target: &Target, key: &Bytes, history: KeyHistory) -> Result<KeyHistory> {
+    to_end(target, key, KeyHistory { next: Some(history.version.since()), ..history }).await
+}
