@@ -2,7 +2,7 @@
 
 pub use flowstone_broker_config::{
     Addresses, ArchiveConfig, ClusterConfig, Config, ConfigError, Explained, GroupConfig, HistoryConfig, HttpConfig,
-    KEYS, KafkaAddress, KafkaConfig, Key, LimitsConfig, LocalSocket, LogConfig, LogFormat, NEW_KEYS, Network,
-    NodeConfig, OidcConfig, Origin, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode,
+    KEYS, KafkaAddress, KafkaConfig, Key, KeyIndexConfig, LimitsConfig, LocalSocket, LogConfig, LogFormat, NEW_KEYS,
+    Network, NodeConfig, OidcConfig, Origin, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode,
     TransactionConfig, WebAddress, data_dir_warning, expand_home, resolve_data_dir,
 };

@@ -51,6 +51,7 @@ pub struct RunningBroker {
     pub(crate) life: BrokerTasks,
     pub(crate) replicas: LocalReplicas,
     pub(crate) table: Published<MetadataTable>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 /// Result of a shutdown.
@@ -68,6 +69,12 @@ impl RunningBroker {
     /// runs several brokers must call this for at most one of them.
     pub fn follow_log_level(&mut self, level: LogLevel) {
         self.life.background.push(tokio::spawn(level.follow(self.table.clone())));
+    }
+
+    /// Adds the metrics of another part of the program to the broker's. Their names get the prefix `flowstone_`.
+    #[doc(hidden)]
+    pub fn add_metrics(&self, collector: impl prometheus_client::collector::Collector) {
+        self.metrics.watch(collector);
     }
 
     /// Reloads the certificate, key and CA files of the configuration section `[tls]` now, if they have changed. The
@@ -159,8 +166,8 @@ pub(crate) struct BrokerTasks {
     pub(crate) drain: watch::Sender<bool>,
     pub(crate) cut: watch::Sender<bool>,
     pub(crate) stop_admin: watch::Sender<bool>,
-    /// Tasks that end by themselves once `drain` is true: one server for each listener of clients, and the writer of
-    /// the soft state.
+    /// Tasks that end by themselves once `drain` is true: one server for each listener of clients, and the writers of
+    /// the soft state, the history and the key indexes.
     pub(crate) serving: Vec<JoinHandle<()>>,
     pub(crate) peers_serving: Option<JoinHandle<()>>,
     pub(crate) admin: Option<JoinHandle<()>>,

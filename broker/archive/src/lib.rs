@@ -130,7 +130,7 @@ impl Archive {
             uploads,
         });
         let weak = Arc::downgrade(&archive);
-        node.feature_calls.get_or_init(|| weak.clone());
+        node.feature_calls.add(weak.clone());
         node.archive_watch.get_or_init(|| weak.clone());
         node.backup_recovery.get_or_init(|| weak.clone());
         node.metrics.watch(UploadGauges(weak));

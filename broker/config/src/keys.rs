@@ -101,6 +101,7 @@ pub const NEW_KEYS: &[&str] = &[
     "limits.archive_cache_bytes",
     "limits.archive_upload_bytes",
     "limits.archive_bytes_per_second",
+    "limits.key_index_bytes",
 ];
 
 /// All configuration keys of the broker, except those that set topic defaults (`topic.retention.ms`, for example, is
@@ -591,7 +592,7 @@ pub const KEYS: &[Key] = &[
         limits.request_bytes,
         size,
         size_usize,
-        "Maximum size of a `Produce` message. A topic's `max.message.bytes` must be at least 1 KiB lower."
+        "Maximum size of a message that carries records. A topic's `max.message.bytes` must be at least 1 KiB lower."
     ),
     key!(
         "limits.admin_request_bytes",
@@ -599,7 +600,7 @@ pub const KEYS: &[Key] = &[
         limits.admin_request_bytes,
         size,
         size_usize,
-        "Maximum size of a message of any call except `Produce`."
+        "Maximum size of a message that carries no records."
     ),
     key!(
         "limits.receiving_bytes",
@@ -817,6 +818,15 @@ pub const KEYS: &[Key] = &[
         size64,
         size_u64,
         "Memory for the keys of one compaction pass, about 30 bytes per key. With less memory, each pass cleans less."
+    ),
+    key!(
+        "limits.key_index_bytes",
+        "128 MiB",
+        key_index.bytes,
+        size,
+        size_usize,
+        "Memory for the newest entries of all key indexes (`flowstone.key.index`). With less memory, the indexes write \
+         smaller files and merge them more often."
     ),
     key!(
         "group.session_timeout",

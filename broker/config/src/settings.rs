@@ -32,6 +32,8 @@ pub struct Config {
     pub history: HistoryConfig,
     /// Section `[archive]`, plus related limits: where backups and old records go.
     pub archive: ArchiveConfig,
+    /// Settings of the indexes of topics with `flowstone.key.index=true`.
+    pub key_index: KeyIndexConfig,
     /// Section `[cluster]`: settings that concern the whole cluster.
     pub cluster: ClusterConfig,
     /// Section `[security]`: who may reach the broker.
@@ -131,6 +133,14 @@ impl fmt::Display for KafkaAddress {
 #[non_exhaustive]
 pub struct HistoryConfig {
     /// Key `limits.history_bytes`: memory for the history, in bytes; 0 turns it off.
+    pub bytes: usize,
+}
+
+/// Settings of the key indexes.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct KeyIndexConfig {
+    /// Key `limits.key_index_bytes`: memory for the newest entries of all indexes, in bytes.
     pub bytes: usize,
 }
 

@@ -15,8 +15,9 @@ use super::keys::KEYS;
 use super::origin::{ConfigError, Explained, Origin};
 use super::paths::data_dir_warning;
 use super::settings::{
-    Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, LimitsConfig, LocalSocket, LogConfig,
-    LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TransactionConfig,
+    Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, KeyIndexConfig, LimitsConfig,
+    LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig,
+    TlsConfig, TransactionConfig,
 };
 
 /// Prefix of environment variables that set configuration keys. After the prefix, `__` must separate the section from
@@ -129,7 +130,7 @@ impl Config {
             value: (key.show)(self),
             origin: origin(key.name),
         });
-        let topics = TOPIC_KEYS.iter().map(|key| {
+        let topics = topic::inheritable_keys().map(|key| {
             let name = format!("topic.{}", key.name);
             let value = self.topic.get(key.name).map_or(key.default, String::as_str).to_owned();
             let origin = origin(&name);
@@ -159,6 +160,7 @@ impl Config {
             http: HttpConfig::default(),
             history: HistoryConfig::default(),
             archive: ArchiveConfig::default(),
+            key_index: KeyIndexConfig::default(),
             cluster: ClusterConfig {
                 seeds: Vec::new(),
                 preferred_leaders: false,

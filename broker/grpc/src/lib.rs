@@ -12,12 +12,16 @@ mod early;
 mod fetch;
 mod fetch_body;
 mod groups;
+mod keys;
 mod metadata;
+mod mirrors;
+mod own_stream;
 mod produce;
 mod produce_requests;
 mod security;
 pub mod server;
 mod stream_guard;
+mod stream_requests;
 mod transactions;
 
 use std::convert::Infallible;

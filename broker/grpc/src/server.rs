@@ -10,6 +10,8 @@ use std::task::{Context, Poll};
 use flowstone_broker_archive::Archive;
 use flowstone_broker_config::{Config, LimitsConfig};
 use flowstone_broker_history::Recorder;
+use flowstone_broker_keys::Keys;
+use flowstone_broker_mirror::Mirrors;
 use flowstone_broker_net::peer::wrong_port::{OnlyOn, Port};
 use flowstone_broker_net::sockets::buffer_space::BufferSpace;
 use flowstone_broker_net::sockets::connections::{Connections, GuardedSocket, Incoming};
@@ -43,6 +45,8 @@ use tonic_health::server::HealthReporter;
 use super::archive::ArchiveService;
 use super::auth::AuthService;
 use super::callers::{authenticate, check_headers, check_transport};
+use super::keys::KeysService;
+use super::mirrors::MirrorsService;
 use super::security::SecurityService;
 use crate::{
     AdminService, CoordinatorsService, EarlyAdmin, GroupsService, LogCalls, LogService, RECOVER_PATH,
@@ -55,7 +59,7 @@ const FRAME_BYTES: u32 = (1 << 20) + (1 << 10);
 /// Maximum size of a response of any call except `Produce` and `Fetch`. The metadata of very many partitions comes close to it.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 9] = [
+const SERVICES: [&str; 11] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
@@ -65,7 +69,18 @@ const SERVICES: [&str; 9] = [
     "flowstone.v1.Auth",
     "flowstone.v1.Security",
     "flowstone.v1.Archive",
+    "flowstone.v1.Mirrors",
+    "flowstone.v1.Keys",
 ];
+
+/// The state of the features whose calls the services answer.
+#[derive(Debug)]
+pub struct Features {
+    pub history: Arc<Recorder>,
+    pub archive: Arc<Archive>,
+    pub mirrors: Arc<Mirrors>,
+    pub keys: Arc<Keys>,
+}
 
 /// Prevents client calls from reaching the gRPC services until the broker has joined its cluster. Until then, calls get
 /// a retriable error that explains why.
@@ -86,8 +101,8 @@ impl Gate {
     }
 
     /// Starts passing client calls to the gRPC services. Calling it again has no effect.
-    pub fn open(&self, node: &Arc<Node>, history: &Arc<Recorder>, archive: &Arc<Archive>) {
-        self.routes.get_or_init(|| routes(node, history, archive, &node.config.limits));
+    pub fn open(&self, node: &Arc<Node>, features: &Features) {
+        self.routes.get_or_init(|| routes(node, features, &node.config.limits));
     }
 
     /// Starts accepting requests to recover the metadata log, while all other client calls are still refused.
@@ -171,7 +186,8 @@ pub fn serve_incoming(
     })
 }
 
-fn routes(node: &Arc<Node>, history: &Arc<Recorder>, archive: &Arc<Archive>, limits: &LimitsConfig) -> Routes {
+fn routes(node: &Arc<Node>, features: &Features, limits: &LimitsConfig) -> Routes {
+    let Features { history, archive, mirrors, keys } = features;
     let log = LogServer::new(LogService::new(Arc::clone(node)))
         .max_decoding_message_size(limits.admin_request_bytes)
         .max_encoding_message_size(RESPONSE_BYTES_MAX);
@@ -199,6 +215,8 @@ fn routes(node: &Arc<Node>, history: &Arc<Recorder>, archive: &Arc<Archive>, lim
         .add_service(auth)
         .add_service(security)
         .add_service(archive)
+        .add_service(MirrorsService::server(node, mirrors))
+        .add_service(KeysService::server(node, keys))
         .add_service(health_service.max_decoding_message_size(PUBLIC_BYTES_MAX));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)

@@ -44,10 +44,11 @@ pub enum Api {
     FindCoordinators,
     Groups,
     Transactions,
+    Keys,
 }
 
 impl Api {
-    const ALL: [Api; 8] = [
+    const ALL: [Api; 9] = [
         Api::Produce,
         Api::Fetch,
         Api::Metadata,
@@ -56,6 +57,7 @@ impl Api {
         Api::FindCoordinators,
         Api::Groups,
         Api::Transactions,
+        Api::Keys,
     ];
 }
 

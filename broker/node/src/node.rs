@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, watch};
 use crate::access::Access;
 use crate::admin::archive_health::ArchiveWatch;
 use crate::clock::ExpiryClock;
-use crate::cluster::broker_calls::FeatureCalls;
+use crate::cluster::broker_calls::FeatureHandlers;
 use crate::cluster::controller_client::ControllerClient;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
@@ -65,8 +65,8 @@ pub struct Node {
     pub poller: Option<Arc<Poller>>,
     /// Supplies the state of the archive for the cluster's health. Set during the start.
     pub archive_watch: OnceLock<Weak<dyn ArchiveWatch>>,
-    /// Answers the calls that crates above this one make between brokers. Set during the start.
-    pub feature_calls: OnceLock<Weak<dyn FeatureCalls>>,
+    /// Answers the calls that crates above this one make between brokers. Filled during the start.
+    pub feature_calls: FeatureHandlers,
     /// Recovers partitions from backups. Set during the start.
     pub backup_recovery: OnceLock<Weak<dyn BackupRecovery>>,
     /// Loads offloaded records. Set during the start, if the broker has an archive.
@@ -79,6 +79,11 @@ impl Node {
     pub(crate) fn counters<'a>(&self, partition: &'a OpenPartition) -> &'a TopicCounters {
         let OpenPartition { tp, topic, counters, .. } = partition;
         counters.get_or_init(|| self.metrics.topics.counters(tp.topic, topic, &self.table))
+    }
+
+    /// Adds records that a client has read by key to the counters of the partition's topic.
+    pub fn count_read(&self, partition: &OpenPartition, bytes: usize, records: u64) {
+        self.counters(partition).count_sent(bytes, records);
     }
 
     /// Returns a future that completes when the broker is shutting down or has lost its session with the controller.

@@ -10,6 +10,7 @@ use flowstone_broker_node::clock::ExpiryClock;
 use flowstone_broker_node::cluster::addresses;
 use flowstone_broker_node::cluster::bootstrap::ThisBroker;
 use flowstone_broker_node::cluster::controller_client::{ControllerClient, MetadataRecovery};
+use flowstone_broker_node::cluster::feature_calls::FeatureHandlers;
 use flowstone_broker_node::cluster::heartbeat::Heartbeats;
 use flowstone_broker_node::cluster::identity_file::{ClusterIdentity, IdentityFile};
 use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
@@ -253,7 +254,7 @@ impl Starting {
             archive_watch: std::sync::OnceLock::new(),
             archived_reads: std::sync::OnceLock::new(),
             backup_recovery: std::sync::OnceLock::new(),
-            feature_calls: std::sync::OnceLock::new(),
+            feature_calls: FeatureHandlers::default(),
             ready_since: Instant::now(),
         }))
     }

@@ -21,9 +21,12 @@ mod starting;
 
 use std::sync::Arc;
 
-use flowstone_broker_archive::{Archive, Connection};
+use flowstone_broker_archive::{Archive, Connection, Runtime};
 use flowstone_broker_config::{Config, ConfigError};
+use flowstone_broker_grpc::server::Features;
 use flowstone_broker_history::Recorder;
+use flowstone_broker_keys::Keys;
+use flowstone_broker_mirror::Mirrors;
 use flowstone_broker_node::access::{Oidc, Provider, audit};
 use flowstone_broker_node::metrics::traffic;
 use flowstone_broker_node::{groups, transactions};
@@ -139,9 +142,14 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let admin_address = advertised(&config.advertise.admin, &config.listen.admin, admin_addr);
     let connection = Connection::new(&config.archive, store, Arc::clone(&disk), &starting.metrics);
     let shards = Arc::downgrade(&member.shards);
-    let node = starting.open_replicas(member, disk, connection.backups(), admin_address).await?;
+    let node = starting.open_replicas(member, Arc::clone(&disk), connection.backups(), admin_address).await?;
     let (archive, tasks) = Archive::start(&node, connection, shards);
     tasks.into_iter().for_each(|task| starting.spawn(task));
+    let (mirrors, task) = Mirrors::start(&node);
+    starting.spawn(task);
+    let (keys, task) = Keys::start(&node, Arc::clone(&data_dir), disk, Arc::new(Runtime::current()));
+    // A shutdown waits for this task, which then writes the indexes' tables.
+    starting.life.serving.push(tokio::spawn(task));
 
     starting.spawn(groups::driver::run(Arc::clone(&node)));
     starting.spawn(transactions::driver::run(Arc::clone(&node)));
@@ -151,7 +159,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     // A shutdown waits for this task as it does for the servers, so that the last write is completed.
     starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
     peer_service.serve_all(&node);
-    starting.gate.open(&node, &history, &archive);
+    starting.gate.open(&node, &Features { history, archive, mirrors, keys });
     http_port.open(&node, starting.serve_relayed(&node, &peer_service));
     starting.serve_kafka(&node, kafka);
     starting.spawn(catching_up::hold(Arc::clone(&node), starting.readiness.clone()));
@@ -170,5 +178,6 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         life: starting.life,
         replicas: starting.replicas,
         table: node.table.clone(),
+        metrics: Arc::clone(&node.metrics),
     })
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::{Buf, BufMut, Bytes};
 use flowstone_protocol::pb::AclOperation::{self, *};
 use flowstone_protocol::pb::ResourceType::{self, Cluster, Group, Topic, TransactionalId};
+use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::{
     Compression, Error, ErrorCode, FILE_DESCRIPTOR_SET, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, pb,
 };
@@ -70,6 +71,7 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
     let transaction = message!(TransactionRef, transactional_id: NAME, producer_id: 1);
     let join = message!(JoinGroup, group: "joined", member_id: "m", topics: [NAME.to_owned()]);
     let find = |kind: pb::CoordinatorKind| message!(FindCoordinatorsRequest, kind: kind, keys: [NAME.to_owned()]);
+    let by_key = |call: pb::key_request::Call| message!(KeyRequest, topic_id: id.clone(), call: call);
     let reading = [(Read, Group), (Read, Topic)];
     vec![
         case("Log/Produce", produce, &[(Write, Topic)]),
@@ -81,6 +83,15 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
         filtered("Log/WatchMetadata", (), &[(Describe, Topic)]),
         case("Log/ListOffsets", message!(ListOffsetsRequest, queries: [query]), &[(Describe, Topic)]),
         case("Log/InitProducer", (), &[]),
+        case("Keys/Exchange", by_key(pb::key_request::Call::Get(Default::default())), &[(Read, Topic)]),
+        case("Keys/Exchange", by_key(pb::key_request::Call::History(Default::default())), &[(Read, Topic)]),
+        case(
+            "Keys/Exchange",
+            by_key(pb::key_request::Call::Append(Default::default())),
+            &[(Read, Topic), (Write, Topic)],
+        ),
+        case("Keys/DescribeKeyIndex", message!(DescribeKeyIndexRequest, topic_id: id.clone()), &[(Describe, Topic)]),
+        case("Keys/VerifyKeyIndex", message!(VerifyKeyIndexRequest, topic_id: id.clone()), &[(Read, Topic)]),
         case("Coordinators/FindCoordinators", find(pb::CoordinatorKind::Group), &[(Describe, Group)]),
         case("Coordinators/FindCoordinators", find(pb::CoordinatorKind::Transaction), &[(Describe, TransactionalId)]),
         case(
@@ -143,6 +154,42 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
             message!(AbortTransactionRequest, transactional_id: NAME),
             &[(Alter, Cluster)],
         ),
+    ]
+}
+
+/// Returns the request that creates the test's mirror topic.
+fn mirror_creation() -> pb::CreateMirrorTopicRequest {
+    let source = message!(MirrorSource, cluster_id: "far", topic: NAME, topic_id: vec![7; 16]);
+    message!(CreateMirrorTopicRequest, mirror: NAME, source: source, name: "copy")
+}
+
+/// Returns the test cases for the calls about mirrors. `id` is the id of the test's mirror topic.
+fn mirror_cases(id: &Bytes) -> Vec<Case> {
+    let source = mirror_creation().source;
+    let change = message!(ChangeMirrorSourceRequest, topic_id: id.clone(), from: source.clone(), to: source);
+    let group = message!(CopiedGroup, group: "copied", offsets: [message!(CopiedOffset, topic_id: id.clone())]);
+    let report =
+        message!(ReportMirrorRequest, mirror: NAME, topics: [message!(MirrorTopicReport, topic_id: id.clone())]);
+    let end = message!(EndMirrorRequest, mirror: NAME, topics: ["copy".to_owned()], validate_only: true);
+    let freeze = message!(FreezeTopicsRequest, topics: [NAME.to_owned()], validate_only: true);
+    let copying = [(Write, Topic), (Alter, Topic)];
+    vec![
+        case("Mirrors/CreateMirrorTopic", mirror_creation(), &[(Create, Topic)]),
+        case("Mirrors/ChangeMirrorSource", change, &copying),
+        case(
+            "Mirrors/AppendCopied",
+            message!(AppendCopiedRequest, topic_id: id.clone(), expected_offset: -1),
+            &copying,
+        ),
+        case(
+            "Mirrors/CopyOffsets",
+            message!(CopyOffsetsRequest, groups: [group], read_at_ms: now()),
+            &[(Read, Group), (Read, Topic), (Write, Topic), (Alter, Topic)],
+        ),
+        case("Mirrors/ReportMirror", report, &copying),
+        filtered("Mirrors/ListMirrors", (), &[(Describe, Topic)]),
+        case("Mirrors/EndMirror", end, &[(Alter, Topic)]),
+        case("Mirrors/FreezeTopics", freeze, &[(Alter, Topic)]),
     ]
 }
 
@@ -284,7 +331,11 @@ fn every_call_of_the_api_has_a_case() {
     let files = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("descriptors").file;
     let services = files.iter().flat_map(|file| &file.service);
     let paths = services.flat_map(|of| of.method.iter().map(|method| format!("{}/{}", of.name(), method.name())));
-    let cases = data_cases(&Bytes::new()).into_iter().chain(admin_cases()).map(|case| case.path);
+    let cases = data_cases(&Bytes::new())
+        .into_iter()
+        .chain(mirror_cases(&Bytes::new()))
+        .chain(admin_cases())
+        .map(|case| case.path);
     // `Login` needs no permission; `logins.rs` tests it.
     let tested: BTreeSet<String> = cases.chain(["Auth/Login"]).map(str::to_owned).collect();
     assert_eq!(paths.collect::<BTreeSet<_>>(), tested);
@@ -303,7 +354,9 @@ async fn every_call_needs_exactly_its_permissions() {
     ])
     .await;
     let id = secured.create_topic(NAME).await;
-    let cases: Vec<Case> = data_cases(&id).into_iter().chain(admin_cases()).collect();
+    let created = MirrorsClient::new(secured.local.clone()).create_mirror_topic(mirror_creation()).await;
+    let copy = created.expect("created").into_inner().topic.expect("described").topic_id;
+    let cases: Vec<Case> = data_cases(&id).into_iter().chain(mirror_cases(&copy)).chain(admin_cases()).collect();
     // The first calls create the record, the group and the transactional id that the lists have to show.
     until("coordinators with a group and a transactional id", async || {
         let mut is_ready = true;
@@ -347,6 +400,29 @@ async fn every_call_needs_exactly_its_permissions() {
             let others = user_with(&secured, format!("others-{number}-{index}"), &all_but(*missing)).await;
             expect(&format!("all permissions but {missing:?}"), &others, None, Outcome::Denied).await;
         }
+    }
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mirror_shows_only_what_concerns_the_topics_that_a_user_may_describe() {
+    let secured = Secured::start(&[]).await;
+    let mut root = MirrorsClient::new(secured.local.clone());
+    let mut report = message!(ReportMirrorRequest, mirror: NAME, problems: ["`secret` is refused".to_owned()]);
+    for (name, lag) in [("open", 1), ("secret", 10)] {
+        let created = root.create_mirror_topic(pb::CreateMirrorTopicRequest { name: name.into(), ..mirror_creation() });
+        let id = created.await.expect("created").into_inner().topic.expect("described").topic_id;
+        let partitions = [message!(MirrorPartition, lag_offsets: lag)];
+        report.topics.push(message!(MirrorTopicReport, topic_id: id, partitions: partitions));
+    }
+    root.report_mirror(report).await.expect("reported");
+    secured.add_acls(vec![allow("ann", Describe, Topic, "open")]).await;
+    let mut ann = MirrorsClient::new(secured.channel(Some("ann")).await);
+    let forged = message!(ReportMirrorRequest, mirror: NAME, problems: ["a".to_owned(), "b".to_owned()]);
+    ann.report_mirror(forged).await.expect("without a topic, it changes nothing");
+    for (mut client, expected) in [(root, (2, 11, 1)), (ann, (1, 1, 0))] {
+        let mirror = client.list_mirrors(pb::ListMirrorsRequest::default()).await.expect("listed").into_inner().mirrors;
+        assert_eq!((mirror[0].topics.len(), mirror[0].lag_offsets, mirror[0].problems.len()), expected);
     }
     secured.stop().await;
 }

@@ -33,9 +33,11 @@ use super::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 /// a client could hold buffer space indefinitely by trickling bytes.
 const PROGRESS_BYTES_MIN: usize = 1 << 20;
 /// Paths of the client-streaming gRPC calls, in which a client may pause indefinitely between messages.
-const STREAMS: [&str; 8] = [
+const STREAMS: &[&str] = &[
     "/flowstone.v1.Log/Produce",
     "/flowstone.v1.Log/Fetch",
+    "/flowstone.v1.Keys/Exchange",
+    "/flowstone.v1.Mirrors/AppendCopied",
     "/flowstone.v1.Groups/Session",
     "/flowstone.v1.Auth/Login",
     "/flowstone.peer.v1.Peer/Votes",
@@ -101,7 +103,12 @@ pub struct CallReservations {
 impl CallReservations {
     /// Releases the buffer space of the oldest message. A handler calls this once it has consumed the message.
     pub fn release(&self) {
-        drop(self.messages.lock().pop_front());
+        drop(self.take());
+    }
+
+    /// Returns the buffer space of the oldest message, for a handler that consumes its messages in any order.
+    pub fn take(&self) -> Reserved {
+        self.messages.lock().pop_front().unwrap_or_default()
     }
 
     fn push(&self, reserved: Reserved) {

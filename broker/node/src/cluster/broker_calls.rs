@@ -4,7 +4,7 @@
 //! changes, and neither do the meanings of its request and response.
 
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use flowstone_protocol::peer::{
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, pb};
 use futures::future::BoxFuture;
+use parking_lot::RwLock;
 use prost::Message;
 
 use crate::access::Caller;
@@ -59,6 +60,21 @@ pub trait Runs<C: BrokerCall> {
 pub trait FeatureCalls: Debug + Send + Sync {
     /// Executes the call with the name `method`. Returns `None` if no feature knows that name.
     fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>>;
+}
+
+/// The handlers of all features. The references are weak, because each feature holds the node.
+#[derive(Debug, Default)]
+pub struct FeatureHandlers(RwLock<Vec<Weak<dyn FeatureCalls>>>);
+
+impl FeatureHandlers {
+    pub fn add(&self, handler: Weak<dyn FeatureCalls>) {
+        self.0.write().push(handler);
+    }
+
+    /// Returns the handlers; `None` while the broker starts or stops.
+    pub(super) fn all(&self) -> Option<Vec<Arc<dyn FeatureCalls>>> {
+        self.0.read().iter().map(Weak::upgrade).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
+    }
 }
 
 /// The response of a [`BrokerCall`].

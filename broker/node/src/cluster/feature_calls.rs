@@ -3,7 +3,6 @@
 //!
 //! The caller is always a broker. A feature checks a client's permission before it forwards the client's request.
 
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use super::broker_calls::Again;
 use super::controller_client::FORWARD_MAX;
 use crate::node::Node;
 
-pub use super::broker_calls::FeatureCalls;
+pub use super::broker_calls::{FeatureCalls, FeatureHandlers};
 
 /// Sends the call `method` to the broker `to`, which may be this broker, and returns the response.
 ///
@@ -44,10 +43,10 @@ pub async fn call_controller(node: &Node, method: &str, request: Bytes) -> Resul
 /// Answers a call that this crate does not know.
 pub(super) async fn answer(node: &Node, method: &str, request: Bytes) -> Result<Bytes, Error> {
     let me = node.id;
-    let Some(features): Option<Arc<dyn FeatureCalls>> = node.feature_calls.get().and_then(Weak::upgrade) else {
+    let Some(features) = node.feature_calls.all() else {
         return Err(Error::new(ErrorCode::LeaderNotReady, format!("broker {me} is starting or stopping; try again")));
     };
-    let Some(answered) = features.answer(method, request) else {
+    let Some(answered) = features.into_iter().find_map(|feature| feature.answer(method, request.clone())) else {
         let text =
             format!("broker {me} does not support the call `{method}`; run one version of Flowstone on all brokers");
         return Err(Error::new(ErrorCode::Unsupported, text));

@@ -58,7 +58,11 @@ impl TopicCounters {
                 rest = rest.get(header.total_bytes()..).unwrap_or_default();
             }
         }
-        self.bytes_out.fetch_add(batches.len() as u64, Ordering::Relaxed);
+        self.count_sent(batches.len(), records);
+    }
+
+    pub(crate) fn count_sent(&self, bytes: usize, records: u64) {
+        self.bytes_out.fetch_add(bytes as u64, Ordering::Relaxed);
         self.records_out.fetch_add(records, Ordering::Relaxed);
     }
 

@@ -187,7 +187,7 @@ impl LocalReplicas {
 
 /// Returns how long a task that looks at all of `partitions` partitions after every change collects changes in between.
 /// While thousands of replicas open or elect leaders, such a task would otherwise take a whole core.
-pub(crate) fn pause_between_looks(partitions: usize) -> Duration {
+pub fn pause_between_looks(partitions: usize) -> Duration {
     Duration::from_micros(partitions as u64 * 20).clamp(Duration::from_millis(20), Duration::from_millis(250))
 }
 

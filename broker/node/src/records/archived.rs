@@ -45,7 +45,7 @@ pub enum Wanted {
 }
 
 /// Returns the error of a broker without an archive, for a client that reads offloaded records.
-pub(super) fn no_archive() -> Error {
+pub fn no_archive() -> Error {
     let message = "these records are only in the archive, and this broker has no `archive.url`; set it as on the \
                    other brokers, and restart this one";
     Error::new(ErrorCode::StorageFailed, message)

@@ -1,0 +1,150 @@
+//! The requests of the stream `Keys/Exchange`: checks their permissions, runs them on the index, and encodes the results.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::metrics::Api;
+use flowstone_broker_node::partitions::open::OpenPartition;
+use flowstone_broker_node::routing::{find, parse_tp};
+use flowstone_keys::{PAGE_BYTES_MAX, PageRequest, Version};
+use flowstone_protocol::murmur2::partition_for_key;
+use flowstone_protocol::pb::key_request::{self, History};
+use flowstone_protocol::{Error, ErrorCode, Offset, Record, pb};
+use futures::future::{self, BoxFuture};
+
+use crate::Keys;
+use crate::appends::Append;
+
+/// Memory that every call is assumed to need: its state, and a block of the index or a batch of the log.
+const CALL_BYTES: usize = 32 << 10;
+
+/// A request that has begun.
+pub struct Call {
+    /// Memory that the call may need until its result is sent.
+    pub memory_bytes: usize,
+    /// Size of the batch that the call appends, for quotas.
+    pub written_bytes: usize,
+    /// Dropping the future ends the call. An append may still be stored.
+    pub result: BoxFuture<'static, pb::KeyResult>,
+}
+
+enum Work {
+    Get,
+    History(PageRequest),
+    Append(Append),
+}
+
+/// Checks `request`, and begins to answer it.
+#[inline(never)]
+pub fn begin(keys: &Arc<Keys>, caller: &Caller, request: pb::KeyRequest) -> Call {
+    let (received, request_id, key) = (Instant::now(), request.request_id, request.key.clone());
+    let (partition, work) = match admit(keys, caller, request) {
+        Ok(admitted) => admitted,
+        Err(error) => {
+            let result = Box::pin(future::ready(answered(keys, request_id, received, Err(error))));
+            return Call { memory_bytes: CALL_BYTES, written_bytes: 0, result };
+        }
+    };
+    let (result_bytes, written_bytes) = match &work {
+        Work::Get => (0, 0),
+        Work::History(page) => (page.bytes_max, 0),
+        Work::Append(append) => (0, append.batch_bytes()),
+    };
+    let memory_bytes = CALL_BYTES + key.len() + result_bytes + written_bytes;
+    let keys = Arc::clone(keys);
+    let result = Box::pin(async move {
+        let result = run(&keys, &partition, &key, work).await.map_err(|error| keys.node.explain(error, &partition));
+        answered(&keys, request_id, received, result)
+    });
+    Call { memory_bytes, written_bytes, result }
+}
+
+fn admit(keys: &Keys, caller: &Caller, request: pb::KeyRequest) -> Result<(Arc<OpenPartition>, Work), Error> {
+    let node = &keys.node;
+    // A condition's answer reveals the key's state, so an append needs this permission too.
+    let partition = find(node, caller, Operation::Read, parse_tp(&request.topic_id, request.partition)?)?;
+    let work = match request.call {
+        Some(key_request::Call::Get(_)) => Ok(Work::Get),
+        Some(key_request::Call::History(history)) => page_request(history).map(Work::History),
+        Some(key_request::Call::Append(append)) => caller
+            .check(Operation::Write, Resource::Topic(&partition.topic))
+            .and_then(|()| Append::new(&partition.config(), &request.key, append))
+            .map(Work::Append),
+        None => Err(Error::new(ErrorCode::InvalidRequest, "the request has no call; set `get`, `history` or `append`")),
+    };
+    let work = work.and_then(|work| check_place(keys, &partition, &request.key).map(|()| work));
+    let work = work.map_err(|error| node.explain(error, &partition))?;
+    Ok((partition, work))
+}
+
+/// Checks that `key` belongs to `partition`. Another partition would wrongly answer that the key has no record.
+fn check_place(keys: &Keys, partition: &OpenPartition, key: &[u8]) -> Result<(), Error> {
+    let count = keys.node.table.with(|table| table.topic(partition.tp.topic).map(|topic| topic.partitions.len()));
+    let Some(count) = count.and_then(|count| i32::try_from(count).ok()).filter(|count| *count > 0) else {
+        return Err(Error::new(ErrorCode::UnknownTopic, "the topic was deleted; look its name up again"));
+    };
+    let own = partition_for_key(key, count);
+    if own == partition.tp.partition {
+        return Ok(());
+    }
+    // This code makes a client look the topic up again: partitions may have been added before the index was turned on.
+    let message =
+        format!("this key belongs to partition {own} of {count}; send the request to that partition's leader");
+    Err(Error::new(ErrorCode::UnknownPartition, message))
+}
+
+fn page_request(History { from, records_max, until, newest_first }: History) -> Result<PageRequest, Error> {
+    if from < 0 || until.is_some_and(|until| until < 0) {
+        return Err(Error::new(ErrorCode::InvalidRequest, "`from` or `until` is negative; offsets begin at 0"));
+    }
+    let records_max = if records_max == 0 { usize::MAX } else { records_max as usize };
+    let (from, until) = (Offset::new(from), until.map(Offset::new));
+    Ok(PageRequest { from, until, is_newest_first: newest_first, records_max, bytes_max: PAGE_BYTES_MAX })
+}
+
+async fn run(keys: &Keys, partition: &Arc<OpenPartition>, key: &Bytes, work: Work) -> Result<pb::KeyResult, Error> {
+    let indexed = keys.index_of(partition).await?;
+    let (records, version, next, complete_from) = match work {
+        Work::Get => {
+            let newest = indexed.index.get(key).await?;
+            (Vec::from_iter(newest.record), newest.version, None, newest.complete_from)
+        }
+        Work::History(request) => {
+            let page = indexed.index.history(key, request).await?;
+            (page.records, page.version, page.next, page.complete_from)
+        }
+        Work::Append(append) => {
+            let version = append.run(keys, &indexed, key).await?;
+            return Ok(pb::KeyResult { version: Some(version_to_pb(version)), ..Default::default() });
+        }
+    };
+    keys.counters.lookups.inc();
+    let bytes = records.iter().map(|record| key.len() + record.value.as_ref().map_or(0, Bytes::len)).sum();
+    keys.node.count_read(partition, bytes, records.len() as u64);
+    Ok(pb::KeyResult {
+        version: Some(version_to_pb(version)),
+        records: records.into_iter().map(record_to_pb).collect(),
+        next: next.map(Offset::get),
+        complete_from: complete_from.get(),
+        ..Default::default()
+    })
+}
+
+fn answered(keys: &Keys, request_id: u64, received: Instant, result: Result<pb::KeyResult, Error>) -> pb::KeyResult {
+    // A conflict is an answer, and has its own counter.
+    let failure = result.as_ref().err().filter(|error| error.code != ErrorCode::KeyChanged);
+    keys.node.metrics.answered(Api::Keys, received, failure);
+    let result = result.unwrap_or_else(|error| pb::KeyResult { error: Some(error.to_detail()), ..Default::default() });
+    pb::KeyResult { request_id, ..result }
+}
+
+fn version_to_pb(version: Version) -> pb::KeyVersion {
+    pb::KeyVersion { last_offset: version.last.map(Offset::get), since: version.since.get() }
+}
+
+fn record_to_pb(record: Record) -> pb::KeyRecord {
+    let headers = record.headers.into_iter().map(|(name, value)| pb::KeyHeader { name, value }).collect();
+    pb::KeyRecord { offset: record.offset.get(), timestamp: record.timestamp.get(), value: record.value, headers }
+}

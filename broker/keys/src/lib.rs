@@ -1,0 +1,121 @@
+//! The key index's part in a broker. It keeps an index of `flowstone_keys` for each open replica of an indexed topic,
+//! and answers the calls of clients. [`Keys`] owns the state that all modules share.
+//!
+//! | module | job |
+//! |---|---|
+//! | `indexes` | starts and stops the indexes as replicas and settings change |
+//! | `remote` | what an index needs from the archive and from other brokers |
+//! | [`calls`], `appends` | reads and appends: permissions, checks, results |
+//! | [`inspect`] | the state of indexes, and their verification |
+//! | `metrics` | counters and gauges |
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "only the broker's other crates use this one")]
+
+mod appends;
+pub mod calls;
+mod indexes;
+pub mod inspect;
+mod metrics;
+mod remote;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use flowstone_archive::Env;
+use flowstone_broker_node::node::Node;
+use flowstone_broker_node::partitions::open::OpenPartition;
+use flowstone_coordination::config::topic::{KEY_INDEX, has_key_index};
+use flowstone_keys::{Budget, Index};
+use flowstone_protocol::{Error, ErrorCode, TopicId, TopicPartition};
+use flowstone_storage::{DataDir, Disk};
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use tokio::sync::Semaphore;
+
+use self::metrics::{Counters, Gauges};
+
+/// Number of indexes that are verified at the same time. Further verifications wait.
+const VERIFICATIONS_MAX: usize = 2;
+
+/// One broker's indexes.
+pub struct Keys {
+    node: Arc<Node>,
+    /// Only the task of `indexes` changes the map. The lock is never held across an `await`.
+    indexes: RwLock<HashMap<TopicPartition, Arc<Indexed>>>,
+    budget: Arc<Budget>,
+    counters: Counters,
+    verifications: Semaphore,
+}
+
+/// An open replica and its index.
+#[derive(Debug)]
+struct Indexed {
+    partition: Arc<OpenPartition>,
+    index: Index,
+}
+
+impl fmt::Debug for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keys").finish_non_exhaustive()
+    }
+}
+
+impl Keys {
+    /// Connects the indexes to `node`. Returns them with their task, which the caller spawns. When the broker stops,
+    /// the task writes the entries that are only in memory, and ends.
+    pub fn start(
+        node: &Arc<Node>,
+        data_dir: Arc<DataDir>,
+        disk: Arc<dyn Disk>,
+        env: Arc<dyn Env>,
+    ) -> (Arc<Self>, BoxFuture<'static, ()>) {
+        let keys = Arc::new(Self {
+            node: Arc::clone(node),
+            indexes: RwLock::default(),
+            budget: Budget::new(node.config.key_index.bytes),
+            counters: Counters::new(&node.metrics),
+            verifications: Semaphore::new(VERIFICATIONS_MAX),
+        });
+        let weak = Arc::downgrade(&keys);
+        node.feature_calls.add(weak.clone());
+        node.metrics.watch(Gauges(weak));
+        let task = Box::pin(indexes::Indexes::new(Arc::clone(&keys), data_dir, disk, env).run());
+        (keys, task)
+    }
+
+    fn indexed(&self, tp: TopicPartition) -> Option<Arc<Indexed>> {
+        self.indexes.read().get(&tp).cloned()
+    }
+
+    fn all(&self) -> Vec<Arc<Indexed>> {
+        self.indexes.read().values().cloned().collect()
+    }
+
+    /// Returns the index of `partition`.
+    ///
+    /// # Errors
+    /// `INVALID_CONFIG` if the topic has no index, `INDEX_NOT_READY` if the index has not been started yet.
+    async fn index_of(&self, partition: &Arc<OpenPartition>) -> Result<Arc<Indexed>, Error> {
+        if let Some(indexed) = self.indexed(partition.tp).filter(|it| Arc::ptr_eq(&it.partition, partition)) {
+            return Ok(indexed);
+        }
+        self.check_indexed(partition.tp.topic).await?;
+        Err(Error::new(ErrorCode::IndexNotReady, "the key index is being opened; try again in a moment"))
+    }
+
+    async fn check_indexed(&self, topic: TopicId) -> Result<(), Error> {
+        let is_indexed =
+            || self.node.table.with(|table| table.topic(topic).is_some_and(|it| has_key_index(&it.overrides)));
+        if !is_indexed() {
+            // The client may have turned the index on a moment ago, through another broker.
+            self.node.control.caught_up_soon().await;
+        }
+        if is_indexed() {
+            return Ok(());
+        }
+        let message = format!("this topic has no key index; set `{KEY_INDEX}=true` with `flowstone topic alter`");
+        Err(Error::new(ErrorCode::InvalidConfig, message))
+    }
+}
