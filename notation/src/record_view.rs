@@ -1,6 +1,6 @@
 //! A borrowed view of a consumed record, so that output formatting does not depend on the client library's record type.
 
-use flowstone_client::RecordRef;
+use flowstone_client::{ConsumerRecord, RecordRef};
 
 /// A borrowed record with its topic, partition and offset.
 #[derive(Clone, Debug)]
@@ -31,6 +31,20 @@ impl<'a> From<RecordRef<'a>> for RecordView<'a> {
             key: record.key_bytes(),
             value: record.value_bytes(),
             headers: record.headers().collect(),
+        }
+    }
+}
+
+impl<'a> From<&'a ConsumerRecord> for RecordView<'a> {
+    fn from(record: &'a ConsumerRecord) -> Self {
+        RecordView {
+            topic: &record.topic,
+            partition: record.partition,
+            offset: record.offset,
+            timestamp: record.timestamp,
+            key: record.key_bytes(),
+            value: record.value_bytes(),
+            headers: record.headers.iter().map(|(key, value)| (&key[..], value.as_deref())).collect(),
         }
     }
 }

@@ -118,8 +118,11 @@ fn status_of(code: ErrorCode, kind: ErrorKind) -> StatusCode {
         | OffsetMetadataTooLarge => StatusCode::BAD_REQUEST,
         Unauthenticated => StatusCode::UNAUTHORIZED,
         PermissionDenied | InternalTopic => StatusCode::FORBIDDEN,
-        UnknownTopic | UnknownPartition | UnknownGroup | UnknownTransaction => StatusCode::NOT_FOUND,
-        TopicAlreadyExists | GroupNotEmpty | InvalidTransactionState | LogDiverged => StatusCode::CONFLICT,
+        UnknownTopic | UnknownPartition | UnknownGroup | UnknownTransaction | UnknownKey => StatusCode::NOT_FOUND,
+        TopicAlreadyExists | GroupNotEmpty | InvalidTransactionState | LogDiverged | TopicReadOnly | NotAMirror => {
+            StatusCode::CONFLICT
+        }
+        KeyChanged => StatusCode::PRECONDITION_FAILED,
         OffsetOutOfRange => StatusCode::GONE,
         MessageTooLarge | BatchTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         // The change may have been made, so this is not an invitation to repeat it.

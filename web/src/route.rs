@@ -16,7 +16,9 @@ pub(crate) type Answer = Result<Response<Body>, Failure>;
 pub(crate) type Names = Vec<(&'static str, String)>;
 
 /// Stands in a path for a name that the parameter `name` gives. Browsers and proxies rewrite `..` and `%2F` in a path.
-const NAMED_IN_QUERY: &str = "-";
+pub(crate) const NAMED_IN_QUERY: &str = "-";
+/// The placeholder that stays encoded, because it may stand for any bytes.
+const ENCODED: &str = "key";
 
 /// One method on one path.
 pub struct Route {
@@ -56,6 +58,7 @@ impl Route {
         placeholders
             .filter_map(|(wanted, given)| Some((wanted.strip_prefix('{')?.strip_suffix('}')?, given)))
             .map(|(placeholder, given)| match percent_decode_str(given).decode_utf8() {
+                _ if placeholder == ENCODED => Ok((placeholder, given.to_owned())),
                 Ok(name) => Ok((placeholder, name.into_owned())),
                 Err(_) => Err(Failure::invalid(format!("the {placeholder} in the path is not UTF-8"))),
             })

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_protocol::pb;
 use flowstone_web::Web;
 use serde_json::{Value, json};
 
@@ -14,6 +15,7 @@ const NAME: &str = "guarded";
 
 /// Method, path, body, the permissions needed, and the status with them. No request changes what a later one finds.
 /// `&` joins permissions. A `*` marks a list that leaves out what a user may not see, instead of refusing.
+/// `indexed` and `copy` are two further topics. A status after `/` is that of a refusal, if it is not 403.
 /// `role admin` is what no ACL gives. The cluster has no archive, so most of its routes end with 400.
 const REQUESTS: &str = r#"
 GET    topics/guarded/records           | | topic read | 200
@@ -22,6 +24,12 @@ POST   topics/guarded/value             | v | topic write | 200
 GET    topics/guarded/value?partition=0&offset=0 | | topic read | 200
 GET    topics/guarded/key?partition=0&offset=0   | | topic read | 200
 GET    topics/guarded/offsets?at=end    | | topic describe | 200
+GET    topics/indexed/keys/k            | | indexed read | 200
+GET    topics/indexed/keys/k/history    | | indexed read | 200
+POST   topics/indexed/keys/k            | {"records":[{"value":"v"}]} | indexed write & indexed read | 200
+PUT    topics/indexed/keys/k            | v | indexed write & indexed read | 200
+DELETE topics/indexed/keys/k?dry_run=true | | indexed write & indexed read | 200
+GET    topics/indexed/index             | | indexed describe | 200
 POST   groups/guarded/commit            | {"cursor":"CURSOR"} | group read & topic read | 200
 GET    topics?match=guarded             | | topic describe | *
 POST   topics                           | {"name":"guarded"} | topic create | 409
@@ -31,6 +39,10 @@ PATCH  topics/guarded                   | {"set":{"retention.ms":"1d"}} | topic 
 DELETE topics/guarded?dry_run=true      | | topic delete | 200
 POST   topics/guarded/trim              | {"to":"0"} | topic delete | 200
 POST   topics/guarded/trim?dry_run=true | {"to":"end"} | topic delete | 200
+POST   topics/guarded/freeze?dry_run=true | | topic alter | 200
+DELETE topics/guarded/freeze            | | topic alter | 200
+GET    mirrors?match=guarded            | | copy describe | *
+GET    mirrors/guarded                  | | copy describe | 200/404
 GET    groups?match=guarded             | | group describe | *
 GET    groups/guarded                   | | group describe | 200
 DELETE groups/guarded?dry_run=true      | | group delete | 200
@@ -92,18 +104,21 @@ struct Request {
     needs: Vec<&'static str>,
     /// `None` for a list that leaves things out.
     status: Option<u16>,
+    refusal: u16,
 }
 
 fn requests() -> impl Iterator<Item = Request> {
     REQUESTS.trim().lines().map(|line| {
         let cells: Vec<_> = line.split('|').map(str::trim).collect();
         let (method, path) = cells[0].split_once(' ').expect("a method and a path");
+        let (status, refusal) = cells[3].split_once('/').unwrap_or((cells[3], "403"));
         Request {
             method,
             path: path.trim(),
             body: cells[1],
             needs: cells[2].split(" & ").collect(),
-            status: cells[3].parse().ok(),
+            status: status.parse().ok(),
+            refusal: refusal.parse().expect("a status"),
         }
     })
 }
@@ -122,7 +137,7 @@ impl Request {
     #[track_caller]
     fn is_refused(&self, who: &str, answer: &Answer) {
         match self.status {
-            Some(_) => assert_eq!(answer.status, 403, "{who}: {answer:?}"),
+            Some(_) => assert_eq!(answer.status, self.refusal, "{who}: {answer:?}"),
             None => assert_eq!(answer.ok()["total"], 0, "{who}: {answer:?}"),
         }
     }
@@ -142,7 +157,11 @@ impl Users {
             let created = self.admin.post("users", json!({"user": user})).await.ok();
             let acl = |permission: &str, text: &str| {
                 let (resource, operation) = text.split_once(' ').expect("a resource and an operation");
-                let name = if resource == "cluster" { "" } else { NAME };
+                let (resource, name) = match resource {
+                    "cluster" => (resource, ""),
+                    "indexed" | "copy" => ("topic", resource),
+                    _ => (resource, NAME),
+                };
                 json!({
                     "principal": user, "permission": permission, "operation": operation, "resource": resource,
                     "name": name,
@@ -167,13 +186,22 @@ fn every_route_has_a_request() {
 
 #[tokio::test]
 async fn every_route_needs_exactly_its_permissions() {
-    const EVERYTHING: &[&str] = &["topic all", "group all", "transactional-id all", "cluster all"];
+    const EVERYTHING: &[&str] =
+        &["topic all", "indexed all", "copy all", "group all", "transactional-id all", "cluster all"];
     let cluster = Cluster::secure();
     let (admin, anonymous) = (cluster.api(2), cluster.anonymous(2));
     admin.post("topics", json!({"name": NAME, "partitions": 1})).await.ok();
     admin.post("users", json!({"user": NAME, "no_password": true})).await.ok();
     admin.post("topics/guarded/records", json!({"records": [{"key": "k", "value": "v"}]})).await.ok();
-    let _producer = cluster.client().await.producer().transactional_id(NAME).build().await.expect("an id");
+    let configs = json!({"flowstone.key.index": "true", "retention.ms": "-1"});
+    admin.post("topics", json!({"name": "indexed", "partitions": 1, "configs": configs})).await.ok();
+    admin.send("PUT", "topics/indexed/keys/k", "v").await.ok();
+    let client = cluster.client().await;
+    let source = pb::MirrorSource { cluster_id: "other".into(), topic: "t".into(), topic_id: vec![1; 16].into() };
+    let (mirror, name, source) = (NAME.into(), "copy".into(), Some(source));
+    let copy = pb::CreateMirrorTopicRequest { mirror, name, source, partitions: 1, ..Default::default() };
+    client.mirrors().copying().create_topic(copy).await.expect("a mirror topic");
+    let _producer = client.producer().transactional_id(NAME).build().await.expect("an id");
     let page = admin.get("topics/guarded/records").await.ok();
     let cursor = page["cursor"].as_str().expect("a cursor");
 

@@ -77,9 +77,26 @@ impl Filter {
     pub fn test(&self, record: &RecordView<'_>) -> Verdict {
         self.0.test(&Subject::new(record))
     }
+
+    /// Returns a key that every selected record has, as for `key = ada and paid`.
+    pub fn only_key(&self) -> Option<&[u8]> {
+        self.0.only_key()
+    }
 }
 
 impl Condition {
+    fn only_key(&self) -> Option<&[u8]> {
+        match self {
+            // `key = null` also selects records without a key.
+            Self::Compare(Field::Key(path), Comparison::Equals(key)) if path.is_empty() && key != "null" => {
+                Some(key.as_bytes())
+            }
+            Self::All(conditions) => conditions.iter().find_map(Self::only_key),
+            Self::Any(conditions) if conditions.len() == 1 => conditions[0].only_key(),
+            _ => None,
+        }
+    }
+
     fn test(&self, subject: &Subject<'_>) -> Verdict {
         match self {
             Self::Word(word) => Verdict::of(subject.texts().any(|text| word.is_match(text))),

@@ -18,6 +18,17 @@ fn verdict(filter: &str, value: Option<&[u8]>) -> Verdict {
 }
 
 #[test]
+fn only_key_is_named_if_no_other_key_can_match() {
+    let only_key = |text: &str| Filter::parse(text).expect(text).only_key().map(<[u8]>::to_vec);
+    for text in ["key = 'a b'", "paid and (offset > 1 key='a b')"] {
+        assert_eq!(only_key(text), Some(b"a b".to_vec()), "{text}");
+    }
+    for text in ["", "key != a", "not key = a", "key = a or b", "key.id = a", "key = null", "key > a", "value = a"] {
+        assert_eq!(only_key(text), None, "{text}");
+    }
+}
+
+#[test]
 fn first_filter_of_each_pair_selects_the_order_and_second_does_not() {
     for (selects, skips) in [
         ("", "declined"),

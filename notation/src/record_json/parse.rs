@@ -5,6 +5,8 @@ use crate::moment;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use flowstone_client::Event;
+use flowstone_client::keys::APPEND_ID_HEADER;
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::borrow::Cow;
@@ -30,6 +32,24 @@ pub struct Parsed {
     pub is_decoded: bool,
     /// Keys and values of the headers, in their order.
     pub headers: Vec<Header>,
+}
+
+impl Parsed {
+    /// Returns the record as an event for an append to `key`. A copy loses the id of the append that it came from.
+    ///
+    /// # Errors
+    /// A text that describes the mistake, if the record has another key or no value.
+    pub fn into_event(self, key: &[u8]) -> Result<Event<'static>, String> {
+        if self.key.is_some_and(|own| own != key) {
+            return Err("the record has another key than the append; leave its `key` out".to_owned());
+        }
+        if !self.has_value {
+            return Err("missing field `value`; for a tombstone write \"value\":null".to_owned());
+        }
+        let event = self.timestamp.into_iter().fold(Event::new(self.value), Event::timestamp_millis);
+        let headers = self.headers.into_iter().filter(|(name, _)| name != APPEND_ID_HEADER);
+        Ok(headers.fold(event, |event, (name, value)| event.header(name, value)))
+    }
 }
 
 /// Where a record's JSON comes from.

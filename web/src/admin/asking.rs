@@ -36,7 +36,7 @@ impl Call {
     }
 
     /// Refuses a body other than `{}`. Whoever writes `dry_run` there must not get the change.
-    pub(super) async fn has_no_body(&self) -> Result<(), Failure> {
+    pub(crate) async fn has_no_body(&self) -> Result<(), Failure> {
         match self.json::<Map<String, Value>>().await?.keys().next() {
             Some(field) => Err(Failure::invalid(format!("unknown field `{field}`; this route takes no body"))),
             None => Ok(()),
@@ -59,7 +59,7 @@ impl Call {
 }
 
 /// Waits for a call of a `GET` route, for [`READ_MAX`] at most. A timeout invites the caller to repeat it.
-pub(super) async fn read<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
+pub(crate) async fn read<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
     let failure = match tokio::time::timeout(READ_MAX, call).await {
         Ok(Err(error)) if error.code() == ErrorCode::TimedOut => error.into(),
         Ok(answer) => return Ok(answer?),

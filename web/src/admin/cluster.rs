@@ -156,6 +156,7 @@ fn unknown_health(controller: Option<i32>) -> Value {
         "leaderless": null,
         "partitions": [],
         "archive": null,
+        "mirror_problems": [],
     })
 }
 

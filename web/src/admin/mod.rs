@@ -1,4 +1,4 @@
-//! The routes of administration: one for each method of the client's `Admin`, `Security` and `Archive`.
+//! The routes of administration: nearly one for each method of the client's `Admin`, `Security`, `Archive` and `Mirrors`.
 //!
 //! A list costs one call per broker, whatever its length. A read answers within [`READ_MAX`](asking::READ_MAX), with
 //! what it has, and names the rest in `missing`.
@@ -12,6 +12,7 @@ mod cluster;
 mod groups;
 mod history;
 mod list;
+mod mirrors;
 mod moves;
 mod quotas;
 mod replicas;
@@ -24,6 +25,7 @@ mod users;
 
 use http::Method;
 
+pub(crate) use self::asking::read;
 pub(crate) use self::groups::naming_members;
 use crate::route::Route;
 
@@ -45,8 +47,13 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::GET, "topics/{topic}", NONE, topics::describe),
         Route::new(Method::PATCH, "topics/{topic}", DRY_RUN, topics::alter),
         Route::new(Method::DELETE, "topics/{topic}", DRY_RUN, topics::delete),
+        Route::new(Method::GET, "topics/{topic}/index", NONE, topics::key_index),
         Route::new(Method::POST, "topics/{topic}/trim", DRY_RUN, trim::trim),
         Route::new(Method::POST, "topics/{topic}/restore", DRY_RUN, archive::restore_topic),
+        Route::new(Method::POST, "topics/{topic}/freeze", DRY_RUN, mirrors::freeze),
+        Route::new(Method::DELETE, "topics/{topic}/freeze", DRY_RUN, mirrors::unfreeze),
+        Route::new(Method::GET, "mirrors", list![], mirrors::list),
+        Route::new(Method::GET, "mirrors/{mirror}", NONE, mirrors::describe),
         Route::new(Method::GET, "groups", list!["topic", "members"], groups::list),
         Route::new(Method::GET, "groups/{group}", NONE, groups::describe),
         Route::new(Method::DELETE, "groups/{group}", DRY_RUN, groups::delete),

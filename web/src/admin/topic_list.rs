@@ -24,6 +24,9 @@ struct Row<'a> {
     partitions: usize,
     replication_factor: i32,
     internal: bool,
+    /// Name of the mirror that fills the topic.
+    mirror: Option<String>,
+    frozen: bool,
     #[serde(flatten)]
     totals: Totals,
     rates: Rates,
@@ -87,6 +90,8 @@ pub(super) async fn list(call: Call) -> Answer {
             topic_id: topic.topic_id,
             replication_factor: topic.replication_factor,
             internal: topic.internal,
+            mirror: topic.mirror.filter(|origin| origin.promoted_at_ms.is_none()).map(|origin| origin.mirror),
+            frozen: topic.frozen,
             allowed: Vec::new(),
         }
     });

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use flowstone_client::archive::TopicOrigin;
+use flowstone_client::mirror::MirrorOrigin;
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{AlterTopic, NewTopic, PartitionDescription, TopicDescription};
 use http::StatusCode;
@@ -46,14 +47,25 @@ struct Topic {
     configs: Vec<Setting>,
     partitions: Vec<PartitionDescription>,
     origins: Vec<TopicOrigin>,
+    mirror: Option<MirrorOrigin>,
+    frozen: bool,
     allowed: Vec<Operation>,
 }
 
 impl Topic {
     fn new(call: &Call, topic: TopicDescription) -> Self {
-        let TopicDescription { name, topic_id, replication_factor, internal, configs, partitions, origins, .. } = topic;
-        let allowed = call.allowed(&Resource::topic(&name));
-        Self { name, topic_id, replication_factor, internal, configs: settings(configs), partitions, origins, allowed }
+        Self {
+            allowed: call.allowed(&Resource::topic(&topic.name)),
+            name: topic.name,
+            topic_id: topic.topic_id,
+            replication_factor: topic.replication_factor,
+            internal: topic.internal,
+            configs: settings(topic.configs),
+            partitions: topic.partitions,
+            origins: topic.origins,
+            mirror: topic.mirror,
+            frozen: topic.frozen,
+        }
     }
 }
 
@@ -72,6 +84,10 @@ pub(super) async fn create(call: Call) -> Answer {
 pub(super) async fn describe(call: Call) -> Answer {
     let topic = read(call.admin()?.describe_topic(call.name("topic"))).await?;
     ok(&Topic::new(&call, topic))
+}
+
+pub(super) async fn key_index(call: Call) -> Answer {
+    ok(&json!({ "replicas": read(call.client()?.keys(call.name("topic")).status()).await? }))
 }
 
 pub(super) async fn alter(call: Call) -> Answer {

@@ -4,6 +4,7 @@
 //! request --> range --> reading -------------------------------> page, events or export
 //!                         |-- merge + windows (by time) --|
 //!                         |-- flow (as records arrive)  --|-- feed --> scan
+//!                         |-- indexed (one key)         ------------> scan
 //! ```
 //!
 //! The broker keeps nothing between two requests of a reader: a [`cursor::Cursor`] holds all of its positions.
@@ -16,6 +17,8 @@ mod events;
 mod export;
 mod feed;
 mod flow;
+mod indexed;
+mod keys;
 mod memory;
 mod merge;
 mod offsets;
@@ -59,7 +62,7 @@ impl State {
 }
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
+    let mut routes = vec![
         Route::new(Method::GET, "topics/{topic}/records", request::PARAMETERS, read::records),
         Route::new(Method::POST, "topics/{topic}/records", &[], produce::records),
         Route::new(Method::GET, "topics/{topic}/value", download::PARAMETERS, download::value),
@@ -67,5 +70,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::GET, "topics/{topic}/key", download::PARAMETERS, download::key),
         Route::new(Method::GET, "topics/{topic}/offsets", &["at", "partition"], offsets::find),
         Route::new(Method::POST, "groups/{group}/commit", &[], commit::cursor),
-    ]
+    ];
+    routes.extend(keys::routes());
+    routes
 }

@@ -21,7 +21,7 @@ use crate::route::Answer;
 use crate::visitor::Sharing;
 
 /// Time after which a record without an acknowledgement fails. It may still be stored.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const BUFFER_BYTES_MIN: usize = 64 << 20;
 /// Size above which parsing a body would hold up the broker's other tasks on the thread.
 const PARSED_IN_PLACE_BYTES_MAX: usize = 256 << 10;
@@ -46,16 +46,7 @@ pub(super) async fn records(call: Call) -> Answer {
     }
 
     call.visitor.check(Operation::Write, &Resource::topic(call.name("topic")))?;
-    let media_type = call.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
-    let has_lines = media_type.is_some_and(|given| LINES_TYPES.iter().any(|it| given.trim().eq_ignore_ascii_case(it)));
-    let body = call.bytes().await?;
-    let records = if body.len() > PARSED_IN_PLACE_BYTES_MAX {
-        let parsed = tokio::task::spawn_blocking(move || parse(&body, has_lines)).await;
-        parsed
-            .map_err(|error| Failure::new(ErrorCode::Internal, format!("parsing the body ended early: {error}")))??
-    } else {
-        parse(&body, has_lines)?
-    };
+    let records = records_in(&call, call.bytes().await?).await?;
     let results = send(&call, records).await?;
     let Some(first) = results.iter().find_map(|result| result.as_ref().err()) else {
         let results = results.iter().flatten().map(Stored::from).collect();
@@ -81,6 +72,17 @@ pub(super) async fn value(call: Call) -> Answer {
     };
     let stored = send(&call, vec![record]).await?.pop().expect("one result for each record")?;
     Ok(json(StatusCode::OK, &Stored::from(&stored)))
+}
+
+/// Parses the records in a request's body.
+pub(super) async fn records_in(call: &Call, body: Bytes) -> Result<Vec<Parsed>, Failure> {
+    let media_type = call.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    let has_lines = media_type.is_some_and(|given| LINES_TYPES.iter().any(|it| given.trim().eq_ignore_ascii_case(it)));
+    if body.len() <= PARSED_IN_PLACE_BYTES_MAX {
+        return parse(&body, has_lines);
+    }
+    let parsed = tokio::task::spawn_blocking(move || parse(&body, has_lines)).await;
+    parsed.map_err(|error| Failure::new(ErrorCode::Internal, format!("parsing the body ended early: {error}")))?
 }
 
 fn parse(body: &[u8], has_lines: bool) -> Result<Vec<Parsed>, Failure> {

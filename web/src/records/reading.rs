@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::cursor::Cursor;
 use super::feed::{CHECK_INTERVAL, Feed};
 use super::flow::{self, Flow};
+use super::indexed::Indexed;
 use super::memory::{Memory, READ_BYTES_MIN};
 use super::merge::Merge;
 use super::range::Span;
@@ -40,6 +41,7 @@ pub(super) struct Reading {
 enum Source {
     Merge(Merge),
     Flow(Flow),
+    Indexed(Indexed),
 }
 
 /// `ReadProgress` of the contract.
@@ -52,6 +54,7 @@ pub(super) struct Progress {
     skipped: u64,
     time: Option<i64>,
     caught_up: bool,
+    indexed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) start: Option<String>,
 }
@@ -81,7 +84,7 @@ impl Reading {
         search: Option<Slot>,
         mut memory: Memory,
     ) -> Result<Self, Failure> {
-        let follows = request.follows();
+        let (follows, indexed) = (request.follows(), Indexed::start(&topic, &spans, &request).await);
         let ReadRequest { partitions, order, cursor, isolation, limit, scanner, .. } = request;
         let is_whole = partitions.is_empty() && cursor.is_none_or(|cursor| cursor.is_whole);
         let total = spans.iter().map(|span| span.offsets.end.abs_diff(span.offsets.start)).sum();
@@ -90,7 +93,10 @@ impl Reading {
             memory.admit().await?;
         }
         let mut feed = Feed::new(topic, isolation)?;
-        let source = if order == Order::Newest || order == Order::Oldest && filled > 1 {
+        let progress = Progress { total, indexed: indexed.is_some(), ..Progress::default() };
+        let source = if let Some(indexed) = indexed.filter(|_| filled > 0) {
+            Source::Indexed(indexed)
+        } else if order == Order::Newest || order == Order::Oldest && filled > 1 {
             // Without a filter, twice a partition's share of the limit is mostly enough.
             let width = if scanner.filter.is_some() { u64::MAX } else { (limit / filled.max(1)).saturating_add(4) };
             let width = width.saturating_mul(2).min(FIRST_WIDTH_MAX);
@@ -98,7 +104,6 @@ impl Reading {
         } else {
             Source::Flow(Flow::start(&mut feed, spans, follows, is_whole).await?)
         };
-        let progress = Progress { total, ..Progress::default() };
         let mut reading = Self { source, feed, scanner, isolation, limit, follows, is_whole, progress, search, memory };
         reading.note_progress();
         Ok(reading)
@@ -120,6 +125,7 @@ impl Reading {
             match &mut self.source {
                 Source::Merge(merge) => merge.pop(),
                 Source::Flow(flow) => flow.pop(),
+                Source::Indexed(indexed) => indexed.pop(),
             }
         }
         self.note_progress();
@@ -135,11 +141,9 @@ impl Reading {
         self.feed.check()?;
         let deadline = deadline.min(Instant::now() + CHECK_INTERVAL);
         match &mut self.source {
-            Source::Merge(merge) if merge.is_finished() => {
-                let spans =
-                    merge.positions().map(|(partition, offset)| Span { partition, offsets: offset..offset }).collect();
-                self.source = Source::Flow(Flow::start(&mut self.feed, spans, self.follows, self.is_whole).await?);
-            }
+            Source::Merge(merge) if merge.is_finished() => self.flow_on().await?,
+            Source::Indexed(indexed) if indexed.is_finished() => self.flow_on().await?,
+            Source::Indexed(indexed) => self.progress.tally += indexed.advance(&self.scanner).await?,
             Source::Merge(merge) => {
                 self.progress.tally += windows::advance(merge, &mut self.feed, &self.scanner, deadline).await?
             }
@@ -148,9 +152,17 @@ impl Reading {
         let found = match &self.source {
             Source::Merge(merge) => merge.memory_bytes(),
             Source::Flow(flow) => flow.memory_bytes(),
+            Source::Indexed(indexed) => indexed.memory_bytes(),
         };
         let least = if self.progress.caught_up { 0 } else { READ_BYTES_MIN };
         self.memory.resize(least.max(self.feed.memory_bytes() + found + taken.text.len()))
+    }
+
+    /// Follows from where the range has ended.
+    async fn flow_on(&mut self) -> Result<(), Failure> {
+        let spans = self.positions().into_iter().map(|(partition, offset)| Span { partition, offsets: offset..offset });
+        self.source = Source::Flow(Flow::start(&mut self.feed, spans.collect(), self.follows, self.is_whole).await?);
+        Ok(())
     }
 
     /// Passes over all but the newest `kept` records, and follows from there.
@@ -191,6 +203,7 @@ impl Reading {
         match &self.source {
             Source::Merge(merge) => merge.positions().collect(),
             Source::Flow(flow) => flow.positions().collect(),
+            Source::Indexed(indexed) => indexed.positions().collect(),
         }
     }
 
@@ -198,6 +211,7 @@ impl Reading {
         match &self.source {
             Source::Merge(merge) => merge.peek(),
             Source::Flow(flow) => flow.peek(),
+            Source::Indexed(indexed) => indexed.peek(),
         }
     }
 
@@ -205,6 +219,7 @@ impl Reading {
         let (time, caught_up) = match &self.source {
             Source::Merge(merge) => (merge.time(), merge.is_finished()),
             Source::Flow(flow) => (flow.time(), self.progress.caught_up || flow.is_caught_up()),
+            Source::Indexed(indexed) => (indexed.time(), indexed.is_finished()),
         };
         (self.progress.time, self.progress.caught_up) = (time.or(self.progress.time), caught_up);
         self.search.take_if(|_| caught_up);

@@ -141,12 +141,17 @@ pub(super) fn compile_filter(text: &str) -> Result<Filter, Failure> {
     })
 }
 
-/// Returns a scanner without the filter.
-fn scanner(query: &Query) -> Result<Scanner, Failure> {
-    let shown = Shown {
+/// Returns what the parameters `decode` and `cut` ask for.
+pub(super) fn shown(query: &Query) -> Result<Shown, Failure> {
+    Ok(Shown {
         decodes_json: one_of(query, "decode", &[("json", ())])?.is_some(),
         cut_bytes: query.get("cut")?.map(NonZero::get),
-    };
+    })
+}
+
+/// Returns a scanner without the filter.
+fn scanner(query: &Query) -> Result<Scanner, Failure> {
+    let shown = shown(query)?;
     let form = one_of(query, "format", &[("json", Form::Json), ("jsonl", Form::Lines), ("csv", Form::Csv)])?;
     if form == Some(Form::Csv) && (shown.decodes_json || shown.cut_bytes.is_some()) {
         return Err(Failure::invalid("`decode` and `cut` do not apply to `format=csv`; leave them out"));

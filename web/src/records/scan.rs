@@ -53,8 +53,8 @@ impl Scanned {
 }
 
 impl Scanner {
-    pub(super) fn scan(&self, record: RecordRef<'_>) -> Scanned {
-        let (bytes, record) = (size(record), RecordView::from(record));
+    pub(super) fn scan(&self, record: RecordView<'_>) -> Scanned {
+        let bytes = size_of_parts(record.key, record.value, record.headers.iter().copied());
         let verdict = self.filter.as_ref().map_or(Verdict::Match, |filter| filter.test(&record));
         let tally = Tally { searched: 1, bytes: bytes as u64, not_decoded: (verdict == Verdict::NotDecoded).into() };
         let text = if verdict == self.wanted { self.text(&record, bytes) } else { Vec::new() };
@@ -82,9 +82,16 @@ impl Scanner {
 
 /// Returns the size of a record's key, value and headers.
 pub(super) fn size(record: RecordRef<'_>) -> usize {
+    size_of_parts(record.key_bytes(), record.value_bytes(), record.headers())
+}
+
+fn size_of_parts<'a>(
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+    headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+) -> usize {
     let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let headers: usize = record.headers().map(|(key, value)| key.len() + length(value)).sum();
-    length(record.key_bytes()) + length(record.value_bytes()) + headers
+    length(key) + length(value) + headers.map(|(key, value)| key.len() + length(value)).sum::<usize>()
 }
 
 impl AddAssign for Tally {

@@ -45,7 +45,7 @@ impl Topic {
     /// Looks up one position in each partition.
     pub(super) async fn look_up(&self, partitions: &[i32], at: OffsetSpec) -> Result<Vec<OffsetInfo>, Failure> {
         let (admin, name, partitions) = (self.client.admin(), self.name.clone(), partitions.to_vec());
-        let lookup = Task::spawn(&self.home, async move {
+        let lookup = self.at_home(async move {
             let queries: Vec<_> = partitions.iter().map(|partition| (name.as_str(), *partition, at)).collect();
             // The end covers every acknowledged record, so that a caller reads what it has just written.
             let found = match at {
@@ -54,7 +54,15 @@ impl Topic {
             };
             found.map_err(read_failure)
         });
-        lookup.result().await
+        lookup.await
+    }
+
+    /// Runs a lookup on the broker's threads.
+    pub(super) async fn at_home<T: Send + 'static>(
+        &self,
+        lookup: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, Failure> {
+        Task::spawn(&self.home, lookup).result().await
     }
 
     /// Fails if the name now belongs to another topic than the one with this id.

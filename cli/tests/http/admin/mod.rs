@@ -4,6 +4,7 @@ mod access;
 mod archive;
 mod cluster;
 mod groups;
+mod mirrors;
 mod topics;
 
 use flowstone_test_support::until;

@@ -2,6 +2,7 @@
 
 mod cursors;
 mod faults;
+mod keys;
 mod limits;
 mod manual;
 mod produce;

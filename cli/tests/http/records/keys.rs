@@ -1,0 +1,226 @@
+//! Tests the routes of one key: conditions, repeated requests, any bytes as a key, and searches through the index.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use flowstone_test_support::until;
+use futures::future::join_all;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::{cursor, name, numbers, read, take, topic, topic_with};
+use crate::support::{Answer, Api, Cluster};
+
+/// The `Idempotency-Key`, the method, the body, and a header with a condition.
+type Repeatable = (&'static str, &'static str, &'static str, Option<(&'static str, String)>);
+
+async fn indexed(api: &Api, partitions: i32) -> String {
+    topic_with(api, partitions, json!({"flowstone.key.index": "true", "retention.ms": "-1"})).await
+}
+
+#[track_caller]
+fn tag(answer: &Answer) -> &str {
+    answer.header("etag").unwrap_or_else(|| panic!("no ETag: {answer:?}"))
+}
+
+async fn values(api: &Api, key: &str) -> Value {
+    let history = api.get(&format!("{key}/history")).await.ok();
+    history["records"].as_array().expect("records").iter().map(|record| record["value"].clone()).collect()
+}
+
+#[tokio::test]
+async fn conditions_follow_the_tag_of_the_key() {
+    let cluster = Cluster::open();
+    let (api, other) = (cluster.api(1), cluster.api(2));
+    let topic = indexed(&api, 1).await;
+    let key = format!("{topic}/keys/ada");
+    let absent = api.get(&key).await;
+    absent.fails(404, "UNKNOWN_KEY");
+    api.header("if-match", "*").send("PUT", &key, "no").await.fails(412, "KEY_CHANGED");
+    let records = json!({"records": [{"value": "a"}, {"key": "ada", "value": {"json": 1.10}, "headers": {"h": "v"}}]});
+    let first = api.header("if-none-match", "*").post(&key, records).await;
+    assert_eq!(first.ok()["offset"], 1);
+    other.header("if-none-match", "*").send("PUT", &key, "no").await.fails(412, "offset 1");
+    other.header("if-match", tag(&absent)).send("PUT", &key, "no").await.fails(412, "KEY_CHANGED");
+
+    other.send("PUT", &format!("{topic}/keys/bob"), "b").await.ok();
+    let newest = other.get(&format!("{key}?decode=json")).await;
+    assert_eq!((tag(&newest), &newest.ok()["value"]), (tag(&first), &json!({"json": 1.1})));
+    assert_eq!(newest.ok()["headers"][0], json!({"key": "h", "value": "v"}));
+    assert_eq!(other.header("if-none-match", tag(&first)).get(&key).await.status, 304);
+    let second = other.header("if-match", tag(&first)).send("PUT", &key, "c").await;
+    assert_eq!(second.ok()["offset"], 3);
+    assert_eq!(other.header("if-none-match", tag(&first)).get(&key).await.ok()["value"], "c");
+
+    let page = api.get(&format!("{key}/history?limit=2")).await;
+    assert_eq!((page.header("etag"), page.ok()["records"][1]["offset"].as_i64()), (None, Some(1)));
+    let rest = api.get(&format!("{key}/history?from={}", page.ok()["next"])).await;
+    assert_eq!((tag(&rest), &rest.ok()["records"][0]["value"]), (tag(&second), &json!("c")));
+
+    for query in ["", "?dry_run=true"] {
+        api.header("if-match", tag(&first)).delete(&format!("{key}{query}")).await.fails(412, "KEY_CHANGED");
+    }
+    assert_eq!(api.delete(&format!("{key}?dry_run=true")).await.ok(), json!({"offset": null, "dry_run": true}));
+    assert_eq!(api.header("if-match", tag(&second)).delete(&key).await.ok()["offset"], 4);
+    api.delete(&key).await.fails(404, "UNKNOWN_KEY");
+    api.header("if-match", tag(&absent)).send("PUT", &key, "no").await.fails(412, "KEY_CHANGED");
+    api.header("if-none-match", "*").send("PUT", &key, "d").await.ok();
+    assert_eq!(values(&api, &key).await, json!(["a", "1.1", "c", null, "d"]));
+
+    let elsewhere = format!("{}/keys/ada", indexed(&api, 1).await);
+    api.post(&elsewhere, json!({"records": [{"value": "a"}, {"value": "b"}]})).await.ok();
+    api.header("if-match", tag(&first)).send("PUT", &elsewhere, "no").await.fails(412, "another topic");
+}
+
+#[tokio::test]
+async fn of_equal_requests_on_one_tag_only_one_succeeds() {
+    let cluster = Cluster::open();
+    let key = format!("{}/keys/ada", indexed(&cluster.api(1), 1).await);
+    let opened = cluster.api(1).send("PUT", &key, "opened").await;
+    let withdraw = async |number: usize| {
+        cluster.api(number % 3 + 1).header("if-match", tag(&opened)).send("PUT", &key, "withdraw 5").await.status
+    };
+    let mut statuses = join_all((0..9).map(withdraw)).await;
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 412, 412, 412, 412, 412, 412, 412, 412]);
+    assert_eq!(values(&cluster.api(1), &key).await, json!(["opened", "withdraw 5"]));
+}
+
+#[tokio::test]
+async fn repeated_request_gets_its_first_answer_and_is_stored_once() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let topic = indexed(&api, 1).await;
+    let key = format!("{topic}/keys/ada");
+    let send = async |broker: usize, (id, method, body, condition): &Repeatable| {
+        let api = cluster.api(broker).header("idempotency-key", id);
+        let api = condition.iter().fold(api, |api, (name, value)| api.header(name, value));
+        let answer = api.send(method, &key, *body).await;
+        (answer.ok()["offset"].as_i64().expect("an offset"), tag(&answer).to_owned())
+    };
+    let mut sent: Vec<(Repeatable, (i64, String))> = Vec::new();
+    for (id, method, body, condition) in [
+        ("new", "PUT", "a", Some(("if-none-match", "*"))),
+        ("tagged", "POST", r#"{"records":[{"value":"b"},{"value":"c"}]}"#, Some(("if-match", "TAG"))),
+        ("any", "PUT", "d", None),
+        ("any", "PUT", "another body", None),
+        ("present", "PUT", "e", Some(("if-match", "*"))),
+        ("gone", "DELETE", "", None),
+    ] {
+        let newest = sent.last().map_or("", |(_, (_, tag))| tag);
+        let request = (id, method, body, condition.map(|(name, value)| (name, value.replace("TAG", newest))));
+        let answers = join_all([1, 2, 3].map(|broker| send(broker, &request))).await;
+        assert!(answers.iter().all(|answer| *answer == answers[0]), "{id}: {answers:?}");
+        sent.push((request, answers[0].clone()));
+    }
+    for (request, first) in &sent {
+        assert_eq!(send(2, request).await, *first, "{request:?}");
+    }
+    assert_eq!(values(&api, &key).await, json!(["a", "b", "c", "d", "another body", "e", null]));
+
+    // Once the first request's record is gone, a conflict could be wrong.
+    api.send("PUT", &key, "f").await.ok();
+    api.post(&format!("{topic}/trim"), json!({"to": "7"})).await.ok();
+    let repeated = api.header("idempotency-key", "new").header("if-none-match", "*");
+    repeated.send("PUT", &key, "a").await.fails(409, "unknown");
+    let repeated = api.header("idempotency-key", "tagged").header("if-match", &sent[0].1.1);
+    repeated.send("POST", &key, sent[1].0.2).await.fails(409, "TIMED_OUT");
+    let history = api.get(&format!("{key}/history")).await.ok();
+    assert_eq!((&history["complete"], &history["complete_from"]), (&json!(false), &json!(7)));
+}
+
+#[tokio::test]
+#[ignore = "long: starts three brokers, and waits for an election"]
+async fn request_is_recognized_after_its_leader_has_died() {
+    let cluster = Cluster::start(&["-n", "3"]);
+    let topic = indexed(&cluster.api(1), 1).await;
+    let key = format!("{topic}/keys/ada");
+    let opened = cluster.api(1).send("PUT", &key, "opened").await;
+    let leader = cluster.api(1).get(&topic).await.ok()["partitions"][0]["leader"].as_u64().expect("a leader") as usize;
+    let pay = async |broker| {
+        let api = cluster.api(broker).header("idempotency-key", "payment").header("if-match", tag(&opened));
+        api.send("PUT", &key, "paid").await.ok()
+    };
+    let first = pay(leader).await;
+    cluster.signal(leader, Signal::KILL);
+    assert_eq!(pay(leader % 3 + 1).await, first);
+    assert_eq!(values(&cluster.api(leader % 3 + 1), &key).await, json!(["opened", "paid"]));
+}
+
+#[tokio::test]
+async fn any_bytes_are_a_key_and_mistakes_write_nothing() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let (topic, plain) = (indexed(&api, 3).await, topic(&api, 1).await);
+    for (bytes, in_path, shown) in [
+        (&b"a/history"[..], "a%2Fhistory", json!("a/history")),
+        (b"\xff\0?", "%FF%00%3F", json!({"base64": "/wA/"})),
+        (b"..", "%2E%2E", json!("..")),
+        (b"-", "-", json!("-")),
+        (b"", "-?key=", json!("")),
+    ] {
+        api.header("if-none-match", "*").send("PUT", &format!("{topic}/keys/{in_path}"), "v").await.ok();
+        let query = format!("?key_base64={}", URL_SAFE_NO_PAD.encode(bytes));
+        assert_eq!(api.get(&format!("{topic}/keys/-{query}")).await.ok()["key"], shown);
+        assert_eq!(api.get(&format!("{topic}/keys/-/history{query}")).await.ok()["records"][0]["key"], shown);
+    }
+
+    let key = format!("{topic}/keys/k");
+    for (record, says) in [
+        (json!({"key": "other", "value": "v"}), "records[1]: the record has another key"),
+        (json!({"partition": 0, "value": "v"}), "records[1]: the key decides"),
+        (json!({}), "records[1]: missing field `value`"),
+    ] {
+        api.post(&key, json!({"records": [{"value": "fine"}, record]})).await.fails(400, says);
+    }
+    api.post(&key, json!({"records": []})).await.fails(400, "no records");
+    api.send("PUT", &key, vec![0; 2 << 20]).await.fails(413, "max.message.bytes");
+    api.header("if-match", "").send("PUT", &key, "v").await.fails(400, "if-match");
+    api.header("if-match", "\"7\"").send("PUT", &key, "v").await.fails(400, "If-Match");
+    api.header("if-match", "\"none-900\"").send("PUT", &key, "v").await.fails(409, "OFFSET_OUT_OF_RANGE");
+    api.get(&format!("{key}/history?from=-1")).await.fails(400, "`from`");
+    assert_eq!(values(&api, &key).await, json!([]));
+    for path in ["keys/k", "index"] {
+        api.get(&format!("{plain}/{path}")).await.fails(400, "flowstone.key.index");
+    }
+}
+
+#[tokio::test]
+async fn search_for_a_key_reads_only_its_records_unless_some_are_misplaced() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let (topic, old) = (indexed(&api, 2).await, topic(&api, 2).await);
+    let is_ready = async |topic: &str| {
+        let replicas = api.get(&format!("{topic}/index")).await.json()["replicas"].take();
+        replicas.as_array().is_some_and(|all| all.iter().all(|replica| replica["is_ready"] == true))
+    };
+    let records: Vec<_> = (0..1800).map(|number| json!({"key": format!("k{}", number % 6), "value": number})).collect();
+    api.post(&format!("{topic}/records"), json!({"records": records})).await.ok();
+    until("the index", async || is_ready(&topic).await).await;
+    let mut wanted: Vec<i64> = (1..1800).step_by(6).collect();
+    for order in ["oldest", "newest"] {
+        let query = format!("filter=key%3Dk1&order={order}&limit=280");
+        let page = read(&api, &topic, &query).await;
+        assert_eq!((&page["progress"]["indexed"], &page["progress"]["searched"]), (&json!(true), &json!(300)));
+        let rest = read(&api, &topic, &format!("{query}&cursor={}", cursor(&page))).await;
+        assert_eq!(([numbers(&page), numbers(&rest)].concat(), &rest["reason"]), (wanted.clone(), &json!("end")));
+        wanted.reverse();
+    }
+    let narrowed = "filter=key%3Dk1+value%3E200&from=20&until=300";
+    let scanned = read(&api, &topic, &format!("{narrowed}&isolation=read_uncommitted")).await;
+    assert!(scanned["progress"]["indexed"] == false && !numbers(&scanned).is_empty(), "{scanned}");
+    assert_eq!(read(&api, &topic, narrowed).await["records"], scanned["records"]);
+
+    let mut events = api.events(&format!("{topic}/records?filter=key%3Dk1")).await;
+    assert_eq!(take(&mut events, 300).await.0, wanted);
+    api.send("PUT", &format!("{topic}/keys/k1"), "1801").await.ok();
+    assert_eq!(take(&mut events, 1).await.0, [1801]);
+
+    let both = [0, 1].map(|partition| json!({"key": "k", "value": partition, "partition": partition}));
+    api.post(&format!("{old}/records"), json!({"records": both})).await.ok();
+    api.send_json("PATCH", &old, json!({"set": {"flowstone.key.index": "true"}})).await.ok();
+    until("the later index", async || is_ready(&old).await).await;
+    let page = read(&api, &old, "filter=key%3Dk").await;
+    assert_eq!((numbers(&page).len(), &page["progress"]["indexed"]), (2, &json!(false)));
+    let described = cluster.run(&["topic", "describe", name(&old)]);
+    assert!(described.stderr.contains("1 misplaced record"), "{}", described.stderr);
+}

@@ -1,0 +1,82 @@
+//! The routes that read a key's newest record and its history.
+
+use std::io::Write as _;
+use std::num::NonZero;
+
+use axum::body::Body;
+use bytes::Bytes;
+use flowstone_client::keys::HistoryPage;
+use flowstone_client::security::Operation;
+use flowstone_client::{ErrorCode, Version};
+use flowstone_notation::record_json;
+use http::{HeaderValue, Response, StatusCode, header};
+use serde_json::json;
+
+use super::Target;
+use super::condition::{is_known_to_reader, tag};
+use crate::admin::read;
+use crate::call::{Call, response};
+use crate::failure::Failure;
+use crate::records::memory::Memory;
+use crate::records::request::{RECORDS_MAX, shown};
+use crate::records::slots::{Counted, Slot};
+use crate::route::Answer;
+
+pub(super) async fn newest(call: Call) -> Answer {
+    let (shown, target) = (shown(&call.query)?, Target::open(&call, &[Operation::Read])?);
+    let slot = take_slot(&call)?;
+    let newest = read(target.keys.get(&target.key)).await?;
+    let Some(record) = newest.record() else { return Err(unknown_key(&target, newest.version())) };
+    let tag = tag(newest.version(), newest.complete_from());
+    if is_known_to_reader(&call.headers, newest.version()) {
+        let mut unchanged = Response::new(Body::empty());
+        *unchanged.status_mut() = StatusCode::NOT_MODIFIED;
+        unchanged.headers_mut().insert(header::ETAG, tag);
+        return Ok(unchanged);
+    }
+    let mut text = Vec::new();
+    record_json::write_shown(&record.into(), shown, &mut text);
+    text.push(b'\n');
+    answer(&call, text, Some(tag), slot)
+}
+
+pub(super) async fn history(call: Call) -> Answer {
+    let from = call.query.get::<i64>("from")?.unwrap_or(0);
+    let limit = call.query.get("limit")?.map_or(RECORDS_MAX as u32, NonZero::get);
+    if from < 0 || limit as usize > RECORDS_MAX {
+        return Err(Failure::invalid(format!("`from` takes an offset of 0 or more, and `limit` 1 to {RECORDS_MAX}")));
+    }
+    let (shown, target) = (shown(&call.query)?, Target::open(&call, &[Operation::Read])?);
+    let slot = take_slot(&call)?;
+    let page = read(target.keys.history_page(&target.key, HistoryPage::new().from(from).limit(limit))).await?;
+    let mut text = b"{\"records\":[".to_vec();
+    for (at, record) in page.records().iter().enumerate() {
+        text.extend((at > 0).then_some(b','));
+        record_json::write_shown(&record.into(), shown, &mut text);
+    }
+    let (next, complete, complete_from) = (json!(page.next()), page.is_complete(), page.complete_from());
+    // Writing to memory cannot fail.
+    let _ = writeln!(text, "],\"next\":{next},\"complete\":{complete},\"complete_from\":{complete_from}}}");
+    // With a tag of an earlier page, a caller could append without having seen the newest records.
+    answer(&call, text, page.next().is_none().then(|| tag(page.version(), complete_from)), slot)
+}
+
+/// The failure has a tag too, so that a caller can create the key on the condition that it has stayed absent.
+pub(super) fn unknown_key(target: &Target, version: Version) -> Failure {
+    let message = format!("this key has no record in topic {}, or is deleted", target.keys.topic());
+    Failure::new(ErrorCode::UnknownKey, message).with_header(header::ETAG, tag(version, 0))
+}
+
+fn take_slot(call: &Call) -> Result<Slot, Failure> {
+    call.shared.records.streams.take(call.visitor.principal(), 1)
+}
+
+/// The body counts against the limits of reads until it is sent.
+fn answer(call: &Call, text: Vec<u8>, tag: Option<HeaderValue>, slot: Slot) -> Answer {
+    let mut memory = Memory(call.shared.records.memory.take(call.visitor.principal(), 0)?);
+    memory.resize(text.len())?;
+    let body = Bytes::from_owner(Counted(memory.keep_with(text), slot)).into();
+    let mut response = response(StatusCode::OK, "application/json", body);
+    response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
+    Ok(response)
+}
