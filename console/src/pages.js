@@ -25,6 +25,7 @@ export const PAGES = [
   { name: 'brokers', title: 'Brokers', section: 'Cluster', load: () => import('./pages/brokers/index.js') },
   { name: 'replicas', title: 'Replicas', section: 'Cluster', load: () => import('./pages/replicas/index.js') },
   { name: 'backups', title: 'Backups', section: 'Cluster', load: () => import('./pages/backups/index.js') },
+  { name: 'mirrors', title: 'Mirrors', section: 'Cluster', load: () => import('./pages/mirrors/index.js') },
   { name: 'settings', title: 'Settings', section: 'Cluster', load: () => import('./pages/settings/index.js') },
   { name: 'users', title: 'Users', section: 'Access', load: () => import('./pages/users/index.js') },
   { name: 'permissions', title: 'Permissions', section: 'Access', load: () => import('./pages/permissions/index.js') },

@@ -210,3 +210,16 @@ test('a user who may not read sees the command that allows it', async ({ cluster
   await page.getByRole('button', { name: 'Try again' }).click();
   await beginsWith(page, '1:299');
 });
+
+test('the history of a key comes from the key index', async ({ cluster, open }) => {
+  const records = ['a b', 'other', 'a b', 'other', 'a b'].map((key, value) => ({ key, value }));
+  const topic = await topicWith(cluster, records, '-c', 'flowstone.key.index=true', '-c', 'retention.ms=-1');
+  const page = await open(`#/topics/${topic}/partitions`);
+  await page.getByRole('table', { name: 'Key index' }).getByText('Ready').waitFor();
+  await audit(page);
+  await page.getByRole('link', { name: 'Records', exact: true }).click();
+  await page.locator('.record-rows [role=row]').first().click();
+  await page.getByRole('link', { name: 'Same key' }).click();
+  await page.getByText('From the key index').waitFor();
+  await beginsWith(page, '0:4', '0:2', '0:0');
+});

@@ -41,7 +41,7 @@ export default function audit(page) {
       return [heading, card(null, isMissing ? nothing() : loaded(described, () => null, { need }))];
     }
     browser ??= new RecordBrowser(page, TOPIC, {
-      placeholder: `A word, or value.principal = User:${userName()}`,
+      placeholder: () => `A word, or value.principal = User:${userName()}`,
       empty: nothing,
       preset: {
         titles: new Map(FIELDS.map((title) => [`value.${title.toLowerCase()}`, title])),

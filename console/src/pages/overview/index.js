@@ -18,6 +18,7 @@ import { worstGroups } from '../groups/load.js';
 import { isTrouble } from '../groups/outlook.js';
 import { GROUP_ROWS, groupColumns, noGroups } from '../groups/table.js';
 import { groupCauses } from '../groups/words.js';
+import { mirrorCauses } from '../mirrors/words.js';
 import { mapCard, pollSmallMap } from '../replicas/map.js';
 import { longTransactions, transactionCauses } from '../transactions/long.js';
 import { trafficCharts } from './charts.js';
@@ -55,6 +56,7 @@ function wholeCluster(page, groups) {
       causes([
         ...(health.data ? healthCauses(health.data) : []),
         ...archiveCauses(archive),
+        ...mirrorCauses(health.data),
         ...groupCauses(groups.data?.items ?? []),
         ...transactionCauses(transactions.error ? [] : transactions.data?.items ?? []),
       ]),

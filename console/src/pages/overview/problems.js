@@ -6,6 +6,7 @@ import { archiveCauses } from '../backups/words.js';
 import { healthCauses } from '../brokers/health.js';
 import { worstGroups } from '../groups/load.js';
 import { isTrouble } from '../groups/outlook.js';
+import { mirrorCauses } from '../mirrors/words.js';
 import { longTransactions } from '../transactions/long.js';
 
 /** @import { Problems } from '../../frame/navigation.js' */
@@ -22,6 +23,7 @@ export default async function problems(signal) {
   return {
     brokers: counted(health ? healthCauses(health) : []),
     backups: counted(archiveCauses(health?.archive)),
+    mirrors: counted(mirrorCauses(health)),
     groups: { level: 'warn', count: groups?.items.filter(({ outlook }) => isTrouble(outlook)).length ?? 0 },
     transactions: { level: 'warn', count: transactions?.total ?? 0 },
   };

@@ -29,7 +29,8 @@ import { columnMenu, exportMenu, orderControls, partitionMenu } from './tools.js
 
 /**
  * @typedef {object} Options
- * @property {string} placeholder An example of a filter.
+ * @property {() => string} placeholder An example of a filter.
+ * @property {() => boolean} [isReadOnly] Whether the topic is a mirror or frozen.
  * @property {() => Child} empty What a topic without records shows.
  * @property {Preset} [preset]
  */
@@ -109,7 +110,7 @@ export class RecordBrowser {
     if (this.#partitionMenu?.key !== key) this.#partitionMenu = { key, view: partitionMenu(page, partitions, selection) };
     return [
       h('div.row.record-tools',
-        filterView(page, this.#options.placeholder),
+        filterView(page, this.#options.placeholder()),
         seekMenu(page, this.#topic, partitions, selection),
         this.#partitionMenu.view,
         orderControls(page, selection)),
@@ -131,7 +132,7 @@ export class RecordBrowser {
             groups: this.#groups.data,
             step: (by) => this.#step(by),
             close: () => this.#close(),
-            produce: (row) => this.produce(row),
+            produce: this.#options.isReadOnly?.() ? undefined : (row) => this.produce(row),
           })),
       ],
     ];

@@ -34,6 +34,8 @@ export class Listing {
   paged = { searched: 0, matches: 0, notDecoded: 0, skipped: 0 };
   /** Sums over all requests that followed. */
   followed = { searched: 0, matches: 0, notDecoded: 0, skipped: 0 };
+  /** Whether the pages come from the key index, so that other keys are not searched. */
+  isIndexed = false;
   /** About how many records of the range the pages have not read yet. */
   remaining = 0;
   /** @type {number | null} Timestamp that the pages have reached. */
@@ -124,6 +126,7 @@ export class Listing {
     sums.notDecoded = this.#before.notDecoded + progress.not_decoded;
     sums.skipped = this.#before.skipped + progress.skipped;
     if (direction === 'follow') return;
+    this.isIndexed = progress.indexed;
     this.remaining = Math.max(0, progress.total - progress.searched);
     this.reached = progress.time ?? this.reached;
     if (this.selection.order === 'newest') this.#cursors.follow ??= progress.start;

@@ -34,7 +34,7 @@ import { download } from './tools.js';
  * @property {Schemas['GroupList'] | null | undefined} groups The groups that read the topic, if they are known.
  * @property {(by: number) => void} step Opens a neighbour in the list.
  * @property {() => void} close
- * @property {(row: Row) => unknown} produce Opens the dialog that writes a copy of a whole record.
+ * @property {((row: Row) => unknown) | undefined} produce Opens the dialog that writes a copy of a whole record.
  */
 
 /** The panel shows this much of a key and of a value. */
@@ -204,7 +204,7 @@ export class RecordPanel {
         downloadPart('key'),
       ], { label: 'Copy or download' }),
       h('a.button', { href: this.#page.href({ ...unfiltered, ...neighbours }) }, 'Neighbours'),
-      button('Produce again…', withWhole(produce)),
+      produce && button('Produce again…', withWhole(produce)),
     ];
   }
 

@@ -59,6 +59,7 @@ function pagesText({ listing, direction, speed }) {
   if (!selection.filter) {
     return [!listing.isComplete && total > 0 && ['of ', h('span.wide', 'about '), compact(total)], dropped];
   }
+  if (listing.isIndexed) return ['From the key index', !listing.isComplete && !direction && ' · There may be more', dropped];
   if (listing.isComplete) return [`Searched ${plural(paged.searched, 'record')}`, dropped];
   if (reached === null) return direction ? 'Searching…' : 'Stopped';
   const left = direction && speed.milliseconds > ESTIMATE_AFTER_MS && speed.records > 0

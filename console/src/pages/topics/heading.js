@@ -10,6 +10,8 @@ import { refusal } from '../../kit/session.js';
 import { empty, failure, loaded } from '../../kit/states.js';
 import { sentence } from '../../kit/text.js';
 import { addPartitions, deleteTopic, trimTopic } from './changes.js';
+import { hasKeyIndex } from './key-index.js';
+import { freezeTopic, isWritable, liveMirror, readOnlyNotice } from './writers.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Child } from '../../kit/dom.js' */
@@ -59,12 +61,14 @@ export function topicPage(name, tab, described, view, { action, changed } = {}) 
     // The record browser reports a lost connection itself.
     error && tab && failure(error, 'The page shows older data.'),
     causes(troubles(topic, tab)),
+    readOnlyNotice(topic),
     view(topic),
   ];
 }
 
 /** @param {Topic} topic */
-function factsOf({ partitions, configs }) {
+function factsOf(topic) {
+  const { partitions, configs } = topic;
   /** @param {'records' | 'log_bytes'} figure */
   const sum = (figure) => partitions.reduce((total, partition) => total + partition[figure], 0);
   /** @param {string} key */
@@ -77,6 +81,8 @@ function factsOf({ partitions, configs }) {
     isKnown && records > 0 && bytes(sum('log_bytes')),
     policy.includes('compact') && 'compacted',
     policy.includes('delete') && (retention < 0 ? 'no age limit' : `kept ${duration(retention)}`),
+    hasKeyIndex(topic) && 'key index',
+    topic.mirror && !liveMirror(topic) && 'promoted mirror',
   ].filter(Boolean).join(' · ');
 }
 
@@ -84,8 +90,10 @@ function factsOf({ partitions, configs }) {
 function changeMenu(topic, changed) {
   /** @param {string} operation */
   const needs = (operation) => ({ disabled: refusal(topic.allowed, { operation, topic: topic.name }) });
+  const isFixed = (hasKeyIndex(topic) || !isWritable(topic)) && 'A mirror, a frozen topic and a topic with the key index take no more partitions.';
   return menu('Change', [
-    ['Add partitions…', async () => (await addPartitions(topic)) && changed?.(), needs('alter')],
+    ['Add partitions…', async () => (await addPartitions(topic)) && changed?.(), isFixed ? { disabled: isFixed } : needs('alter')],
+    isWritable(topic) && ['Freeze…', () => freezeTopic(topic), needs('alter')],
     ['Trim…', async () => (await trimTopic(topic)) && changed?.(), needs('delete')],
     ['Delete…', () => deleteTopic(topic), { ...needs('delete'), danger: true }],
   ]);

@@ -62,11 +62,12 @@ export function topicList(page) {
 }
 
 /** @param {Schemas['TopicSummary']} topic */
-function nameCell({ name, leaderless, under_replicated: behind }) {
+function nameCell({ name, mirror, frozen, leaderless, under_replicated: behind }) {
+  const kind = mirror === null ? frozen && 'frozen' : 'mirror';
   const trouble = leaderless > 0
     ? flag('bad', `${count(leaderless)} unavailable`)
     : behind > 0 && flag('warn', `${count(behind)} short of a replica`);
-  return [shown(name), trouble && h('span.topic-trouble', trouble)];
+  return [shown(name), kind && h('span.topic-trouble.dim', kind), trouble && h('span.topic-trouble', trouble)];
 }
 
 /** @param {number | null} bytesPerSecond */
