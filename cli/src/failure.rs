@@ -13,12 +13,14 @@ pub(crate) enum Exit {
     Failed = 1,
     /// The command line or a configuration is invalid. The same call can never succeed.
     Usage = 2,
-    /// A topic, partition, group or transactional id does not exist.
+    /// A topic, partition, group, transactional id or key does not exist.
     NotFound = 3,
     /// No broker answered within the time of `--timeout`.
     Unreachable = 4,
     /// The cluster refused the login, or this user is not allowed to make the request.
     Denied = 5,
+    /// A key does not meet the condition of `--if-last`, so nothing was written.
+    Changed = 6,
 }
 
 /// The reason why a command ended early.
@@ -52,6 +54,11 @@ impl Failure {
     /// Creates the failure for an invalid command line or configuration (exit code 2).
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Failure::new(Exit::Usage, message)
+    }
+
+    /// Creates the failure for a partition of a topic that has only `count` partitions (exit code 3).
+    pub(crate) fn no_partition(topic: &str, partition: i32, count: i32) -> Self {
+        Failure::new(Exit::NotFound, format!("{topic} has no partition {partition}; it has 0 to {}", count - 1))
     }
 
     /// Converts an error from writing to stdout into a failure. A closed pipe becomes `OutputClosed`, which ends the
@@ -93,6 +100,7 @@ pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
         | ErrorCode::NotLeader
         | ErrorCode::LeaderNotReady
         | ErrorCode::NoLeader
+        | ErrorCode::IndexNotReady
         | ErrorCode::NotCoordinator => Exit::Unreachable,
         ErrorCode::UnknownTopic
         | ErrorCode::UnknownPartition
@@ -107,6 +115,7 @@ pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
         | ErrorCode::InvalidPattern
         | ErrorCode::InvalidTransactionalId
         | ErrorCode::InvalidTransactionTimeout => Exit::Usage,
+        ErrorCode::KeyChanged => Exit::Changed,
         _ => Exit::Failed,
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod moves;
 pub(crate) mod new_file;
+pub(crate) mod record_form;
 pub(crate) mod shell;
 pub(crate) mod status;
 pub(crate) mod stdio;
@@ -188,6 +189,13 @@ pub(crate) fn print_line(line: &str) -> Outcome {
     status::clear();
     let mut out = io::stdout().lock();
     writeln!(out, "{line}").and_then(|()| out.flush()).map_err(Failure::from_stdout)
+}
+
+/// Prints bytes to stdout as they are.
+pub(crate) fn print_bytes(bytes: &[u8]) -> Outcome {
+    status::clear();
+    let mut out = io::stdout().lock();
+    out.write_all(bytes).and_then(|()| out.flush()).map_err(Failure::from_stdout)
 }
 
 /// Joins ids with commas. Returns `-` if the list is empty.

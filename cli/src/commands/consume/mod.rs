@@ -7,20 +7,20 @@ mod reader;
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::output::print_bytes;
+use crate::output::record_form::Form;
 use crate::output::stdio::{remark, say, stdout_closed};
 use crate::output::template::Template;
-use crate::output::{Format, status};
 use crate::values::moment;
 use crate::values::position::{From, Until};
 use crate::values::topics::Topics;
 use clap::{Args, ValueEnum};
 use ends::{Ends, Goal};
 use flowstone_client::{Client, Isolation, OffsetSpec, Position, RecordBatch, RecordRef, StartAt, StopAt};
-use flowstone_notation::{Filter, RecordView, Verdict, record_json};
+use flowstone_notation::{Filter, RecordView, Verdict};
 use futures::FutureExt;
 use reader::Reader;
 use std::collections::HashMap;
-use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 /// Size at which the output buffer is flushed to stdout, even if more records are ready to print.
@@ -121,35 +121,8 @@ impl IsolationArg {
     }
 }
 
-/// How a record is printed.
-#[derive(Debug)]
-enum Form {
-    Value,
-    Json,
-    Template(Template),
-}
-
-impl Form {
-    fn render(&self, record: RecordRef<'_>, out: &mut Vec<u8>) {
-        match self {
-            Form::Value => {
-                out.extend_from_slice(record.value_bytes().unwrap_or_default());
-                out.push(b'\n');
-            }
-            Form::Json => record_json::write(&RecordView::from(record), out),
-            Form::Template(template) => template.render(&RecordView::from(record), out),
-        }
-    }
-}
-
 pub(crate) async fn run(args: ConsumeArgs, common: &Common) -> Outcome {
-    let form = match (args.format.clone(), common.output) {
-        (Some(_), Format::Json) => return Err(Failure::usage("-f and -o json cannot be used together")),
-        (Some(template), Format::Table) => Form::Template(template),
-        (None, Format::Table) => Form::Value,
-        (None, Format::Json) => Form::Json,
-        _ => return Err(Failure::usage("consume prints values, -o json or -f TEMPLATE")),
-    };
+    let form = Form::choose("consume", args.format.clone(), common.output)?;
     let topics = Topics::parse(&args.topics)?;
     let client = connect(common).await?;
     let mut printing =
@@ -336,7 +309,7 @@ impl Printing {
                 continue;
             }
             self.left = self.left.map(|left| left - 1);
-            self.form.render(record, &mut self.printed);
+            self.form.render(record.value_bytes(), || record.into(), &mut self.printed);
             if self.printed.len() >= PRINT_BYTES {
                 self.flush()?;
             }
@@ -362,9 +335,7 @@ impl Printing {
         if self.printed.is_empty() {
             return Ok(());
         }
-        status::clear();
-        let mut out = io::stdout().lock();
-        out.write_all(&self.printed).and_then(|()| out.flush()).map_err(Failure::from_stdout)?;
+        print_bytes(&self.printed)?;
         self.printed.clear();
         Ok(())
     }

@@ -1,13 +1,13 @@
 //! `flowstone produce`: writes one record for each line of the input, and reports the records that were not
 //! acknowledged.
 
-mod input;
 mod sent;
 
 use crate::command_line::args::{Common, key_value};
 use crate::connect::connect;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::input::lines::{Chunk, LINE_BYTES_MAX};
+use crate::input::reader::{Input, InputForm, ReadAhead};
 use crate::output::Format;
 use crate::output::status::Progress;
 use crate::output::stdio::{remark, say, waiting_for};
@@ -21,7 +21,6 @@ use flowstone_client::{
     TransactionalProducer,
 };
 use flowstone_notation::record_json::{self, Parsed};
-use input::{Input, ReadAhead};
 use sent::{End, Pending, Sent};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -150,15 +149,6 @@ impl AcksArg {
 /// Returns the parser for the value of `--compression`, which is the name of a codec.
 pub(crate) fn compression() -> impl TypedValueParser<Value = Compression> {
     PossibleValuesParser::new(Compression::ALL.map(Compression::as_str)).try_map(|name| name.parse::<Compression>())
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum InputForm {
-    /// Each line is a value, or with -k a key and a value.
-    #[default]
-    Lines,
-    /// A record: {"key": ..., "value": ..., "headers": [...], "timestamp": ...}.
-    Json,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -446,10 +436,7 @@ fn check(args: &ProduceArgs, common: &Common) -> Outcome<bool> {
 async fn check_destination(client: &Client, args: &ProduceArgs) -> Outcome<i32> {
     let partitions = client.partition_count(&args.topic).await?;
     match args.partition {
-        Some(partition) if partition >= partitions => Err(Failure::new(
-            Exit::NotFound,
-            format!("{} has no partition {partition}; it has 0 to {}", args.topic, partitions - 1),
-        )),
+        Some(partition) if partition >= partitions => Err(Failure::no_partition(&args.topic, partition, partitions)),
         _ => Ok(partitions),
     }
 }

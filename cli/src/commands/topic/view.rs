@@ -1,6 +1,8 @@
 //! Formats topics, partitions and configurations for the output of commands.
 
 use crate::output::{self, Row, Shown};
+use crate::values::moment;
+use flowstone_client::mirror::MirrorOrigin;
 use flowstone_client::{ConfigSource, ConfigValue, PartitionDescription, TopicDescription, TopicSummary};
 use serde::Serialize;
 
@@ -101,25 +103,43 @@ impl Row for ConfigValue {
 
 impl Shown for TopicDescription {
     fn table(&self, wide: bool) -> String {
-        let mut pairs = vec![("topic", self.name.clone())];
-        if wide {
-            pairs.push(("id", self.topic_id.clone()));
-            pairs.push(("internal", self.internal.to_string()));
-        }
-        pairs.push(("partitions", self.partitions.len().to_string()));
-        pairs.push(("replicas", self.replication_factor.to_string()));
-        if let Some(origin) = self.origins.first() {
-            pairs.push(("restored", format!("from backup {} of cluster {}", origin.backup, origin.cluster_id)));
-        }
-        let mut parts = vec![output::pairs(pairs), output::table_of(&self.partitions, wide)];
-        if self.partitions.iter().any(|partition| partition.local_start.is_some()) {
-            parts.push(output::table_of(&self.partitions.iter().map(Tiers).collect::<Vec<_>>(), wide));
-        }
-        parts.push(output::table_of(&self.configs, wide));
-        parts.join("\n")
+        topic_tables(self, None, wide)
     }
 
     fn name(&self) -> String {
         self.name.clone()
     }
+}
+
+/// Formats a topic. `key_index` is a further table, which comes before the settings.
+pub(super) fn topic_tables(topic: &TopicDescription, key_index: Option<String>, wide: bool) -> String {
+    let mut pairs = vec![("topic", topic.name.clone())];
+    if wide {
+        pairs.push(("id", topic.topic_id.clone()));
+        pairs.push(("internal", topic.internal.to_string()));
+    }
+    pairs.push(("partitions", topic.partitions.len().to_string()));
+    pairs.push(("replicas", topic.replication_factor.to_string()));
+    if let Some(origin) = topic.origins.first() {
+        pairs.push(("restored", format!("from backup {} of cluster {}", origin.backup, origin.cluster_id)));
+    }
+    if let Some(MirrorOrigin { mirror, source_topic, source_cluster_id, promoted_at_ms, .. }) = &topic.mirror {
+        // Another cluster has chosen these names.
+        let (name, cluster) = (source_topic.escape_debug(), source_cluster_id.escape_debug());
+        let state = match promoted_at_ms {
+            Some(at) => format!("promoted at {}", moment::rfc3339(*at)),
+            None => format!("read-only; `flowstone mirror describe {mirror}` has its lag"),
+        };
+        pairs.push(("mirror", format!("{mirror}, from topic {name} of cluster {cluster}; {state}")));
+    }
+    if topic.frozen {
+        pairs.push(("frozen", format!("takes no records until `flowstone topic unfreeze {}`", topic.name)));
+    }
+    let mut parts = vec![output::pairs(pairs), output::table_of(&topic.partitions, wide)];
+    if topic.partitions.iter().any(|partition| partition.local_start.is_some()) {
+        parts.push(output::table_of(&topic.partitions.iter().map(Tiers).collect::<Vec<_>>(), wide));
+    }
+    parts.extend(key_index);
+    parts.push(output::table_of(&topic.configs, wide));
+    parts.join("\n")
 }

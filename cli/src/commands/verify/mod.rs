@@ -4,6 +4,7 @@ mod ending;
 mod external;
 #[cfg(test)]
 mod forged;
+mod keys;
 mod members;
 mod producing;
 mod reading;
@@ -17,7 +18,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, Shown};
 use crate::signals::StopSignals;
 use crate::values::moment;
-use clap::{Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use flowstone_checker::{Anomaly, History, LogId, Offset, Verdict, payload};
 use flowstone_client::{Admin, Client, ErrorCode, NewTopic, OffsetSpec, TopicDescription};
 use serde::Serialize;
@@ -34,7 +35,8 @@ const SHOW_EVERY: Duration = Duration::from_millis(200);
 const EXAMPLES: &str = "\
 Examples:
   flowstone verify --for 10m                          Write and read for ten minutes, then check the results
-  flowstone verify --workload transaction --rate 500  The same with a consumer group and transactions";
+  flowstone verify --workload transaction --rate 500  The same with a consumer group and transactions
+  flowstone verify keys accounts                      Compare the key index of a topic with its log";
 
 /// Check a running cluster: write and read for a while, and report lost, repeated or reordered records
 ///
@@ -45,8 +47,11 @@ Examples:
 /// exit code is 0 only if nothing was wrong. To test fault tolerance, kill, pause and cut off brokers yourself while
 /// verify runs. Ctrl-C ends the workload early and checks what was written; a second Ctrl-C checks at once.
 #[derive(Args, Debug)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct VerifyArgs {
+    #[command(subcommand)]
+    stored: Option<Stored>,
+
     /// How long the workload runs
     #[arg(long = "for", value_name = "SPAN", default_value = "60s", value_parser = moment::parse_span)]
     duration: Duration,
@@ -91,6 +96,12 @@ pub(crate) struct VerifyArgs {
     /// How long the cluster may take to recover once the workload has ended
     #[arg(long, value_name = "SPAN", default_value = "60s", value_parser = moment::parse_span)]
     heal: Duration,
+}
+
+/// Checks of what is stored. They run no workload.
+#[derive(Debug, Subcommand)]
+enum Stored {
+    Keys(keys::KeysArgs),
 }
 
 /// What the clients of `flowstone verify` do to test the cluster. The flag `--workload` selects it.
@@ -158,6 +169,9 @@ async fn stopped(stop: &mut Stop) {
 }
 
 pub(crate) async fn run(args: &VerifyArgs, common: &Common) -> Outcome {
+    if let Some(Stored::Keys(args)) = &args.stored {
+        return keys::run(args, common).await;
+    }
     if !matches!(common.output, Format::Table | Format::Wide | Format::Json | Format::Yaml) {
         return Err(Failure::usage("verify prints -o table, wide, json or yaml"));
     }

@@ -1,9 +1,10 @@
-//! Reads the lines of a file or of stdin, for `flowstone produce`.
+//! Reads the lines of a file or of stdin, for `flowstone produce` and `flowstone key append`.
 
 use crate::failure::{Failure, Outcome};
 use crate::input::lines::{Chunk, LineEnds, Lines};
 use crate::input::text::Text;
 use crate::output::stdio::say;
+use clap::ValueEnum;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek};
 use std::os::fd::AsFd;
@@ -14,8 +15,18 @@ use tokio::sync::mpsc;
 /// Maximum number of chunks of lines that the input thread queues ahead of the producer.
 const CHUNKS_AHEAD: usize = 4;
 
+/// What a line holds. The flag `--input` selects it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum InputForm {
+    /// Each line is a value, or with -k of `produce` a key and a value.
+    #[default]
+    Lines,
+    /// A record: {"key": ..., "value": ..., "headers": [...], "timestamp": ...}.
+    Json,
+}
+
 /// An input that was opened: a file or stdin.
-pub(super) struct Input {
+pub(crate) struct Input {
     /// Name of the input, for messages.
     name: String,
     reader: Box<dyn Read + Send>,
@@ -27,13 +38,13 @@ pub(super) struct Input {
 
 impl Input {
     /// Returns whether the input is a regular file.
-    pub(super) fn is_file(&self) -> bool {
+    pub(crate) fn is_file(&self) -> bool {
         self.again.is_some()
     }
 
     /// Opens the file, or stdin if `file` is `None` or `-`. Opening a named pipe waits until another program opens it
     /// for writing.
-    pub(super) async fn open(file: Option<PathBuf>) -> Outcome<Self> {
+    pub(crate) async fn open(file: Option<PathBuf>) -> Outcome<Self> {
         let Some(path) = file.filter(|path| path != Path::new("-")) else {
             let stdin = io::stdin();
             let is_terminal = stdin.is_terminal();
@@ -53,7 +64,7 @@ impl Input {
     /// Starts a thread that reads the input's lines. With `raw`, the bytes are not converted and only `\n` ends a line.
     ///
     /// A separate thread is needed because a read from a terminal or a pipe may block forever and cannot be cancelled.
-    pub(super) fn read_ahead(self, raw: bool, line_bytes_max: usize) -> ReadAhead {
+    pub(crate) fn read_ahead(self, raw: bool, line_bytes_max: usize) -> ReadAhead {
         let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let ahead = ReadAhead { from: self.name.clone(), is_typed: self.is_terminal, chunks: receiver };
         std::thread::spawn(move || {
@@ -101,13 +112,13 @@ impl Input {
 }
 
 /// Receives the lines of a file or stdin from a separate thread, which reads them ahead of time.
-pub(super) struct ReadAhead {
+pub(crate) struct ReadAhead {
     /// Name of the input, for messages.
-    pub(super) from: String,
+    pub(crate) from: String,
     /// Whether a user types the input in a terminal.
-    pub(super) is_typed: bool,
+    pub(crate) is_typed: bool,
     /// Channel on which the reading thread delivers the input's lines in chunks. A read error is the last item sent.
-    pub(super) chunks: mpsc::Receiver<Result<Chunk, String>>,
+    pub(crate) chunks: mpsc::Receiver<Result<Chunk, String>>,
 }
 
 /// An independent reader of an already open file. It starts at the open file's current position, but tracks its own

@@ -1,0 +1,73 @@
+//! `flowstone key`: reads a key's newest record or its history, and appends to a key on a condition.
+
+mod read;
+mod write;
+
+use crate::command_line::args::Common;
+use crate::failure::{Exit, Failure, Outcome};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use clap::{Args, Subcommand};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+const EXAMPLES: &str = "\
+Examples:
+  flowstone topic create accounts -c flowstone.key.index=true -c retention.ms=-1
+  echo opened | flowstone key append accounts ada --if-last none   Only if ada has no record; prints the offset
+  flowstone key history accounts ada                               All records of ada
+  flowstone key get accounts ada                                   Its newest record";
+
+/// Read and write the records of one key, in a topic with flowstone.key.index=true
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub(crate) enum KeyCommand {
+    Get(read::GetArgs),
+    History(read::HistoryArgs),
+    Append(write::AppendArgs),
+    Delete(write::DeleteArgs),
+}
+
+/// The key that a command is about.
+#[derive(Args, Debug)]
+struct Target {
+    /// Topic with the setting flowstone.key.index=true
+    topic: String,
+
+    /// The key, byte for byte. Write -- before one that begins with -
+    #[arg(id = "record_key", value_name = "KEY")]
+    key: OsString,
+
+    /// KEY is in base64, as -o json prints a key that is not text
+    #[arg(long)]
+    base64: bool,
+}
+
+impl Target {
+    fn key(&self) -> Outcome<Vec<u8>> {
+        if !self.base64 {
+            return Ok(self.key.as_bytes().to_vec());
+        }
+        let decoded = BASE64.decode(self.key.as_bytes());
+        decoded.map_err(|error| Failure::usage(format!("the key is not base64 ({error}); leave --base64 out for text")))
+    }
+
+    /// Returns the key for a message, without characters that a terminal would act on.
+    fn shown(&self) -> String {
+        format!("key `{}`", self.key.to_string_lossy().escape_debug())
+    }
+
+    fn not_found(&self) -> Failure {
+        let message = format!("{} has no record in {}, or is deleted", self.shown(), self.topic);
+        Failure::new(Exit::NotFound, message)
+    }
+}
+
+pub(crate) async fn run(command: KeyCommand, common: &Common) -> Outcome {
+    match command {
+        KeyCommand::Get(args) => read::get(args, common).await,
+        KeyCommand::History(args) => read::history(args, common).await,
+        KeyCommand::Append(args) => write::append(args, common).await,
+        KeyCommand::Delete(args) => write::delete(args, common).await,
+    }
+}

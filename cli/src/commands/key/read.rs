@@ -1,0 +1,103 @@
+//! `flowstone key get` and `flowstone key history`. They print records as `consume` does.
+
+use super::Target;
+use crate::command_line::args::Common;
+use crate::connect::connect;
+use crate::failure::Outcome;
+use crate::output::print_bytes;
+use crate::output::record_form::Form;
+use crate::output::stdio::say;
+use crate::output::template::Template;
+use clap::Args;
+use flowstone_client::ConsumerRecord;
+use flowstone_client::keys::HistoryPage;
+
+const GET_EXAMPLES: &str = "\
+Examples:
+  flowstone key get balances ada              The value
+  flowstone key get balances ada -f '%o\\n'    The offset, for --if-last
+  flowstone key get balances ada -o json      The whole record";
+
+const HISTORY_EXAMPLES: &str = "\
+Examples:
+  flowstone key history accounts ada -f '%o %v\\n'         Offsets and values
+  flowstone key history accounts ada --from 17 -o json    Whole records, from offset 17 on
+  flowstone key history accounts ada --reverse -n 5       The last five, newest first";
+
+/// Print the value of a key's newest record
+///
+/// The exit code is 3 if the key has no record, or if it is deleted.
+#[derive(Args, Debug)]
+#[command(after_help = GET_EXAMPLES)]
+pub(crate) struct GetArgs {
+    #[command(flatten)]
+    target: Target,
+
+    /// What to print of the record, as in `consume`: %o offset, %v value, %T timestamp in ms, and others
+    #[arg(short, long, value_name = "TEMPLATE")]
+    format: Option<Template>,
+}
+
+/// Print the values of all records of a key, oldest first
+///
+/// A tombstone is an empty line; -o json tells it from an empty value.
+#[derive(Args, Debug)]
+#[command(after_help = HISTORY_EXAMPLES)]
+pub(crate) struct HistoryArgs {
+    #[command(flatten)]
+    target: Target,
+
+    /// Leave out the records below this offset
+    #[arg(long, value_name = "OFFSET", default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
+    from: i64,
+
+    /// Print the newest record first
+    #[arg(long)]
+    reverse: bool,
+
+    /// Stop after COUNT records
+    #[arg(short = 'n', long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    count: Option<u32>,
+
+    /// What to print of a record, as in `consume`: %o offset, %v value, %T timestamp in ms, and others
+    #[arg(short, long, value_name = "TEMPLATE")]
+    format: Option<Template>,
+}
+
+pub(super) async fn get(args: GetArgs, common: &Common) -> Outcome {
+    let (form, key) = (Form::choose("key get", args.format, common.output)?, args.target.key()?);
+    let newest = connect(common).await?.keys(&args.target.topic).get(&key).await?;
+    print(&form, &[newest.into_record().ok_or_else(|| args.target.not_found())?])
+}
+
+pub(super) async fn history(args: HistoryArgs, common: &Common) -> Outcome {
+    let (form, key) = (Form::choose("key history", args.format, common.output)?, args.target.key()?);
+    let keys = connect(common).await?.keys(&args.target.topic);
+    let (mut page, mut left) = (HistoryPage::new().from(args.from).newest_first(args.reverse), args.count);
+    let mut is_warned = false;
+    while left != Some(0) {
+        let history = keys.history_page(&key, left.into_iter().fold(page, HistoryPage::limit)).await?;
+        if !history.is_complete() && !std::mem::replace(&mut is_warned, true) {
+            say(format_args!(
+                "warning: retention or compaction may have removed records below offset {}; --from {0} silences this",
+                history.complete_from()
+            ));
+        }
+        print(&form, history.records())?;
+        left = left.map(|left| left.saturating_sub(history.records().len() as u32));
+        match history.next() {
+            Some(next) if args.reverse => page = page.until(next),
+            Some(next) => page = page.from(next),
+            None => break,
+        }
+    }
+    Ok(())
+}
+
+fn print(form: &Form, records: &[ConsumerRecord]) -> Outcome {
+    let mut text = Vec::new();
+    for record in records {
+        form.render(record.value_bytes(), || record.into(), &mut text);
+    }
+    print_bytes(&text)
+}

@@ -1,0 +1,83 @@
+//! `flowstone topic describe`: a topic's description, with the state of its key index.
+
+use crate::failure::Outcome;
+use crate::output::stdio::say;
+use crate::output::{self, Row, Shown, counted};
+use flowstone_client::keys::IndexStatus;
+use flowstone_client::{Client, TopicDescription};
+use serde::Serialize;
+use std::time::Duration;
+
+use super::view;
+
+/// Time after which a broker's index is shown as unknown. Describing must stay quick while a broker hangs.
+const STATUS_WITHIN: Duration = Duration::from_secs(3);
+
+#[derive(Serialize)]
+pub(super) struct Described {
+    #[serde(flatten)]
+    topic: TopicDescription,
+    /// The index of each replica. Empty if the topic has no key index, or if the user may not see its settings.
+    key_indexes: Vec<IndexStatus>,
+}
+
+pub(super) async fn describe(client: &Client, name: &str) -> Outcome<Described> {
+    let topic = client.admin().describe_topic(name).await?;
+    let has_index = topic.configs.iter().any(|config| config.key == "flowstone.key.index" && config.value == "true");
+    let mut key_indexes = Vec::new();
+    if has_index {
+        match client.keys(name).timeout(STATUS_WITHIN).status().await {
+            Ok(replicas) => key_indexes = replicas,
+            Err(error) => say(format_args!("warning: the state of the key index of {name} is not known: {error}")),
+        }
+    }
+    let misplaced = key_indexes.iter().filter(|index| index.is_leader).map(|index| index.misplaced).sum();
+    if misplaced > 0 {
+        say(format_args!(
+            "warning: {name} has {}, without a key or outside the key's partition; reads by key do not find such \
+             records: copy the topic into a new one",
+            counted(misplaced, "misplaced record")
+        ));
+    }
+    Ok(Described { topic, key_indexes })
+}
+
+impl Shown for Described {
+    fn table(&self, wide: bool) -> String {
+        // A follower's index matters only if it could not take over.
+        let shown = self.key_indexes.iter().filter(|index| wide || index.is_leader || !index.is_ready);
+        let shown: Vec<_> = shown.cloned().collect();
+        view::topic_tables(&self.topic, (!shown.is_empty()).then(|| output::table_of(&shown, wide)), wide)
+    }
+
+    fn name(&self) -> String {
+        self.topic.name()
+    }
+}
+
+impl Row for IndexStatus {
+    const HEADINGS: &'static [&'static str] =
+        &["PARTITION", "BROKER", "INDEXED-TO", "ENTRIES", "INDEX-SIZE", "MISPLACED", "KEY-INDEX"];
+    const NARROW: usize = 7;
+
+    fn cells(&self) -> Vec<String> {
+        let state = match &self.problem {
+            Some(problem) => problem.clone(),
+            None if self.is_ready => "ready".to_owned(),
+            None => format!("building, {} offsets left", (self.last_stable_offset - self.indexed_to).max(0)),
+        };
+        vec![
+            self.name(),
+            self.broker.to_string(),
+            self.indexed_to.to_string(),
+            self.entries.to_string(),
+            output::bytes(self.disk_bytes + self.memory_bytes),
+            self.misplaced.to_string(),
+            state,
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.partition.to_string()
+    }
+}
