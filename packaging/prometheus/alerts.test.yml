@@ -97,3 +97,31 @@ tests:
               summary: The archive lacks 3 objects
               description: Something other than the cluster deletes them, such as a lifecycle rule of the bucket.
               command: flowstone backup verify
+
+  - name: a mirror without a copier raises an alert across a change of the controller, a synced one does not
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_mirror_synced_age_seconds{instance="a", mirror="edge"}', values: 0+60x6 stale }
+      - { series: 'flowstone_mirror_synced_age_seconds{instance="b", mirror="edge"}', values: _x7 420+60x3 5x10 }
+      - { series: 'flowstone_mirror_synced_age_seconds{instance="a", mirror="standby"}', values: 5x20 }
+      - { series: 'flowstone_mirror_partitions_stopped{instance="a", mirror="standby"}', values: 0x14 2x5 }
+    alert_rule_test:
+      - { eval_time: 7m, alertname: FlowstoneMirrorBehind }
+      - eval_time: 8m
+        alertname: FlowstoneMirrorBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, mirror: edge }
+            exp_annotations:
+              summary: Mirror edge was not synced for 8m 0s
+              description: If its source is lost now, so may be the records written since then.
+              command: flowstone mirror list
+      - { eval_time: 12m, alertname: FlowstoneMirrorBehind }
+      - { eval_time: 14m, alertname: FlowstoneMirrorStopped }
+      - eval_time: 17m
+        alertname: FlowstoneMirrorStopped
+        exp_alerts:
+          - exp_labels: { severity: critical, mirror: standby }
+            exp_annotations:
+              summary: Mirror standby has 2 stopped partitions
+              description: They stay readable, but get no more records until an operator acts.
+              command: flowstone mirror describe NAME

@@ -198,6 +198,26 @@ groups:
           description: Records arrive faster than they reach the archive, and stay on the disk meanwhile.
           command: flowstone archive status
 
+  - name: flowstone-mirrors
+    rules:
+      # Raise the limit for a mirror whose link is down for longer by design.
+      - alert: FlowstoneMirrorBehind
+        expr: max by (mirror) (flowstone_mirror_synced_age_seconds) > 300
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} was not synced for {{ $value | humanizeDuration }}"
+          description: If its source is lost now, so may be the records written since then.
+          command: flowstone mirror list
+      - alert: FlowstoneMirrorStopped
+        expr: max by (mirror) (flowstone_mirror_partitions_stopped) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} has {{ $value }} stopped partitions"
+          description: They stay readable, but get no more records until an operator acts.
+          command: flowstone mirror describe NAME
+
   - name: flowstone-load
     rules:
       - alert: FlowstoneGroupLag

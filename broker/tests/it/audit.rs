@@ -125,3 +125,33 @@ async fn cluster_without_security_has_no_audit_topic() {
     let listed = world.admin.list_topics(request).await.expect("listed").into_inner().topics;
     assert_eq!(Vec::from_iter(listed.iter().map(|topic| topic.name.as_str())), ["__cluster_metadata", "orders"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_and_freeze_are_recorded_for_each_topic() {
+    let secured = Secured::start(&[]).await;
+    secured.create_topic("orders").await;
+    secured.create_user("root", &["admin"]).await;
+    let mut mirrors = pb::mirrors_client::MirrorsClient::new(secured.channel(Some("root")).await);
+    let source = Some(pb::MirrorSource { cluster_id: "far".into(), topic: "t".into(), topic_id: vec![7; 16].into() });
+    let creation =
+        pb::CreateMirrorTopicRequest { mirror: "edge".into(), source, name: "copy".into(), ..Default::default() };
+    mirrors.create_mirror_topic(creation).await.expect("created");
+    let end = pb::EndMirrorRequest { mirror: "edge".into(), topics: vec!["copy".into()], validate_only: false };
+    mirrors.end_mirror(end).await.expect("promoted");
+    let freeze = pb::FreezeTopicsRequest { topics: vec!["copy".into(), "orders".into()], ..Default::default() };
+    mirrors.freeze_topics(freeze).await.expect("frozen");
+
+    let altered = json!({"principal": "User:root", "operation": "Alter", "result": "allowed"});
+    let events =
+        read(&secured.local, &audit_topic(&secured).await, |events| matching(events, &altered).len() >= 3).await;
+    let events = events.expect("readable");
+    let text = |event: &Value, key: &str| event[key].as_str().expect("text").to_owned();
+    let recorded = matching(&events, &altered).into_iter().map(|it| text(it, "resource") + ": " + &text(it, "detail"));
+    let expected = [
+        r#"topic copy: EndMirror { mirror: "edge", validate_only: false }"#,
+        "topic copy: FreezeTopics { undo: false, validate_only: false }",
+        "topic orders: FreezeTopics { undo: false, validate_only: false }",
+    ];
+    assert_eq!(recorded.collect::<Vec<_>>(), expected);
+    secured.stop().await;
+}

@@ -78,6 +78,8 @@ async fn metrics_and_their_documentation_agree() {
     assert!(documented.remove("flowstone_group_lag_seconds"), "{documented:?}");
     // The tests of Kafka's protocol check these.
     documented.retain(|name| !name.starts_with("flowstone_kafka_"));
+    // These have values only with a mirror, or in a copier. The tests of mirroring check them.
+    documented.retain(|name| !name.starts_with("flowstone_mirror_"));
     // This metric exists only with TLS. The tests of TLS check it.
     assert!(documented.remove("flowstone_tls_certificate_expiry_days"), "{documented:?}");
     let series = metrics.lines().filter(|line| !line.starts_with('#'));

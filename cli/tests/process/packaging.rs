@@ -3,6 +3,8 @@
 
 use crate::daemon::{Daemon, Setup, port_for_later};
 use crate::running::{FLOWSTONE, Running, flowstone};
+use flowstone_client::Client;
+use flowstone_protocol::pb;
 use rustix::process::{Signal, kill_process};
 use serde::Deserialize;
 use serde_json::Value;
@@ -72,6 +74,14 @@ fn ask_for_missing_topic(kafka: SocketAddr) {
     socket.read_exact(&mut [0; 4]).expect("a response");
 }
 
+fn create_mirror_topic(broker: &Daemon) {
+    let source = pb::MirrorSource { cluster_id: "far".into(), topic: "t".into(), topic_id: vec![7; 16].into() };
+    let (mirror, name) = ("edge".to_owned(), "copy".to_owned());
+    let request = pb::CreateMirrorTopicRequest { mirror, source: Some(source), name, ..Default::default() };
+    let create = async { Client::connect(&broker.server).await?.mirrors().copying().create_topic(request).await };
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(create).expect("a mirror topic");
+}
+
 /// Starts a broker, sends it some traffic and scrapes it. Returns each metric name with its label names.
 fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let admin = port_for_later().local_addr().expect("its address");
@@ -94,6 +104,7 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     broker.run(&["consume", "t", "-g", "readers", "-e"]).ok();
     broker.run(&["archive", "enable"]).ok();
     broker.run(&["backup", "create"]).ok();
+    create_mirror_topic(&broker);
     // Cause an error, so that the metric for errors has a value.
     broker.run(&["topic", "delete", "nothing", "--yes"]).fails(3, &["nothing"]);
     ask_for_missing_topic(kafka);

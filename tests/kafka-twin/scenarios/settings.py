@@ -12,7 +12,7 @@ Resource = tuple[int, str]
 Edit = tuple[int, str, Optional[str]]
 CLUSTER, THIS_BROKER = (BROKER, ""), (BROKER, "1")
 
-OWN_KEY = Known("values of settings", "*.configs[flowstone.flush]", kafka="(missing)")
+OWN_KEY = Known("values of settings", "*.configs[flowstone.*]", kafka="(missing)")
 MORE_VALUES = Known("values of settings", "*AlterConfigs.*.error_code", kafka="INVALID_CONFIG", flowstone="NONE")
 INHERITED_LIST = Known("values of settings", "DescribeConfigs.*.value", kafka="delete,compact", flowstone="compact")
 LARGE_BATCHES = Known("values of settings", "*[*].error_code", kafka="NONE", flowstone="INVALID_CONFIG")

@@ -21,8 +21,8 @@ const WAIT_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Exit codes: 0 healthy, 1 not healthy, 4 no broker answers. Problems with backups are shown, but only `flowstone archive status`
-fails for them.
+Exit codes: 0 healthy, 1 not healthy, 4 no broker answers. Problems with backups and mirrors are shown, but do not make
+a cluster unhealthy. `flowstone archive status` fails for those with backups.
 
 Examples:
   flowstone cluster health                # the causes, one line each, with what to do
@@ -199,7 +199,7 @@ impl Shown for ClusterHealth {
         let has_cause = |id: i32| self.causes.iter().any(|cause| cause.broker == Some(id));
         let ailing = self.brokers.iter().filter(|broker| !wide && !broker.detail.is_empty() && !has_cause(broker.id));
         let ailing = ailing.map(|broker| format!("broker {}: {}\n", broker.id, broker.detail));
-        let causes = self.causes.iter();
+        let causes = self.causes.iter().chain(&self.mirror_problems);
         let causes = causes.map(|cause| format!("{}: {}\n", concerning(&cause.what, cause.partitions), cause.remedy));
         let lines: String = causes.chain(ailing).chain(self.archive.iter().map(archive::view::problems)).collect();
         if !lines.is_empty() {
@@ -330,7 +330,8 @@ fn changed(last: &ClusterHealth, now: &ClusterHealth) -> bool {
             .partitions
             .iter()
             .map(|partition| (Row::name(partition), partition.problem, partition.leader, partition.in_sync.clone()));
-        let causes: Vec<_> = health.causes.iter().map(|cause| (cause.what.clone(), cause.partitions)).collect();
+        let causes = health.causes.iter().chain(&health.mirror_problems);
+        let causes: Vec<_> = causes.map(|cause| (cause.what.clone(), cause.partitions)).collect();
         let archive = health.archive.as_ref().map(|archive| archive.problems.clone());
         (
             (health.controller, health.partitions_total, causes, archive),
