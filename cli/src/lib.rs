@@ -11,7 +11,7 @@
 //!
 //! Results go to stdout, everything else to stderr. Every command that ends early returns a `Failure`, whose exit codes
 //! are stable. Requests to a cluster use the public API of `flowstone-client`. Only `dev`, `broker`, `config` and
-//! `debug` use the broker's crate.
+//! `debug` use the broker's crate, and `mirror run` for its log.
 
 #![forbid(unsafe_code)]
 
@@ -32,7 +32,7 @@ use command_line::{Cli, Command, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
     acl, apply, archive, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
-    export, group, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
+    export, group, key, mirror, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};
@@ -88,6 +88,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Partition(command) => ask(partition::run(command, common)),
         Command::Archive(command) => ask(archive::run(command, common)),
         Command::Backup(command) => ask(archive::backup::run(command, common)),
+        Command::Mirror(command) => ask(mirror::run(command, common)),
         Command::Group(command) => ask(group::run(command, common)),
         Command::Txn(command) => ask(txn::run(command, common)),
         Command::User(command) => ask(user::run(command, common)),
@@ -100,6 +101,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Cert(command) => cert::run(command, common),
         Command::Produce(args) => ask(produce::run(args, common)),
         Command::Consume(args) => ask(consume::run(args, common)),
+        Command::Key(command) => ask(key::run(command, common)),
         Command::Verify(args) => ask(verify::run(&args, common)),
         Command::Bench(command) if command.is_one_by_one() => ask_on(1, bench::run(command, common)),
         Command::Bench(command) => ask(bench::run(command, common)),

@@ -4,25 +4,27 @@
 //! A *look* lists both clusters, and asks for the changes that follow from the two lists. Before a new mirror gets its
 //! first topic, all creations are tried without effect, so that a mistake is found before anything has changed.
 
+mod changes;
 mod pairing;
 mod topic_settings;
+mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use flowstone_protocol::{Error, ErrorCode, Offset, pb};
+use flowstone_protocol::{Error, ErrorCode, pb};
 
-use self::pairing::{ahead_of, own_output, source_of, take_mirror, take_source};
-use self::topic_settings::{follows_retention, for_mirror};
+use self::pairing::{own_output, source_of, take_mirror, take_source};
+use self::topic_settings::for_mirror;
+use self::trial::{planned, stop_planned};
 use crate::context::{Change, Context, Purpose};
 use crate::problems::{Lasts, some_of};
-use crate::requests::{Action, Destination, Listing, Note, Outcome, PlannedTopic, Refusal, Request};
+use crate::requests::{Action, Destination, Listing, Outcome, PlannedTopic, Refusal, Request};
 use crate::settings::Mode;
 use crate::source::{self, Cluster, ErrorKind};
 use crate::time::{Backoff, Clock};
-use crate::topics::{Standing, Topics, key};
+use crate::topics::Topics;
 
 #[derive(Debug, Default)]
 pub(crate) struct Follow {
@@ -176,121 +178,6 @@ impl Follow {
         }
     }
 
-    /// Brings the partitions, settings and log starts of the existing mirror topics in line with the source.
-    fn adjust(&mut self, cx: &mut Context, topics: &mut Topics, listing: &Listing) {
-        for (id, topic) in topics.mirrored.iter_mut().filter(|(_, it)| matches!(it.standing, Standing::Copied(_))) {
-            if let Some((source, Some(settings))) = listing.find(&topic.source.topic) {
-                let (settings, partitions) = (for_mirror(&cx.job, settings), source.partitions.len());
-                if topic.settings.as_ref() != Some(&settings) || partitions > topic.partitions.len() {
-                    let (name, partitions) = (topic.name.to_string(), partitions as i32);
-                    let request = Request::Alter { topic: name, partitions, settings: settings.clone() };
-                    topic.settings = self.change(cx, Change::Alter(*id), request).then_some(settings);
-                }
-            }
-            for (index, partition) in topic.partitions.iter_mut().enumerate() {
-                let (tp, offset) = (key(*id, index), partition.copy.wanted_start(follows_retention(&cx.job)));
-                let request = || Request::Trim { topic: topic.name.to_string(), partition: tp.partition, offset };
-                if offset > partition.trimmed_to && self.change(cx, Change::Trim(tp), request()) {
-                    partition.trimmed_to = offset;
-                }
-            }
-        }
-    }
-
-    /// Lets each mirror of a restored topic continue, once its ends are known and none is too high.
-    pub(crate) fn continue_restored(&mut self, cx: &mut Context, topics: &mut Topics) {
-        for (id, topic) in &mut topics.mirrored {
-            let Standing::Restored { to, ends } = &topic.standing else { continue };
-            if topic.partitions.iter().any(|it| it.copy.committed().is_none() && it.copy.stopped().is_none()) {
-                continue;
-            }
-            let request = pb::ChangeMirrorSourceRequest {
-                topic_id: Bytes::copy_from_slice(&id.to_bytes()),
-                from: Some(topic.source.clone()),
-                to: Some(to.clone()),
-            };
-            topic.standing = ahead_of(topic, ends).unwrap_or(Standing::Waiting);
-            if topic.standing == Standing::Waiting {
-                self.change(cx, Change::Source(*id), Request::ChangeSource(request));
-            }
-        }
-    }
-
-    /// Asks for a change, unless the same kind of change is under way. Returns whether it has asked.
-    fn change(&mut self, cx: &mut Context, change: Change, request: Request) -> bool {
-        let is_new = self.changes.insert(change.clone());
-        if is_new {
-            cx.ask(Purpose::Change(change), request);
-        }
-        is_new
-    }
-
-    pub(crate) fn changed(&mut self, cx: &mut Context, topics: &mut Topics, change: Change, result: Result<(), Error>) {
-        self.changes.remove(&change);
-        let id = match &change {
-            Change::Create(name) => {
-                self.created(cx, name, result);
-                return self.settle(cx);
-            }
-            Change::Source(id) | Change::Alter(id) => *id,
-            Change::Trim(tp) => tp.topic,
-        };
-        if let Some(topic) = topics.mirrored.get_mut(&id) {
-            match (change, result) {
-                (Change::Trim(_), Ok(())) => {}
-                (Change::Source(_), Ok(())) => {
-                    cx.note(Note::Progress(format!("topic {} continues from its restored source", topic.name)));
-                    cx.is_outdated = true;
-                }
-                (_, Ok(())) => cx.is_outdated = true,
-                (change, Err(error)) => {
-                    let (name, why) = (topic.name.clone(), error.message);
-                    let what = match change {
-                        Change::Trim(tp) => {
-                            topics.partition(tp).into_iter().for_each(|it| it.trimmed_to = Offset::ZERO);
-                            "log start"
-                        }
-                        _ => {
-                            topic.settings = None;
-                            "changes"
-                        }
-                    };
-                    cx.problem(Lasts::UntilLook, format!("topic {name} cannot follow the source's {what}: {why}"));
-                }
-            }
-        }
-        self.settle(cx);
-    }
-
-    fn created(&mut self, cx: &mut Context, name: &str, result: Result<(), Error>) {
-        let error = match result {
-            Ok(()) if self.trial.is_some() => return,
-            Ok(()) => {
-                cx.is_outdated = true;
-                return cx.note(Note::Progress(format!("created the mirror topic {name}")));
-            }
-            Err(error) => error,
-        };
-        let hint = match error.code {
-            ErrorCode::TopicAlreadyExists if !error.message.contains("`prefix`") => {
-                "; set a `prefix` in the copier's file"
-            }
-            ErrorCode::InvalidConfig => "; override the setting under `topic` in the copier's file",
-            _ => "",
-        };
-        let text = format!("cannot create the mirror topic {name}: {}{hint}", error.message);
-        match &mut self.trial {
-            Some(trial) => {
-                self.refusal.get_or_insert(refusal_of(&error));
-                stop_planned(trial, name, text);
-            }
-            None => {
-                cx.is_outdated |= error.is_retriable();
-                cx.problem(Lasts::UntilLook, text);
-            }
-        }
-    }
-
     /// Concludes a look once all its changes are answered.
     fn settle(&mut self, cx: &mut Context) {
         if self.is_looking || !self.changes.is_empty() {
@@ -315,40 +202,5 @@ fn refusal_of(error: &Error) -> Refusal {
         ErrorCode::Unauthenticated | ErrorCode::PermissionDenied => Refusal::Denied,
         _ if error.is_retriable() => Refusal::Unreachable,
         _ => Refusal::Invalid,
-    }
-}
-
-/// Returns what would happen to each topic if all creations succeed.
-fn planned(cx: &Context, topics: &Topics, cluster: &Cluster) -> Vec<PlannedTopic> {
-    let entry = |source: &str, partitions: usize, action| PlannedTopic {
-        source: source.to_owned(),
-        name: cx.job.name_at_destination(source),
-        partitions: partitions as i32,
-        action,
-    };
-    let existing = topics.mirrored.values().map(|topic| {
-        let action = match (&topic.standing, topic.partitions.iter().find_map(|it| topic.stop_of(it))) {
-            (Standing::Promoted, _) => Action::LeaveOut("it is promoted".to_owned()),
-            (Standing::Missing { .. }, _) => Action::LeaveOut("the source does not list it".to_owned()),
-            (_, Some(why)) => Action::Stop(why),
-            (_, None) => Action::Continue,
-        };
-        entry(&topic.source.topic, topic.partitions.len(), action)
-    });
-    let new = cluster.topics.iter().filter(|topic| topics.of_source(&topic.name).is_none()).map(|topic| {
-        let action = match topics.left_out.contains(&topic.name) {
-            true => Action::LeaveOut("it is a copy of one of the destination's topics".to_owned()),
-            false => Action::Create,
-        };
-        entry(&topic.name, topic.partitions.len(), action)
-    });
-    let mut planned: Vec<_> = existing.chain(new).collect();
-    planned.sort_by(|a, b| a.source.cmp(&b.source));
-    planned
-}
-
-fn stop_planned(planned: &mut [PlannedTopic], name: &str, why: String) {
-    if let Some(topic) = planned.iter_mut().find(|topic| topic.name == name) {
-        topic.action = Action::Stop(why);
     }
 }

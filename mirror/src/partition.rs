@@ -11,10 +11,13 @@
 //!
 //! No batch is kept for sending it again. After a failure the copier asks where the mirror ends, and fetches from there.
 
+mod answers;
+mod progress;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, Timestamp, pb};
+use flowstone_protocol::{LeaderEpoch, Offset, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use crate::batches::{Rules, convert};
@@ -238,74 +241,6 @@ impl PartitionCopy {
         appends
     }
 
-    /// Handles the answer to an append. Returns its error, unless that needs nothing from the caller.
-    pub(crate) fn answered(
-        &mut self,
-        now: Duration,
-        sent: Sent,
-        result: &pb::AppendCopiedResult,
-        settings: &Settings,
-    ) -> Option<Error> {
-        if sent.attempt < self.first_attempt {
-            return None;
-        }
-        self.unanswered -= 1;
-        self.unanswered_bytes -= sent.bytes;
-        self.skipped = self.skipped.max(result.skipped_offsets);
-        let (end, is_question) = (Offset::new(result.end_offset), sent.bytes == 0);
-        let error = result.error.as_ref().map(Error::from_detail);
-        if error.as_ref().is_some_and(|error| error.code == ErrorCode::NotAMirror) {
-            (self.phase, self.ticket) = (Phase::Promoted, self.ticket + 1);
-            return error;
-        }
-        self.is_asking &= !is_question;
-        let is_over = match &self.phase {
-            Phase::Promoted => true,
-            Phase::Stopped(Stop::Refused { at, .. }) => sent.expected >= *at,
-            // After any other stop, the batches before it still have to arrive.
-            Phase::Stopped(stop) => is_question || (stop.is_for_good() && error.is_some()),
-            _ => false,
-        };
-        if sent.attempt != self.attempt || is_over {
-            return None;
-        }
-        match error {
-            Some(error) if error.code != ErrorCode::UnexpectedOffset => {
-                if is_question || !refuses_batches(error.code) {
-                    self.abandon();
-                    self.backoff.fail(now, settings);
-                    return Some(error);
-                }
-                self.stop(Stop::Refused { at: sent.expected, why: error.message });
-                return None;
-            }
-            None if self.phase != Phase::Unknown => {
-                self.committed = self.committed.max(Some(end));
-                self.rival_seen_at.take_if(|seen_at| sent.at >= *seen_at + settings.rival_pause);
-                if !is_question {
-                    self.backoff.succeed();
-                }
-            }
-            _ => self.found_end(now, sent.expected, end, LeaderEpoch::new(result.source_epoch)),
-        }
-        self.confirmed_at = self.confirmed_at.max(sent.at);
-        None
-    }
-
-    /// Continues at the end that the destination has named.
-    fn found_end(&mut self, now: Duration, expected: Offset, end: Offset, epoch: LeaderEpoch) {
-        let may_be_own = self.rival_seen_at.is_none() && end <= self.abandoned_to;
-        if self.committed.is_some() && end > expected && !may_be_own {
-            self.rival_seen_at = Some(now);
-        }
-        if self.committed > Some(end) {
-            (self.caught_up_at, self.began_at) = Default::default();
-        }
-        self.abandon();
-        (self.next, self.epoch, self.committed) = (end, epoch, Some(end));
-        self.phase = Phase::Unchecked;
-    }
-
     /// Gives up the appends that were sent.
     fn abandon(&mut self) {
         let committed = self.committed.unwrap_or_default();
@@ -329,42 +264,6 @@ impl PartitionCopy {
         if self.phase != Phase::Promoted && !self.stopped().is_some_and(Stop::is_for_good) {
             (self.phase, self.ticket) = (Phase::Stopped(stop), self.ticket + 1);
         }
-    }
-
-    /// Notes an end of the source. `at` is `end.at` on the destination's clock.
-    pub(crate) fn saw_end(&mut self, at: Timestamp, end: End) {
-        (self.source_end, self.source_seen_at) = (Some(end.offset), end.at);
-        self.pass_mark();
-        if self.mark.is_none_or(|(_, mark)| end.offset < mark.offset || end.leader_epoch < mark.leader_epoch) {
-            self.mark = Some((at, end));
-        }
-    }
-
-    /// Raises [`Self::caught_up_at`] if the mirror has reached an end that the source had.
-    pub(crate) fn pass_mark(&mut self) {
-        if let Some((at, _)) = self.mark.filter(|(_, end)| self.has(*end)) {
-            self.mark = None;
-            self.was_caught_up(at);
-        }
-    }
-
-    pub(crate) fn was_caught_up(&mut self, at: Timestamp) {
-        self.caught_up_at = self.caught_up_at.max(at);
-    }
-
-    /// Returns whether the mirror has committed the source's records up to `end`.
-    pub(crate) fn has(&self, end: End) -> bool {
-        self.stopped().is_none()
-            && self.confirmed_at >= end.at
-            && self.committed >= Some(end.offset)
-            && self.verified.is_some_and(|(offset, epoch)| offset >= end.offset && epoch >= end.leader_epoch)
-    }
-
-    /// Returns the log start that the mirror should have. Unless it `follows` that of the source, only the empty
-    /// batches before its first record go.
-    pub(crate) fn wanted_start(&self, follows: bool) -> Offset {
-        let start = if follows { self.source_start } else { self.empty_to };
-        self.committed.filter(|_| self.phase == Phase::Copying).unwrap_or_default().min(start)
     }
 
     fn position(&self) -> Offset {
@@ -391,32 +290,4 @@ impl PartitionCopy {
     pub(crate) fn stopped(&self) -> Option<&Stop> {
         if let Phase::Stopped(stop) = &self.phase { Some(stop) } else { None }
     }
-
-    pub(crate) fn committed(&self) -> Option<Offset> {
-        self.committed
-    }
-
-    /// Returns the number of offsets that the source has and the mirror lacks, if that is known.
-    pub(crate) fn lag(&self) -> Option<i64> {
-        Some(self.source_end?.get().saturating_sub(self.committed?.get()).max(0))
-    }
-
-    pub(crate) fn caught_up_at(&self) -> Timestamp {
-        self.caught_up_at
-    }
-
-    /// Returns a time before which the source had compacted no tombstone that the mirror needs and lacks.
-    pub(crate) fn has_tombstones_of(&self) -> Timestamp {
-        self.caught_up_at.max(self.began_at)
-    }
-
-    pub(crate) fn skipped(&self) -> u64 {
-        self.skipped
-    }
-}
-
-/// Returns whether the destination will answer the same batches with this error again.
-fn refuses_batches(code: ErrorCode) -> bool {
-    use ErrorCode::{BatchTooLarge, CorruptBatch, InvalidRecord, InvalidRequest, Unsupported, UnsupportedCompression};
-    matches!(code, CorruptBatch | InvalidRecord | BatchTooLarge | UnsupportedCompression | Unsupported | InvalidRequest)
 }

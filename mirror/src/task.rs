@@ -17,6 +17,7 @@ use tokio::time::MissedTickBehavior;
 
 use self::appender::Appender;
 use self::destination_calls::DestinationCalls;
+pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror};
 pub use self::metrics::Metrics;
 use self::source_calls::SourceCalls;
 use crate::copier::{Copier, Status};

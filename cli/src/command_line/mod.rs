@@ -10,7 +10,7 @@ pub(crate) mod tips;
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
     acl, apply, archive, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
-    export, group, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
+    export, group, key, mirror, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -27,7 +27,7 @@ Examples:
 `flowstone COMMAND --help` has examples of each command.
 
 Exit codes: 0 ok, 1 failed, 2 usage or invalid config, 3 not found, 4 unreachable or timed out,
-5 denied.";
+5 denied, 6 the key has changed.";
 
 /// Flowstone: a distributed commit log.
 #[derive(Debug, Parser)]
@@ -51,6 +51,8 @@ pub(crate) enum Command {
     Topic(topic::TopicCommand),
     Produce(produce::ProduceArgs),
     Consume(consume::ConsumeArgs),
+    #[command(subcommand, alias = "keys")]
+    Key(key::KeyCommand),
     #[command(subcommand, aliases = ["groups", "consumer-group", "consumer-groups"])]
     Group(group::GroupCommand),
     #[command(subcommand, aliases = ["transaction", "transactions", "txns"])]
@@ -68,6 +70,8 @@ pub(crate) enum Command {
     Archive(archive::ArchiveCommand),
     #[command(subcommand, alias = "backups")]
     Backup(archive::backup::BackupCommand),
+    #[command(subcommand, alias = "mirrors")]
+    Mirror(mirror::MirrorCommand),
     #[command(subcommand, alias = "users")]
     User(user::UserCommand),
     #[command(subcommand, alias = "roles")]
@@ -94,6 +98,9 @@ pub(crate) enum Command {
 impl Command {
     /// Returns whether the command sends requests to a cluster and therefore needs the cluster's addresses.
     pub(crate) fn asks_cluster(&self) -> bool {
+        if let Command::Mirror(command) = self {
+            return !command.has_file();
+        }
         !matches!(
             self,
             Command::Dev(_)
@@ -113,6 +120,7 @@ impl Command {
             Command::Dev(_) => "`flowstone dev --secure` sets up TLS and a login",
             Command::Broker(_) => "a broker's certificates are in the section `[tls]` of its configuration",
             Command::Cert(_) => "--dir names the folder with ca.crt and ca.key",
+            Command::Mirror(command) if command.has_file() => "a copier's logins are in `from` and `to` of its file",
             _ => return Ok(()),
         };
         match common.typed.flags().first() {

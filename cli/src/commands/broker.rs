@@ -1,6 +1,7 @@
 //! `flowstone broker`: runs a broker. `flowstone dev` also uses this module's functions to start and stop brokers.
 
 use crate::command_line::args::{Common, VERSION};
+use crate::commands::mirror;
 use crate::connect::probe;
 use crate::failure::{Exit, Failure, Outcome, chain};
 use crate::output::stdio::say;
@@ -34,6 +35,7 @@ A minimal configuration for one broker, broker.toml:
 Examples:
   flowstone broker --config broker.toml
   flowstone broker --config broker.toml --set listen.client=127.0.0.1:7170 --set log.level=debug
+  flowstone broker --config broker.toml --mirror edge.toml # also copy topics to another cluster
   flowstone broker --config broker.toml --check-health     # for a container's health check
   flowstone config explain --config broker.toml            # every key, its value, and where that came from
 
@@ -47,6 +49,10 @@ pub(crate) struct BrokerArgs {
     /// Set one key of the configuration; it overrides the file and the environment
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
+
+    /// Also run the copier of this file, as `flowstone mirror run` does. May be given several times
+    #[arg(long = "mirror", value_name = "FILE")]
+    mirrors: Vec<PathBuf>,
 
     /// Check whether the broker that runs with this configuration is ready, instead of starting one; the exit code is 0
     /// if it is
@@ -94,6 +100,7 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
     let mut signals = StopSignals::of_daemon()?;
     let reloads = signals::reloads()?;
     let (config, warnings) = load(Some(&args.config), &args.set)?;
+    let mirrors = mirror::run::read_files(&args.mirrors)?;
     let level = init_log(&config)?;
     for warning in warnings {
         tracing::warn!(target: LOG_TARGET, "{warning}");
@@ -118,6 +125,7 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
         pid = std::process::id(),
         "ready"
     );
+    let _copiers = mirror::run::beside(&broker, mirrors);
     serve(broker, level, signals, Some(reloads)).await
 }
 

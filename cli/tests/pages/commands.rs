@@ -13,7 +13,7 @@ use std::sync::Mutex;
 /// Language tags of the Markdown code blocks that are treated as shell commands.
 const SHELLS: [&str; 2] = ["", "sh"];
 /// Command groups that the documentation may mention without the leading `flowstone`, as in `topic trim`.
-const GROUPS: [&str; 15] = [
+const GROUPS: [&str; 17] = [
     "acl",
     "archive",
     "backup",
@@ -22,6 +22,8 @@ const GROUPS: [&str; 15] = [
     "cluster",
     "debug",
     "group",
+    "key",
+    "mirror",
     "partition",
     "profile",
     "quota",

@@ -10,6 +10,8 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::file::MirrorFile;
 use crate::requests::{Answer, Destination, Request};
 
+/// Most topics that one call promotes or freezes.
+pub const TOPICS_PER_CALL_MAX: usize = 1000;
 /// Most changes of topics that run at the same time. The others wait.
 const CHANGES_MAX: usize = 16;
 /// Time after which a silent connection counts as broken. On a slow link, a ping waits behind the batches.
@@ -70,7 +72,10 @@ impl DestinationCalls {
         match request {
             Request::Create(request) => copying.create_topic(request).await.map(drop),
             Request::ChangeSource(request) => copying.change_source(request).await.map(drop),
-            Request::End(request) => copying.end(request).await.map(drop),
+            Request::End(request) => {
+                let client = self.client().await?;
+                end_mirror(client, &request.mirror, &request.topics, request.validate_only).await
+            }
             Request::Trim { topic, partition, offset } => {
                 admin.trim(&topic, partition.get(), offset.get()).await.map(drop)
             }
@@ -103,6 +108,22 @@ impl DestinationCalls {
             other => unreachable!("{other:?} is no change at the destination"),
         }
     }
+}
+
+/// Promotes any number of topics. If it fails with more than [`TOPICS_PER_CALL_MAX`], some of them may be promoted.
+///
+/// # Errors
+/// As [`Mirrors::end`](flowstone_client::mirror::Mirrors::end).
+pub async fn end_mirror(
+    client: &Client,
+    mirror: &str,
+    topics: &[String],
+    dry_run: bool,
+) -> flowstone_client::Result<()> {
+    for topics in topics.chunks(TOPICS_PER_CALL_MAX) {
+        client.mirrors().end(mirror, topics, dry_run).await?;
+    }
+    Ok(())
 }
 
 /// Converts an error of the client into the protocol's, which the state machine knows.

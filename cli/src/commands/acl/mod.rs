@@ -28,6 +28,7 @@ Examples:
   flowstone acl allow billing produce --topic orders
   flowstone acl allow billing consume --topic 'orders-*' --group billing
   flowstone acl allow billing produce --topic invoices --transactional-id 'billing-*'
+  flowstone acl allow edge7 mirror --topic 'edge7.*' --group 'edge7.*'
   flowstone acl allow Role:ops describe describe-configs --cluster --host 10.0.0.7
   flowstone acl allow 'User:*' read --topic news       everyone who has logged in";
 

@@ -16,7 +16,8 @@ pub(crate) struct Selection {
     /// denial of 'User:*' applies to both
     #[arg(value_parser = principal::parse)]
     pub(super) principal: String,
-    /// Operations; produce and consume stand for all operations that a producer or a consumer needs
+    /// Operations; produce, consume and mirror stand for all that a producer, a consumer, or a copier at its destination
+    /// needs
     #[arg(value_name = "OPERATION", value_parser = ActionParser)]
     operations: Vec<Action>,
     /// A topic; 'orders-*' matches the prefix orders-, '*' matches all topics. May be given several times
@@ -36,17 +37,19 @@ pub(crate) struct Selection {
     host: Option<String>,
 }
 
-/// An ACL operation as given on the command line, or the shortcut `produce` or `consume` for several operations.
+/// An ACL operation as given on the command line, or a shortcut for several operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     One(Operation),
     Produce,
     Consume,
+    Mirror,
 }
 
 impl Action {
     fn all() -> impl Iterator<Item = Action> {
-        [Action::Produce, Action::Consume].into_iter().chain(Operation::ALL.iter().copied().map(Action::One))
+        let shortcuts = [Action::Produce, Action::Consume, Action::Mirror];
+        shortcuts.into_iter().chain(Operation::ALL.iter().copied().map(Action::One))
     }
 
     fn name(self) -> &'static str {
@@ -54,6 +57,7 @@ impl Action {
             Action::One(operation) => operation.as_str(),
             Action::Produce => "produce",
             Action::Consume => "consume",
+            Action::Mirror => "mirror",
         }
     }
 
@@ -70,16 +74,19 @@ impl Action {
         }
     }
 
-    /// Expands a command-line operation or shortcut (`produce`, `consume`) to the ACL operations on `resource`. For a
-    /// deny ACL (`denies`), the shortcuts leave out `describe`: a user who must not produce still needs `describe` to
-    /// consume.
+    /// Expands a command-line operation or shortcut to the ACL operations on `resource`. For a deny ACL (`denies`), the
+    /// shortcuts leave out `describe`: a user who must not produce still needs `describe` to consume.
     pub(crate) fn operations(self, resource: &Resource, denies: bool) -> Vec<Operation> {
         let with_describe = |operation| if denies { vec![operation] } else { vec![operation, Operation::Describe] };
         match (self, resource) {
             (Action::One(operation), _) => vec![operation],
             (Action::Produce, Resource::Topic(_) | Resource::TransactionalId(_)) => with_describe(Operation::Write),
             (Action::Consume, Resource::Topic(_)) => with_describe(Operation::Read),
-            (Action::Consume, Resource::Group(_)) => vec![Operation::Read],
+            (Action::Mirror, Resource::Topic(_)) => {
+                use Operation::{Alter, AlterConfigs, Create, Delete, Read, Write};
+                vec![Create, Write, Alter, AlterConfigs, Delete, Read]
+            }
+            (Action::Consume | Action::Mirror, Resource::Group(_)) => vec![Operation::Read],
             _ => Vec::new(),
         }
     }
@@ -253,6 +260,11 @@ mod tests {
             ("a produce --topic t", "write topic t, describe topic t"),
             ("a consume --topic t-* --group *", "read topic t-*, describe topic t-*, read group *"),
             ("a produce consume --topic t", "write topic t, describe topic t, read topic t"),
+            (
+                "a mirror --topic t --group g",
+                "create topic t, write topic t, alter topic t, alter-configs topic t, delete topic t, read topic t, \
+                 read group g",
+            ),
             ("a read write --group g --transactional-id i", "read group g, write transactional-id i"),
             ("a DESCRIBE_CONFIGS --cluster", "describe-configs cluster "),
         ] {

@@ -82,6 +82,7 @@ pub(crate) fn kind_of(group: &str, command: &str, id: &str) -> Option<Kind> {
         (_, _, "principal" | "principals" | "entity") => Kind::User,
         (_, _, "profile" | "profile_name") => Kind::Profile,
         ("archive" | "backup", _, "cluster") | (_, "restore", "cluster") => Kind::ArchivedCluster,
+        ("mirror", _, "mirror") => Kind::Mirror,
         ("backup", _, "hold") => Kind::Hold,
         _ => return None,
     })

@@ -24,6 +24,7 @@ pub(crate) enum Kind {
     Profile,
     ArchivedCluster,
     Hold,
+    Mirror,
 }
 
 /// Returns the names of one kind, such as topics, that begin with the typed text.
@@ -70,6 +71,7 @@ pub(crate) async fn listed(kind: Kind, common: &Common, timeout: Duration) -> Op
                 client.archive().list_backups(None).await?.clusters.into_iter().map(|it| it.cluster_id).collect()
             }
             Kind::Hold => client.archive().list_backups(None).await?.holds.into_iter().map(|hold| hold.name).collect(),
+            Kind::Mirror => client.mirrors().list().await?.into_iter().map(|mirror| mirror.name).collect(),
             Kind::Profile => Vec::new(),
         })
     };

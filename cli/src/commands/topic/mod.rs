@@ -2,6 +2,8 @@
 
 mod alter;
 pub(crate) mod change;
+mod describe;
+mod freeze;
 mod remove;
 mod replicas;
 pub(crate) mod retention;
@@ -16,7 +18,7 @@ use crate::output::{self, Format, List, OneOrMore};
 use crate::values::position::From;
 use crate::values::topics::{self, Topics};
 use clap::{Args, Subcommand};
-use flowstone_client::{Admin, ErrorCode, NewTopic, TopicDescription};
+use flowstone_client::{Admin, ErrorCode, NewTopic};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -87,6 +89,12 @@ pub(crate) enum TopicCommand {
     Delete(DeleteArgs),
     /// Remove the oldest records of partitions
     Trim(TrimArgs),
+    /// Make topics read-only, as before their mirrors are promoted
+    #[command(after_help = freeze::FREEZE_EXAMPLES)]
+    Freeze(freeze::FreezeArgs),
+    /// Make frozen topics writable again
+    #[command(after_help = freeze::UNFREEZE_EXAMPLES)]
+    Unfreeze(freeze::FreezeArgs),
     /// Bring a topic back from a backup, under its own name or another
     Restore(restore::TopicArgs),
 }
@@ -217,21 +225,23 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
         TopicCommand::Describe(args) => {
             let mut described = Vec::new();
             for name in topics::resolve(&client, &args.names).await? {
-                described.push(client.admin().describe_topic(&name).await?);
+                described.push(describe::describe(&client, &name).await?);
             }
             output::print(common.output, &as_asked(&args.names, described))
         }
         TopicCommand::Alter(args) => alter::run(&client, &args, common.output).await,
         TopicCommand::Delete(args) => remove::delete(&client, &args, common.output).await,
         TopicCommand::Trim(args) => remove::trim(&client, &args, common.output).await,
+        TopicCommand::Freeze(args) => freeze::run(&client, &args, true, common.output).await,
+        TopicCommand::Unfreeze(args) => freeze::run(&client, &args, false, common.output).await,
         TopicCommand::Restore(args) => restore::topic(&client, args, common.output).await,
     }
 }
 
 /// Shapes the output to match the arguments: one object if `names` is a single topic name, and otherwise a list, even
 /// if only one topic matched.
-fn as_asked(names: &[String], mut topics: Vec<TopicDescription>) -> OneOrMore<TopicDescription> {
-    let is_name = matches!(names, [name] if topics.iter().any(|topic| topic.name == *name));
+fn as_asked<T: output::Shown>(names: &[String], mut topics: Vec<T>) -> OneOrMore<T> {
+    let is_name = matches!(names, [name] if topics.iter().any(|topic| topic.name() == *name));
     if is_name && topics.len() == 1 { OneOrMore::One(topics.remove(0)) } else { OneOrMore::More(topics) }
 }
 

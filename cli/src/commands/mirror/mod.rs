@@ -1,0 +1,157 @@
+//! `flowstone mirror`: copies topics from another cluster, shows how far that has come, and promotes the copies.
+
+mod promote;
+pub(crate) mod run;
+mod scrapes;
+mod view;
+
+use crate::command_line::args::{Common, FlagSource};
+use crate::connect::connect;
+use crate::failure::{Exit, Failure, Outcome};
+use crate::output::{self, List};
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use flowstone_client::Client;
+use flowstone_client::mirror::Mirror;
+use flowstone_mirror::Refusal;
+use flowstone_mirror::file::MirrorFile;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+const RUN_HELP: &str = "\
+The file, such as standby.toml:
+  name = \"standby\"
+  topics = [\"orders.*\"]
+  groups = [\".*\"]
+  from = { kafka = \"old.example:9092\" }
+  to = { server = \"new.example:7070\" }
+
+Examples:
+  flowstone mirror run standby.toml --dry-run    # check the file and both clusters, and list the topics
+  flowstone mirror run standby.toml --metrics 127.0.0.1:7080
+
+The copier stores nothing, so it may be stopped at any time. It waits for a cluster that is down. A second copier with the
+same file takes over when the first stops.";
+
+const PROMOTE_HELP: &str = "\
+Stop the source's clients first, or freeze its topics. The command copies what is left, waits until the source has been
+unchanged for 5 seconds, and then opens the topics to producers. It may be repeated, but not undone.
+
+Exit code 1: nothing was promoted, because the source still changes or a partition is stopped. Or the source got records
+at the last moment, which the promoted topics lack. The message says which.
+
+Examples:
+  flowstone mirror promote standby.toml --dry-run
+  flowstone mirror promote standby.toml --topic 'orders.*'
+  flowstone mirror promote standby.toml --force    # the source is lost";
+
+/// Copy topics from Kafka or another Flowstone cluster, with their offsets and the positions of groups
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  flowstone mirror run standby.toml
+  flowstone mirror describe standby
+  flowstone mirror promote standby.toml
+
+`flowstone mirror run --help` shows such a file.")]
+pub(crate) enum MirrorCommand {
+    /// Copy the topics that a file names, until Ctrl-C or SIGTERM
+    Run(RunArgs),
+    /// List the mirrors that fill this cluster
+    #[command(after_help = "Examples:\n  flowstone mirror list\n  flowstone mirror list -o json")]
+    List,
+    /// Show a mirror's recovery point and lag, and which partitions are stopped and why
+    #[command(after_help = "\
+Examples:
+  flowstone mirror describe standby
+  flowstone mirror describe standby -o wide    # with every partition
+  flowstone mirror describe standby -o json | jq .synced_age_ms")]
+    Describe {
+        /// Name of the mirror, as in its file
+        #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+        mirror: String,
+    },
+    /// End a mirror, so that its topics take records from producers
+    Promote(PromoteArgs),
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = RUN_HELP)]
+pub(crate) struct RunArgs {
+    /// The copier's file, in TOML
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Only show which topics would be copied
+    #[arg(long)]
+    dry_run: bool,
+    /// Serve the copier's metrics at this address, under /metrics and without a login
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "dry_run")]
+    metrics: Option<SocketAddr>,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = PROMOTE_HELP)]
+pub(crate) struct PromoteArgs {
+    /// The copier's file, in TOML
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Only these topics: a name, or a pattern such as 'orders.*'. May be given several times
+    #[arg(long = "topic", value_name = "TOPIC")]
+    selected: Vec<String>,
+    /// Do not contact the source; what was not copied yet stays missing
+    #[arg(long)]
+    force: bool,
+    /// Only show what would be promoted
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation; scripts are never asked
+    #[arg(short, long)]
+    yes: bool,
+}
+
+impl MirrorCommand {
+    /// Returns whether the command takes its clusters and logins from a file instead of the flags.
+    pub(crate) fn has_file(&self) -> bool {
+        matches!(self, Self::Run(_) | Self::Promote(_))
+    }
+}
+
+pub(crate) async fn run(command: MirrorCommand, common: &Common) -> Outcome {
+    if command.has_file() && [common.given.server, common.given.profile].contains(&FlagSource::Flag) {
+        return Err(Failure::usage(
+            "--server and --profile have no effect here; `from` and `to` in the file name the clusters",
+        ));
+    }
+    match command {
+        MirrorCommand::Run(args) => run::run(&args, common).await,
+        MirrorCommand::Promote(args) => promote::run(&args, common).await,
+        MirrorCommand::List => output::print(common.output, &List(connect(common).await?.mirrors().list().await?)),
+        MirrorCommand::Describe { mirror } => {
+            output::print(common.output, &describe(&connect(common).await?, &mirror).await?)
+        }
+    }
+}
+
+async fn describe(client: &Client, name: &str) -> Outcome<Mirror> {
+    client.mirrors().describe(name).await?.ok_or_else(|| {
+        let message = format!(
+            "cluster {} has no mirror `{name}`, or this user may describe none of its topics; `flowstone mirror list` \
+             at the destination shows all",
+            client.cluster_id()
+        );
+        Failure::new(Exit::NotFound, message)
+    })
+}
+
+pub(crate) fn read_file(path: &Path) -> Outcome<MirrorFile> {
+    MirrorFile::read(path).map_err(|error| Failure::usage(error.to_string()))
+}
+
+fn refused(cause: Refusal, message: String) -> Failure {
+    let exit = match cause {
+        Refusal::Invalid => Exit::Usage,
+        Refusal::Denied => Exit::Denied,
+        Refusal::Unreachable => Exit::Unreachable,
+    };
+    Failure::new(exit, message)
+}

@@ -1,0 +1,157 @@
+//! `flowstone mirror promote`: ends a mirror, after catching up or by force.
+
+use super::run::{plan, warn};
+use super::view::recovery_point;
+use super::{PromoteArgs, describe, read_file, refused};
+use crate::command_line::args::Common;
+use crate::failure::{Exit, Failure, Outcome};
+use crate::output::status::LongWait;
+use crate::output::stdio::{confirm, say};
+use crate::output::{self, Done, List, counted};
+use flowstone_client::Client;
+use flowstone_client::mirror::MirrorTopic;
+use flowstone_mirror::file::{MirrorFile, Names};
+use flowstone_mirror::task::{Task, end_mirror};
+use flowstone_mirror::{Action, Mode, Outcome as Ended, Selection, Settings, Status};
+use std::sync::Arc;
+
+pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
+    let file = read_file(&args.file)?;
+    let names = Names::parse(&args.selected).map_err(|why| Failure::usage(format!("--topic: {why}")))?;
+    let client = file.to.client().client_id("flowstone-cli").request_timeout(common.timeout).connect().await?;
+    let mirror = describe(&client, &file.name).await?;
+    let of_file = mirror.topics.iter().filter(|topic| {
+        let source = &topic.origin.source_topic;
+        file.topics.matches(source) && topic.name.strip_prefix(&file.prefix) == Some(source)
+    });
+    let of_file: Vec<&MirrorTopic> = of_file.collect();
+    let known: Vec<&str> = of_file.iter().flat_map(|topic| [&*topic.name, &*topic.origin.source_topic]).collect();
+    if let Some(item) = names.unmatched(&known).first().copied().or(known.is_empty().then_some("topics")) {
+        let message =
+            format!("`{item}` matches no topic of the mirror; `flowstone mirror describe {}` shows all", file.name);
+        return Err(Failure::new(Exit::NotFound, message));
+    }
+    let prefix = file.prefix.clone();
+    let selection: Selection =
+        Arc::new(move |name| names.is_empty() || names.matches(name) || names.matches(&format!("{prefix}{name}")));
+    let topics: Vec<&MirrorTopic> = of_file.into_iter().filter(|topic| selection(&topic.origin.source_topic)).collect();
+    let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
+    let copied: Vec<&MirrorTopic> = topics.into_iter().filter(|topic| topic.origin.promoted_at_ms.is_none()).collect();
+    // This finds a missing permission before anything is copied.
+    end_mirror(&client, &file.name, &names, true).await?;
+    let what = format!("{} of mirror {}", counted(names.len() as u64, "topic"), file.name);
+    if copied.is_empty() {
+        // An interrupted promotion may not have waited for the partitions.
+        end_mirror(&client, &file.name, &names, args.dry_run).await?;
+        say(format_args!("nothing to do: {what} had been promoted"));
+    } else if args.force {
+        force(&client, &file.name, (&names, &copied), args).await?;
+    } else if args.dry_run {
+        check(&file, &selection, common).await?;
+        for topic in copied.iter().filter(|topic| topic.partitions_stopped > 0) {
+            let stopped = counted(topic.partitions_stopped as u64, "stopped partition");
+            say(format_args!("warning: topic {} had {stopped} at the last report", topic.name));
+        }
+        say(format_args!("dry run: would catch up, wait for the source to stand still, and promote {what}"));
+    } else {
+        confirm(&format!("Promote {what}? This cannot be undone."), args.yes)?;
+        return planned(file, selection, common).await;
+    }
+    print(&names, args.dry_run, common)
+}
+
+/// Promotes the topics `names`, of which those in `copied` are not promoted yet.
+async fn force(
+    client: &Client,
+    mirror: &str,
+    (names, copied): (&[String], &[&MirrorTopic]),
+    args: &PromoteArgs,
+) -> Outcome {
+    let synced_at = copied.iter().map(|topic| topic.synced_at_ms).min().flatten();
+    let what = format!("{} of mirror {mirror}", counted(names.len() as u64, "topic"));
+    let mut loss = match synced_at {
+        Some(_) => format!(
+            "the recovery point is {}; later records may be missing, or be processed twice",
+            recovery_point(synced_at, None)
+        ),
+        None => "there is no recovery point, so any record and any offset of a group may be missing".to_owned(),
+    };
+    if let skipped @ 1.. = copied.iter().map(|topic| topic.skipped_offsets).sum() {
+        loss.push_str(&format!("; the source had deleted {} before they were copied", counted(skipped, "offset")));
+    }
+    if args.dry_run {
+        say(format_args!("dry run: would promote {what}; {loss}"));
+        return Ok(());
+    }
+    confirm(&format!("Promote {what} by force? This cannot be undone, and {loss}."), args.yes)?;
+    end_mirror(client, mirror, names, false).await?;
+    say(format_args!("promoted {what}; {loss}"));
+    Ok(())
+}
+
+/// Fails if the source cannot be read, or a topic is known to be stopped.
+async fn check(file: &MirrorFile, selection: &Selection, common: &Common) -> Outcome {
+    for topic in plan(file, common).await.map_err(with_force)? {
+        match topic.action {
+            Action::Stop(why) => return Err(Failure::failed(format!("topic {} is stopped: {why}", topic.name))),
+            Action::Create if selection(&topic.source) => {
+                say(format_args!("note: {} would be copied first", topic.source))
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+async fn planned(file: MirrorFile, selection: Selection, common: &Common) -> Outcome {
+    let mirror = file.name.clone();
+    let task = Task::new(file, Settings::default(), Mode::Promote(selection)).timeout(common.timeout).on_note(warn);
+    let (mut status, mut running, mut waiting) = (task.status(), task.run(), LongWait::new());
+    let ended = loop {
+        tokio::select! {
+            ended = &mut running => break ended,
+            Ok(()) = status.changed() => waiting.show(&awaited(&status.borrow_and_update())),
+        }
+    };
+    drop(waiting);
+    let (topics, moved, unverified) = match ended {
+        Ended::Promoted { topics, moved, unverified } => (topics, moved, unverified),
+        Ended::Refused { cause, message } => return Err(with_force(refused(cause, message))),
+        Ended::NotPromoted(why) => return Err(Failure::failed(format!("not promoted: {why}"))),
+        Ended::Planned(_) => unreachable!("a promotion is no dry run"),
+    };
+    say(format_args!("promoted {} of mirror {mirror}", counted(topics.len() as u64, "topic")));
+    print(&topics, false, common)?;
+    if !moved.is_empty() {
+        return Err(Failure::failed(format!(
+            "the source got records during the promotion, in {}; the promoted topics may lack them, so stop that \
+             producer and compare the ends",
+            moved.join(", ")
+        )));
+    }
+    unverified.map_or(Ok(()), |why| {
+        Err(Failure::failed(format!("it is unknown whether the source got records during the promotion: {why}")))
+    })
+}
+
+fn awaited(status: &Status) -> String {
+    match status {
+        Status { is_promoting: true, .. } => "the partitions to take records from producers".to_owned(),
+        Status { lag_offsets: 0, .. } => "the source to stand still".to_owned(),
+        Status { lag_offsets, .. } => format!("{} to be copied", counted(*lag_offsets, "offset")),
+    }
+}
+
+fn with_force(failure: Failure) -> Failure {
+    match failure {
+        Failure::Error { exit: Exit::Unreachable, message } => {
+            Failure::new(Exit::Unreachable, format!("{message}\nif the source is lost, --force promotes without it"))
+        }
+        other => other,
+    }
+}
+
+fn print(topics: &[String], dry_run: bool, common: &Common) -> Outcome {
+    let done = List(topics.iter().map(|name| Done::new(name, "promoted", dry_run)).collect());
+    if dry_run { output::print(common.output, &done) } else { output::print_done(common.output, &done) }
+}

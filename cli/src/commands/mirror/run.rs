@@ -1,0 +1,112 @@
+//! Runs a copier: in a process of its own for `mirror run`, and beside a broker for `broker --mirror`.
+
+use super::view::Planned;
+use super::{RunArgs, read_file, refused, scrapes};
+use crate::command_line::args::{Common, VERSION};
+use crate::failure::{Failure, Outcome, chain};
+use crate::memory;
+use crate::output::stdio::say;
+use crate::output::{self, List, counted};
+use crate::signals::StopSignals;
+use flowstone_broker::config::{LogConfig, LogFormat};
+use flowstone_broker::{RunningBroker, telemetry};
+use flowstone_mirror::file::MirrorFile;
+use flowstone_mirror::task::{LOG_TARGET, Metrics, Task};
+use flowstone_mirror::{Action, Mode, Note, Outcome as Ended, PlannedTopic, Settings};
+use std::path::PathBuf;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
+    let file = read_file(&args.file)?;
+    if args.dry_run {
+        return dry_run(&file, common).await;
+    }
+    let mut signals = StopSignals::of_daemon()?;
+    let log = LogConfig { level: "info,flowstone_client=warn".to_owned(), format: LogFormat::Auto };
+    telemetry::init(&log).map_err(|error| Failure::failed(chain(&error)))?;
+    let name = file.name.clone();
+    let task = Task::new(file, Settings::default(), Mode::Run).timeout(common.timeout);
+    let mut metrics = None;
+    if let Some(address) = args.metrics {
+        let cannot =
+            |error| Failure::failed(format!("cannot listen at {address}: {error}; give --metrics another address"));
+        let listener = TcpListener::bind(address).await.map_err(cannot)?;
+        metrics = Some(listener.local_addr().map_err(cannot)?.to_string());
+        tokio::spawn(scrapes::serve(listener, Metrics(vec![(name.clone(), task.status())])));
+    }
+    tokio::spawn(memory::return_unused());
+    tracing::info!(target: LOG_TARGET, mirror = name, version = VERSION, metrics, "started");
+    tokio::select! {
+        // On a worker thread, which also runs the connections. A record then needs no other thread.
+        ended = tokio::spawn(task.run()) => match ended {
+            Ok(Ended::Refused { cause, message }) => Err(refused(cause, message)),
+            ended => Err(Failure::failed(format!("the copier has ended: {ended:?}"))),
+        },
+        () = signals.next() => {
+            tracing::info!(target: LOG_TARGET, mirror = name, "stopped");
+            Ok(())
+        }
+    }
+}
+
+/// Returns what a copier would do with each topic.
+pub(super) async fn plan(file: &MirrorFile, common: &Common) -> Outcome<Vec<PlannedTopic>> {
+    let task = Task::new(file.clone(), Settings::default(), Mode::DryRun).timeout(common.timeout);
+    match task.on_note(warn).run().await {
+        Ended::Planned(topics) => Ok(topics),
+        Ended::Refused { cause, message } => Err(refused(cause, message)),
+        ended => unreachable!("a dry run has ended with {ended:?}"),
+    }
+}
+
+/// Prints a copier's problems.
+pub(super) fn warn(note: Note) {
+    if let Note::Problem(text) = note {
+        say(format_args!("warning: {text}"));
+    }
+}
+
+async fn dry_run(file: &MirrorFile, common: &Common) -> Outcome {
+    let topics = plan(file, common).await?;
+    let names: Vec<&str> = topics.iter().map(|topic| topic.source.as_str()).collect();
+    for item in file.topics.unmatched(&names).into_iter().filter(|_| !names.is_empty()) {
+        say(format_args!("warning: `{item}` matches no topic of the source"));
+    }
+    let count =
+        |is_counted: fn(&Action) -> bool| topics.iter().filter(|topic| is_counted(&topic.action)).count() as u64;
+    let (new, old) = (count(|it| *it == Action::Create), count(|it| *it == Action::Continue));
+    let stopped = count(|it| matches!(it, Action::Stop(_)));
+    say(format_args!("dry run: mirror {} would create {}, and continue {old}", file.name, counted(new, "topic")));
+    output::print(common.output, &List(topics.into_iter().map(Planned::from).collect()))?;
+    if stopped > 0 { Err(Failure::failed(format!("{} cannot be copied", counted(stopped, "topic")))) } else { Ok(()) }
+}
+
+/// Reads the files of `broker --mirror`.
+pub(crate) fn read_files(paths: &[PathBuf]) -> Outcome<Vec<MirrorFile>> {
+    let mut files: Vec<MirrorFile> = Vec::new();
+    for path in paths {
+        let file = read_file(path)?;
+        if files.iter().any(|other| other.name == file.name) {
+            let message = format!("two files of --mirror have the name `{}`; give each mirror its own", file.name);
+            return Err(Failure::usage(message));
+        }
+        files.push(file);
+    }
+    Ok(files)
+}
+
+/// Starts copiers in the broker's process, with their metrics among the broker's. They run until the result is dropped.
+pub(crate) fn beside(broker: &RunningBroker, files: Vec<MirrorFile>) -> JoinSet<()> {
+    let (mut tasks, mut metrics) = (JoinSet::new(), Vec::new());
+    for file in files {
+        let name = file.name.clone();
+        let task = Task::new(file, Settings::inside_broker(), Mode::Run);
+        metrics.push((name, task.status()));
+        tasks.spawn(task.run_without_end());
+    }
+    if !metrics.is_empty() {
+        broker.add_metrics(Metrics(metrics));
+    }
+    tasks
+}

@@ -1,0 +1,187 @@
+//! Formats mirrors for the output of commands.
+
+use crate::output::{self, Row, Shown};
+use crate::values::moment;
+use flowstone_client::mirror::{Mirror, MirrorPartition, MirrorTopic};
+use flowstone_mirror::{Action, PlannedTopic};
+use serde::Serialize;
+
+/// Describes the time up to which a mirror has everything.
+pub(super) fn recovery_point(synced_at_ms: Option<i64>, age_ms: Option<u64>) -> String {
+    match (synced_at_ms.map(moment::rfc3339), age_ms) {
+        (None, _) => "never".to_owned(),
+        (Some(at), None) => at,
+        (Some(at), Some(age)) => format!("{at} ({} ago)", moment::span(age.cast_signed())),
+    }
+}
+
+fn state(is_promoted: bool, partitions_stopped: i32) -> String {
+    match (is_promoted, partitions_stopped) {
+        (true, _) => "promoted",
+        (false, 0) => "mirror",
+        (false, _) => "stopped",
+    }
+    .to_owned()
+}
+
+fn lag(offsets: Option<u64>) -> String {
+    offsets.map_or_else(|| "-".to_owned(), |offsets| offsets.to_string())
+}
+
+/// Replaces the characters that a terminal would carry out. A copier chooses the text of its reports.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+impl Row for Mirror {
+    const HEADINGS: &'static [&'static str] =
+        &["NAME", "STATE", "TOPICS", "SYNCED-AGE", "LAG", "STOPPED", "SKIPPED", "SOURCE"];
+    const NARROW: usize = 6;
+
+    fn cells(&self) -> Vec<String> {
+        let age = match self.synced_at_ms {
+            _ if self.promoted => "-".to_owned(),
+            Some(_) => moment::span(self.synced_age_ms.cast_signed()).replace(' ', ""),
+            None => "never".to_owned(),
+        };
+        vec![
+            self.name.clone(),
+            state(self.promoted, self.partitions_stopped),
+            self.topics.len().to_string(),
+            age,
+            lag(self.lag_offsets),
+            self.partitions_stopped.to_string(),
+            self.skipped_offsets.to_string(),
+            printable(&self.source_cluster_id),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+}
+
+impl Shown for Mirror {
+    fn table(&self, wide: bool) -> String {
+        let mut pairs = vec![
+            ("name", self.name.clone()),
+            ("state", state(self.promoted, self.partitions_stopped)),
+            ("source cluster", printable(&self.source_cluster_id)),
+            ("synced at", recovery_point(self.synced_at_ms, (!self.promoted).then_some(self.synced_age_ms))),
+        ];
+        if !self.promoted {
+            let reported = self.reported_at_ms.map_or_else(|| "none to this controller".to_owned(), moment::rfc3339);
+            pairs.extend([("last report", reported), ("lag", lag(self.lag_offsets))]);
+        }
+        pairs.push(("skipped offsets", self.skipped_offsets.to_string()));
+        let mut text = format!("{}\n{}", output::pairs(pairs), output::table_of(&self.topics, wide));
+        if wide {
+            let of_topics =
+                self.topics.iter().map(|topic| topic.partitions.iter().map(|it| PartitionRow(&topic.name, it)));
+            text.push_str(&format!("\n{}", output::table_of(&of_topics.flatten().collect::<Vec<_>>(), wide)));
+        }
+        let problems = self.problems.iter().map(|problem| format!("problem: {}\n", printable(problem)));
+        let notes: String = self.topics.iter().flat_map(stops).chain(problems).collect();
+        if notes.is_empty() { text } else { format!("{text}\n{notes}") }
+    }
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+}
+
+/// Returns a line for each reason for which partitions of the topic are stopped.
+fn stops(topic: &MirrorTopic) -> Vec<String> {
+    let same = topic.partitions.chunk_by(|a, b| a.stopped == b.stopped);
+    let line = |same: &[MirrorPartition]| {
+        let numbers: Vec<i32> = same.iter().map(|partition| partition.partition).collect();
+        let why = printable(same.first()?.stopped.as_ref()?);
+        Some(format!("{}/{} is stopped: {why}\n", topic.name, output::numbers(&numbers)))
+    };
+    same.filter_map(line).collect()
+}
+
+impl Row for MirrorTopic {
+    const HEADINGS: &'static [&'static str] =
+        &["TOPIC", "STATE", "PARTITIONS", "LAG", "STOPPED", "SKIPPED", "SYNCED-AT", "SOURCE"];
+    const NARROW: usize = 6;
+
+    fn cells(&self) -> Vec<String> {
+        vec![
+            self.name.clone(),
+            state(self.origin.promoted_at_ms.is_some(), self.partitions_stopped),
+            self.partition_count.to_string(),
+            lag(self.lag_offsets),
+            self.partitions_stopped.to_string(),
+            self.skipped_offsets.to_string(),
+            recovery_point(self.synced_at_ms, None),
+            printable(&self.origin.source_topic),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+}
+
+#[derive(Serialize)]
+struct PartitionRow<'a>(&'a str, &'a MirrorPartition);
+
+impl Row for PartitionRow<'_> {
+    const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "STATE", "LAG", "SKIPPED"];
+    const NARROW: usize = 5;
+
+    fn cells(&self) -> Vec<String> {
+        let Self(topic, partition) = self;
+        vec![
+            (*topic).to_owned(),
+            partition.partition.to_string(),
+            if partition.stopped.is_some() { "stopped" } else { "ok" }.to_owned(),
+            lag(partition.lag_offsets),
+            partition.skipped_offsets.to_string(),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.0.to_owned()
+    }
+}
+
+/// Output of `mirror run --dry-run` for one topic.
+#[derive(Debug, Serialize)]
+pub(super) struct Planned {
+    source: String,
+    /// Name at the destination.
+    name: String,
+    partitions: i32,
+    /// One of `create`, `continue`, `leave-out` and `stop`.
+    action: &'static str,
+    /// Why the topic is left out or stopped.
+    reason: Option<String>,
+}
+
+impl From<PlannedTopic> for Planned {
+    fn from(PlannedTopic { source, name, partitions, action }: PlannedTopic) -> Self {
+        let (action, reason) = match action {
+            Action::Create => ("create", None),
+            Action::Continue => ("continue", None),
+            Action::LeaveOut(why) => ("leave-out", Some(why)),
+            Action::Stop(why) => ("stop", Some(why)),
+        };
+        Self { source, name, partitions, action, reason }
+    }
+}
+
+impl Row for Planned {
+    const HEADINGS: &'static [&'static str] = &["SOURCE", "MIRROR", "PARTITIONS", "ACTION", "REASON"];
+    const NARROW: usize = 5;
+
+    fn cells(&self) -> Vec<String> {
+        let reason = self.reason.as_deref().map_or_else(|| "-".to_owned(), printable);
+        vec![self.source.clone(), self.name.clone(), self.partitions.to_string(), self.action.to_owned(), reason]
+    }
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+}

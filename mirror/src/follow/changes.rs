@@ -1,0 +1,130 @@
+//! Asks for changes of the mirror topics, and handles the answers.
+
+use bytes::Bytes;
+use flowstone_protocol::{Error, ErrorCode, Offset, pb};
+
+use super::pairing::ahead_of;
+use super::topic_settings::{follows_retention, for_mirror};
+use super::trial::stop_planned;
+use super::{Follow, refusal_of};
+use crate::context::{Change, Context, Purpose};
+use crate::problems::Lasts;
+use crate::requests::{Listing, Note, Request};
+use crate::topics::{Standing, Topics, key};
+
+impl Follow {
+    /// Brings the partitions, settings and log starts of the existing mirror topics in line with the source.
+    pub(super) fn adjust(&mut self, cx: &mut Context, topics: &mut Topics, listing: &Listing) {
+        for (id, topic) in topics.mirrored.iter_mut().filter(|(_, it)| matches!(it.standing, Standing::Copied(_))) {
+            if let Some((source, Some(settings))) = listing.find(&topic.source.topic) {
+                let (settings, partitions) = (for_mirror(&cx.job, settings), source.partitions.len());
+                if topic.settings.as_ref() != Some(&settings) || partitions > topic.partitions.len() {
+                    let (name, partitions) = (topic.name.to_string(), partitions as i32);
+                    let request = Request::Alter { topic: name, partitions, settings: settings.clone() };
+                    topic.settings = self.change(cx, Change::Alter(*id), request).then_some(settings);
+                }
+            }
+            for (index, partition) in topic.partitions.iter_mut().enumerate() {
+                let (tp, offset) = (key(*id, index), partition.copy.wanted_start(follows_retention(&cx.job)));
+                let request = || Request::Trim { topic: topic.name.to_string(), partition: tp.partition, offset };
+                if offset > partition.trimmed_to && self.change(cx, Change::Trim(tp), request()) {
+                    partition.trimmed_to = offset;
+                }
+            }
+        }
+    }
+
+    /// Lets each mirror of a restored topic continue, once its ends are known and none is too high.
+    pub(crate) fn continue_restored(&mut self, cx: &mut Context, topics: &mut Topics) {
+        for (id, topic) in &mut topics.mirrored {
+            let Standing::Restored { to, ends } = &topic.standing else { continue };
+            if topic.partitions.iter().any(|it| it.copy.committed().is_none() && it.copy.stopped().is_none()) {
+                continue;
+            }
+            let request = pb::ChangeMirrorSourceRequest {
+                topic_id: Bytes::copy_from_slice(&id.to_bytes()),
+                from: Some(topic.source.clone()),
+                to: Some(to.clone()),
+            };
+            topic.standing = ahead_of(topic, ends).unwrap_or(Standing::Waiting);
+            if topic.standing == Standing::Waiting {
+                self.change(cx, Change::Source(*id), Request::ChangeSource(request));
+            }
+        }
+    }
+
+    /// Asks for a change, unless the same kind of change is under way. Returns whether it has asked.
+    pub(super) fn change(&mut self, cx: &mut Context, change: Change, request: Request) -> bool {
+        let is_new = self.changes.insert(change.clone());
+        if is_new {
+            cx.ask(Purpose::Change(change), request);
+        }
+        is_new
+    }
+
+    pub(crate) fn changed(&mut self, cx: &mut Context, topics: &mut Topics, change: Change, result: Result<(), Error>) {
+        self.changes.remove(&change);
+        let id = match &change {
+            Change::Create(name) => {
+                self.created(cx, name, result);
+                return self.settle(cx);
+            }
+            Change::Source(id) | Change::Alter(id) => *id,
+            Change::Trim(tp) => tp.topic,
+        };
+        if let Some(topic) = topics.mirrored.get_mut(&id) {
+            match (change, result) {
+                (Change::Trim(_), Ok(())) => {}
+                (Change::Source(_), Ok(())) => {
+                    cx.note(Note::Progress(format!("topic {} continues from its restored source", topic.name)));
+                    cx.is_outdated = true;
+                }
+                (_, Ok(())) => cx.is_outdated = true,
+                (change, Err(error)) => {
+                    let (name, why) = (topic.name.clone(), error.message);
+                    let what = match change {
+                        Change::Trim(tp) => {
+                            topics.partition(tp).into_iter().for_each(|it| it.trimmed_to = Offset::ZERO);
+                            "log start"
+                        }
+                        _ => {
+                            topic.settings = None;
+                            "changes"
+                        }
+                    };
+                    cx.problem(Lasts::UntilLook, format!("topic {name} cannot follow the source's {what}: {why}"));
+                }
+            }
+        }
+        self.settle(cx);
+    }
+
+    fn created(&mut self, cx: &mut Context, name: &str, result: Result<(), Error>) {
+        let error = match result {
+            Ok(()) if self.trial.is_some() => return,
+            Ok(()) => {
+                cx.is_outdated = true;
+                return cx.note(Note::Progress(format!("created the mirror topic {name}")));
+            }
+            Err(error) => error,
+        };
+        let hint = match error.code {
+            ErrorCode::TopicAlreadyExists if !error.message.contains("`prefix`") => {
+                "; set a `prefix` in the copier's file"
+            }
+            ErrorCode::InvalidConfig => "; override the setting under `topic` in the copier's file",
+            _ => "",
+        };
+        let text = format!("cannot create the mirror topic {name}: {}{hint}", error.message);
+        match &mut self.trial {
+            Some(trial) => {
+                self.refusal.get_or_insert(refusal_of(&error));
+                stop_planned(trial, name, text);
+            }
+            None => {
+                cx.is_outdated |= error.is_retriable();
+                cx.problem(Lasts::UntilLook, text);
+            }
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! What a partition does with the destination's answers.
+
+use std::time::Duration;
+
+use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, pb};
+
+use super::{PartitionCopy, Phase, Sent};
+use crate::settings::Settings;
+use crate::stop::Stop;
+
+impl PartitionCopy {
+    /// Handles the answer to an append. Returns its error, unless that needs nothing from the caller.
+    pub(crate) fn answered(
+        &mut self,
+        now: Duration,
+        sent: Sent,
+        result: &pb::AppendCopiedResult,
+        settings: &Settings,
+    ) -> Option<Error> {
+        if sent.attempt < self.first_attempt {
+            return None;
+        }
+        self.unanswered -= 1;
+        self.unanswered_bytes -= sent.bytes;
+        self.skipped = self.skipped.max(result.skipped_offsets);
+        let (end, is_question) = (Offset::new(result.end_offset), sent.bytes == 0);
+        let error = result.error.as_ref().map(Error::from_detail);
+        if error.as_ref().is_some_and(|error| error.code == ErrorCode::NotAMirror) {
+            (self.phase, self.ticket) = (Phase::Promoted, self.ticket + 1);
+            return error;
+        }
+        self.is_asking &= !is_question;
+        let is_over = match &self.phase {
+            Phase::Promoted => true,
+            Phase::Stopped(Stop::Refused { at, .. }) => sent.expected >= *at,
+            // After any other stop, the batches before it still have to arrive.
+            Phase::Stopped(stop) => is_question || (stop.is_for_good() && error.is_some()),
+            _ => false,
+        };
+        if sent.attempt != self.attempt || is_over {
+            return None;
+        }
+        match error {
+            Some(error) if error.code != ErrorCode::UnexpectedOffset => {
+                if is_question || !refuses_batches(error.code) {
+                    self.abandon();
+                    self.backoff.fail(now, settings);
+                    return Some(error);
+                }
+                self.stop(Stop::Refused { at: sent.expected, why: error.message });
+                return None;
+            }
+            None if self.phase != Phase::Unknown => {
+                self.committed = self.committed.max(Some(end));
+                self.rival_seen_at.take_if(|seen_at| sent.at >= *seen_at + settings.rival_pause);
+                if !is_question {
+                    self.backoff.succeed();
+                }
+            }
+            _ => self.found_end(now, sent.expected, end, LeaderEpoch::new(result.source_epoch)),
+        }
+        self.confirmed_at = self.confirmed_at.max(sent.at);
+        None
+    }
+
+    /// Continues at the end that the destination has named.
+    fn found_end(&mut self, now: Duration, expected: Offset, end: Offset, epoch: LeaderEpoch) {
+        let may_be_own = self.rival_seen_at.is_none() && end <= self.abandoned_to;
+        if self.committed.is_some() && end > expected && !may_be_own {
+            self.rival_seen_at = Some(now);
+        }
+        if self.committed > Some(end) {
+            (self.caught_up_at, self.began_at) = Default::default();
+        }
+        self.abandon();
+        (self.next, self.epoch, self.committed) = (end, epoch, Some(end));
+        self.phase = Phase::Unchecked;
+    }
+}
+
+/// Returns whether the destination will answer the same batches with this error again.
+fn refuses_batches(code: ErrorCode) -> bool {
+    use ErrorCode::{BatchTooLarge, CorruptBatch, InvalidRecord, InvalidRequest, Unsupported, UnsupportedCompression};
+    matches!(code, CorruptBatch | InvalidRecord | BatchTooLarge | UnsupportedCompression | Unsupported | InvalidRequest)
+}
