@@ -1,4 +1,4 @@
-//! Tests `flowstone bench` with lost records, with very small batches and with transactions.
+//! Tests `flowstone bench` with lost records, with very small batches, with transactions and with keys.
 
 use crate::daemon::Daemon;
 
@@ -28,6 +28,27 @@ fn benchmark_with_transactions_commits_all_records() {
     let read = broker.run(&["consume", "t", "-n", "1001", "-f", "x"]);
     assert_eq!(read.stdout.len(), 1001);
     broker.run(&["bench", "e2e", "--commit-every", "1s"]).fails(2, &["leave out --commit-every"]);
+}
+
+#[test]
+fn benchmark_of_keys_reads_what_it_has_written_and_appended() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    let run = |options: &str| {
+        let command = format!("bench keys --topic t --partitions 2 --calls 10 --size 7 -o json {options}");
+        broker.run(&command.split(' ').collect::<Vec<_>>())
+    };
+    for (options, records) in [
+        ("get --keys 10 --events 3", 10),
+        ("append --keys 10 --clients 3", 10),
+        ("write --keys 10", 10),
+        ("history --keys 10 --clients 2", 50),
+    ] {
+        let report = run(options).json();
+        assert_eq!((&report["records"], &report["bytes"]), (&records.into(), &(7 * records).into()), "{report}");
+    }
+    run("get --keys 1000").fails(1, &["has no record of key-", "lower --keys"]);
+    run("append --keys 2 --clients 3").fails(2, &["a key of its own"]);
 }
 
 #[test]

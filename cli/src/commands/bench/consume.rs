@@ -6,7 +6,6 @@ use super::{BenchArgs, Topic, produce};
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::output::stdio::say;
 use flowstone_client::{Client, Consumer, OffsetSpec, StartAt};
 use std::time::Instant;
 
@@ -15,15 +14,8 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
     let there: u64 =
         client.admin().topic_offsets(&topic.name, OffsetSpec::Start).await?.iter().map(|place| place.records).sum();
     if there < wanted {
-        say(format_args!("writing {} records to {} first", wanted - there, topic.name));
         let missing = BenchArgs { records: Some(wanted - there), rate: None, in_flight: None, ..args.clone() };
-        let written = produce::run(&missing, client, topic, common).await?;
-        if written.errors > 0 {
-            return Err(Failure::failed(format!(
-                "{} of these records failed; the broker's log says why",
-                written.errors
-            )));
-        }
+        produce::write_first(&missing, client, topic, common).await?;
     }
     // Partitions are assigned to the consumers in turn. A consumer without a partition would have nothing to do.
     let consumers = i32::from(args.producers).min(topic.partitions);

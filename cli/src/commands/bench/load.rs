@@ -1,5 +1,6 @@
 //! Generates record values and send times for benchmarks, at little processor cost.
 
+use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 /// Number of start positions for the benchmark's record values, which are slices of one sample text. Varying the start
@@ -37,6 +38,12 @@ impl Values {
         let start = (number as usize).wrapping_mul(31) % STARTS;
         &self.source[start..start + self.size]
     }
+}
+
+/// Replaces `name` by the name of the key with this number.
+pub(crate) fn key_name(number: u64, name: &mut String) {
+    name.clear();
+    write!(name, "key-{number}").expect("a string takes any text");
 }
 
 /// Schedule for sending records at a fixed rate.

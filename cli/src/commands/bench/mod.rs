@@ -3,6 +3,7 @@
 mod arrived;
 mod consume;
 mod e2e;
+mod keys;
 mod load;
 mod produce;
 mod report;
@@ -25,7 +26,8 @@ const EXAMPLES: &str = "\
 Examples:
   flowstone bench produce
   flowstone bench consume --topic orders
-  flowstone bench e2e --records 1000";
+  flowstone bench e2e --records 1000
+  flowstone bench keys get";
 
 const PRODUCE_EXAMPLES: &str = "\
 Examples:
@@ -55,6 +57,9 @@ pub(crate) enum BenchCommand {
     /// Write and read one record at a time, or at --rate; latency is the time from sending a record to reading it
     #[command(after_help = E2E_EXAMPLES)]
     E2e(BenchArgs),
+    /// Read records by key, or append them on a condition; latency is the time of one call
+    #[command(after_help = keys::EXAMPLES)]
+    Keys(keys::KeysArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -111,6 +116,10 @@ pub(crate) struct BenchArgs {
     /// until a record is committed. Not with --rate, --in-flight, --acks or bench e2e
     #[arg(long, value_name = "TIME", value_parser = parse_span, conflicts_with_all = ["rate", "in_flight", "acks"])]
     commit_every: Option<Duration>,
+
+    /// Number of keys that the records get in turn. Only `bench keys` sets it.
+    #[arg(skip)]
+    keys: Option<u64>,
 }
 
 impl BenchCommand {
@@ -118,6 +127,7 @@ impl BenchCommand {
     /// thread.
     pub(crate) fn is_one_by_one(&self) -> bool {
         matches!(self, Self::Produce(BenchArgs { in_flight: Some(1), producers: 1, .. }))
+            || matches!(self, Self::Keys(args) if args.is_one_by_one())
     }
 }
 
@@ -138,7 +148,10 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
     if !matches!(common.output, Format::Table | Format::Json) {
         return Err(Failure::usage("bench prints -o table or -o json"));
     }
-    let (BenchCommand::Produce(args) | BenchCommand::Consume(args) | BenchCommand::E2e(args)) = &command;
+    let args = &match &command {
+        BenchCommand::Produce(args) | BenchCommand::Consume(args) | BenchCommand::E2e(args) => args.clone(),
+        BenchCommand::Keys(args) => args.writing()?,
+    };
     if matches!(command, BenchCommand::E2e(_)) && args.commit_every.is_some() {
         return Err(Failure::usage("`bench e2e` uses no transactions; leave out --commit-every"));
     }
@@ -185,6 +198,7 @@ async fn measure(
         BenchCommand::Produce(args) => Ok(("produce", produce::run(args, client, topic, common).await?)),
         BenchCommand::Consume(args) => Ok(("consume", consume::run(args, client, topic, common).await?)),
         BenchCommand::E2e(args) => Ok(("e2e", e2e::run(args, client, topic, common).await?)),
+        BenchCommand::Keys(args) => keys::run(args, client, topic, common).await,
     }
 }
 

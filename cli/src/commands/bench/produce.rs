@@ -1,13 +1,14 @@
 //! `bench produce`: measures how fast records are written.
 
 use super::arrived::Arrivals;
-use super::load::{Pace, Values, share};
+use super::load::{Pace, Values, key_name, share};
 use super::report::{Latencies, Measured};
 use super::{BenchArgs, Topic, temporary_name, transactions};
 use crate::command_line::args::Common;
 use crate::commands::produce::AcksArg;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
+use crate::output::stdio::say;
 use flowstone_client::{Ack, Client, Producer, Record};
 use futures::FutureExt;
 use std::collections::VecDeque;
@@ -46,7 +47,9 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
                 let rate = args.rate.map(|rate| rate as f64 / producers as f64);
                 let in_flight = args.in_flight.map(|records| records as usize);
                 let (producer, close_timeout) = (producer.build().await?, common.timeout);
-                BenchProducer { producer, topic, values, records, rate, in_flight, close_timeout }.run().boxed()
+                BenchProducer { producer, topic, values, keys: args.keys, records, rate, in_flight, close_timeout }
+                    .run()
+                    .boxed()
             }
             Some(commit_every) => {
                 let producer = producer.transactional_id(format!("{}-{index}", temporary_name()));
@@ -82,6 +85,15 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
     Ok(Measured { records, bytes: records * u64::from(args.size), took, latencies, errors })
 }
 
+/// Writes the records that another benchmark is going to read.
+pub(super) async fn write_first(args: &BenchArgs, client: &Client, topic: &Topic, common: &Common) -> Outcome {
+    say(format_args!("writing {} records to {} first", args.records(RECORDS), topic.name));
+    match run(args, client, topic, common).await?.errors {
+        0 => Ok(()),
+        errors => Err(Failure::failed(format!("{errors} of these records failed; the broker's log says why"))),
+    }
+}
+
 /// Result of one producer: its latencies, and how many of its records were acknowledged or have failed.
 struct Sent {
     latencies: Latencies,
@@ -94,6 +106,7 @@ struct BenchProducer {
     producer: Producer,
     topic: String,
     values: Arc<Values>,
+    keys: Option<u64>,
     records: u64,
     rate: Option<f64>,
     in_flight: Option<usize>,
@@ -115,18 +128,23 @@ impl BenchProducer {
         let pace = self.rate.map(|rate| Pace::new(Instant::now(), rate));
         // The latency of every record is measured if a rate or the number of records in flight limits the benchmark.
         let sample = if pace.is_some() || self.in_flight.is_some() { 1 } else { SAMPLE };
+        let mut key = String::new();
         for number in 0..self.records {
             if let Some(pace) = &pace {
                 self.wait_until(pace.due(number), &mut timed, &mut latencies).await;
             }
-            let value = self.values.value(number);
+            let mut record = Record::to(&self.topic).value(self.values.value(number));
+            if let Some(keys) = self.keys {
+                key_name(number % keys, &mut key);
+                record = record.key(key.as_bytes());
+            }
             if sample > 1 && number % SAMPLE != 0 {
-                let _untimed = self.producer.send(Record::to(&self.topic).value(value)).await?;
+                let _untimed = self.producer.send(record).await?;
                 done(&mut timed, &mut latencies);
                 continue;
             }
             let sent = Instant::now();
-            let ack = self.producer.send(Record::to(&self.topic).value(value)).await?;
+            let ack = self.producer.send(record).await?;
             timed.push_back(Timed { ack, sent, records: sample.min(self.records - number) });
             done(&mut timed, &mut latencies);
             while self.in_flight.is_some_and(|most| timed.len() >= most) {
