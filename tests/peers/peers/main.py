@@ -12,7 +12,7 @@ from pathlib import Path
 from harness import Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import comparisons, small_writers, streams, table
+from . import comparisons, keys, small_writers, streams, table
 from .fleet import Load
 from .memory import ready_memory
 from .servers import NAMES, Servers
@@ -26,6 +26,8 @@ SPARE_MEGABYTES = 1600
 SMALL_WRITERS = "small-writers"
 # As the first argument, it selects the table of `streams`, which has options of its own.
 STREAMS = "streams"
+# The same for the table of records by key.
+KEYS = "keys"
 # Counted seconds of `--load`.
 ONE_LOAD_SECONDS = 4
 
@@ -36,6 +38,8 @@ def main():
         signal.signal(number, lambda number, _frame: sys.exit(128 + number))
     if sys.argv[1:2] == [STREAMS]:
         return streams.main(sys.argv[2:])
+    if sys.argv[1:2] == [KEYS]:
+        return keys.main(sys.argv[2:])
     options = _options()
     selected = _select(options)
     rows, status = [], 0
@@ -122,7 +126,8 @@ def _parser():
         description="Measures Flowstone beside Iggy, NATS JetStream and Kafka, and prints a Markdown table.\n"
         "docs/performance.md explains it, and docs/testing.md the comparisons with small writers.",
         epilog=f"comparisons:\n{usual}\n\nonly if named; `{SMALL_WRITERS}` names them all:\n{small}\n\n"
-        f"`run {STREAMS}` measures stream processing beside Kafka Streams; see `run {STREAMS} --help`.\n\n"
+        f"`run {STREAMS}` measures stream processing beside Kafka Streams; see `run {STREAMS} --help`.\n"
+        f"`run {KEYS}` measures records by key beside NATS and PostgreSQL; see `run {KEYS} --help`.\n\n"
         "$FLOWSTONE is the program (default: target/dist/flowstone).\n"
         "$IGGY is the directory of iggy-server and iggy-bench (default: $PATH).",
         formatter_class=argparse.RawDescriptionHelpFormatter,

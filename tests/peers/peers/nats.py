@@ -21,6 +21,16 @@ def one_by_one(context, records, sync_interval):
     return {name: _number(rf"{name.upper()}: ([\d,.]+)us", output) for name in ("p50", "p99")}
 
 
+def start(context, data, sync_interval):
+    """Starts a server with its data in the folder `data`. Returns its address and its process."""
+    address, settings = f"127.0.0.1:{context.free_port()}", context.path("nats.conf")
+    store = f'store_dir: "{data}", max_file_store: 60GB, sync_interval: {sync_interval}'
+    settings.write_text(f"listen: {address}\njetstream {{ {store} }}\n")
+    process = context.start([_install(SERVER, "nats-server"), "-c", settings])
+    process.wait_for_text("Server is ready")
+    return address, process
+
+
 def _install(module, name):
     def build(context):
         packages.download(context, name, packages.go("install", module), env={"GOBIN": context.directory})
@@ -29,10 +39,7 @@ def _install(module, name):
 
 
 def _bench(context, sync_interval, mode, *options):
-    address, settings = f"127.0.0.1:{context.free_port()}", context.path("nats.conf")
-    store = f'store_dir: "{context.path("nats-data")}", max_file_store: 60GB, sync_interval: {sync_interval}'
-    settings.write_text(f"listen: {address}\njetstream {{ {store} }}\n")
-    context.start([_install(SERVER, "nats-server"), "-c", settings]).wait_for_text("Server is ready")
+    address, _ = start(context, context.path("nats-data"), sync_interval)
     command = [_install(TOOL, "nats"), "--no-context", "--server", f"nats://{address}", "bench", "js", "pub", mode]
     command += ["load", "--create", "--storage", "file", "--maxbytes", "50GB", "--size", 1000, "--no-progress"]
     return context.run([*command, *options], timeout=600)

@@ -5,19 +5,21 @@ import pwd
 import shutil
 import signal
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 from harness import Context, Skipped, packages
 
 
 class Postgres:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, settings: Sequence[str] = ()) -> None:
         self._context = context
-        self._programs = _programs()
+        self.programs = _programs()
         port = context.free_port()
         self.address = f"host=127.0.0.1 port={port} user=postgres"
         # Not in the check's directory, which the server's user may be unable to enter.
         data = context.enter_context(tempfile.TemporaryDirectory(prefix="flowstone-postgres-"))
+        self.data = Path(data)
         as_user = []
         # PostgreSQL refuses to run as root.
         if os.geteuid() == 0:
@@ -25,9 +27,9 @@ class Postgres:
             os.chown(data, user.pw_uid, user.pw_gid)
             as_user = [packages.tool("setpriv"), f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups"]
         options = ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync"]
-        context.run([*as_user, self._programs / "initdb", *options, data], name="initdb", cwd="/")
-        options = ["--listen_addresses=127.0.0.1", f"--port={port}", "--unix_socket_directories="]
-        server = context.start([*as_user, self._programs / "postgres", "-D", data, *options], name="postgres", cwd="/")
+        context.run([*as_user, self.programs / "initdb", *options, data], name="initdb", cwd="/")
+        options = ["--listen_addresses=127.0.0.1", f"--port={port}", "--unix_socket_directories=", *settings]
+        server = context.start([*as_user, self.programs / "postgres", "-D", data, *options], name="postgres", cwd="/")
         # Unlike SIGKILL, SIGQUIT lets the server end its children and free its shared memory.
         context.callback(server.wait)
         context.callback(server.signal, signal.SIGQUIT)
@@ -36,7 +38,7 @@ class Postgres:
     def query(self, statements: str) -> list[list[str]]:
         """Runs a script of `psql`, and returns the rows that it selects."""
         options = ["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1"]
-        output = self._context.run([self._programs / "psql", *options, self.address], input=statements)
+        output = self._context.run([self.programs / "psql", *options, self.address], input=statements)
         return [line.split("|") for line in output.splitlines()]
 
 
