@@ -69,6 +69,10 @@ impl Link {
         // The group or a topic may have been deleted since the groups were listed.
         let harmless = [ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
         if let Some(code) = rows.iter().map(|row| row.4).chain([code]).find(|code| !harmless.contains(code)) {
+            if code == ErrorCode::UNSTABLE_OFFSET_COMMIT {
+                let what = format!("has an open transaction with offsets of group `{}`; stop that group", quoted(name));
+                return Err(self.connection.error(ErrorKind::Outdated, what));
+            }
             let action = format!("send the offsets of group `{}`", quoted(name));
             return Err(SourceError::refused(self.address(), code, action, "Describe"));
         }

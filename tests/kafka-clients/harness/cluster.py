@@ -25,12 +25,14 @@ class Broker:
         self.relay = Relay(context, self.kafka) if relayed else None
         if relayed:
             self.settings["advertise.kafka"] = self.relay.address
+        # Further arguments of `flowstone broker`.
+        self.arguments = []
         self.process = None
         self._runs = []
 
     def start(self):
         options = ["--config=/dev/null", *(f"--set={key}={value}" for key, value in self.settings.items())]
-        self.process = self._context.start([FLOWSTONE, "broker", *options], name=f"broker-{self.id}")
+        self.process = self._context.start([FLOWSTONE, "broker", *options, *self.arguments], name=f"broker-{self.id}")
         self._runs.append(self.process)
 
     def wait_until_ready(self):

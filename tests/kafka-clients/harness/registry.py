@@ -35,8 +35,8 @@ def check(name, default=True):
 
 
 def load():
-    """Imports the modules in `checks`, `security`, `systems` and `archive`, and returns their checks."""
-    for directory in ("checks", "security", "systems", "archive"):
+    """Imports the modules in `checks`, `security`, `systems`, `archive` and `mirror`, and returns their checks."""
+    for directory in ("checks", "security", "systems", "archive", "mirror"):
         for module in sorted((SUITE / directory).glob("[!_]*.py")):
             importlib.import_module(f"{directory}.{module.stem}")
     return _checks

@@ -13,7 +13,7 @@ PROCESSED = 550
 TOPIC_SETTINGS = {"retention.ms": "123456789", "max.message.bytes": "2000000"}
 
 
-def _settings(source, target):
+def settings(source, target):
     return {
         "clusters": "kafka, flowstone",
         "kafka.bootstrap.servers": source,
@@ -65,7 +65,7 @@ def groups_continue_on_flowstone(context):
     for group in ("current", "behind"):
         source.commit(group, "orders", DELETED)
 
-    file = jvm.properties(context, "mirror-maker", _settings(kafka, cluster.bootstrap))
+    file = jvm.properties(context, "mirror-maker", settings(kafka, cluster.bootstrap))
     main = "org.apache.kafka.connect.mirror.MirrorMaker"
     mirror = jvm.start(context, "mirror-maker", class_path, main, file, "--clusters", "flowstone")
     copy = target.reader("orders")

@@ -11,7 +11,7 @@ from harness.outcome import TIMEOUT
 
 
 class Client:
-    """`library` is the module `confluent_kafka`, `admin` an `AdminClient`."""
+    """`library` is the module `confluent_kafka`, `admin` an `AdminClient`. `settings` are those of all its clients."""
 
     def __init__(self, context, bootstrap):
         sys.path.insert(0, str(packages.pip(*CONFLUENT_KAFKA)))
@@ -20,9 +20,9 @@ class Client:
         self._context = context
         logger = logging.Logger("librdkafka")
         logger.addHandler(logging.FileHandler(context.path("librdkafka.log")))
-        self._settings = {"bootstrap.servers": bootstrap, "logger": logger, "reconnect.backoff.max.ms": 1000}
-        self._producer = self.library.Producer(self._settings | {"enable.idempotence": True})
-        self.admin = self.library.admin.AdminClient(self._settings | {"socket.timeout.ms": TIMEOUT * 1000})
+        self.settings = {"bootstrap.servers": bootstrap, "logger": logger, "reconnect.backoff.max.ms": 1000}
+        self._producer = self.library.Producer(self.settings | {"enable.idempotence": True})
+        self.admin = self.library.admin.AdminClient(self.settings | {"socket.timeout.ms": TIMEOUT * 1000})
 
     def create_topic(self, topic, partitions=1, config=None):
         request = self.library.admin.NewTopic(topic, partitions, config=config or {})
@@ -58,7 +58,7 @@ class Client:
     def committed(self, group, topic):
         """Returns a group's offsets by partition; none while its coordinator is moving."""
         # The admin client can crash in this lookup if the coordinator moves (librdkafka issue 5040).
-        with contextlib.closing(self.library.Consumer(self._settings | {"group.id": group})) as consumer:
+        with contextlib.closing(self.library.Consumer(self.settings | {"group.id": group})) as consumer:
             try:
                 positions = consumer.committed(self._positions(topic, self.library.OFFSET_INVALID), TIMEOUT)
             except self.library.KafkaException as error:
@@ -83,7 +83,7 @@ class Client:
         return [self.library.TopicPartition(topic, partition, offset) for partition in self.partitions(topic)]
 
     def _consumer(self, group, settings=None):
-        settings = self._settings | {"group.id": group, "enable.auto.commit": False} | (settings or {})
+        settings = self.settings | {"group.id": group, "enable.auto.commit": False} | (settings or {})
         consumer = self.library.Consumer(settings)
         self._context.callback(consumer.close)
         return consumer
