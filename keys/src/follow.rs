@@ -25,6 +25,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_
 const SMALL_READ_BYTES: usize = 64 << 10;
 /// Time between two attempts to copy another replica's runs.
 const COPY_EVERY: Duration = Duration::from_secs(10);
+/// Number of tables that the unread part of the log must fill for a copy, if it has few offsets.
+const COPY_TABLES_MIN: u64 = 8;
 
 /// The reader of one log.
 pub(crate) struct Follower<'a> {
@@ -85,8 +87,9 @@ impl<'a> Follower<'a> {
     async fn step(&mut self, status: &ReplicaStatus) -> Result<Next, Error> {
         let shared = self.shared;
         if matches!(status.role, Role::Opening | Role::Pulling) {
-            // Calls that wait must learn that the replica no longer leads.
-            shared.changed.notify_waiters();
+            // A snapshot transfer replaces the replica's folder. Calls that wait learn that it no longer leads.
+            shared.change(|state| state.is_untidy |= status.role == Role::Pulling);
+            shared.has_work.notify_one();
             return Ok(Next::WaitForLog);
         }
         let (generation, span, checked_in, has_caught_up) = {
@@ -108,8 +111,7 @@ impl<'a> Follower<'a> {
             }
             return Ok(Next::WaitForLog);
         }
-        let is_far = lag as u64 >= shared.parts.settings.copy_lag_min || span.to < status.local_start();
-        if is_far && shared.parts.env.elapsed() >= self.copy_at {
+        if self.is_far(status, span.to) && shared.parts.env.elapsed() >= self.copy_at {
             Box::pin(shared.copy_runs(span.to, lag as u64)).await;
             self.copy_at = shared.parts.env.elapsed() + COPY_EVERY;
             return Ok(Next::Continue);
@@ -118,13 +120,24 @@ impl<'a> Follower<'a> {
         Ok(Next::Continue)
     }
 
+    /// Returns whether so much of the log follows `end` that another replica's runs may be worth a copy.
+    fn is_far(&self, status: &ReplicaStatus, end: Offset) -> bool {
+        let settings = &self.shared.parts.settings;
+        let offsets_from = |offset: Offset| status.last_stable_offset.get().abs_diff(offset.get());
+        let bytes = offsets_from(end).saturating_mul(status.size_bytes / offsets_from(status.local_start()).max(1));
+        end < status.local_start()
+            || offsets_from(end) >= settings.copy_lag_min
+            || bytes / COPY_TABLES_MIN >= settings.table_log_bytes
+    }
+
     /// Lets a new leader's index answer if it fits the log, and stops a former leader's.
     async fn change_role(&self, status: &ReplicaStatus, generation: u64, span: &Span) -> Result<(), Error> {
         let shared = self.shared;
         if !status.is_ready() {
             shared.change(|state| state.checked_in = None);
-        } else if span.start > status.log_start {
-            shared.change(|state| shared.rebuild(state, 0, "the log begins earlier than the index"));
+        } else if span.start > status.log_start || span.sound_from > status.high_watermark {
+            let why = "the log has lost entries on whose retention or compaction the index relies";
+            shared.change(|state| shared.rebuild(state, 0, why));
         } else if self.fits_log(generation, span, span.to > status.high_watermark).await? {
             shared.change(|state| state.checked_in = (state.generation == generation).then_some(status.term));
         }
@@ -188,6 +201,10 @@ impl<'a> Follower<'a> {
             if !self.fits_log(generation, span, false).await? {
                 return Ok(());
             }
+        }
+        // Thousands of indexes may have begun a read below the limit.
+        if parts.budget.is_full() {
+            return Ok(());
         }
         self.is_behind = digest.to < stable;
         shared.change(|state| {

@@ -58,7 +58,7 @@ pub struct Settings {
     pub block_entries: u16,
     /// Size of one read of the log, and of one piece of a run that is copied.
     pub read_bytes_max: usize,
-    /// Number of unread offsets from which another replica's runs are copied. Offloaded records always justify a copy.
+    /// Number of unread offsets from which another replica's runs are copied. Large or offloaded records need fewer.
     pub copy_lag_min: u64,
     /// Time for which a call waits for the index, before it fails with `INDEX_NOT_READY`.
     pub wait_max: Duration,

@@ -1,1 +1,10 @@
-//! Tests.
+//! Tests of whole indexes, over a log in memory and the simulated disk. `tests/simulator` runs them with real replicas.
+
+mod clock;
+mod copying;
+mod faults;
+mod format;
+mod limits;
+mod log;
+mod model;
+mod world;

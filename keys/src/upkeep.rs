@@ -68,7 +68,7 @@ impl Shared {
             };
             if !has_work {
                 match due_in {
-                    Some(time) => drop(timeout(&*self.parts.env, time, self.has_work.notified()).await),
+                    Some(time) => timeout(&*self.parts.env, time, self.has_work.notified()).await.unwrap_or(()),
                     None => self.has_work.notified().await,
                 }
                 continue;

@@ -40,7 +40,13 @@ impl Writer {
     /// Adds an entry, which must be above all earlier ones.
     pub(crate) fn push(&mut self, file: &dyn DiskFile, entry: Entry) -> io::Result<()> {
         self.entries += 1;
-        self.push_at(0, entry);
+        // A full block is finished only when more follows, because it may be the root.
+        let mut level = 0;
+        while self.levels[level].len() == usize::from(self.layout.block_entries) {
+            self.close(level);
+            level += 1;
+        }
+        self.levels[0].push(entry);
         if self.buffer.len() >= BUFFER_BYTES { self.write(file) } else { Ok(()) }
     }
 
@@ -59,20 +65,13 @@ impl Writer {
         self.write(file)
     }
 
-    fn push_at(&mut self, level: usize, entry: Entry) {
-        if self.levels[level].len() == usize::from(self.layout.block_entries) {
-            self.close(level);
-        }
-        self.levels[level].push(entry);
-    }
-
     /// Finishes the block of `level`, and names it in its parent.
     fn close(&mut self, level: usize) {
         if level + 1 == self.levels.len() {
             self.levels.push(Vec::new());
         }
-        // A parent that is full belongs to earlier blocks, so it must come first.
-        self.push_at(level + 1, self.levels[level][0]);
+        let first = self.levels[level][0];
+        self.levels[level + 1].push(first);
         self.layout.encode(self.blocks, level as u16, &self.levels[level], &mut self.buffer);
         self.blocks += 1;
         self.levels[level].clear();
