@@ -51,7 +51,9 @@ pub(super) async fn call(
     let mut backoff = Backoff::new(BACKOFF);
     let mut waiting = cluster.waits().begin();
     let mut topic = cluster.topic(name).await?;
+    let mut previous: Option<Error> = None;
     loop {
+        let began = Instant::now();
         let partition = partition_for_key(key, topic.partition_count().max(1)).get();
         let call = Some(make(&topic.id, *in_doubt).map_err(|error| error.at(name, partition))?);
         let request = pb::KeyRequest { request_id: 0, topic_id: topic.id.clone(), partition, key: key.clone(), call };
@@ -68,6 +70,8 @@ pub(super) async fn call(
             },
             None => Error::new(ErrorCode::NoLeader, "the partition has no leader; see `flowstone cluster health`"),
         };
+        // The deadline says nothing about the broker, so an earlier error is more useful.
+        let error = previous.filter(|_| error.is_unreachable() && Instant::now() >= deadline).unwrap_or(error);
         let error = error.at(name, partition);
         // A broker that does not know the topic may be behind. The controller decides below.
         if !error.is_retriable() && !error.is_not_found() {
@@ -76,11 +80,15 @@ pub(super) async fn call(
         cluster.refused(name, partition, &error);
         waiting.failed(WaitFor::Leader { topic: name.to_string(), partition }, &error);
         let pause = backoff.failed();
-        if Instant::now() + pause >= deadline {
+        // A broker waits for its index before it refuses. If the deadline cut that wait short, it would be unknown
+        // whether an append is stored.
+        let answer_takes = if error.code() == ErrorCode::IndexNotReady { began.elapsed() } else { Duration::ZERO };
+        if Instant::now() + pause + answer_takes.mul_f64(1.25) >= deadline {
             return Err(error);
         }
         tokio::time::sleep(pause).await;
         topic = if error.is_not_found() { cluster.ask_for_topic(name).await? } else { cluster.topic(name).await? };
+        previous = Some(error);
     }
 }
 
