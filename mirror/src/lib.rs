@@ -38,6 +38,8 @@ pub mod source;
 mod stop;
 #[cfg(feature = "net")]
 pub mod task;
+#[cfg(test)]
+mod tests;
 mod time;
 mod topics;
 

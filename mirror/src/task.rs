@@ -75,15 +75,24 @@ impl Task {
     pub fn run_without_end(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while let Outcome::Refused { message, .. } = self.drive().await {
-                tracing::error!(target: LOG_TARGET, mirror = self.file.name, "the copier cannot begin: {message}");
+                self.tell(Note::Problem(format!("the copier cannot begin, and will try again: {message}")));
                 self.status.send_replace(Status::default());
                 tokio::time::sleep(self.settings.follow_interval).await;
             }
         })
     }
 
+    fn tell(&self, note: Note) {
+        let mirror = &self.file.name;
+        match (&self.on_note, note) {
+            (Some(tell), note) => tell(note),
+            (None, Note::Progress(text)) => tracing::info!(target: LOG_TARGET, mirror, "{text}"),
+            (None, Note::Problem(text)) => tracing::warn!(target: LOG_TARGET, mirror, "{text}"),
+        }
+    }
+
     async fn drive(&self) -> Outcome {
-        let Self { file, settings, mode, timeout, on_note, status } = self;
+        let Self { file, settings, mode, timeout, status, .. } = self;
         let mut ticks = tokio::time::interval(settings.tick);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut copier, began) = (Copier::new(job(file), settings.clone(), mode.clone()), Instant::now());
@@ -113,13 +122,7 @@ impl Task {
                         calls.spawn(async move { (id, destination.ask(request).await, None) });
                     }
                     Effect::Close(link) => drop(links.remove(&link)),
-                    Effect::Note(note) => match (on_note, note) {
-                        (Some(tell), note) => tell(note),
-                        (None, Note::Progress(text)) => {
-                            tracing::info!(target: LOG_TARGET, mirror = file.name, "{text}")
-                        }
-                        (None, Note::Problem(text)) => tracing::warn!(target: LOG_TARGET, mirror = file.name, "{text}"),
-                    },
+                    Effect::Note(note) => self.tell(note),
                 }
             }
             if let Some(outcome) = copier.outcome() {

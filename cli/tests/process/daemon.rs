@@ -30,13 +30,15 @@ pub(crate) struct Setup {
     data_dir: PathBuf,
     client: String,
     set: Vec<String>,
+    arguments: Vec<String>,
     open_files: Option<u32>,
 }
 
 impl Setup {
     /// Creates settings for a broker that listens on any free ports.
     pub(crate) fn new(data_dir: &Path) -> Setup {
-        Setup { data_dir: data_dir.to_owned(), client: "127.0.0.1:0".to_owned(), set: Vec::new(), open_files: None }
+        let (data_dir, client) = (data_dir.to_owned(), "127.0.0.1:0".to_owned());
+        Setup { data_dir, client, set: Vec::new(), arguments: Vec::new(), open_files: None }
     }
 
     /// Sets the `HOST:PORT` on which the broker listens for clients.
@@ -59,6 +61,12 @@ impl Setup {
     /// Sets a key of the broker's configuration. `assignment` has the form `key=value`.
     pub(crate) fn set(mut self, assignment: &str) -> Setup {
         self.set.push(assignment.to_owned());
+        self
+    }
+
+    /// Adds an argument to the broker's command line.
+    pub(crate) fn argument(mut self, argument: &str) -> Setup {
+        self.arguments.push(argument.to_owned());
         self
     }
 
@@ -86,7 +94,7 @@ impl Setup {
             None => Command::new(FLOWSTONE),
         };
         command.arg("broker").arg("--config").arg(&config).args(["--set", "log.format=json"]);
-        command.args(["--set", "cluster.dense_offsets=always"]);
+        command.args(["--set", "cluster.dense_offsets=always"]).args(&self.arguments);
         for assignment in &self.set {
             command.args(["--set", assignment]);
         }

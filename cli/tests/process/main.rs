@@ -23,6 +23,8 @@ mod hangup;
 mod healthy_start;
 mod idle;
 mod input;
+mod keys;
+mod mirrors;
 mod operations;
 mod packaging;
 mod profiles;

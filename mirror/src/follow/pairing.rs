@@ -131,11 +131,10 @@ fn standing(
         (_, Some((topic, Some(settings)))) => match restored_ends(settings, &mirror.source) {
             Some(ends) => ahead_of(mirror, &ends).unwrap_or(Standing::Restored { to: source_of(cluster, topic), ends }),
             None if !is_same_cluster => other_cluster(),
-            None => Standing::Foreign(format!(
-                "topic {} was deleted and created again at the source; delete the topic at the destination to copy \
-                 the new one",
-                topic.name
-            )),
+            None => Standing::Foreign(
+                "its source was deleted and created again; delete the topic at the destination to copy the new one"
+                    .to_owned(),
+            ),
         },
     }
 }

@@ -68,7 +68,7 @@ async fn force(
     args: &PromoteArgs,
 ) -> Outcome {
     let synced_at = copied.iter().map(|topic| topic.synced_at_ms).min().flatten();
-    let what = format!("{} of mirror {mirror}", counted(names.len() as u64, "topic"));
+    let what = format!("{} of mirror {mirror}", counted(copied.len() as u64, "topic"));
     let mut loss = match synced_at {
         Some(_) => format!(
             "the recovery point is {}; later records may be missing, or be processed twice",

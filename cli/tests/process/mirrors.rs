@@ -1,0 +1,114 @@
+//! Tests the commands of mirroring. The test of docs/mirroring.md runs their plainest uses.
+
+use crate::daemon::{Daemon, Setup, port_for_later};
+use crate::running::{Running, flowstone};
+use flowstone_test_support::blocking::until;
+use rustix::process::{Signal, kill_process};
+use serde_json::json;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+fn free_address() -> String {
+    port_for_later().local_addr().expect("its address").to_string()
+}
+
+/// Waits until the metrics at `address` have each of the `lines`.
+fn wait_for_metrics(address: &str, lines: &[&str]) {
+    until("the metrics", || {
+        let mut text = String::new();
+        let mut stream = TcpStream::connect(address).map_err(|error| error.to_string())?;
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").map_err(|error| error.to_string())?;
+        stream.read_to_string(&mut text).map_err(|error| error.to_string())?;
+        if lines.iter().all(|line| text.contains(line)) { Ok(()) } else { Err(text) }
+    });
+}
+
+fn wait_for_sync(centre: &Daemon, mirror: &str) {
+    until("a recovery point", || {
+        let listed = centre.run(&["mirror", "list", "-o", "json"]).json();
+        let mirrors = listed.as_array().expect("a list");
+        let is_synced = mirrors.iter().any(|it| it["name"] == mirror && it["synced_at_ms"].is_i64());
+        if is_synced { Ok(()) } else { Err(listed.to_string()) }
+    });
+}
+
+#[test]
+fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
+    let (centre, kafka) = (setup("centre").start(), free_address());
+    let file = |name: &str, topics: &str| {
+        let path = folder.path().join(format!("{name}-mirror.toml"));
+        let sides = format!("from.kafka = '{kafka}'\nto.server = '{}'", centre.server);
+        std::fs::write(&path, format!("name = '{name}'\ntopics = {topics}\nprefix = '{name}.'\n{sides}"))
+            .expect("written");
+        path.to_str().expect("UTF-8").to_owned()
+    };
+    let (inside, alone) = (file("inside", "'a'"), file("alone", "['a', 'b', 'c.*']"));
+    let edge_setup = setup("edge").set(&format!("listen.kafka={kafka}"));
+    let edge = edge_setup.start();
+    edge.run(&["topic", "create", "a", "b"]).ok();
+    edge.feed(&["produce", "a"], b"1\n2\n").ok();
+    edge.kill();
+    let edge = edge_setup.argument("--mirror").argument(&inside).start();
+    wait_for_sync(&centre, "inside");
+    wait_for_metrics(&edge.admin, &["flowstone_mirror_connected{mirror=\"inside\",side=\"destination\"} 1"]);
+
+    let planned = flowstone(&["mirror", "run", &alone, "--dry-run", "-o", "json"]);
+    assert!(planned.stderr.contains("`c.*` matches no topic"), "{}", planned.stderr);
+    let created = json!({"source": "a", "name": "alone.a", "partitions": 1, "action": "create", "reason": null});
+    assert_eq!(planned.json()[0], created);
+    centre.run(&["mirror", "describe", "alone"]).fails(3, &["no mirror `alone`"]);
+
+    let metrics = free_address();
+    let copier = Running::start(&["mirror", "run", &alone, "--metrics", &metrics]);
+    wait_for_sync(&centre, "alone");
+    let counters = [
+        "flowstone_mirror_bytes_total{mirror=\"alone\"}",
+        "flowstone_mirror_skipped_offsets_total{mirror=\"alone\"} 0",
+    ];
+    wait_for_metrics(&metrics, &[counters[0], counters[1], "flowstone_mirror_lag_offsets{mirror=\"alone\"} 0"]);
+    kill_process(copier.pid(), Signal::TERM).expect("it runs");
+    copier.end().ok();
+    let described = centre.run(&["mirror", "describe", "alone", "-o", "wide"]).text();
+    assert!(described.contains("synced at:") && described.contains("alone.b  0"), "{described}");
+
+    edge.run(&["topic", "freeze", "a|b", "--dry-run"]).ok();
+    edge.feed(&["produce", "b"], b"x\n").ok();
+    assert_eq!(edge.run(&["topic", "freeze", "a|b", "-o", "name"]).text(), "a\nb\n");
+    edge.feed(&["produce", "b"], b"x\n").fails(1, &["frozen"]);
+    edge.run(&["topic", "unfreeze", "b"]).ok();
+    edge.feed(&["produce", "b"], b"x\n").ok();
+
+    let promote = |more: &[&str]| flowstone(&[&["mirror", "promote", &alone], more].concat());
+    assert_eq!(promote(&["--dry-run", "-o", "name"]).text(), "alone.a\nalone.b\n");
+    edge.kill();
+    promote(&[]).fails(4, &["--force"]);
+    promote(&["--force", "--topic", "d"]).fails(3, &["`d` matches no topic"]);
+    promote(&["--force", "--dry-run"]).ok();
+    centre.feed(&["produce", "alone.a"], b"3\n").fails(1, &["mirror"]);
+    let forced = promote(&["--force", "--topic", "a", "-o", "name"]);
+    assert!(forced.stderr.contains("the recovery point is"), "{}", forced.stderr);
+    assert_eq!(forced.text(), "alone.a\n");
+    promote(&["--topic", "alone.a"]).ok();
+    centre.feed(&["produce", "alone.a"], b"3\n").ok();
+    assert_eq!(centre.run(&["consume", "alone.a", "-e", "-f", "%o:%v "]).text(), "0:1 1:2 2:3 ");
+    centre.feed(&["produce", "alone.b"], b"x\n").fails(1, &["mirror"]);
+}
+
+#[test]
+fn mistake_in_the_file_or_the_flags_is_named_before_anything_starts() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let path = folder.path().join("m.toml");
+    std::fs::write(&path, "name = 'm'\ntopcs = 'a'\nfrom.kafka = '127.0.0.1:1'\nto.server = '127.0.0.1:1'")
+        .expect("written");
+    let path = path.to_str().expect("UTF-8");
+    for command in ["run", "promote"] {
+        flowstone(&["mirror", command, path]).fails(2, &["line 2", "`topics`"]);
+        flowstone(&["mirror", command, path, "--server", "127.0.0.1:1"]).fails(2, &["`from` and `to`"]);
+        flowstone(&["mirror", command, path, "--user", "u"]).fails(2, &["`from` and `to`"]);
+    }
+    let data = folder.path().join("data");
+    Setup::new(&data).argument("--mirror").argument(path).start_fails().fails(2, &["line 2"]);
+    assert!(!data.exists());
+}

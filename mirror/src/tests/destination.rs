@@ -1,0 +1,164 @@
+//! A model of a destination.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use flowstone_protocol::batch::{CopyLimits, split_copied};
+use flowstone_protocol::{Error, ErrorCode, Offset, pb};
+
+use crate::requests::{self, Answer, Request};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Copy {
+    /// Without the empty ones.
+    pub(super) batches: Vec<Bytes>,
+    pub(super) start: i64,
+    pub(super) end: i64,
+    epoch: Option<i32>,
+    pub(super) skipped: u64,
+    pub(super) reported: pb::MirrorPartition,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct MirrorTopic {
+    id: Bytes,
+    pub(super) origin: pb::MirrorOrigin,
+    pub(super) settings: BTreeMap<String, String>,
+    pub(super) partitions: Vec<Copy>,
+    pub(super) synced_at_ms: i64,
+    caught_up_at_ms: i64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Destination {
+    pub(super) topics: BTreeMap<String, MirrorTopic>,
+    /// Names that a creation is refused for, with the reason.
+    pub(super) refusals: BTreeMap<String, ErrorCode>,
+    /// By group and topic.
+    pub(super) offsets: BTreeMap<(String, String), i64>,
+    pub(super) problems: Vec<String>,
+    pub(super) batch_bytes_max: usize,
+    pub(super) created: u128,
+}
+
+impl Destination {
+    fn with_id(&mut self, id: &Bytes) -> Result<(&String, &mut MirrorTopic), Error> {
+        self.topics.iter_mut().find(|(_, topic)| topic.id == id).ok_or(Error::new(ErrorCode::UnknownTopic, "unknown"))
+    }
+
+    pub(super) fn answer(&mut self, request: Request, clock_ms: i64) -> Answer {
+        match request {
+            Request::Mirror => Answer::Mirror(Ok(self.list(clock_ms))),
+            Request::Append { request, .. } => Answer::Appended(self.append(request)),
+            Request::Report(report) => {
+                self.problems = report.problems;
+                for report in report.topics {
+                    let Ok((_, topic)) = self.with_id(&report.topic_id) else { continue };
+                    topic.synced_at_ms = topic.synced_at_ms.max(report.synced_at_ms);
+                    topic.caught_up_at_ms = topic.caught_up_at_ms.max(report.caught_up_at_ms);
+                    for partition in report.partitions {
+                        let reported = &mut topic.partitions[partition.partition as usize].reported;
+                        if !reported.stopped_for_good {
+                            *reported = partition;
+                        }
+                    }
+                }
+                Answer::Reported(Ok(pb::ReportMirrorResponse { clock_ms }))
+            }
+            Request::CopyOffsets(request) => {
+                for group in &request.groups {
+                    for offset in &group.offsets {
+                        if let Ok((name, MirrorTopic { origin: pb::MirrorOrigin { promoted_at_ms: 0, .. }, .. })) =
+                            self.with_id(&offset.topic_id)
+                        {
+                            let key = (group.group.clone(), name.clone());
+                            self.offsets.insert(key, offset.offset);
+                        }
+                    }
+                }
+                Answer::OffsetsCopied(Ok(pb::CopyOffsetsResponse {
+                    results: vec![Default::default(); request.groups.len()],
+                }))
+            }
+            change => Answer::Done(self.change(change, clock_ms)),
+        }
+    }
+
+    fn list(&self, clock_ms: i64) -> requests::Destination {
+        let topics = self.topics.iter().map(|(name, topic)| pb::MirrorTopic {
+            name: name.clone(),
+            topic_id: topic.id.clone(),
+            origin: Some(topic.origin.clone()),
+            partition_count: topic.partitions.len() as i32,
+            caught_up_at_ms: topic.caught_up_at_ms,
+            partitions: topic.partitions.iter().map(|partition| partition.reported.clone()).collect(),
+            ..Default::default()
+        });
+        let mirrors = vec![pb::Mirror { topics: topics.collect(), ..Default::default() }];
+        let listed = pb::ListMirrorsResponse { mirrors, clock_ms, batch_bytes_max: self.batch_bytes_max as u64 };
+        requests::Destination { cluster_id: "near".to_owned(), listed }
+    }
+
+    fn change(&mut self, request: Request, clock_ms: i64) -> Result<(), Error> {
+        match request {
+            Request::Create(request) if self.refusals.contains_key(&request.name) => {
+                return Err(Error::new(self.refusals[&request.name], "refused"));
+            }
+            Request::Create(request) if request.validate_only => {}
+            Request::Create(request) => {
+                self.created += 1;
+                let (mirror, source) = (request.mirror, request.source);
+                self.topics.entry(request.name).or_insert(MirrorTopic {
+                    id: self.created.to_be_bytes().to_vec().into(),
+                    origin: pb::MirrorOrigin { mirror, source, created_at_ms: clock_ms, promoted_at_ms: 0 },
+                    settings: request.configs.into_iter().map(|entry| (entry.key, entry.value)).collect(),
+                    partitions: vec![Copy::default(); request.partitions as usize],
+                    ..Default::default()
+                });
+            }
+            Request::ChangeSource(request) => self.with_id(&request.topic_id)?.1.origin.source = request.to,
+            Request::Alter { topic, partitions, settings } => {
+                let topic = self.topics.get_mut(&topic).unwrap();
+                topic.partitions.resize(topic.partitions.len().max(partitions as usize), Copy::default());
+                topic.settings = settings.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+            }
+            Request::Trim { topic, partition, offset } => {
+                let copy = &mut self.topics.get_mut(&topic).unwrap().partitions[partition.get() as usize];
+                assert!(offset.get() <= copy.end);
+                copy.start = offset.get();
+            }
+            Request::End(request) => {
+                request
+                    .topics
+                    .iter()
+                    .for_each(|name| self.topics.get_mut(name).unwrap().origin.promoted_at_ms = clock_ms);
+            }
+            other => panic!("{other:?}"),
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, request: pb::AppendCopiedRequest) -> pb::AppendCopiedResult {
+        let limits = CopyLimits { max_bytes: self.batch_bytes_max, max_decompressed_bytes: 1 << 20 };
+        assert!(request.batches.len() <= limits.max_bytes);
+        let mut result = pb::AppendCopiedResult { request_id: request.request_id, ..Default::default() };
+        let appended = self.with_id(&request.topic_id).and_then(|(_, topic)| {
+            let copy = &mut topic.partitions[request.partition as usize];
+            (result.end_offset, result.source_epoch) = (copy.end, copy.epoch.unwrap_or(-1));
+            if topic.origin.promoted_at_ms != 0 {
+                return Err(Error::new(ErrorCode::NotAMirror, "promoted"));
+            }
+            if (request.expected_offset, request.previous_epoch) != (result.end_offset, result.source_epoch) {
+                return Err(Error::new(ErrorCode::UnexpectedOffset, "another end"));
+            }
+            for (header, batch) in split_copied(request.batches, Offset::new(copy.end), limits)? {
+                copy.batches.extend((header.record_count > 0).then_some(batch));
+                (copy.end, copy.epoch) = (header.next_offset().get(), Some(request.source_epoch));
+            }
+            copy.skipped += (request.skipped_to - request.expected_offset).max(0) as u64;
+            (result.end_offset, result.skipped_offsets) = (copy.end, copy.skipped);
+            Ok(())
+        });
+        pb::AppendCopiedResult { error: appended.err().map(|error| error.to_detail()), ..result }
+    }
+}

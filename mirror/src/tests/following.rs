@@ -1,0 +1,159 @@
+//! Which topics get mirrors, and with which settings.
+
+use flowstone_protocol::ErrorCode;
+
+use super::world::{SECOND, World};
+use crate::{Action, Mode, Outcome, Refusal};
+
+fn settings(world: &World) -> Vec<String> {
+    world.destination.topics["t"].settings.iter().map(|(key, value)| format!("{key}={value}")).collect()
+}
+
+#[test]
+fn new_topics_partitions_and_settings_are_followed() {
+    let mut world = World::new(1);
+    let own = [("retention.ms", "5"), ("segment.ms", "600"), ("min.insync.replicas", "3"), ("unknown", "x")];
+    world.source.topic("t").settings.extend(own.map(|(key, value)| (key, value.to_owned())));
+    world.start(Mode::Run);
+    world.sync();
+    assert_eq!(settings(&world), ["retention.ms=5", "segment.ms=600"]);
+
+    let topic = world.source.topic("t");
+    topic.settings.remove("segment.ms");
+    topic.settings.insert("retention.ms", "7".to_owned());
+    topic.logs.push(Default::default());
+    topic.logs[1].write(2);
+    world.source.create("u", 1).logs[0].write(3);
+    world.sync();
+    assert_eq!(settings(&world), ["retention.ms=7"]);
+    assert_eq!(
+        (world.destination.topics["t"].partitions[1].end, world.destination.topics["u"].partitions[0].end),
+        (2, 3)
+    );
+}
+
+#[test]
+fn own_retention_keeps_what_the_source_deletes() {
+    let mut world = World::new(1);
+    world.job.topic_settings.insert("retention.ms".to_owned(), "-1".to_owned());
+    world.source.topic("t").settings.insert("retention.bytes", "1000".to_owned());
+    (0..3).for_each(|_| world.log().write(5));
+    world.log().trim(5);
+    world.start(Mode::Run);
+    world.sync();
+    world.log().trim(15);
+    world.pass(SECOND * 25);
+    assert_eq!((settings(&world), world.copy().start), (vec!["retention.ms=-1".to_owned()], 5));
+}
+
+#[test]
+fn mistake_is_refused_before_any_change() {
+    for (code, expected, hint) in [
+        (ErrorCode::TopicAlreadyExists, Refusal::Invalid, "`prefix`"),
+        (ErrorCode::InvalidConfig, Refusal::Invalid, "under `topic`"),
+        (ErrorCode::Unsupported, Refusal::Invalid, "mirror topic z"),
+        (ErrorCode::PermissionDenied, Refusal::Denied, "mirror topic z"),
+    ] {
+        let mut world = World::new(1);
+        world.source.create("z", 1);
+        world.destination.refusals.insert("z".to_owned(), code);
+        let outcome = world.finish(Mode::Run);
+        assert!(
+            matches!(&outcome, Outcome::Refused { cause, message } if *cause == expected && message.contains(hint)),
+            "{outcome:?}"
+        );
+        assert!(world.destination.topics.is_empty());
+    }
+}
+
+#[test]
+fn taken_name_holds_a_running_mirror_back_but_does_not_end_it() {
+    let mut world = World::new(1);
+    world.start(Mode::Run);
+    world.sync();
+    world.source.create("z", 1);
+    world.destination.refusals.insert("z".to_owned(), ErrorCode::TopicAlreadyExists);
+    let refused_at = world.clock_ms();
+    world.restart();
+    world.log().write(1);
+    world.pass(SECOND * 60);
+    assert!(world.copy().end == 1 && world.destination.topics["t"].synced_at_ms <= refused_at);
+    assert!(matches!(&world.destination.problems[..], [problem] if problem.contains("`prefix`")));
+    assert_eq!(world.notes.iter().filter(|note| note.contains("`prefix`")).count(), 1, "it is logged once");
+
+    world.destination.refusals.clear();
+    (0..2).for_each(|_| world.sync());
+    assert_eq!(world.destination.problems, [""; 0]);
+}
+
+#[test]
+fn same_cluster_needs_a_prefix_and_leaves_its_own_output_out() {
+    let mut world = World::new(1);
+    world.source.cluster = "near".to_owned();
+    assert!(matches!(world.finish(Mode::Run), Outcome::Refused { cause: Refusal::Invalid, .. }));
+    assert!(world.destination.topics.is_empty());
+
+    world.job.prefix = "p.".to_owned();
+    world.source.create("p.t", 1);
+    world.start(Mode::Run);
+    world.sync();
+    assert_eq!(Vec::from_iter(world.destination.topics.keys()), ["p.t"]);
+}
+
+#[test]
+fn mirrors_of_the_destinations_topics_are_left_out() {
+    let mut world = World::new(1);
+    world.source.create("back", 1).settings.insert("flowstone.mirror.of", "near".to_owned());
+    world.source.create("chained", 1).settings.insert("flowstone.mirror.of", "third".to_owned());
+    let Outcome::Planned(planned) = world.finish(Mode::DryRun) else { panic!("{:?}", world.notes) };
+    assert!(matches!(
+        Vec::from_iter(planned.iter().map(|it| &it.action))[..],
+        [Action::LeaveOut(_), Action::Create, Action::Create]
+    ));
+    assert!(world.destination.topics.is_empty());
+    world.start(Mode::Run);
+    world.sync();
+    assert_eq!(Vec::from_iter(world.destination.topics.keys()), ["chained", "t"]);
+}
+
+#[test]
+fn copier_waits_for_a_cluster_that_is_down_and_a_dry_run_does_not() {
+    let mut world = World::new(1);
+    world.to_destination.failures = 1.0;
+    assert!(matches!(world.finish(Mode::DryRun), Outcome::Refused { cause: Refusal::Unreachable, .. }));
+    let copier = world.start(Mode::Run);
+    world.log().write(1);
+    world.pass(SECOND * 100);
+    assert!(
+        world.copiers[&copier].status().is_source_connected
+            && !world.copiers[&copier].status().is_destination_connected
+    );
+    world.to_destination.failures = 0.0;
+    world.pass(SECOND * 11);
+    assert_eq!(world.copy().end, 1);
+
+    // Once it has begun, it is back within the longest backoff.
+    world.to_destination.failures = 1.0;
+    world.log().write(1);
+    world.pass(SECOND * 100);
+    assert_eq!(world.copiers[&copier].status().lag_offsets, 1);
+    world.to_destination.failures = 0.0;
+    world.pass(SECOND * 21 / 4);
+    assert_eq!(world.copy().end, 2);
+}
+
+#[test]
+fn reports_and_offsets_of_a_large_mirror_are_split() {
+    let mut world = World::new(1200);
+    let groups = (0..1500).map(|group| ((&*format!("g{group}").leak(), "t"), 1));
+    world.source.offsets.extend(groups);
+    world.source.topic("t").logs[1199].write(1);
+    world.settings.round_interval = SECOND / 10;
+    world.start(Mode::Run);
+    world.sync();
+    assert_eq!((world.destination.offsets.len(), world.destination.topics["t"].partitions[1199].end), (1500, 1));
+    world.source.create("t", 1);
+    world.until("all stops", |world| {
+        world.destination.topics["t"].partitions.iter().all(|it| !it.reported.stopped.is_empty())
+    });
+}

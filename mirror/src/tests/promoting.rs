@@ -1,0 +1,98 @@
+//! Planned promotions, and what a running copier does after one.
+
+use std::sync::Arc;
+
+use super::world::{SECOND, World};
+use crate::{Mode, Outcome};
+
+fn only_t() -> Mode {
+    Mode::Promote(Arc::new(|name| name == "t"))
+}
+
+fn promoted(moved: &[&str]) -> Outcome {
+    let moved = moved.iter().map(|partition| (*partition).to_owned()).collect();
+    Outcome::Promoted { topics: vec!["t".to_owned()], moved, unverified: None }
+}
+
+fn is_promoted(world: &World, topic: &str) -> bool {
+    world.destination.topics.get(topic).is_some_and(|topic| topic.origin.promoted_at_ms != 0)
+}
+
+#[test]
+fn promotion_catches_up_first_and_can_be_repeated() {
+    let mut world = World::new(1);
+    world.source.create("other", 1);
+    (0..100).for_each(|_| world.log().write_sized(1, 10_000));
+    world.source.offsets.insert(("g", "t"), 99);
+    // Catching up takes much longer than the source has to stand still.
+    world.job.bytes_per_second = Some(20_000);
+    assert_eq!(world.finish(only_t()), promoted(&[]));
+    assert_eq!((world.copy().end, Vec::from_iter(world.destination.offsets.values())), (100, vec![&99]));
+    assert!(is_promoted(&world, "t") && !is_promoted(&world, "other"));
+    assert_eq!(world.finish(only_t()), promoted(&[]));
+}
+
+#[test]
+fn promotion_changes_nothing_while_the_source_is_in_use() {
+    type Use = fn(&mut World);
+    let uses: [(Use, &str); 4] = [
+        (|world| world.log().write(1), "still gets records in t/0"),
+        (|world| *world.source.offsets.entry(("g", "t")).or_default() += 1, "group g in t/0"),
+        (|world| world.log().write_in_transaction(1, 1), "a transaction is open at the source in t/0"),
+        (|world| world.to_source.failures = 1.0, "cannot be read"),
+    ];
+    for (in_use, cause) in uses {
+        let mut world = World::new(2);
+        let copier = world.start(only_t());
+        while world.copiers[&copier].outcome().is_none() {
+            world.pass(SECOND * 3);
+            in_use(&mut world);
+        }
+        let outcome = world.copiers[&copier].outcome().unwrap();
+        assert!(
+            matches!(outcome, Outcome::NotPromoted(why) if why.contains(cause) && !why.contains("t/1")),
+            "{outcome:?}"
+        );
+        assert!(!is_promoted(&world, "t") && world.now < SECOND * 20);
+    }
+}
+
+#[test]
+fn promotion_refuses_a_stopped_or_stuck_mirror() {
+    let mut world = World::new(1);
+    world.log().write_sized(1, 1 << 20);
+    assert!(matches!(world.finish(only_t()), Outcome::NotPromoted(why) if why.contains("t/0 is stopped")));
+
+    let mut world = World::new(1);
+    world.start(Mode::Run);
+    world.sync();
+    world.source.create("z", 1);
+    world.destination.refusals.insert("z".to_owned(), flowstone_protocol::ErrorCode::TopicAlreadyExists);
+    assert!(matches!(world.finish(only_t()), Outcome::NotPromoted(why) if why.contains("mirror topic z")));
+    assert!(!is_promoted(&world, "t"));
+}
+
+#[test]
+fn record_at_the_last_moment_is_reported() {
+    let mut world = World::new(1);
+    let copier = world.start(only_t());
+    world.until("the promotion", |world| is_promoted(world, "t"));
+    world.log().write(1);
+    world.until("an outcome", |world| world.copiers[&copier].outcome().is_some());
+    assert_eq!(world.copiers[&copier].outcome(), Some(&promoted(&["t/0"])));
+}
+
+#[test]
+fn running_copier_drops_a_promoted_topic_and_goes_on_with_the_others() {
+    let mut world = World::new(1);
+    world.source.create("other", 1);
+    world.start(Mode::Run);
+    world.sync();
+    assert_eq!(world.finish(only_t()), promoted(&[]));
+    world.log().write(1);
+    world.source.offsets.extend([(("g", "t"), 1), (("g", "other"), 0)]);
+    let since = world.clock_ms();
+    world.until("a round", |world| world.destination.topics["other"].synced_at_ms > since);
+    assert!(world.has_noted("topic t is promoted") && world.copy().end == 0);
+    assert_eq!(Vec::from_iter(world.destination.offsets.keys().map(|(_, topic)| topic)), ["other"]);
+}
