@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{self, Brokers};
+use crate::support::{self, Brokers, squeezed};
 
 const SECOND: i64 = 1000;
 const MINUTE: i64 = 60 * SECOND;
@@ -337,11 +337,6 @@ fn crash_counts_no_word_twice() {
     test.send(LINES, Timestamp(0), (), "to be or not to be".into());
     test.crash(); // before the commit
     assert_eq!(test.read(COUNTS), [("be", 2), ("not", 1), ("or", 1), ("to", 2)].map(|(w, n)| (w.to_owned(), n)));
-}
-
-/// Returns the text with each run of white space replaced by one space, so that comparisons ignore indentation.
-fn squeezed(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[test]

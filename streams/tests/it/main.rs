@@ -2,6 +2,7 @@
 
 mod cluster;
 mod commands;
+mod event_sourcing;
 mod examples;
 mod faults;
 mod postgres;

@@ -62,7 +62,7 @@ impl Brokers {
 }
 
 /// `cargo test` builds the examples, unless one test program is selected.
-fn example_path(name: &str) -> PathBuf {
+pub(crate) fn example_path(name: &str) -> PathBuf {
     let this = std::env::current_exe().unwrap();
     let path = this.ancestors().nth(2).unwrap().join("examples").join(name);
     assert!(path.is_file(), "{} is missing; run `cargo build --workspace --examples`", path.display());
@@ -71,4 +71,9 @@ fn example_path(name: &str) -> PathBuf {
 
 pub(crate) fn text(bytes: Option<&[u8]>) -> String {
     String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned()
+}
+
+/// Returns the text with each run of white space replaced by one space, so that comparisons ignore indentation.
+pub(crate) fn squeezed(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }

@@ -11,10 +11,11 @@ from typing import Callable
 
 from harness import Context, Failed, Skipped
 
-from . import hashtags, programs, rolling_restart
+from . import bank, hashtags, programs, rolling_restart
 
 HELP = """\
 checks:
+  bank             50 writers decide on the histories of 10 accounts while leaders are killed, and no rule is broken
   postgres         hashtag counts in PostgreSQL equal a recount in SQL, after kills of workers and brokers
   cassandra        the same with Apache Cassandra, which is installed with Maven; needs JDK 17
   rolling-restart  three processes with large state restart in turn, and no result waits for more than a second
@@ -40,6 +41,7 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="also keep the logs and data of checks that pass")
     options = parser.parse_args()
     checks: dict[str, Callable[[Context], str]] = {
+        "bank": lambda context: bank.check(context, options.kills),
         "postgres": lambda context: hashtags.into_postgres(context, options.kills),
         "cassandra": lambda context: hashtags.into_cassandra(context, options.kills),
         "rolling-restart": lambda context: rolling_restart.check(context, options.megabytes),
