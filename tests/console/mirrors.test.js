@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { beginsWith, choose, topicWith } from './records-support.js';
 import { Cluster } from './support/cluster.js';
 import { finish, press, WAYS } from './support/dialogs.js';
-import { audit, test, visit } from './support/harness.js';
+import { audit, LONG, test, visit } from './support/harness.js';
 
 /** Opens the newest record, and returns the number of buttons with which the page offers to write. */
 async function waysToWrite(page) {
@@ -21,7 +21,7 @@ async function waysToWrite(page) {
 test('a topic is frozen and unfrozen, and offers no writing in between', async ({ cluster, open }) => {
   const topic = await topicWith(cluster, [{ value: 'a' }]);
   const page = await open(`#/topics/${topic}`);
-  for (const way of WAYS) {
+  for (const way of LONG ? WAYS : ['button']) {
     await choose(page, 'Change', 'Freeze…');
     await page.getByRole('dialog').getByText('Its producers get errors').waitFor();
     await finish(page, cluster, 'Freeze topic', way);

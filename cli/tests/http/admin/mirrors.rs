@@ -56,7 +56,9 @@ async fn frozen_topic_refuses_records_until_it_is_unfrozen() {
     api.delete(&format!("{freeze}?dry_run=true")).await.ok();
     write().await.fails(409, "TOPIC_READ_ONLY");
     once(&api, &topic, |described| described["frozen"] == true).await;
-    once(&api, &format!("topics?match={name}"), |list| list["items"][0]["frozen"] == true).await;
+    let is_frozen = |row: &Value| row["name"] == name && row["frozen"] == true;
+    let has_row = |list: &Value| list["items"].as_array().is_some_and(|rows| rows.iter().any(is_frozen));
+    once(&api, &format!("topics?match={name}"), has_row).await;
     assert!(cluster.run(&["topic", "describe", &name]).text().contains("flowstone topic unfreeze"));
 
     api.delete(&freeze).await.ok();
