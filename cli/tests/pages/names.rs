@@ -37,6 +37,8 @@ const CLUSTER_KEYS: [&str; 6] = [
     "backup.retention",
     "archive.sweep_interval",
 ];
+/// Settings of a topic for which a broker has no default.
+const OWN_TOPIC_KEYS: [&str; 1] = ["flowstone.key.index"];
 
 /// Returns all keys of a broker's configuration.
 pub(crate) fn settings() -> BTreeSet<String> {
@@ -45,7 +47,8 @@ pub(crate) fn settings() -> BTreeSet<String> {
 
 /// Returns whether `key` is a configuration key of a broker, of a topic or of the cluster.
 pub(crate) fn is_setting(settings: &BTreeSet<String>, key: &str) -> bool {
-    CLUSTER_KEYS.contains(&key) || settings.contains(key) || settings.contains(&format!("topic.{key}"))
+    let is_listed = CLUSTER_KEYS.contains(&key) || OWN_TOPIC_KEYS.contains(&key);
+    is_listed || settings.contains(key) || settings.contains(&format!("topic.{key}"))
 }
 
 /// Returns a page's inline code spans. Skips the first table column of `docs/from-kafka.md`, because the names in that
