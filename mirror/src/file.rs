@@ -97,7 +97,7 @@ impl MirrorFile {
 fn name(name: &str) -> Result<String, String> {
     match TopicName::new(name) {
         Ok(_) => Ok(name.to_owned()),
-        Err(_) => Err(format!("write 1 to {} letters, digits, `.`, `_` or `-`", TopicName::BYTES_MAX)),
+        Err(_) => Err(format!("write 1 to {} ASCII letters, digits, `.`, `_` or `-`", TopicName::BYTES_MAX)),
     }
 }
 

@@ -47,7 +47,7 @@ impl Names {
     }
 
     /// Returns the items that select none of `names`.
-    pub fn unmatched<'a>(&'a self, names: &[&str]) -> Vec<&'a str> {
+    pub fn unmatched(&self, names: &[&str]) -> Vec<&str> {
         let unmatched = self.0.iter().filter(|item| !names.iter().any(|name| item.matches(name)));
         unmatched.map(|item| item.text.as_str()).collect()
     }

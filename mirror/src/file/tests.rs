@@ -105,6 +105,7 @@ fn each_mistake_is_named_with_its_line_and_remedy() {
         ("\"edge7\"", "“edge7”", "replace the curly quotes"),
         ("\"edge7\"", "edge7", "line 1: this is not valid TOML"),
         ("prefix =", "prefix\u{a0}=", "non-breaking spaces"),
+        ("name =", "```toml\nname =", "remove the lines with backticks"),
         ("prefix", "name", "line 4: this is not valid TOML: duplicate key"),
         ("sensors.*", "sensors*", "line 2: `topics`: `sensors*` is read as a regular expression"),
         ("sensors.*", "sensors\\..*", "in single quotes"),

@@ -40,7 +40,9 @@ pub(super) fn parse(text: &str) -> Result<Document<String>, Mistake> {
         let line = error.span().map(|span| line_at(text.as_bytes(), span.start));
         let written = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();
         let written = written.split('#').next().unwrap_or_default();
-        let hint = if written.contains(['“', '”', '„', '‘', '’']) {
+        let hint = if written.starts_with("```") {
+            "; remove the lines with backticks"
+        } else if written.contains(['“', '”', '„', '‘', '’']) {
             "; replace the curly quotes by straight ones"
         } else if written.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
             "; replace the non-breaking spaces by plain ones"

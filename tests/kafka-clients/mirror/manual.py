@@ -78,7 +78,7 @@ def edge(context: Context) -> None:
 
 @check("mirror/manual-standby")
 def standby(context: Context) -> None:
-    follow(Inside(context).host, "Try it", "Keep a standby")
+    follow(Inside(context).host, "Try it", "Keep a standby", "Watch a mirror")
 
 
 @check("mirror/manual-kafka", default=False)
