@@ -82,14 +82,23 @@ impl Node {
                 format!("this broker's replica is unavailable; send the request to the leader: {}", error.message);
             Error::new(ErrorCode::NotLeader, message)
         } else if error.code == ErrorCode::TopicReadOnly {
-            self.table
-                .with(|table| table.topic(partition.tp.topic).and_then(|topic| read_only_mirror(topic)))
-                .unwrap_or(error)
+            self.explain_read_only(error, partition.tp)
         } else {
             error
         };
         let error = error.with_topic(&*partition.topic).with_partition(partition.tp.partition);
         self.with_leader_hint(error, partition.tp)
+    }
+
+    /// Names the mirror in a log's refusal of a client's batch. If the topic is writable according to the metadata, the
+    /// refusal becomes retriable: either the leader is about to append that change, or this broker's metadata is behind.
+    fn explain_read_only(&self, error: Error, tp: TopicPartition) -> Error {
+        let Some(topic) = self.table.with(|table| table.topic(tp.topic).cloned()) else { return error };
+        match read_only_mirror(&topic) {
+            Some(named) => named,
+            None if topic.is_frozen => error,
+            None => Error::new(ErrorCode::LeaderNotReady, "the partition is not writable yet; try again in a moment"),
+        }
     }
 
     /// Fails with `TOPIC_READ_ONLY` if the partition belongs to a mirror that is not promoted.
