@@ -1,6 +1,7 @@
 //! Tests of idempotent producers, and of transactions under both versions of Kafka's transaction protocol.
 
 mod by_operators;
+mod read_only;
 
 use bytes::Bytes;
 use flowstone_kafka::ErrorCode as Code;

@@ -5,6 +5,8 @@
 
 // Each kind of invalid batch.
 mod bad_batches;
+// Batches that a mirror copies, and keys for a topic with a key index.
+mod copied;
 // Batches of another implementation of Kafka's format.
 mod foreign;
 // The saved inputs of the fuzz targets.

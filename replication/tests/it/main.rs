@@ -11,12 +11,14 @@ mod shell;
 
 // Replicas, driven step by step.
 mod archive;
+mod conditions;
 mod flush_modes;
 mod one_voter;
 mod peers;
 mod retention;
 mod rollbacks;
 mod transactions;
+mod writers;
 
 // Replicas under random faults.
 mod simulation;

@@ -542,3 +542,29 @@ fn install_succeeds_after_disk_failures() {
         }
     }
 }
+
+#[test]
+fn folder_of_key_index_survives_opening_and_goes_with_its_log() {
+    let (source, mut log) = filled(1, 3_000, 1, 20);
+    let keys = Path::new(DIR).join(flowstone_storage::KEYS_DIR_NAME);
+    let disk = SimDisk::new(9).shared();
+    let write_run = || {
+        disk.create_dir_all(&keys).expect("created");
+        disk.open(&keys.join("0-5.keys"), flowstone_storage::OpenMode::CreateNew).expect("created");
+    };
+    write_run();
+    Log::create(&disk, Path::new(DIR), identity(2), Bytes::new()).expect("a new log");
+    assert!(disk.read_dir(&keys).is_err(), "the index was of another log");
+
+    write_run();
+    drop(open(&disk, 2_000, RaftIndex::new(1)));
+    assert_eq!(disk.read_dir(&keys).expect("kept"), ["0-5.keys"]);
+
+    let mut install = begin(&disk, &source, &log, 2).expect("begun");
+    while !install.has_all() {
+        pull(&mut install, &log, 1 << 20).expect("the entry follows the log");
+    }
+    install.finish().expect("swapped in");
+    check_copy(&disk, &mut log, 2);
+    assert!(disk.read_dir(&keys).is_err());
+}

@@ -23,6 +23,8 @@ mod install;
 mod journal;
 // The log, compared with a model.
 mod log_model;
+// Logs with the batches of a mirror.
+mod mirrored;
 // Deleting segments that the archive has.
 mod offloading;
 // The same, with crashes and damage.

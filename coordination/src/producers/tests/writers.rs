@@ -18,13 +18,6 @@ impl Partition {
         self.control(ControlType::Writers, state.encode());
     }
 
-    /// Continues from a checkpoint, as a follower after a restart or a snapshot transfer.
-    fn reopen(&mut self) {
-        self.commit_all();
-        let checkpoint = self.producers.checkpoint();
-        self.producers.restore(&checkpoint).expect("its own checkpoint");
-    }
-
     /// Copies a batch of an open transaction of producer `id`.
     fn copy(&mut self, id: i64) {
         let header = BatchHeader { attributes: transactional(), ..header(id, 5, 30, 1) };
