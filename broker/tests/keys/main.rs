@@ -1,0 +1,12 @@
+//! Tests of records by key, with brokers in one process and the client crate.
+
+mod access;
+mod archived;
+mod bad_input;
+mod calls;
+mod restarts;
+mod support;
+mod transactions;
+mod writers;
+
+use flowstone_test_worlds::cluster as world;
