@@ -1,4 +1,4 @@
-//! The index of a partition's keys: a key's newest record, its history, and appends on the condition that it is unchanged.
+//! The index of a partition's keys: a key's newest record, its history, and conditional appends.
 //!
 //! Guarantees:
 //! - An answer is never wrong. An index that lags, is damaged or belongs to another log refuses, and mends itself.

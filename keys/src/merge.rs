@@ -60,7 +60,7 @@ pub(crate) struct Sieve {
 }
 
 impl Sieve {
-    /// Prepares a merge of `runs`. `has_oldest` says whether no other run is older. `log` is how far the log is compacted.
+    /// Prepares a merge of `runs`. `has_oldest` says that no other run is older, `log` how far the log is compacted.
     pub(crate) fn new(runs: &[Arc<Run>], has_oldest: bool, log: Cleanness) -> Self {
         let span = runs.iter().map(|run| run.span).reduce(Span::and).expect("a merge has runs");
         // Without its tombstone, an older run's entry would become the key's newest.

@@ -86,10 +86,10 @@ impl Shared {
 
     /// Rebuilds the index from a damaged run on, and returns the fault in words. Does nothing if the run is no longer
     /// in use: it may have failed because a merge has removed its file.
-    pub(crate) fn handle(&self, Failed { run, fault }: Failed) -> String {
-        let why = format!("the run {} cannot be read: {fault}", run_name(&run.span));
-        if matches!(fault, Fault::Damaged(_)) {
-            self.change(|state| state.position_of(&run).map(|position| self.rebuild(state, position, &why)));
+    pub(crate) fn handle(&self, failed: Failed) -> String {
+        let why = explain(&failed);
+        if matches!(failed.fault, Fault::Damaged(_)) {
+            self.change(|state| state.position_of(&failed.run).map(|position| self.rebuild(state, position, &why)));
         }
         why
     }
@@ -97,4 +97,8 @@ impl Shared {
     pub(crate) fn error(&self, code: ErrorCode, message: impl Into<String>) -> Error {
         Error::new(code, message).with_partition(self.parts.partition)
     }
+}
+
+pub(crate) fn explain(Failed { run, fault }: &Failed) -> String {
+    format!("the run {} cannot be read: {fault}", run_name(&run.span))
 }

@@ -15,7 +15,7 @@ use crate::entry::{Entry, KeyHash, Wanted};
 use crate::lookup::{Call, Found};
 use crate::merge::Merged;
 use crate::run::{Cursor, Failed, Fault};
-use crate::shared::Shared;
+use crate::shared::{Shared, explain};
 
 const PROBLEMS_MAX: usize = 10;
 /// Number of the index's entries that one job counts.
@@ -80,7 +80,7 @@ pub(crate) async fn verify(
         Ok(()) => this.pass_over_index().await,
         ended => ended,
     };
-    let Verification { mut verified, .. } = this;
+    let mut verified = this.verified;
     if shared.state.lock().generation != generation {
         return Err(interrupted(shared, "it has begun to be rebuilt"));
     }
@@ -88,10 +88,9 @@ pub(crate) async fn verify(
         Ok(()) => {}
         Err(Ended::Error(error)) => return Err(error),
         Err(Ended::Run(failed)) => {
-            let is_damage =
-                matches!(failed.fault, Fault::Damaged(_)) && shared.state.lock().position_of(&failed.run).is_some();
-            let problem = shared.handle(failed);
-            if !is_damage {
+            // Earlier runs may be damaged too, so all are rebuilt below.
+            let problem = explain(&failed);
+            if !matches!(failed.fault, Fault::Damaged(_)) || shared.state.lock().position_of(&failed.run).is_none() {
                 return Err(interrupted(shared, &problem));
             }
             verified.problems.push(problem);

@@ -155,6 +155,17 @@ fn tombstone_that_is_removed_before_the_index_reads_it_keeps_the_key_deleted() {
 }
 
 #[test]
+fn merge_without_the_oldest_run_keeps_a_removed_tombstone() {
+    let world = compacted(1);
+    world.fill(160, 160);
+    world.partition.change(|log| log.write(&[("k1", false)], "", false));
+    world.pass(100);
+    world.partition.change(|log| (0..2).for_each(|_| log.compact_all()));
+    world.fill(45, 1);
+    assert_eq!((world.get("k1"), world.index.status().rebuilds), (None, 0));
+}
+
+#[test]
 fn key_that_is_overwritten_and_compacted_during_a_read_is_never_absent() {
     for millis in (0..400).step_by(20) {
         let mut world = compacted(millis);
@@ -286,6 +297,15 @@ fn verify_finds_missing_and_surplus_entries_and_has_them_rebuilt() {
         let verified = world.verify();
         assert_eq!((verified.entries, verified.keys, verified.problems.len()), (4, 2, 0));
     }
+}
+
+#[test]
+fn verify_leaves_no_damaged_run_behind() {
+    let world = World::new(1);
+    world.fill(75, 75);
+    files(&world.disk).iter().for_each(|file| world.disk.flip_bit(file, 0, 0));
+    assert!(world.verify().problems[0].contains("cannot be read"));
+    assert_eq!(world.verify().problems, [""; 0]);
 }
 
 #[test]

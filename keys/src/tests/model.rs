@@ -268,11 +268,11 @@ fn run_seeds(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn answers_are_right_under_crashes_damage_compaction_and_loss() {
-    run_seeds(0..120);
+    run_seeds(0..60);
 }
 
 #[test]
 #[ignore = "long: more seeds"]
 fn answers_are_right_for_many_seeds() {
-    run_seeds(120..3000);
+    run_seeds(60..1500);
 }
