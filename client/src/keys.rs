@@ -121,8 +121,9 @@ impl Keys {
     ///
     /// # Errors
     /// - `KEY_CHANGED` if the condition does not hold.
-    /// - `TIMED_OUT` if it is unknown whether the events are stored. The error is retriable unless the records that
-    ///   could tell are gone. After any other error, they are not stored.
+    /// - `TIMED_OUT` if it is unknown whether the events are stored. They may even be stored after a later read, so
+    ///   repeat the append only with the same version. The error is retriable unless the records that could tell are
+    ///   gone. After any other error, the events are not stored.
     /// - `INVALID_REQUEST` without events, or on a topic with `flowstone.flush=relaxed`.
     /// - `BATCH_TOO_LARGE` if the events exceed the topic's `max.message.bytes`.
     /// - `OFFSET_OUT_OF_RANGE` if the version is from beyond the end of the partition.

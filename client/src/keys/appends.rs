@@ -113,13 +113,12 @@ fn pause(conflicts: u32, chance: f64) -> Duration {
 }
 
 fn other_last_offset(expected: Option<i64>, found: Option<i64>) -> Error {
-    let text = |offset: Option<i64>| offset.map_or("none".to_owned(), |offset| offset.to_string());
-    let message = format!(
-        "the key has changed: its last offset is {}, not {}; nothing was stored: read the key, and decide again",
-        text(found),
-        text(expected)
-    );
-    Error::new(ErrorCode::KeyChanged, message)
+    let expected = expected.map_or("none".to_owned(), |offset| offset.to_string());
+    let what = match found {
+        Some(found) => format!("the key has changed: its last offset is {found}, not {expected}"),
+        None => format!("the key has no record, or is deleted, but the condition names offset {expected}"),
+    };
+    Error::new(ErrorCode::KeyChanged, format!("{what}; nothing was stored: read the key, and decide again"))
 }
 
 /// Returns the error for a version from another topic. A `resent` append may be in a topic that was restored from it.
@@ -137,7 +136,11 @@ fn unknown_outcome(last: Error) -> Error {
     if last.code() == ErrorCode::TimedOut && !last.is_retriable() {
         return last;
     }
-    let message = format!("the append may or may not be stored; read the key to find out: {}", last.message());
+    let message = format!(
+        "the append may or may not be stored, now or later; repeat it only with the same version, so that at most one \
+         is stored: {}",
+        last.message()
+    );
     let error =
         if last.is_unreachable() { Error::unreachable(message) } else { Error::new(ErrorCode::TimedOut, message) };
     match last.topic().zip(last.partition()) {
