@@ -103,11 +103,20 @@ impl Node {
 
     /// Fails with `TOPIC_READ_ONLY` if the partition belongs to a mirror that is not promoted.
     pub(crate) async fn check_no_mirror(&self, tp: TopicPartition) -> Result<(), Error> {
-        let refusal = || self.table.with(|table| table.topic(tp.topic).and_then(|topic| read_only_mirror(topic)));
+        self.check_topic(tp, read_only_mirror).await
+    }
+
+    /// Fails if `refuses` gives an error for the partition's topic, also with the latest metadata.
+    pub(crate) async fn check_topic(
+        &self,
+        tp: TopicPartition,
+        refuses: fn(&Topic) -> Option<Error>,
+    ) -> Result<(), Error> {
+        let refusal = || self.table.with(|table| table.topic(tp.topic).and_then(|topic| refuses(topic)));
         if refusal().is_none() {
             return Ok(());
         }
-        // The client may know of a promotion that this broker has not applied yet.
+        // The client may know of a change that this broker has not applied yet.
         self.control.caught_up_soon().await;
         refusal().map_or(Ok(()), Err)
     }
@@ -140,7 +149,7 @@ impl Node {
 }
 
 /// Returns the error for a client that writes to `topic`, if that is a mirror.
-pub(crate) fn read_only_mirror(topic: &Topic) -> Option<Error> {
+fn read_only_mirror(topic: &Topic) -> Option<Error> {
     let what = format!(
         "topic `{}` belongs to mirror `{}`, and takes only copied records; write to its source, or promote it with \
          `flowstone mirror promote`",
@@ -148,6 +157,16 @@ pub(crate) fn read_only_mirror(topic: &Topic) -> Option<Error> {
         topic.live_mirror()?.name
     );
     Some(Error::new(ErrorCode::TopicReadOnly, what))
+}
+
+/// Returns the error for a transaction that wants to add a partition of `topic`, if that is a mirror or frozen. The
+/// transaction's marker would take an offset: one of the source in a mirror, and one that moves a frozen topic's end.
+pub(crate) fn closed_to_transactions(topic: &Topic) -> Option<Error> {
+    let frozen = || {
+        let what = format!("topic `{}` is frozen; `flowstone topic unfreeze` makes it writable again", topic.name);
+        Error::new(ErrorCode::TopicReadOnly, what)
+    };
+    read_only_mirror(topic).or_else(|| topic.is_frozen.then(frozen))
 }
 
 /// Returns this broker's replica of `tp`, if the caller may perform `operation` on the topic. Does not check that the

@@ -24,6 +24,7 @@ use futures::future::join_all;
 use crate::coordinator_routing::{confirmed, coordinator, coordinator_broker, submit};
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
+use crate::routing::closed_to_transactions;
 
 /// How long adding a partition to a transaction is retried. Long enough for about two coordinator elections.
 const ADD_MAX: Duration = Duration::from_secs(10);
@@ -95,11 +96,12 @@ pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Added {
 ///
 /// # Errors
 /// The errors of [`add`], but all retriable errors are replaced by `CONCURRENT_TRANSACTIONS`. This error tells the
-/// producer that the batch was not written. `TOPIC_READ_ONLY` for a mirror, where the transaction's marker would take
-/// an offset of the source.
+/// producer that the batch was not written. `TOPIC_READ_ONLY` for a mirror or a frozen topic.
 pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Added {
-    if let Some(tp) = addition.partition {
-        node.check_no_mirror(tp).await?;
+    match addition.partition {
+        Some(tp) if addition.kind == AdditionKind::VerifyOnly => node.check_no_mirror(tp).await?,
+        Some(tp) => node.check_topic(tp, closed_to_transactions).await?,
+        None => {}
     }
     let adding = add(node, addition);
     let unwritten = |message| Err(Error::new(ErrorCode::ConcurrentTransactions, message));

@@ -16,7 +16,7 @@ use crate::coordinator_topics::ensured;
 use crate::groups::calls::well_named;
 use crate::names::repeated;
 use crate::node::Node;
-use crate::routing::read_only_mirror;
+use crate::routing::closed_to_transactions;
 
 /// Maximum time to wait until the commit or abort markers of the producer's previous transaction are written. Writing
 /// them takes only a few flushes, so waiting is much faster than making the client back off and retry.
@@ -87,7 +87,7 @@ fn writable(node: &Node, caller: &Caller, name: &str, partition: PartitionId) ->
     caller.check(Operation::Write, Resource::Topic(name))?;
     node.table.with(|table| {
         let topic = table.topic_named(name).ok_or_else(|| unknown_topic(repeated(name)))?;
-        if let Some(error) = read_only_mirror(topic) {
+        if let Some(error) = closed_to_transactions(topic) {
             return Err(error);
         }
         let unknown =

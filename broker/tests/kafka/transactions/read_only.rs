@@ -57,6 +57,7 @@ async fn mirror_and_frozen_topic_refuse_producers_and_show_all_copied_records() 
     assert_eq!((producer.write(9, 0).await, producer.write(9, 1).await), (Ok(3), Err(READ_ONLY)));
     assert_eq!(producer.end(3, false).await, Code::NONE);
     assert_eq!(aborted(&read_at(&mut producer.client, 5).await), [3]);
+    assert_eq!(producer.add_all(TOPIC, vec![0]).await, [READ_ONLY]);
     world.stop().await;
 }
 

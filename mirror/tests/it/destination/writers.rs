@@ -74,12 +74,21 @@ async fn frozen_topic_keeps_its_end_under_a_producer_and_after_an_election() {
     open.commit().await.expect("markers pass");
     assert_eq!(records(&client, "orders", 1).await, [(0, "before".to_owned())]);
     assert!(client.admin().describe_topic("orders").await.expect("described").frozen);
+    let refused = transactional.begin().await.expect("begun");
+    let sent = refused.send(Record::to("orders").partition(1).value("refused")).await.expect("queued");
+    assert_refused(sent.await, ErrorCode::TopicReadOnly, "unfreeze");
+    refused.abort().await.expect("aborted");
 
     world.stop(world.leader(1, "orders", 0).await).await;
     assert_refused(send(&client, "orders", 0, &["late"]).await, ErrorCode::TopicReadOnly, "unfreeze");
     mirrors.unfreeze(&topics, false).await.expect("unfrozen");
     send(&client, "orders", 0, &["again"]).await.expect("stored");
     assert_eq!(records(&client, "orders", 0).await.len(), at_freeze + 1);
+    let later = transactional.begin().await.expect("begun");
+    later.send(Record::to("orders").partition(1).value("after")).await.expect("queued");
+    later.commit().await.expect("committed");
+    let stored = records(&client, "orders", 1).await;
+    assert_eq!(stored, [(0, "before".to_owned()), (2, "after".to_owned())], "the refused transaction has no marker");
 }
 
 #[tokio::test(flavor = "multi_thread")]
