@@ -100,10 +100,11 @@ impl FeatureCalls for Mirrors {
     }
 }
 
-/// Checks the permissions of a copier on a topic. Ordinary producers lack `alter`.
+/// The permissions of a copier on a topic. Ordinary producers lack `alter`.
+const COPIER: [Operation; 2] = [Operation::Write, Operation::Alter];
+
 fn check_copier(caller: &Caller, topic: &str) -> Result<(), Error> {
-    caller.check(Operation::Write, Resource::Topic(topic))?;
-    caller.check(Operation::Alter, Resource::Topic(topic))
+    COPIER.into_iter().try_for_each(|operation| caller.check(operation, Resource::Topic(topic)))
 }
 
 /// Waits briefly for newer metadata if this broker does not know one of the topics with these ids.

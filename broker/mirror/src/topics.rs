@@ -10,10 +10,11 @@ use flowstone_broker_node::admin::odd_answer;
 use flowstone_broker_node::admin::topics::{entries, fresh_id, refuse_given};
 use flowstone_coordination::metadata::commands::{CreateTopic, MetadataReply, MirrorCommand, unknown_topic_id};
 use flowstone_coordination::metadata::mirror::MirrorSource;
-use flowstone_protocol::{Error, pb};
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::future::BoxFuture;
 
-use crate::{Mirrors, check_copier, invalid, look_up, parse_id, status, writers};
+use crate::{COPIER, Mirrors, check_copier, invalid, look_up, parse_id, status, writers};
 
 pub(crate) const CREATE: &str = "CreateMirrorTopic";
 pub(crate) const CHANGE_SOURCE: &str = "ChangeMirrorSource";
@@ -34,6 +35,7 @@ pub fn create<'a>(
         well_named(&request.name)?;
         caller.check_change(Operation::Create, Resource::Topic(&request.name), &request)?;
         refuse_given(&request.name, request.configs.iter().map(|entry| &entry.key))?;
+        mirrors.node.table.with(|table| check_may_join(table, caller, &request))?;
         let response: pb::CreateMirrorTopicResponse = mirrors.at_controller(CREATE, &request).await?;
         if let Some(topic) = response.topic.as_ref().filter(|_| !request.validate_only) {
             let created = Created { id: parse_id(&topic.topic_id)?, partitions: topic.partition_count as usize };
@@ -41,6 +43,23 @@ pub fn create<'a>(
         }
         Ok(response)
     })
+}
+
+/// Checks that a caller who adds a topic to an existing mirror is a copier of one of its topics. The new topic counts
+/// for the mirror's recovery point and alerts, and lets its writers report in the mirror's name.
+fn check_may_join(table: &MetadataTable, caller: &Caller, request: &pb::CreateMirrorTopicRequest) -> Result<(), Error> {
+    let is_part = |topic: &Topic| topic.live_mirror().is_some_and(|mirror| mirror.name == request.mirror);
+    let may_copy = |name: &str| COPIER.into_iter().all(|operation| caller.may(operation, Resource::Topic(name)));
+    let mut parts = table.topics().filter(|topic| is_part(topic)).peekable();
+    if parts.peek().is_none() || parts.any(|topic| topic.name == request.name || may_copy(&topic.name)) {
+        return Ok(());
+    }
+    let text = format!(
+        "mirror `{}` exists, and this user has the permissions write and alter on none of its topics; give the new \
+         mirror another `name`, or grant them with `flowstone acl allow USER mirror`",
+        request.mirror
+    );
+    Err(Error::new(ErrorCode::PermissionDenied, text))
 }
 
 pub(crate) async fn run_create(

@@ -1,6 +1,7 @@
 //! The destination's calls, made without a copier: reports, copied offsets, promotion, freezing and restores.
 
 mod offsets;
+mod permissions;
 mod reports;
 mod restores;
 mod writers;
