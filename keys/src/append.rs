@@ -117,7 +117,8 @@ pub(crate) async fn append(shared: &Shared, append: Append<'_>, submit: &Submit<
             }
             Verdict::NeverHeld => return Err(changed(shared, "the key's newest record is not the version's")),
             Verdict::Forgotten => {
-                let why = "retention or compaction has removed records since the version was read";
+                let why = "the version belongs to another key, or retention or compaction has removed records since it \
+                           was read";
                 return Err(if append.is_in_doubt() { unknown(shared) } else { changed(shared, why) });
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use flowstone_archive::env::{blocking, timeout};
+use flowstone_archive::env::timeout;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::{decode_marker, is_marker};
 use flowstone_protocol::murmur2::partition_for_key;
@@ -91,7 +91,8 @@ impl Shared {
         };
         let is_quick = answer.bytes.len() <= INLINE_BYTES_MAX && batches(&answer).all(is_plain);
         let work = move || answer.bytes.verify().map(|()| parse(&answer));
-        let damage = match if is_quick { work() } else { blocking(&*self.parts.env, work).await } {
+        let parsed = if is_quick { work() } else { self.parts.budget.parsing.run(&*self.parts.env, work).await };
+        let damage = match parsed {
             Ok(Ok(parsed)) => return Ok(parsed),
             Ok(Err(error)) => format!("a batch from offset {first} on is malformed: {error}"),
             Err(ReadError::Corrupt { offset, detail, .. }) => {
@@ -126,6 +127,7 @@ pub(crate) struct Digest {
     /// Offset after the last batch that has offsets without records.
     pub(crate) holes_to: Option<Offset>,
     pub(crate) misplaced: u64,
+    pub(crate) partitions: i32,
     pub(crate) log_bytes: u64,
 }
 
@@ -138,8 +140,16 @@ impl Digest {
         partitions: i32,
     ) -> Result<Self, BatchError> {
         let (first_epoch, last_epoch) = (LeaderEpoch::NONE, LeaderEpoch::NONE);
-        let mut digest =
-            Self { entries: Vec::new(), to: from, first_epoch, last_epoch, holes_to: None, misplaced: 0, log_bytes: 0 };
+        let mut digest = Self {
+            entries: Vec::new(),
+            to: from,
+            first_epoch,
+            last_epoch,
+            holes_to: None,
+            misplaced: 0,
+            partitions,
+            log_bytes: 0,
+        };
         let mut later_aborts = answer.aborted.clone();
         later_aborts.sort_unstable_by_key(|(_, first)| std::cmp::Reverse(*first));
         let mut aborting = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! [`Budget`]: the memory and the turns that all indexes of a broker share.
+//! [`Budget`]: the memory and the threads that all indexes of a broker share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,22 +6,28 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::pool::Pool;
+
 /// Maximum number of indexes that make a large read of their log at the same time.
 const READS_MAX: usize = 4;
-/// Maximum number of indexes that write a table or a step of a merge at the same time.
-const WRITES_MAX: usize = 4;
+/// Maximum numbers of threads that parse batches, that read runs from the disk, and that change files.
+const PARSING_MAX: usize = 4;
+const SEARCHING_MAX: usize = 16;
+const WRITING_MAX: usize = 4;
 
 /// Limits the memory of a broker's tables. From half of the limit on, the largest tables are written. At the limit,
 /// no index reads its log until some are.
 #[derive(Debug)]
 pub struct Budget {
-    bytes_max: usize,
+    pub(crate) bytes_max: usize,
     /// Locked to add and compare numbers.
     ledger: Mutex<Ledger>,
     /// Notified when the tables fall below the limit.
     freed: Notify,
     pub(crate) reads: Semaphore,
-    pub(crate) writes: Semaphore,
+    pub(crate) parsing: Pool,
+    pub(crate) searching: Pool,
+    pub(crate) writing: Pool,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +61,9 @@ impl Budget {
             ledger: Mutex::default(),
             freed: Notify::new(),
             reads: Semaphore::new(READS_MAX),
-            writes: Semaphore::new(WRITES_MAX),
+            parsing: Pool::new(PARSING_MAX),
+            searching: Pool::new(SEARCHING_MAX),
+            writing: Pool::new(WRITING_MAX),
         })
     }
 

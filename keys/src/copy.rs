@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_archive::env::{blocking, timeout};
+use flowstone_archive::env::timeout;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset};
 use futures::future::join_all;
 use prost::Message;
@@ -21,7 +21,7 @@ use crate::span::Span;
 
 /// Time for which the reading of the log waits for a replica's list.
 const LIST_WITHIN: Duration = Duration::from_secs(1);
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const PIECE_WITHIN: Duration = Duration::from_secs(10);
 const PIECE_BYTES_MAX: u64 = 1 << 20;
 /// Number of bytes after which a copied file is flushed, and number of entries that one job checks.
 const FLUSH_BYTES: u64 = 8 << 20;
@@ -88,7 +88,7 @@ impl Shared {
         if bytes > PIECE_BYTES_MAX || position > run.bytes || bytes > run.bytes - position {
             return Err(invalid(format!("cannot read {bytes} bytes at {position} of a run of {} bytes", run.bytes)));
         }
-        let read = blocking(&*self.parts.env, move || {
+        let read = self.parts.budget.searching.run(&*self.parts.env, move || {
             let mut piece = vec![0; bytes as usize];
             let read = run.file.read_exact_at(&mut piece, position);
             read.map(|()| piece.into()).map_err(|error| Failed { run, fault: error.into() })

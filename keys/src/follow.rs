@@ -67,7 +67,7 @@ impl<'a> Follower<'a> {
                 Ok(Next::Continue) => pause = PAUSES.0,
                 Ok(Next::WaitForLog) => {
                     pause = PAUSES.0;
-                    select(replica.progressed(status), pin!(shared.discarded.notified())).await;
+                    select(replica.progressed(status), pin!(shared.log_work.notified())).await;
                     if shared.asked.notified().now_or_never().is_none() {
                         timeout(env, GATHERING, shared.asked.notified()).await;
                     }
@@ -92,12 +92,16 @@ impl<'a> Follower<'a> {
             shared.has_work.notify_one();
             return Ok(Next::WaitForLog);
         }
-        let (generation, span, checked_in, has_caught_up) = {
+        let (generation, span, checked_in, has_caught_up, partitions) = {
             let state = shared.state.lock();
-            (state.generation, state.span(), state.checked_in, state.has_caught_up)
+            (state.generation, state.span(), state.checked_in, state.has_caught_up, state.topic.partitions)
         };
         if span.from < status.log_start && span.to <= status.log_start {
             shared.change(|state| state.reset(Arc::default(), status.log_start));
+            return Ok(Next::Continue);
+        }
+        if span.partitions < partitions {
+            shared.change(|state| shared.rebuild(state, 0, "partitions were added, so other keys are misplaced"));
             return Ok(Next::Continue);
         }
         if checked_in != status.is_ready().then_some(status.term) {
@@ -220,7 +224,8 @@ impl<'a> Follower<'a> {
 /// Adds a read to the table. The log was as clean as `log`, and had the last stable offset `stable`.
 fn add(shared: &Shared, state: &mut State, digest: &Digest, log: Cleanness, stable: Offset) {
     let before = state.span();
-    let mut span = Span { to: digest.to, epoch: digest.last_epoch, misplaced: digest.misplaced, ..before.after() };
+    let Digest { to, last_epoch: epoch, misplaced, partitions, .. } = *digest;
+    let mut span = Span { to, epoch, misplaced, partitions, ..before.after() };
     if let Some(holes_to) = digest.holes_to {
         // `clean_to` rises only at the end of a pass, so it does not bound the records that have caused these holes.
         span.sound_from = stable;

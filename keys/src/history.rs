@@ -99,8 +99,8 @@ async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Resu
     }
     let (generation, newest) = (newest.generation, newest.live(log_start));
     let version = Version { last: newest.map(Entry::offset), since: end };
-    let page =
-        Page { records: Vec::new(), next: None, version, complete_from: found.span.complete_from().max(log_start) };
+    let complete_from = call.complete_from(&found.span, log_start).await?;
+    let page = Page { records: Vec::new(), next: None, version, complete_from };
     Ok(Some((Plan { offsets, entries, has_more, newest, generation }, page)))
 }
 

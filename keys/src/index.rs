@@ -93,7 +93,9 @@ impl Index {
 
     /// Takes a change of the topic's settings.
     pub fn set_topic(&self, topic: Topic) {
-        self.0.state.lock().topic = topic;
+        if std::mem::replace(&mut self.0.state.lock().topic, topic) != topic {
+            self.0.log_work.notify_one();
+        }
     }
 
     /// Returns the index's figures. Touches no file.

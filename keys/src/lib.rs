@@ -26,6 +26,7 @@ mod index;
 mod lookup;
 mod merge;
 mod parts;
+mod pool;
 mod run;
 mod shared;
 mod span;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_archive::env::{blocking, timeout};
+use flowstone_archive::env::timeout;
 use flowstone_protocol::{Error, ErrorCode, Offset, Record, Term};
 use flowstone_replication::ReplicaStatus;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
@@ -136,7 +136,7 @@ impl<'a> Call<'a> {
             };
             let searched = match search.finish(false) {
                 Err(failed) if matches!(failed.fault, Fault::WouldWait) => {
-                    blocking(&*shared.parts.env, move || search.finish(true)).await
+                    shared.parts.budget.searching.run(&*shared.parts.env, move || search.finish(true)).await
                 }
                 searched => searched,
             };
@@ -173,6 +173,27 @@ impl<'a> Call<'a> {
         Err(self
             .shared
             .error(ErrorCode::IndexNotReady, format!("the key index is not ready: {why}{problem}; try again")))
+    }
+
+    /// Returns the offset from which the index with this `span` has every record that was ever written.
+    ///
+    /// A mirror's holes are mostly aborted transactions, but also records that the source deleted before they were
+    /// copied. Only the leader knows where those end. It is asked again whenever the index has read new holes.
+    pub(crate) async fn complete_from(&self, span: &Span, log_start: Offset) -> Result<Offset, Error> {
+        let (complete_from, question) = (span.complete_from().max(log_start), (self.term, span.sound_from));
+        if span.sound_from <= complete_from {
+            return Ok(complete_from);
+        }
+        let known = self.shared.state.lock().skipped_to.filter(|(asked, _)| *asked == question);
+        let skipped_to = match known {
+            Some((_, skipped_to)) => skipped_to,
+            None => {
+                let skipped_to = self.shared.parts.replica.skipped_to().await?;
+                self.shared.state.lock().skipped_to = Some((question, skipped_to));
+                skipped_to
+            }
+        };
+        Ok(complete_from.max(skipped_to))
     }
 
     /// Returns the records of `key` within `offsets` from the batch of `entry`; `None` if retention has removed it.
@@ -236,9 +257,10 @@ pub(crate) async fn get(shared: &Shared, key: &[u8]) -> Result<Newest, Error> {
         if found.span.start > log_start {
             continue;
         }
+        let complete_from = call.complete_from(&found.span, log_start).await?;
         let answer = |record: Option<Record>| {
             let version = Version { last: record.as_ref().map(|record| record.offset), since: found.span.to };
-            Ok(Newest { record, version, complete_from: found.span.complete_from().max(log_start) })
+            Ok(Newest { record, version, complete_from })
         };
         let Some(entry) = found.live(log_start) else { return answer(None) };
         let reading = early.filter(|(early, _)| *early == entry).map(|(_, reading)| reading);

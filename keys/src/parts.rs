@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_archive::Env;
-use flowstone_protocol::{BrokerId, Error, Offset, PartitionId};
+use flowstone_protocol::{BrokerId, Error, Offset, PartitionId, Writers};
 use flowstone_replication::{Machine, ReadAnswer, ReadRequest, ReplicaHandle, ReplicaStatus, Reply};
 use flowstone_storage::Disk;
 use futures::future::BoxFuture;
@@ -43,7 +43,7 @@ pub struct Parts {
 pub struct Topic {
     /// Number of partitions, which decides where a key belongs.
     pub partitions: i32,
-    /// Whether the topic is compacted. Otherwise offsets without records are taken for a mirror's aborted transactions.
+    /// Whether the topic is compacted. Otherwise offsets without records need not mean that records are lost.
     pub is_compacted: bool,
 }
 
@@ -90,6 +90,8 @@ pub trait Replica: Send + Sync + Debug {
     fn read(&self, request: ReadRequest) -> BoxFuture<'static, Result<ReadAnswer, Error>>;
     /// See [`ReplicaHandle::read_index`].
     fn read_index(&self) -> BoxFuture<'static, Result<Offset, Error>>;
+    /// Returns the offset after the last one that a mirror's source deleted before it was copied. Leader only.
+    fn skipped_to(&self) -> BoxFuture<'static, Result<Offset, Error>>;
     /// See [`ReplicaHandle::found_corrupt`].
     fn found_corrupt(&self, offset: Offset);
 }
@@ -120,6 +122,12 @@ impl<M: Machine> Replica for ReplicaHandle<M> {
 
     fn read_index(&self) -> BoxFuture<'static, Result<Offset, Error>> {
         ask(|reply| self.read_index(reply))
+    }
+
+    fn skipped_to(&self) -> BoxFuture<'static, Result<Offset, Error>> {
+        // Version 0 changes nothing.
+        let answer = ask(|reply| self.set_writers(Writers::Clients, 0, reply));
+        Box::pin(async { Ok(answer.await?.state.skipped_to) })
     }
 
     fn found_corrupt(&self, offset: Offset) {

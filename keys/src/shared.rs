@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use flowstone_archive::env::blocking;
 use flowstone_protocol::{Error, ErrorCode, Offset};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -24,8 +23,8 @@ pub(crate) struct Shared {
     pub(crate) share: Share,
     /// Wakes all who wait for a change of the state.
     pub(crate) changed: Notify,
-    /// Wakes the reader of the log when entries were discarded.
-    pub(crate) discarded: Notify,
+    /// Wakes the reader of the log when entries were discarded, or the topic has changed.
+    pub(crate) log_work: Notify,
     /// Tells the reader of the log that a call has come since its last read.
     pub(crate) asked: Notify,
     /// Wakes the writer of runs.
@@ -43,7 +42,7 @@ impl Shared {
             folder: Arc::new(tokio::sync::Mutex::new(folder)),
             share: Share::new(&parts.budget, Arc::clone(&has_work)),
             changed: Notify::new(),
-            discarded: Notify::new(),
+            log_work: Notify::new(),
             asked: Notify::new(),
             has_work,
             stopping: Notify::new(),
@@ -61,7 +60,7 @@ impl Shared {
         drop(state);
         self.changed.notify_waiters();
         if has_discarded {
-            self.discarded.notify_one();
+            self.log_work.notify_one();
             self.has_work.notify_one();
         }
         result
@@ -73,7 +72,7 @@ impl Shared {
         job: impl FnOnce(&Self, &mut Folder) -> T + Send + 'static,
     ) -> T {
         let (shared, mut folder) = (Arc::clone(self), Arc::clone(&self.folder).lock_owned().await);
-        blocking(&*self.parts.env, move || job(&shared, &mut folder)).await
+        self.parts.budget.writing.run(&*self.parts.env, move || job(&shared, &mut folder)).await
     }
 
     /// Discards all but the oldest `kept` runs, so that the rest is read from the log again.

@@ -25,6 +25,8 @@ pub(crate) struct Span {
     pub(crate) sound_from: Offset,
     /// Number of records whose key is null or belongs to another partition.
     pub(crate) misplaced: u64,
+    /// Least number of partitions by which `misplaced` was counted.
+    pub(crate) partitions: i32,
 }
 
 impl Span {
@@ -40,6 +42,7 @@ impl Span {
             clean_to: OFFSET_MAX,
             sound_from: Offset::ZERO,
             misplaced: 0,
+            partitions: i32::MAX,
         }
     }
 
@@ -61,6 +64,7 @@ impl Span {
             clean_to: self.clean_to.min(next.clean_to),
             sound_from: self.sound_from.max(next.sound_from),
             misplaced: self.misplaced.saturating_add(next.misplaced),
+            partitions: self.partitions.min(next.partitions),
         }
     }
 
@@ -74,11 +78,13 @@ impl Span {
     }
 
     pub(crate) fn encode(&self, into: &mut impl BufMut) {
-        let Self { from, to, epoch, start, thinned_to, dropped_to, clean_to, sound_from, misplaced } = *self;
+        let Self { from, to, epoch, start, thinned_to, dropped_to, clean_to, sound_from, misplaced, partitions } =
+            *self;
         for offset in [from, to, start, thinned_to, dropped_to, clean_to, sound_from] {
             into.put_i64_le(offset.get());
         }
         into.put_i32_le(epoch.get());
+        into.put_i32_le(partitions);
         into.put_u64_le(misplaced);
     }
 
@@ -88,7 +94,8 @@ impl Span {
             *offset = Offset::new(bytes.try_get_i64_le()?);
         }
         let [from, to, start, thinned_to, dropped_to, clean_to, sound_from] = offsets;
-        let (epoch, misplaced) = (LeaderEpoch::new(bytes.try_get_i32_le()?), bytes.try_get_u64_le()?);
-        Ok(Self { from, to, epoch, start, thinned_to, dropped_to, clean_to, sound_from, misplaced })
+        let epoch = LeaderEpoch::new(bytes.try_get_i32_le()?);
+        let (partitions, misplaced) = (bytes.try_get_i32_le()?, bytes.try_get_u64_le()?);
+        Ok(Self { from, to, epoch, start, thinned_to, dropped_to, clean_to, sound_from, misplaced, partitions })
     }
 }

@@ -42,6 +42,8 @@ pub(crate) struct State {
     pub(crate) checked_in: Option<Term>,
     /// How far the log was compacted at the last read.
     pub(crate) cleanness: Cleanness,
+    /// The leader's last answer about a mirror's skipped offsets, after the term and the `sound_from` of that time.
+    pub(crate) skipped_to: Option<((Option<Term>, Offset), Offset)>,
     pub(crate) is_open: bool,
     /// Whether the index has reached the last stable offset in this generation.
     pub(crate) has_caught_up: bool,
@@ -64,6 +66,7 @@ impl State {
             generation: 0,
             checked_in: None,
             cleanness: Cleanness { clean_to: Offset::ZERO, dropped_to: Offset::ZERO },
+            skipped_to: None,
             is_open: false,
             has_caught_up: false,
             is_untidy: false,

@@ -73,10 +73,8 @@ impl Shared {
                 }
                 continue;
             }
-            let turn = self.parts.budget.writes.acquire().await;
             let before = merge.take();
             let worked = self.with_folder(move |shared, folder| shared.work(folder, before)).await;
-            drop(turn);
             self.note(worked.map(|unfinished| merge = unfinished)).await;
         }
     }

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use flowstone_archive::env::blocking;
 use flowstone_protocol::{Error, ErrorCode, Offset};
 use flowstone_replication::ReadRequest;
 
@@ -130,10 +129,10 @@ impl Verification<'_> {
             self.verified.misplaced += digest.misplaced;
             digest.entries.retain(|entry| entry.offset() < to);
             let (job, mut verified) = (Arc::clone(shared), self.verified.clone());
-            self.verified = blocking(&*shared.parts.env, move || {
+            let compare = move || {
                 digest.entries.iter().try_for_each(|entry| look_up(&job, *entry, &mut verified)).map(|()| verified)
-            })
-            .await?;
+            };
+            self.verified = shared.parts.budget.searching.run(&*shared.parts.env, compare).await?;
         }
     }
 
@@ -163,7 +162,7 @@ impl Verification<'_> {
                 }
                 Ok((Some(merged), entries, keys))
             };
-            (unfinished, entries, keys) = blocking(&*shared.parts.env, step).await?;
+            (unfinished, entries, keys) = shared.parts.budget.searching.run(&*shared.parts.env, step).await?;
         }
         let Verified { keys: log_keys, entries: log_entries, problems, .. } = &mut self.verified;
         if problems.is_empty() && keys > *log_keys {

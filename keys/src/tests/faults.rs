@@ -10,7 +10,7 @@ use flowstone_storage::sim_disk::Crash;
 
 use super::world::{DIR, World, files};
 use crate::entry::{Entry, KeyHash};
-use crate::{Stop, Version, remove_files};
+use crate::{Stop, Topic, Version, remove_files};
 
 fn compacted(seed: u64) -> World {
     World::with(seed, |parts| parts.topic.is_compacted = true)
@@ -221,6 +221,23 @@ fn records_outside_their_partition_are_counted_across_restarts() {
     world.pass(1000);
     let misplaced = (0..60).filter(|key| partition_for_key(format!("k{key}").as_bytes(), 2).get() != 0).count() as u64;
     assert_eq!((world.index.status().misplaced, world.verify().misplaced), (misplaced, misplaced));
+    world.index.set_topic(Topic { partitions: 8, is_compacted: false });
+    world.pass(5000);
+    assert!(world.index.status().misplaced > misplaced);
+}
+
+#[test]
+fn history_of_a_mirror_is_complete_only_after_its_last_skipped_offset() {
+    let world = World::new(1);
+    for (is_skipped, complete_from) in [(false, 0), (true, 12), (false, 12)] {
+        world.partition.change(|log| {
+            log.put("k");
+            log.leave_out(5);
+            log.skipped_to = if is_skipped { log.end } else { log.skipped_to };
+        });
+        let newest = world.wait(world.index.get(b"k")).unwrap();
+        assert_eq!([world.history("k").complete_from, newest.complete_from], [Offset::new(complete_from); 2]);
+    }
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn stored_bytes_stay_the_same() {
     let hex = |entry: Entry| entry.0.map(|byte| format!("{byte:02x}")).concat();
     let digest = Entry::new(KeyHash::of(&bytes), Offset::new(bytes.len() as i64), false);
     assert_eq!(hex(entry), "bf1bf2191e25398810f367a89a5c7180000000000000002b");
-    assert_eq!(hex(digest), "8e603a3180805d5a0c02d97dfcfcd0a20000000000000fac");
+    assert_eq!(hex(digest), "c8dc0938e12cdd450dc47e9a5833bb8a0000000000000fb4");
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use flowstone_protocol::{ErrorCode, Offset};
+use flowstone_protocol::{Compression, ErrorCode, Offset};
+use futures::FutureExt;
 
 use super::world::{ALL, World, files, new_disk};
 use crate::entry::OFFSET_MAX;
@@ -96,6 +97,24 @@ fn cached_get_sends_two_requests_and_needs_no_other_thread() {
     world.disk.set_cold(true);
     assert_eq!(world.get("k3"), Some(3));
     assert_eq!(counts(), (before.0 + 4, before.1 + 1));
+}
+
+#[test]
+fn suspended_reads_of_compressed_batches_take_few_threads_and_hold_up_no_other() {
+    let world = World::new(1);
+    world.partition.change(|log| {
+        log.compression = Compression::Snappy;
+        log.write(&[("k", true); 50], "", false);
+    });
+    world.pass(1000);
+    let mut suspended: Vec<_> = (0..100).map(|_| Box::pin(world.index.get(b"k"))).collect();
+    let jobs = world.partition.clock.jobs.load(Relaxed);
+    for _ in 0..2 {
+        world.pass(1000);
+        assert!(suspended.iter_mut().all(|read| read.now_or_never().is_none()));
+    }
+    assert_eq!(world.partition.clock.jobs.load(Relaxed) - jobs, 4);
+    assert_eq!(world.get("k"), Some(49));
 }
 
 #[test]

@@ -41,6 +41,7 @@ pub(super) struct Log {
     aborted: Vec<(Offset, Offset)>,
     pub(super) clean_to: Offset,
     pub(super) dropped_to: Offset,
+    pub(super) skipped_to: Offset,
     pub(super) compression: Compression,
 }
 
@@ -57,6 +58,7 @@ impl Log {
             aborted: Vec::new(),
             clean_to: Offset::ZERO,
             dropped_to: Offset::ZERO,
+            skipped_to: Offset::ZERO,
             compression: Compression::None,
         }
     }
@@ -86,6 +88,11 @@ impl Log {
 
     pub(super) fn put(&mut self, key: &str) -> Offset {
         self.write(&[(key, true)], "", false)
+    }
+
+    /// Commits offsets without records, as a mirror does.
+    pub(super) fn leave_out(&mut self, offsets: i64) {
+        self.push(&empty_batch(self.end, self.end.plus(offsets), LeaderEpoch::NONE));
     }
 
     pub(super) fn end_transaction(&mut self, commit: bool) {

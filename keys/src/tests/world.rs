@@ -113,6 +113,10 @@ impl Replica for Partition {
         self.answer(if log.role == Role::Leader { Ok(log.end) } else { Err(Error::new(ErrorCode::NotLeader, "")) }, 0)
     }
 
+    fn skipped_to(&self) -> BoxFuture<'static, Result<Offset, Error>> {
+        self.answer(Ok(self.log.lock().skipped_to), 0)
+    }
+
     fn found_corrupt(&self, _: Offset) {}
 }
 
@@ -202,6 +206,7 @@ impl World {
     pub(super) fn crash(&mut self, crash: Crash, meanwhile: impl FnOnce(&Self)) {
         drop(self.tasks.take());
         self.partition.clock.kill_jobs();
+        self.parts.budget = Budget::new(self.parts.budget.bytes_max);
         self.disk.restart(crash);
         meanwhile(self);
         self.partition.offsets_read.store(0, Relaxed);
