@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_archive::Env;
 use flowstone_archive::env::blocking;
@@ -14,6 +15,10 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::remote::Outside;
 use crate::{Indexed, Keys};
+
+/// Time for writing the tables when the broker stops. The rest of the shutdown's deadline is needed to close the logs.
+/// An index whose table is not written reads that part of its log again.
+const SAVING_MAX: Duration = Duration::from_secs(3);
 
 /// The task that starts and stops the indexes.
 pub(crate) struct Indexes {
@@ -39,9 +44,15 @@ impl Indexes {
             () = self.follow() => {}
             _ = stops.wait_for(|stops| *stops) => {}
         }
-        for indexed in self.keys.all() {
-            indexed.index.stop(Stop::Save);
+        let all = self.keys.all();
+        all.iter().for_each(|indexed| indexed.index.stop(Stop::Save));
+        if tokio::time::timeout(SAVING_MAX, self.join_all()).await.is_err() {
+            all.iter().for_each(|indexed| indexed.index.stop(Stop::Leave));
+            self.join_all().await;
         }
+    }
+
+    async fn join_all(&mut self) {
         while let Some(ended) = self.tasks.join_next().await {
             self.ended(ended);
         }
