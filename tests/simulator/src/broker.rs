@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::coordination::{
-    ControllerUpkeep, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
+    ControllerUpkeep, FirstWriters, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
 };
 use flowstone_coordination::partition_machine::MachineView;
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, ReplicaId, Term, TopicPartition};
@@ -325,7 +325,7 @@ struct AssignedReplica {
     start: Start,
     control_format: ControlFormat,
     archive: Option<ArchiveConfig>,
-    begins_copied: bool,
+    first_writers: FirstWriters,
 }
 
 impl Running {
@@ -368,7 +368,7 @@ impl Running {
             },
             control_format: ControlFormat::WithOffset,
             archive: None,
-            begins_copied: false,
+            first_writers: FirstWriters::default(),
         });
         self.reconcile_replica(METADATA, wanted, plan);
         if let Some(view) = &self.view {
@@ -388,14 +388,14 @@ impl Running {
             self.reconcile_replica(tp, None, plan);
         }
         for replica in wanted {
-            let LocalReplica { tp, replica, peers, mut start, restored, control_format, archive, begins_copied } =
+            let LocalReplica { tp, replica, peers, mut start, restored, control_format, archive, first_writers } =
                 replica;
             if let Some(voter) = restored.filter(|_| !self.replicas.contains_key(&tp) && !self.has_files(tp, replica)) {
                 let read = self.archiver.as_mut().and_then(|archiver| archiver.start_of(tp.partition, replica, voter));
                 let Some(read) = read else { continue };
                 start = read;
             }
-            let wanted = AssignedReplica { replica, peers, start, control_format, archive, begins_copied };
+            let wanted = AssignedReplica { replica, peers, start, control_format, archive, first_writers };
             self.reconcile_replica(tp, Some(wanted), plan);
         }
     }
@@ -430,7 +430,7 @@ impl Running {
     }
 
     fn open(&mut self, tp: TopicPartition, wanted: AssignedReplica, plan: &Plan) {
-        let AssignedReplica { replica, peers, start, control_format, archive, begins_copied } = wanted;
+        let AssignedReplica { replica, peers, start, control_format, archive, first_writers } = wanted;
         let who = Listener { tp, replica };
         let kind = Kind::of(tp.topic);
         let (mut inner, view) = match (kind, &self.view) {
@@ -450,9 +450,7 @@ impl Running {
             }
             _ => (LogMachine::forgetful_records(plan.producers_kept), View::None),
         };
-        if begins_copied {
-            inner.begin_as_mirror();
-        }
+        inner.begin_with(first_writers);
         // Without an archive, the topics of coordinators are not internal, so that operators can move their partitions.
         let is_internal = matches!(kind, Kind::Transactions | Kind::Groups);
         let control_format = if is_internal { ControlFormat::WithOffset } else { control_format };

@@ -20,6 +20,7 @@ use crate::world::World;
 /// Time for which a caller waits for an answer.
 const PATIENCE: Duration = Duration::from_millis(1_500);
 
+type Sender<T> = oneshot::Sender<Result<T, Error>>;
 type Act = Box<dyn FnOnce(&mut World)>;
 
 /// The tasks of all such clients.
@@ -49,7 +50,7 @@ pub(crate) enum To {
 }
 
 /// A call that has no answer yet. Only the first answer counts.
-struct Unanswered<T>(Arc<Mutex<Option<oneshot::Sender<Result<T, Error>>>>>);
+struct Unanswered<T>(Arc<Mutex<Option<Sender<T>>>>);
 
 impl<T: 'static> Unanswered<T> {
     fn share(&self) -> Self {

@@ -178,7 +178,8 @@ impl World {
         }
         for group in self.plan.expendable() {
             let Some(since) = self.groups[group].helpless_since else { continue };
-            if self.now - since < OPERATOR_WAITS {
+            // A mirror's source should get new records before the short run ends.
+            if self.now - since < OPERATOR_WAITS / if self.plan.has_features() { 8 } else { 1 } {
                 continue;
             }
             match self.leader_of(group) {

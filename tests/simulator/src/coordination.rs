@@ -110,9 +110,14 @@ impl LogMachine {
         Self(PartitionMachine::metadata_again(&view.0))
     }
 
-    /// Makes a leader treat the partition as a mirror until its log says who may append.
-    pub(crate) fn begin_as_mirror(&mut self) {
-        self.0.begin_as_mirror();
+    /// Tells the machine who may append until its log says so.
+    pub(crate) fn begin_with(&mut self, first: FirstWriters) {
+        if first.begins_copied {
+            self.0.begin_as_mirror();
+        }
+        if first.is_frozen {
+            self.0.begin_frozen();
+        }
     }
 
     /// Serializes the leader's state, including the effects of uncommitted entries, as a checkpoint. Returns `None` on
@@ -278,8 +283,15 @@ pub(crate) struct LocalReplica {
     pub archive: Option<ArchiveConfig>,
     /// Log format of the replica: whether its internal control batches, such as Raft no-ops, occupy offsets.
     pub control_format: ControlFormat,
-    /// Whether the log began as a mirror.
-    pub begins_copied: bool,
+    /// Who may append until the log says so itself.
+    pub first_writers: FirstWriters,
+}
+
+/// What the metadata tells a leader whose log has no entry about the writers.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FirstWriters {
+    begins_copied: bool,
+    is_frozen: bool,
 }
 
 /// A broker that is registered in the metadata.
@@ -363,8 +375,9 @@ impl MetadataView {
                 let WantedReplica { tp, replica, peers, start, restored } =
                     WantedReplica::in_directory(tp, entry, directory)?;
                 let (control_format, archive) = (topic.control_format, archive_config(table, topic));
-                let begins_copied = topic.begins_copied(tp.partition);
-                Some(LocalReplica { tp, replica, peers, start, restored, control_format, archive, begins_copied })
+                let first_writers =
+                    FirstWriters { begins_copied: topic.begins_copied(tp.partition), is_frozen: topic.is_frozen };
+                Some(LocalReplica { tp, replica, peers, start, restored, control_format, archive, first_writers })
             });
             wanted.collect()
         })

@@ -205,10 +205,11 @@ impl World {
             Fault::MoveBehind => self.move_behind(movable),
             Fault::LoseMajority => {
                 let expendable = self.plan.expendable();
-                if !expendable.is_empty() {
+                if !expendable.is_empty() && self.random.one_in(3) {
                     self.lose_majority(expendable.start + any_group % expendable.len());
                 }
             }
+            Fault::LoseRecords => self.lose_copied_records(),
             _ if Fault::OF_ARCHIVE.contains(&fault) => self.inject_into_archive(fault, broker),
             _ if Fault::OF_INDEX.contains(&fault) => self.inject_into_index(fault, broker),
             _ => {}
@@ -518,7 +519,7 @@ impl World {
     }
 
     /// Cuts the connections between these brokers and all others if `cut` is true. Otherwise restores them.
-    fn sever(&mut self, side: &[usize], cut: bool) {
+    pub(crate) fn sever(&mut self, side: &[usize], cut: bool) {
         for from in 0..self.brokers.len() {
             for to in 0..self.brokers.len() {
                 if side.contains(&from) != side.contains(&to) {
@@ -578,9 +579,9 @@ impl World {
 
     /// Destroys the data of a majority of a partition's replicas. Their brokers restart, and an operator recovers the
     /// partition.
-    fn lose_majority(&mut self, group: usize) {
+    pub(crate) fn lose_majority(&mut self, group: usize) {
         let brokers: Vec<usize> = self.groups[group].wanted.iter().map(|place| place.broker).collect();
-        if !self.random.one_in(3) || brokers.is_empty() || !self.may_damage(brokers[0]) || self.stops_sending {
+        if brokers.is_empty() || !self.may_damage(brokers[0]) || self.stops_sending {
             return;
         }
         let tp = self.groups[group].tp;

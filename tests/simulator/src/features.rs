@@ -12,7 +12,7 @@ use crate::random::Random;
 use crate::world::World;
 
 /// Time in which each step of the ending must succeed.
-const STEP_MAX: Duration = Duration::from_secs(40);
+const STEP_MAX: Duration = Duration::from_secs(30);
 
 impl Plan {
     /// Derives random settings from a seed, for a short run with mirrors, a key index, or both.
@@ -21,22 +21,22 @@ impl Plan {
         if has_mirror && random.one_in(2) {
             plan.coordinate();
             (plan.transactional_ids, plan.members) = (1, 1);
-        } else if has_mirror && plan.faults.contains(&Fault::LoseMajority) {
-            // A source that loses records is otherwise rare.
-            plan.faults.extend([Fault::LoseMajority; 4]);
+        } else if has_mirror && random.one_in(5) {
+            // Most other faults would leave the cluster too damaged for this one.
+            plan.faults = vec![Fault::LoseRecords, Fault::LoseRecords, Fault::Transfer, Fault::Trim, Fault::CutClients];
         }
-        (plan.groups, plan.plain_groups) = (if has_mirror && random.one_in(3) { 2 } else { 1 }, 0);
+        (plan.groups, plan.plain_groups) = (if has_mirror && random.one_in(4) { 2 } else { 1 }, 0);
         (plan.upgrades, plan.feature_level, plan.relaxed, plan.keyed) = (false, feature_level::NEWEST, false, false);
-        (plan.brokers, plan.replicas) = ([3, 3, 4][random.index(3)], 3);
+        (plan.brokers, plan.replicas) = ([3, 3, 3, 4][random.index(4)], 3);
         (plan.producers, plan.readers) = (usize::from(has_mirror), 0);
-        plan.produce_gap = Duration::from_millis(if plan.transactional_ids > 0 { 500 } else { 200 });
-        plan.faulty_for = Duration::from_secs(6 + random.below(4));
-        plan.fault_gap = Duration::from_millis([400, 800, 2_000][random.index(3)]);
+        plan.produce_gap = Duration::from_millis(if plan.transactional_ids > 0 { 600 } else { 250 });
+        plan.faulty_for = Duration::from_secs(3 + random.below(3));
+        plan.fault_gap = Duration::from_millis([300, 600, 1_500][random.index(3)]);
         plan.segment_bytes = [1 << 10, 2 << 10, 6 << 10][random.index(3)];
         plan.keeps_for = plan.keeps_for.map(|_| Duration::from_secs(1));
         if random.one_in(6) {
             plan.archive = Some(ArchivePlan::without_backups(&mut random));
-            plan.faults.retain(|fault| *fault != Fault::LoseMajority);
+            plan.faults.retain(|fault| !matches!(fault, Fault::LoseMajority | Fault::LoseRecords));
             plan.faults.extend([Fault::StoreDown, Fault::StoreSlow]);
         }
         if has_index {

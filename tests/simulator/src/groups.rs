@@ -303,6 +303,7 @@ impl World {
             if self.plan.archive.is_some() {
                 self.on_archive_metadata(view);
             }
+            self.on_mirror_metadata(view);
         }
         self.tell(broker);
     }

@@ -34,6 +34,8 @@ pub struct IndexPlan {
     pub settings: Settings,
     /// Memory of a broker's tables.
     pub memory_bytes: usize,
+    /// Share of an index's reads of the log, in thousandths, that are late.
+    pub slow_reads_permille: u64,
     /// Time from which brokers have indexes.
     pub begins_at: Duration,
 }
@@ -61,8 +63,8 @@ impl IndexPlan {
         Self {
             cleanup: match random.below(6) {
                 0 | 1 => Cleanup::None,
-                2 => Cleanup::Delete { after: millis([500, 2_000][random.index(2)]) },
-                _ => Cleanup::Compact { tombstones_kept: millis([100, 1_000, 1_000, 5_000][random.index(4)]) },
+                2 => Cleanup::Delete { after: millis([500, 1_500][random.index(2)]) },
+                _ => Cleanup::Compact { tombstones_kept: millis([100, 700, 1_500, 5_000][random.index(4)]) },
             },
             has_transactions: random.one_in(2),
             settings: Settings {
@@ -75,7 +77,8 @@ impl IndexPlan {
                 headroom_bytes: HEADROOM_BYTES,
             },
             memory_bytes: [4 << 10, 1 << 20, 1 << 20][random.index(3)],
-            begins_at: if random.one_in(8) { random.millis(3_000, 6_000) } else { Duration::ZERO },
+            slow_reads_permille: [0, 10, 30][random.index(3)],
+            begins_at: if random.one_in(8) { random.millis(2_000, 3_900) } else { Duration::ZERO },
         }
     }
 

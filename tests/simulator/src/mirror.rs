@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `copiers` | runs a [`Copier`](flowstone_mirror::Copier), and kills and pauses it |
 //! | `source`, `destination` | the answers to its requests, from real replicas and coordinators |
-//! | `operator` | freezing, promotion, and clients that come too early |
+//! | `operator` | freezing, promotion, clients that come too early, and a source that loses records |
 //! | `promises` | checks what a copier claims, at the moment of its request |
 //! | `judge` | compares each mirror with its source |
 //! | `ending` | expects the mirrors to catch up once the faults have ended |
@@ -21,9 +21,11 @@ mod source;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{Offset, TopicPartition};
 
 pub(crate) use self::destination::Reports;
+use crate::coordination::MetadataView;
 use crate::groups::Kind;
 use crate::random::Random;
 use crate::world::World;
@@ -74,7 +76,7 @@ impl MirrorPlan {
         Self {
             copiers: 1 + random.index(2),
             promotion: [None, Some(Promotion::Forced), Some(planned)][random.index(3)],
-            promotion_at: random.millis(3_500, 7_000),
+            promotion_at: random.millis(2_000, 4_200),
             has_own_offset: random.one_in(4),
             fetch_bytes: [400, 4 << 10][random.index(2)],
             append_bytes: [200, 4 << 10][random.index(2)],
@@ -88,14 +90,19 @@ impl MirrorPlan {
 pub(crate) struct Mirroring {
     /// Whether the operator has stopped the source's clients for a promotion.
     pub(crate) stops_clients: bool,
+    /// Whether the metadata says that the mirrors are promoted. All are promoted together.
+    has_ended: bool,
+    /// Whether the operator was told so.
     is_promoted: bool,
     /// The group's offsets in sources and mirrors, each with the time at which a coordinator first had it.
     offsets: BTreeMap<TopicPartition, Vec<(Duration, Offset)>>,
+    /// Whether a group coordinator has applied an entry since `offsets` was updated.
+    pub(crate) has_new_offsets: bool,
     /// The mirrors' partitions that a copier has reported as stopped.
     stopped: BTreeSet<TopicPartition>,
     /// The latest time that a copier has reported as `synced at` for the main topic.
     synced_at: Duration,
-    /// When a planned promotion last asked to end the mirrors.
+    /// When the latest planned promotion asked to end the mirrors; zero if they had ended before.
     end_asked_at: Duration,
     /// The copiers' latest problem, for the message of a run that is stuck.
     pub(crate) problem: String,
@@ -111,12 +118,11 @@ impl World {
         self.groups.iter().filter_map(|group| mirror(group.tp)).collect()
     }
 
-    /// Returns whether a broker's metadata says that the topic of this mirror is promoted.
-    fn is_promoted(&self, mirror: TopicPartition) -> bool {
-        let mut views = self.brokers.iter().filter_map(|broker| broker.running.as_ref()?.view.as_ref());
-        views.any(|view| {
-            view.published().with(|table| table.topic(mirror.topic).is_some_and(|it| it.live_mirror().is_none()))
-        })
+    /// Takes note of the newest committed metadata.
+    pub(crate) fn on_mirror_metadata(&mut self, view: &MetadataView) {
+        let has_ended =
+            |table: &MetadataTable| table.topic(Kind::Mirror.topic_id()).is_some_and(|it| it.live_mirror().is_none());
+        self.mirroring.has_ended |= view.published().with(has_ended);
     }
 
     fn is_compacted(&self, source: TopicPartition) -> bool {

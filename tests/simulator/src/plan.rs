@@ -88,12 +88,14 @@ pub enum Fault {
     DeleteTopic,
     /// Changes a topic's local limit, or whether it is archived.
     AlterTopic,
-    /// Flips a bit in a run of a key index, or removes the run.
+    /// Flips bits in the runs of key indexes, or removes runs.
     RotRun,
     /// Stops the key indexes of a broker from following their logs for a while.
     StarveIndex,
     /// Turns a replica's key index off and on again.
     RemoveIndex,
+    /// Cuts a replica of a mirror's source off, and then destroys all others, so that the source loses records.
+    LoseRecords,
 }
 
 impl Fault {

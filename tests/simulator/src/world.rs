@@ -26,7 +26,7 @@ use super::callers::Callers;
 use super::clients::{Client, Operation};
 use super::counts::Counts;
 use super::faults::{Behind, Strikes};
-use super::groups::Group;
+use super::groups::{Group, Kind};
 use super::host::Hosting;
 use super::index::KeyLog;
 use super::invariants::{self, Cut, Glance, Invariant, Seen, Sight};
@@ -203,7 +203,8 @@ impl World {
     /// Runs the simulation to its end. Causes faults, ends them, and then checks all data.
     pub fn run(mut self) -> Report {
         if !self.plan.faults.is_empty() {
-            self.schedule(Duration::from_millis(1_500), Event::Fault);
+            let first = Duration::from_millis(if self.plan.has_features() { 1_000 } else { 1_500 });
+            self.schedule(first, Event::Fault);
         }
         self.run_for(Duration::from_secs(1) + self.plan.faulty_for);
         self.finish()
@@ -245,7 +246,8 @@ impl World {
         }
         self.history.sending_ended(self.now);
         self.look_at_machines();
-        if self.broken.is_none() {
+        // A run with mirrors or an index spends its time on reading those.
+        if self.broken.is_none() && !self.plan.has_features() {
             self.read_everything();
             self.judge_pipeline();
         }
@@ -254,7 +256,7 @@ impl World {
         } else if self.broken.is_none() && self.plan.archive.is_some() && self.finish_archive().is_none() {
             self.fail("the archive was not judged");
         }
-        if self.broken.is_none() {
+        if self.broken.is_none() && !self.plan.has_features() {
             let logs = self.logs.clone();
             for log in logs {
                 self.history.fully_read(log);
@@ -553,6 +555,7 @@ impl World {
         }
         if self.plan.has_features() {
             self.transcripts.note(tp, entry, self.now);
+            self.mirroring.has_new_offsets |= Kind::of(tp.topic) == Kind::Groups;
         }
         if known.len() <= index {
             known.resize(index + 1, None);

@@ -17,6 +17,9 @@ pub(super) const BUSY_KEYS: u64 = 3;
 /// Key and value of a record. The value is a unique number, or `None` for a tombstone.
 pub(crate) type Written = (u64, Option<u64>);
 
+/// The records of a batch, and the id of its conditional append if it has one.
+type Contents = (Vec<Written>, Option<usize>);
+
 /// Returns the key and value of a record of the indexed topic. No writer has the key of a malformed one.
 pub(crate) fn written(record: &Record) -> Written {
     parse_written(record).unwrap_or((u64::MAX, None))
@@ -25,8 +28,8 @@ pub(crate) fn written(record: &Record) -> Written {
 /// What was sent to the indexed topic.
 #[derive(Debug, Default)]
 pub(crate) struct KeyLog {
-    /// The records of each batch, and its append if it has one, by the batch's timestamp and checksum.
-    batches: BTreeMap<(Timestamp, u32), (Vec<Written>, Option<usize>)>,
+    /// The contents of each batch, by its timestamp and checksum.
+    batches: BTreeMap<(Timestamp, u32), Contents>,
     /// The conditional appends. The place of each is its id.
     pub(super) appends: Vec<Conditional>,
     values: u64,

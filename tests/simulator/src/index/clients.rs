@@ -28,7 +28,7 @@ impl World {
         let Some(plan) = self.plan.index.clone() else { return };
         for _ in 0..WRITERS {
             self.add_finite_caller(async |caller| {
-                while has_turn(&caller, 300).await {
+                while has_turn(&caller, 400).await {
                     update(&caller).await;
                 }
             });
@@ -45,7 +45,7 @@ impl World {
     pub(crate) fn finish_indexes(&mut self) {
         for key in 0..self.keys_end() {
             self.add_finite_caller(async move |caller| {
-                while get(&caller, key).await.is_none() || history(&caller, key, 1_000, false).await.is_none() {
+                while read(&caller, key).await.is_none() {
                     caller.idle(50, 200).await;
                 }
             });

@@ -2,25 +2,33 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_archive::cache::Cache;
-use flowstone_keys::{Budget, Index, Parts, Remote, Stop, Topic};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, TopicPartition};
-use flowstone_replication::ReadAnswer;
+use flowstone_archive::env::timeout;
+use flowstone_keys::{Budget, Index, Parts, Remote, Replica, Stop, Topic};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, ReplicaId, TopicPartition};
+use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaHandle, ReplicaStatus};
+use flowstone_storage::Disk;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use crate::broker::{broker_id, broker_index};
 use crate::counts::Counts;
 use crate::groups::Kind;
+use crate::machine::SimMachine;
 use crate::network::Node;
 use crate::plan::{Fault, Plan};
 use crate::process::Process;
 use crate::transactions::nobody_there;
 use crate::world::World;
+
+/// Time after which a broker notices that a link has lost a call or its answer.
+const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The indexes of one broker process.
 #[derive(Clone)]
@@ -71,6 +79,46 @@ impl Indexes {
     }
 }
 
+/// A replica whose shard is sometimes so busy that compaction comes between a search and the read of its record.
+#[derive(Debug)]
+struct BusyReplica {
+    handle: ReplicaHandle<SimMachine>,
+    process: Arc<Process>,
+    slow_reads_permille: u64,
+}
+
+impl Replica for BusyReplica {
+    fn status(&self) -> ReplicaStatus {
+        self.handle.status()
+    }
+
+    fn progressed(&self, seen: ReplicaStatus) -> BoxFuture<'static, ()> {
+        self.handle.progressed(seen).boxed()
+    }
+
+    fn read(&self, request: ReadRequest) -> BoxFuture<'static, Result<ReadAnswer, Error>> {
+        if !self.process.random.lock().permille(self.slow_reads_permille) {
+            return Replica::read(&self.handle, request);
+        }
+        // Followers of the log have a fault of their own.
+        let is_lookup = request.max_bytes <= 1;
+        let (handle, wait) = (self.handle.clone(), self.process.idle(0, if is_lookup { 1_200 } else { 100 }));
+        wait.then(move |()| Replica::read(&handle, request)).boxed()
+    }
+
+    fn read_index(&self) -> BoxFuture<'static, Result<Offset, Error>> {
+        Replica::read_index(&self.handle)
+    }
+
+    fn skipped_to(&self) -> BoxFuture<'static, Result<Offset, Error>> {
+        self.handle.skipped_to()
+    }
+
+    fn found_corrupt(&self, offset: Offset) {
+        self.handle.found_corrupt(offset);
+    }
+}
+
 /// The archive and the other replicas of a partition, as one index sees them.
 #[derive(Debug)]
 struct Peers {
@@ -92,7 +140,7 @@ impl Remote for Peers {
 
     fn call(&self, broker: BrokerId, request: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         let (tp, from, to) = (self.tp, self.process.broker, broker_index(broker));
-        self.process.ask(move |world, waiting| {
+        let answer = self.process.ask(move |world, waiting| {
             let Some(at) = world.way(Node::Broker(from), to) else { return };
             let after = at - world.now;
             if world.hosting(to).is_none() {
@@ -108,7 +156,9 @@ impl Remote for Peers {
                     });
                 });
             });
-        })
+        });
+        let process = Arc::clone(&self.process);
+        Box::pin(async move { timeout(&*process, LINK_TIMEOUT, answer).await.unwrap_or_else(|| Err(nobody_there())) })
     }
 }
 
@@ -139,7 +189,11 @@ impl World {
                 disk: it.disk.shared(),
                 env: host.process.clone(),
                 budget: Arc::clone(&host.indexes.budget),
-                replica: Arc::new(handle),
+                replica: Arc::new(BusyReplica {
+                    handle,
+                    process: Arc::clone(&host.process),
+                    slow_reads_permille: plan.slow_reads_permille,
+                }),
                 remote: Arc::new(Peers { tp, process: Arc::clone(&host.process), cache: host.cache.clone() }),
             });
             let has_ended = Rc::new(Cell::new(false));
@@ -154,7 +208,7 @@ impl World {
         let tp = Kind::Indexed.first();
         let broker = self.leader_of(self.group_of(tp)).filter(|_| self.random.one_in(2)).unwrap_or(broker);
         match fault {
-            Fault::RotRun => self.rot_run(broker),
+            Fault::RotRun => self.rot_runs(broker),
             Fault::StarveIndex => {
                 let (polls, time) = (self.random.below(20), self.random.millis(200, 3_000));
                 self.starve_indexes(broker, Some(polls));
@@ -179,19 +233,33 @@ impl World {
         }
     }
 
-    /// Damages a run. No replica loses data by that, so it is always allowed.
-    fn rot_run(&mut self, broker: usize) {
+    /// Returns the runs on a broker's disk, with their contents.
+    pub fn runs(&self, broker: usize) -> Vec<(PathBuf, Vec<u8>)> {
         let it = &self.brokers[broker];
-        let mut runs = it.files();
-        runs.retain(|file| file.extension().is_some_and(|extension| extension == "keys"));
-        let Some(run) = self.random.pick(&runs) else { return };
-        let bytes = it.disk.bytes(run).map_or(0, |bytes| bytes.len() as u64);
-        if bytes == 0 || self.random.one_in(6) {
-            drop(it.disk.shared().remove_file(run));
-        } else {
-            it.disk.flip_bit(run, self.random.below(bytes), self.random.below(8) as u8);
+        let runs = it.files().into_iter().filter(|file| file.extension().is_some_and(|extension| extension == "keys"));
+        runs.filter_map(|run| it.disk.bytes(&run).map(|bytes| (run, bytes))).collect()
+    }
+
+    /// Puts these runs in the place of a broker's own.
+    pub fn replace_runs(&mut self, broker: usize, runs: Vec<(PathBuf, Vec<u8>)>) {
+        let disk = &self.brokers[broker].disk;
+        self.runs(broker).iter().for_each(|(run, _)| drop(disk.remove_file(run)));
+        runs.into_iter().for_each(|(run, bytes)| disk.set_bytes(&run, bytes));
+    }
+
+    /// Damages half of a broker's runs. No replica loses data by that, so it is always allowed.
+    fn rot_runs(&mut self, broker: usize) {
+        for (run, bytes) in self.runs(broker) {
+            let disk = &self.brokers[broker].disk;
+            match self.random.below(12) {
+                0 => drop(disk.remove_file(&run)),
+                1..6 if !bytes.is_empty() => {
+                    disk.flip_bit(&run, self.random.below(bytes.len() as u64), self.random.below(8) as u8)
+                }
+                _ => continue,
+            }
+            self.counts.index_runs_damaged += 1;
+            self.note("rot", &[broker as u64], || run.display().to_string());
         }
-        self.counts.index_runs_damaged += 1;
-        self.note("rot", &[broker as u64], || run.display().to_string());
     }
 }

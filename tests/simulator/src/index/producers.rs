@@ -23,7 +23,7 @@ impl World {
     pub(super) fn start_key_producers(&mut self, plan: &IndexPlan) {
         let leader = To::Leader(Kind::Indexed.first());
         self.add_finite_caller(async move |caller| {
-            while has_turn(&caller, 200).await {
+            while has_turn(&caller, 300).await {
                 let batch = new_batch(&caller, RecordBatchBuilder::new(Compression::None)).await;
                 // The transcript tells whether it was stored.
                 drop(caller.call(leader, async move |host| host.produce(batch).await));
@@ -48,7 +48,7 @@ impl World {
 
 async fn new_batch(caller: &Caller, builder: RecordBatchBuilder) -> (Bytes, BatchHeader) {
     let build = |world: &mut World| {
-        let keys: Vec<_> = (0..1 + world.random.below(3)).map(|_| world.random_key()).collect();
+        let keys: Vec<_> = (0..1 + world.random.below(4)).map(|_| world.random_key()).collect();
         let records = keys.into_iter().map(|key| world.new_record(key)).collect();
         world.new_keyed_batch(builder, records, None)
     };

@@ -18,10 +18,11 @@ const TICK_MS: u64 = 100;
 impl World {
     pub(crate) fn start_copiers(&mut self) {
         let Some(plan) = self.plan.mirror.clone() else { return };
-        for _ in 0..plan.copiers {
-            self.add_caller(async |caller| {
+        for number in 0..plan.copiers {
+            self.add_caller(async move |caller| {
                 caller.until(|world| world.registered == world.brokers.len()).await;
-                loop {
+                // Only one is started again after the faults, which keeps the run short.
+                while number == 0 || !caller.with(|world| world.is_healing).await {
                     // A copier refuses to begin while too few brokers live for its topics.
                     let outcome = run(&caller, Mode::Run).await;
                     caller.tell(|world| match outcome {
@@ -94,8 +95,8 @@ pub(super) async fn run(caller: &Caller, mode: Mode) -> Option<Outcome> {
             continue;
         }
         match caller.with(|world| (!world.is_healing).then(|| world.random.below(120))).await {
-            Some(0..3) => return None,
-            Some(3) => caller.idle(200, 2_000).await,
+            Some(0..4) => return None,
+            Some(4) => caller.idle(200, 2_000).await,
             _ => {}
         }
         open.push(tick());

@@ -1,7 +1,7 @@
 //! Answers the requests of copiers and operators to the destination. The real controller, coordinator and replicas
 //! decide them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -233,7 +233,12 @@ pub(super) async fn end(caller: &Caller, topics: Vec<String>) -> Result<(), Erro
 /// Freezes topics or undoes that, and waits until it holds in each partition.
 pub(super) async fn freeze(caller: &Caller, topics: Vec<String>, undo: bool) {
     let command = MirrorCommand::Freeze { topics: topics.clone(), undo, validate_only: false };
-    caller.insist(To::Leader(METADATA), async move |host| host.decide(command).await).await;
+    // A late request would undo the operator's next one. The simulated operator would not notice that.
+    let is_wanted = Rc::new(Cell::new(true));
+    let is_in_time = Rc::clone(&is_wanted);
+    let decide = async move |host: Host| if is_in_time.get() { host.decide(command).await } else { Ok(()) };
+    caller.insist(To::Leader(METADATA), decide).await;
+    is_wanted.set(false);
     wait_for_writers(caller, topics, if undo { Writers::Clients } else { Writers::Nobody }).await;
 }
 

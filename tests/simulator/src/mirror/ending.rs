@@ -61,7 +61,7 @@ impl World {
     /// Returns whether each mirror that is still copied has its source's records, and was synced after `since`.
     fn has_caught_up(&self, since: Duration) -> bool {
         let pairs = self.mirrored();
-        let is_over = |mirror: &TopicPartition| self.is_promoted(*mirror) || self.mirroring.stopped.contains(mirror);
+        let is_over = |mirror: &TopicPartition| self.mirroring.has_ended || self.mirroring.stopped.contains(mirror);
         let has_all = |(source, mirror): &(TopicPartition, TopicPartition)| {
             is_over(mirror) || self.transcripts.of(*mirror).end() == self.transcripts.of(*source).end()
         };

@@ -1,7 +1,9 @@
-//! What people do with mirrors while faults happen: freeze the source, promote, and use the destination too early.
+//! What happens to mirrors besides copying: people freeze the source, promote, and use the destination too early, and
+//! the source loses records.
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_archive::Env;
 use flowstone_mirror::{Mode, Outcome};
@@ -65,6 +67,26 @@ impl World {
         });
     }
 
+    /// Causes [`Fault::LoseRecords`](crate::Fault::LoseRecords), if the mirror gets ahead of the replica that is cut off.
+    pub(crate) fn lose_copied_records(&mut self) {
+        let copied = |world: &Self| world.transcripts.of(Kind::Mirror.first()).end();
+        let may_begin = copied(self) > Offset::ZERO && !self.may_have_lost(Kind::Records.first());
+        let Some(survivor) = self.groups[0].wanted.last().map(|place| place.broker).filter(|_| may_begin) else {
+            return;
+        };
+        let kept = self.transcripts.of(Kind::Records.first()).end();
+        self.sever(&[survivor], true);
+        self.add_caller(async move |caller| {
+            while caller.with(move |world| copied(world) <= kept && !world.is_healing).await {
+                caller.idle(50, 300).await;
+            }
+            caller.tell(move |world| {
+                world.lose_majority(0);
+                world.sever(&[survivor], false);
+            });
+        });
+    }
+
     /// Returns the names of the source's topics, and those of their mirrors.
     fn mirrored_names(&self) -> (Vec<String>, Vec<String>) {
         let name = |tp: TopicPartition| Kind::of(tp.topic).topic().to_owned();
@@ -84,7 +106,9 @@ pub(super) async fn promote(caller: &Caller, promotion: Promotion) -> bool {
         });
         return is_promoted;
     };
-    caller.tell(move |world| world.mirroring.stops_clients = stops_clients);
+    caller.tell(move |world| {
+        (world.mirroring.stops_clients, world.mirroring.end_asked_at) = (stops_clients, Duration::ZERO)
+    });
     if freezes {
         caller.idle(0, 300).await;
         destination::freeze(caller, sources.clone(), false).await;

@@ -17,7 +17,7 @@ use crate::world::World;
 impl World {
     /// Notes the offsets that a broker's group coordinator has committed, at the source and at the destination.
     pub(crate) fn note_group_offsets(&mut self, broker: usize) {
-        if self.plan.mirror.is_none() || self.plan.members == 0 {
+        if !std::mem::take(&mut self.mirroring.has_new_offsets) {
             return;
         }
         let Some(view) = self.groups_view(broker) else { return };
@@ -32,16 +32,15 @@ impl World {
 
     /// Fails the run if a request claims more than the mirrors have. `began` is when its copier was started.
     pub(super) fn judge_request(&mut self, request: &Request, began: Duration) {
+        // The destination ignores the claims about promoted topics.
+        if self.mirroring.has_ended {
+            return;
+        }
         let held = match request {
             Request::CopyOffsets(request) => {
                 request.groups.iter().flat_map(|group| &group.offsets).try_for_each(|it| self.judge_copied_offset(it))
             }
             Request::Report(request) => request.topics.iter().try_for_each(|topic| self.judge_report(topic)),
-            // A promotion that is repeated only waits for the partitions.
-            Request::End(_) if self.is_promoted(Kind::Mirror.first()) => {
-                self.mirroring.end_asked_at = Duration::ZERO;
-                Ok(())
-            }
             Request::End(_) => {
                 self.mirroring.end_asked_at = self.now;
                 let has_all = |pair| self.has_records(pair, began).and_then(|()| self.has_offset(pair, began));
@@ -68,8 +67,9 @@ impl World {
         let (tp, offset) = (Kind::Records.partition(copied.partition), Offset::new(copied.offset));
         let known = self.mirroring.offsets.get(&tp).into_iter().flatten().find(|(_, known)| *known >= offset);
         let (time, _) = known.ok_or_else(|| format!("offset ahead: the group has never committed {offset} in {tp}"))?;
-        let mut live = self.mirrored().into_iter().filter(|(_, mirror)| !self.is_promoted(*mirror));
-        live.try_for_each(|pair| self.has_records(pair, *time))
+        self.mirrored()
+            .into_iter()
+            .try_for_each(|pair| self.has_records(pair, *time))
             .map_err(|what| format!("offset ahead: the group's offset {offset} in {tp} is copied, but {what}"))
     }
 

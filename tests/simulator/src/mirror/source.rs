@@ -27,6 +27,9 @@ use crate::transactions::nobody_there;
 
 const CLUSTER: &str = "source";
 
+/// A partition, a group's offset in it, and whether that offset is stable.
+type Position = (TopicPartition, Option<Offset>, bool);
+
 /// The brokers of a copier's open connections.
 #[derive(Clone, Default)]
 pub(super) struct Links(Rc<RefCell<BTreeMap<LinkId, usize>>>);
@@ -168,12 +171,8 @@ impl Links {
 }
 
 impl Host {
-    /// Returns a group's offset in each partition of a topic, and whether it is stable. The read is linearizable.
-    pub(super) async fn group_offsets(
-        &self,
-        group: &str,
-        kind: Kind,
-    ) -> Result<Vec<(TopicPartition, Option<Offset>, bool)>, Error> {
+    /// Returns a group's position in each partition of a topic. The read is linearizable.
+    pub(super) async fn group_offsets(&self, group: &str, kind: Kind) -> Result<Vec<Position>, Error> {
         let handle = self.process.handle(Kind::Groups.first())?;
         reply_to(|reply| handle.read_index(reply)).await?;
         let view = self.process.replicas.lock().get(&handle.tp()).map(|local| local.view.clone());

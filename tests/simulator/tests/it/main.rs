@@ -3,10 +3,14 @@
 //! - `simulator`: random runs, each twice. A new kind of fault or a new invariant needs no new test.
 //! - `scenarios`: a failure that needs its steps in a certain order gets a test here.
 //! - `archive`: the same for uploads, backups and sweeps.
-//! - `injected_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so the other tests
-//!   are not affected.
+//! - `features`: the same for mirrors and the key index.
+//! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
+//!   the other tests are not affected.
 
 mod archive;
+#[cfg(feature = "injected_bugs")]
+mod feature_bugs;
+mod features;
 #[cfg(feature = "injected_bugs")]
 mod injected_bugs;
 #[cfg(feature = "injected_bugs")]

@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flowstone_simulator::{Counts, run, seeds};
+use flowstone_simulator::{Counts, Plan, World, run, seeds};
 
 use crate::panics;
 
@@ -52,7 +52,11 @@ fn every_seed_holds_and_replays_exactly() {
         if !needs_all_kinds || missing(&counts).is_empty() {
             break;
         }
-        match std::panic::catch_unwind(|| run(seed)) {
+        // Only some seeds have mirrors and an index, whose counts are the last ones.
+        let needs_features =
+            counts.all().iter().take_while(|(name, _)| *name != "appends_copied").all(|(_, count)| *count > 0);
+        let plan = if needs_features { Plan::with_features(seed, true, true) } else { Plan::drawn(seed) };
+        match std::panic::catch_unwind(|| World::new(plan).run()) {
             Ok(report) => {
                 counts.add(&report.counts);
                 broken.extend(report.broken);
