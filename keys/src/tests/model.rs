@@ -144,14 +144,14 @@ impl Client {
 
 /// Runs one seed. Even seeds compact, and every third has retention.
 fn run(seed: u64, seen: &Seen) {
-    let (is_compacted, has_retention, has_damage) = (seed % 2 == 0, seed % 3 == 0, seed % 5 < 2);
+    let (is_compacted, has_retention, has_damage) = (seed.is_multiple_of(2), seed.is_multiple_of(3), seed % 5 < 2);
     let mut world = World::with(seed, |parts| {
         parts.topic.is_compacted = is_compacted;
         parts.settings.table_log_bytes = 100 + seed % 7 * 200;
         parts.settings.table_age_max = Duration::from_millis(200);
         parts.settings.block_entries = 2 + (seed % 4) as u16;
         parts.settings.copy_lag_min = 30;
-        parts.budget = Budget::new(if seed % 11 == 0 { 1000 } else { 1 << 20 });
+        parts.budget = Budget::new(if seed.is_multiple_of(11) { 1000 } else { 1 << 20 });
     });
     let (partition, peer_disk) = (Arc::clone(&world.partition), new_disk(seed));
     let start_peer = |world: &World| {
