@@ -41,6 +41,8 @@ struct Balance {
     events: u64,
 }
 
+const USAGE: &str = "the commands are: setup, open ACCOUNT, deposit ACCOUNT CENTS REFERENCE, withdraw ACCOUNT CENTS \
+                     REFERENCE, teller, project NAME, balance NAME ACCOUNT";
 const ACCOUNTS: Topic<String, Entry> = Topic::new("accounts", json());
 const BALANCES: Topic<String, Balance> = Topic::new("balances", json());
 
@@ -86,7 +88,7 @@ async fn command(client: &Client, words: &[&str]) -> Result<String, BoxError> {
         ["withdraw", account, cents, reference] => {
             (account, Entry::Withdrawn { cents: cents.parse()?, reference: reference.into() })
         }
-        _ => return Err("no such command; the first lines of bank.rs list them".into()),
+        _ => return Err(USAGE.into()),
     };
     let mut is_new = false;
     let accounts = client.keys("accounts");
@@ -99,7 +101,7 @@ async fn command(client: &Client, words: &[&str]) -> Result<String, BoxError> {
         Ok(version) if is_new => Ok(format!("stored at offset {}", version.since() - 1)),
         Ok(_) => Ok("stored before".into()),
         // An error of `decide` has no code.
-        Err(error) if error.code() == ErrorCode::Unspecified => Ok(format!("refused: {}", error.message())),
+        Err(error) if error.code() == ErrorCode::Unspecified => Err(format!("refused: {}", error.message()).into()),
         Err(error) => Err(error.into()),
     }
 }
@@ -115,7 +117,8 @@ async fn teller(client: &Client) -> Result<(), BoxError> {
 
 async fn setup(client: &Client) -> Result<(), BoxError> {
     let events = NewTopic::new("accounts").partitions(4);
-    let events = events.config("flowstone.key.index", "true").config("retention.ms", "-1");
+    let events = events.config("flowstone.key.index", "true").config("cleanup.policy", "delete");
+    let events = events.config("retention.ms", "-1").config("retention.bytes", "-1");
     client.admin().create_topic_if_missing(events).await?;
     Ok(())
 }
@@ -137,6 +140,9 @@ async fn balance(client: &Client, projection: &str, account: &str) -> Result<(),
 }
 
 async fn run(words: &[&str]) -> Result<(), BoxError> {
+    if matches!(words, [] | ["-h" | "--help"]) {
+        return Err(USAGE.into());
+    }
     let client = Client::connect(std::env::var("FLOWSTONE_SERVER").unwrap_or("localhost:7070".into())).await?;
     match *words {
         ["setup"] => setup(&client).await?,

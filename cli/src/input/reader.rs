@@ -61,6 +61,17 @@ impl Input {
         Ok(Input { name, again: SecondReader::of(&file), is_terminal: file.is_terminal(), reader: Box::new(file) })
     }
 
+    /// Reads the input to its end, but no more than `bytes_max` bytes.
+    pub(crate) async fn read_whole(self, bytes_max: usize) -> Outcome<Vec<u8>> {
+        let Input { name, reader, .. } = self;
+        let read = tokio::task::spawn_blocking(move || {
+            let mut bytes = Vec::new();
+            reader.take(bytes_max as u64).read_to_end(&mut bytes).map(|_| bytes)
+        });
+        let read = read.await.unwrap_or_else(|_| Err(io::ErrorKind::Other.into()));
+        read.map_err(|error| Failure::failed(format!("cannot read {name}: {error}")))
+    }
+
     /// Starts a thread that reads the input's lines. With `raw`, the bytes are not converted and only `\n` ends a line.
     ///
     /// A separate thread is needed because a read from a terminal or a pipe may block forever and cannot be cancelled.

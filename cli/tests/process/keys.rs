@@ -2,6 +2,7 @@
 
 use crate::daemon::{Daemon, Setup};
 use crate::running::flowstone;
+use flowstone_test_support::blocking::until;
 use serde_json::json;
 
 #[test]
@@ -18,11 +19,17 @@ fn commands_of_keys_keep_bytes_conditions_and_exit_codes() {
     let checked = broker.run(&["verify", "keys", "t", "-o", "json"]).json();
     assert_eq!((&checked[0]["faults"], &checked[0]["error"]), (&json!([]), &json!(null)));
     assert!(checked[0]["entries"].as_u64() > Some(0), "{checked}");
+    broker.feed(&["key", "append", "t", "file", "--whole"], b"{\r\n}\n").ok();
+    assert_eq!(broker.run(&["key", "get", "t", "file", "-f", "%v"]).text(), "{\r\n}\n");
     broker.run(&["verify", "keys", "t", "-p", "1"]).fails(3, &["no partition 1"]);
     broker.run(&["verify", "keys", "plain"]).fails(2, &["flowstone.key.index"]);
     let described = broker.run(&["topic", "describe", "t"]).text();
     assert!(described.contains("KEY-INDEX") && described.contains(" ready\n"), "{described}");
     assert_eq!(broker.run(&["topic", "describe", "t", "-o", "json"]).json()["key_indexes"][0]["is_ready"], true);
+
+    broker.feed(&["produce", "plain"], b"no key\n").ok();
+    broker.run(&["topic", "alter", "plain", "-c", "flowstone.key.index=true", "-c", "retention.ms=-1"]).ok();
+    until("the warning", || broker.run(&["key", "history", "plain", "k"]).stderr.contains("1 misplaced record"));
 }
 
 fn text_and_json_are_appended_whole(broker: &Daemon) {
@@ -42,6 +49,7 @@ fn bad_input_writes_nothing(broker: &Daemon) {
     let json = ["key", "append", "t", "k", "--input", "json"];
     broker.feed(&json, b"{\"value\":1}\n\n{\"key\":\"j\",\"value\":2}\n").fails(1, &["line 3", "another key"]);
     broker.feed(&json, b"{\"value\":1}\n{}\n").fails(1, &["nothing was written", "line 2", "`value`"]);
+    broker.run(&["key", "append", "t", "k", "hello"]).fails(1, &["echo hello |", "cannot read hello"]);
     broker.feed(&["key", "append", "t", "k"], b"").fails(1, &["no lines"]);
     broker.feed(&["key", "append", "t", "k"], &vec![b'x'; 2 << 20]).fails(1, &["max.message.bytes"]);
     broker.run(&["key", "get", "t", "k"]).fails(3, &["key `k` has no record"]);

@@ -86,7 +86,9 @@ def _expect_answers_in_log(answers: dict[Payment, str], log: list[Record]) -> Co
     outcomes: Counter[str] = Counter()
     for payment, answer in answers.items():
         stored, outcome = found.pop(payment.reference, []), answer.split()[0].rstrip(":")
-        if outcome == "error" and "other writers were first" in answer:
+        if answer.startswith("error: refused"):
+            outcome = "refused"
+        elif outcome == "error" and "other writers were first" in answer:
             outcome = "gave up"
         outcomes[outcome] += 1
         # Each reference is sent once. So a teller finds its own only if it was told of a conflict for a stored append.

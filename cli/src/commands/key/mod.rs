@@ -5,9 +5,12 @@ mod write;
 
 use crate::command_line::args::Common;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::output::counted;
+use crate::output::stdio::say;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::{Args, Subcommand};
+use flowstone_client::keys::IndexStatus;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -69,5 +72,17 @@ pub(crate) async fn run(command: KeyCommand, common: &Common) -> Outcome {
         KeyCommand::History(args) => read::history(args, common).await,
         KeyCommand::Append(args) => write::append(args, common).await,
         KeyCommand::Delete(args) => write::delete(args, common).await,
+    }
+}
+
+/// Prints a warning if the indexes of a topic have counted records that reads by key do not find.
+pub(crate) fn warn_of_misplaced(topic: &str, replicas: &[IndexStatus]) {
+    let misplaced = replicas.iter().filter(|index| index.is_leader).map(|index| index.misplaced).sum();
+    if misplaced > 0 {
+        say(format_args!(
+            "warning: {topic} has {}, without a key or outside the key's partition; reads by key do not find such \
+             records: copy the topic into a new one",
+            counted(misplaced, "misplaced record")
+        ));
     }
 }

@@ -1,6 +1,6 @@
 //! `flowstone key get` and `flowstone key history`. They print records as `consume` does.
 
-use super::Target;
+use super::{Target, warn_of_misplaced};
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::Outcome;
@@ -9,8 +9,12 @@ use crate::output::record_form::Form;
 use crate::output::stdio::say;
 use crate::output::template::Template;
 use clap::Args;
-use flowstone_client::ConsumerRecord;
 use flowstone_client::keys::HistoryPage;
+use flowstone_client::{ConsumerRecord, Keys};
+use std::time::Duration;
+
+/// Time after which a read does without its warning, because a broker does not tell the state of its index.
+const STATUS_WITHIN: Duration = Duration::from_millis(500);
 
 const GET_EXAMPLES: &str = "\
 Examples:
@@ -40,7 +44,8 @@ pub(crate) struct GetArgs {
 
 /// Print the values of all records of a key, oldest first
 ///
-/// A tombstone is an empty line; -o json tells it from an empty value.
+/// A key without records prints nothing, with exit code 0. A tombstone is an empty line;
+/// -o json tells it from an empty value.
 #[derive(Args, Debug)]
 #[command(after_help = HISTORY_EXAMPLES)]
 pub(crate) struct HistoryArgs {
@@ -66,7 +71,9 @@ pub(crate) struct HistoryArgs {
 
 pub(super) async fn get(args: GetArgs, common: &Common) -> Outcome {
     let (form, key) = (Form::choose("key get", args.format, common.output)?, args.target.key()?);
-    let newest = connect(common).await?.keys(&args.target.topic).get(&key).await?;
+    let keys = connect(common).await?.keys(&args.target.topic);
+    let (newest, ()) = tokio::join!(keys.get(&key), look_for_misplaced(&keys));
+    let newest = newest?;
     print(&form, &[newest.into_record().ok_or_else(|| args.target.not_found())?])
 }
 
@@ -91,7 +98,15 @@ pub(super) async fn history(args: HistoryArgs, common: &Common) -> Outcome {
             None => break,
         }
     }
+    look_for_misplaced(&keys).await;
     Ok(())
+}
+
+async fn look_for_misplaced(keys: &Keys) {
+    let patient = keys.clone().timeout(STATUS_WITHIN);
+    if let Ok(Ok(replicas)) = tokio::time::timeout(2 * STATUS_WITHIN, patient.status()).await {
+        warn_of_misplaced(keys.topic(), &replicas);
+    }
 }
 
 fn print(form: &Form, records: &[ConsumerRecord]) -> Outcome {

@@ -21,7 +21,8 @@ const RECORD_BYTES: usize = 64;
 const APPEND_EXAMPLES: &str = "\
 Examples:
   printf 'opened\\npaid 5\\n' | flowstone key append accounts ada --if-last none    Both or neither, if ada is new
-  echo 'paid 7' | flowstone key append accounts ada --if-last 1                   If its newest record is at offset 1";
+  echo 'paid 7' | flowstone key append accounts ada --if-last 1                   If its newest record is at offset 1
+  flowstone key append settings shop shop.json --whole                            A file as one value";
 
 const DELETE_EXAMPLES: &str = "\
 Examples:
@@ -51,6 +52,10 @@ pub(crate) struct AppendArgs {
     /// Keep every byte of a line, as in `produce`
     #[arg(long)]
     raw: bool,
+
+    /// Store the whole input as one value, byte for byte
+    #[arg(long, conflicts_with_all = ["input", "raw"])]
+    whole: bool,
 
     /// File to read; stdin without one
     file: Option<PathBuf>,
@@ -116,6 +121,10 @@ pub(super) async fn append(args: AppendArgs, common: &Common) -> Outcome {
     // A mistyped topic is reported before the user types any input.
     client.partition_count(&args.target.topic).await?;
     let events = read_events(&args, &key).await.map_err(|failure| failure.context("nothing was written"))?;
+    let with_headers = |event: Event<'static>| {
+        args.headers.iter().cloned().fold(event, |event, (name, value)| event.header(name, value))
+    };
+    let events: Vec<_> = events.into_iter().map(with_headers).collect();
     let condition = args.only.if_last.unwrap_or(Condition::Any);
     report(&args.target, client.keys(&args.target.topic).append(&key, condition, events).await, common)
 }
@@ -143,21 +152,31 @@ fn report(target: &Target, stored: Result<Version, Error>, common: &Common) -> O
             output::print(common.output, &Written { topic: &target.topic, offset, dry_run: false })
         }
         Err(error) if error.code() == ErrorCode::TimedOut => Err(Failure::from(error)
-            .context("the records may be stored; look at `flowstone key history` before you write them again")),
+            .context("the records may be stored, now or later; repeating the command is safe only with --if-last")),
         Err(error) => Err(error.into()),
     }
 }
 
 async fn read_events(args: &AppendArgs, key: &[u8]) -> Outcome<Vec<Event<'static>>> {
-    let mut lines = Input::open(args.file.clone()).await?.read_ahead(args.raw, INPUT_BYTES_MAX);
+    let opened = Input::open(args.file.clone()).await;
+    let input =
+        opened.map_err(|failure| failure.context("values come from a file or stdin, as in `echo hello | ...`"))?;
+    let too_much =
+        || Failure::failed("the input is too much for one append; `flowstone produce` takes any number of lines");
+    if args.whole {
+        let value =
+            waiting_for(|| "waiting for the end of the input".to_owned(), input.read_whole(INPUT_BYTES_MAX + 1))
+                .await?;
+        return if value.len() > INPUT_BYTES_MAX { Err(too_much()) } else { Ok(vec![Event::new(value)]) };
+    }
+    let mut lines = input.read_ahead(args.raw, INPUT_BYTES_MAX);
     let from = lines.from.clone();
     let (mut events, mut number, mut bytes) = (Vec::new(), 0, 0);
     let mut next = waiting_for(|| format!("waiting for lines from {from}"), lines.chunks.recv()).await;
     while let Some(chunk) = next.transpose().map_err(Failure::failed)? {
         bytes += chunk.skipped_bytes.unwrap_or(0) + chunk.lines().map(|line| RECORD_BYTES + line.len()).sum::<usize>();
         if bytes > INPUT_BYTES_MAX {
-            let message = format!("{from} has too much for one append; `flowstone produce` takes any amount");
-            return Err(Failure::failed(message));
+            return Err(too_much());
         }
         for line in chunk.lines() {
             number += 1;
@@ -168,7 +187,7 @@ async fn read_events(args: &AppendArgs, key: &[u8]) -> Outcome<Vec<Event<'static
                     .and_then(|parsed| parsed.into_event(key))
                     .map_err(|mistake| Failure::failed(format!("line {number}: {mistake}")))?,
             };
-            events.push(args.headers.iter().cloned().fold(event, |event, (name, value)| event.header(name, value)));
+            events.push(event);
         }
         next = lines.chunks.recv().await;
     }

@@ -1,8 +1,9 @@
 //! `flowstone topic describe`: a topic's description, with the state of its key index.
 
+use crate::commands::key::warn_of_misplaced;
 use crate::failure::Outcome;
 use crate::output::stdio::say;
-use crate::output::{self, Row, Shown, counted};
+use crate::output::{self, Row, Shown};
 use flowstone_client::keys::IndexStatus;
 use flowstone_client::{Client, TopicDescription};
 use serde::Serialize;
@@ -31,14 +32,7 @@ pub(super) async fn describe(client: &Client, name: &str) -> Outcome<Described> 
             Err(error) => say(format_args!("warning: the state of the key index of {name} is not known: {error}")),
         }
     }
-    let misplaced = key_indexes.iter().filter(|index| index.is_leader).map(|index| index.misplaced).sum();
-    if misplaced > 0 {
-        say(format_args!(
-            "warning: {name} has {}, without a key or outside the key's partition; reads by key do not find such \
-             records: copy the topic into a new one",
-            counted(misplaced, "misplaced record")
-        ));
-    }
+    warn_of_misplaced(name, &key_indexes);
     Ok(Described { topic, key_indexes })
 }
 
