@@ -1,6 +1,7 @@
 //! Sends the partitions' appends, and counts what is unanswered.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::{ErrorCode, TopicPartition, pb};
@@ -11,8 +12,15 @@ use crate::problems::Lasts;
 use crate::requests::{Note, Request};
 use crate::topics::{MirrorPartition, Standing, Topics, key};
 
+/// Appends shrink to a 64th of [`Settings::append_bytes`](crate::Settings::append_bytes) at most.
+const HALVINGS_MAX: u32 = 6;
+/// Appends grow again after an answer within this time.
+const QUICK: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Default)]
 pub(crate) struct Appends {
+    /// How often the size of appends is halved. A link may be too slow, or break too often, to carry a large one.
+    halvings: u32,
     pub(crate) unanswered_bytes: usize,
     /// Bytes that the destination has committed.
     pub(crate) copied_bytes: u64,
@@ -21,6 +29,11 @@ pub(crate) struct Appends {
 }
 
 impl Appends {
+    /// Returns the size at which an append is full.
+    pub(crate) fn size(&self, cx: &Context) -> usize {
+        cx.settings.append_bytes >> self.halvings
+    }
+
     pub(crate) fn send(&mut self, cx: &mut Context, topic: &Arc<str>, tp: TopicPartition, append: Append) {
         self.unanswered_bytes += append.sent.bytes;
         let request = pb::AppendCopiedRequest {
@@ -63,6 +76,9 @@ impl Appends {
         let Some(MirrorPartition { copy, .. }) = topic.partitions.get_mut(index.get() as usize) else { return };
         if result.error.is_none() {
             self.copied_bytes += sent.bytes as u64;
+            if sent.bytes >= self.size(cx) / 2 && cx.now < sent.at + QUICK {
+                self.halvings = self.halvings.saturating_sub(1);
+            }
             if let skipped @ 1.. = sent.skipped_to.get() - sent.expected.get() {
                 self.skipped_offsets += skipped as u64;
                 cx.note(Note::Problem(format!(
@@ -81,6 +97,9 @@ impl Appends {
             }));
         }
         let Some(error) = error else { return };
+        if error.code == ErrorCode::TimedOut && sent.bytes > 0 {
+            self.halvings = (self.halvings + 2).min(HALVINGS_MAX);
+        }
         match error.code {
             ErrorCode::NotAMirror | ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => cx.is_outdated = true,
             ErrorCode::NotLeader | ErrorCode::LeaderNotReady => {}

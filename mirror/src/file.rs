@@ -116,6 +116,7 @@ fn prefix(prefix: &str) -> Result<String, String> {
 fn rate(text: &str) -> Result<u64, String> {
     match units::parse_bytes(text.trim().strip_suffix("/s").unwrap_or(text))? {
         0 => Err("0 would copy nothing; remove the key for no limit".to_owned()),
+        bytes @ ..1000 => Err(format!("{bytes} bytes would copy next to nothing; add a unit, as in \"2MB\"")),
         bytes => Ok(bytes),
     }
 }

@@ -138,7 +138,14 @@ impl Links {
         for (asked, result) in running.asked.into_iter().zip(results) {
             let Some(partition) = still_asking(topics, asked) else { continue };
             match (result, &partition.source) {
-                (Ok(checked), Some(source)) => partition.copy.checked(&checked, source.leader_epoch),
+                (Ok(checked), Some(source)) => {
+                    if !partition.copy.checked(cx.now, &checked, source.leader_epoch, &cx.settings) {
+                        let message =
+                            format!("the source's leader of {}/{} is behind the mirror", source.topic, source.index);
+                        cx.is_outdated = true;
+                        cx.problem(Lasts::UntilRound, message);
+                    }
+                }
                 (Ok(_), None) => {}
                 (Err(error), _) => refused(cx, partition, &error),
             }
@@ -278,7 +285,7 @@ fn take(
     let copy = &mut topic.partitions[tp.partition.get() as usize].copy;
     let has_tombstones_of = copy.has_tombstones_of().max(topic.created_at);
     let rules = Rules {
-        append_bytes: cx.settings.append_bytes,
+        append_bytes: appends.size(cx),
         batch_bytes_max: cx.batch_bytes_max,
         may_miss_tombstones: topic
             .tombstone_time

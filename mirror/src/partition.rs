@@ -12,16 +12,15 @@
 //! No batch is kept for sending it again. After a failure the copier asks where the mirror ends, and fetches from there.
 
 mod answers;
+mod check;
 mod progress;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::{LeaderEpoch, Offset, Timestamp};
-use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use crate::batches::{Rules, convert};
-use crate::requests::Checked;
 use crate::settings::Settings;
 use crate::source::Fetched;
 use crate::stop::Stop;
@@ -54,7 +53,7 @@ pub(crate) struct Append {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sent {
     attempt: u64,
-    at: Duration,
+    pub(crate) at: Duration,
     pub(crate) expected: Offset,
     /// End of the offsets that count as skipped; 0 if none do.
     pub(crate) skipped_to: Offset,
@@ -86,6 +85,7 @@ pub(crate) struct End {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PartitionCopy {
     phase: Phase,
+    /// Lower attempts are those of an earlier copy of the partition.
     first_attempt: u64,
     /// Grows when an append fails. The answers to the appends of earlier attempts are ignored.
     attempt: u64,
@@ -104,6 +104,8 @@ pub(crate) struct PartitionCopy {
     committed: Option<Offset>,
     /// How far the mirror is known to equal the source, and which of the source's leaders has confirmed that.
     verified: Option<(Offset, LeaderEpoch)>,
+    /// Since when the source's leader has not known the mirror's epoch.
+    doubted_since: Option<Duration>,
     /// How far the appends of earlier attempts reach. They may still arrive, and are not those of another copier.
     abandoned_to: Offset,
     /// Set while another copier writes: when it was last seen to move the mirror's end.
@@ -179,27 +181,6 @@ impl PartitionCopy {
     pub(crate) fn read_failed(&mut self, now: Duration, settings: &Settings) {
         self.distrust_source();
         self.backoff.fail(now, settings);
-    }
-
-    /// Handles the answer to [`Need::Check`], from the leader of `leader_epoch`.
-    pub(crate) fn checked(&mut self, checked: &Checked, leader_epoch: LeaderEpoch) {
-        let end = self.next;
-        let lost = match checked.epoch_end {
-            _ if is_injected(Bug::SkipEpochCheck) => None,
-            Some(found) if found.end < end => Some(Some(found.end)),
-            // The source forgets the epochs before its log start.
-            _ if end <= checked.log_start => None,
-            Some(found) => (found.epoch != self.epoch).then_some(None),
-            None if checked.high_watermark < end => Some(Some(checked.high_watermark)),
-            None => (self.epoch != LeaderEpoch::NONE).then_some(None),
-        };
-        self.source_end = Some(checked.high_watermark);
-        if let Some(from) = lost {
-            return self.stop(Stop::LostRecords { from, end });
-        }
-        (self.source_start, self.source_stable) = (checked.log_start, checked.high_watermark);
-        self.verified = Some((end, leader_epoch));
-        self.phase = Phase::Copying;
     }
 
     /// Handles the answer to [`Need::Fetch`], which was sent after `asked_at`. Returns the appends to send, in order.

@@ -2,6 +2,7 @@
 //!
 //! So a group never skips an input whose output the mirror lacks. The snapshot's time then is the recovery point.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +12,12 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use crate::context::{Context, Purpose};
 use crate::problems::Lasts;
-use crate::requests::{REQUEST_BYTES, Request};
+use crate::requests::{Note, REQUEST_BYTES, Request};
 use crate::snapshot::Snapshot;
 use crate::topics::{Standing, Topics};
 
+/// Most groups that the operator is told to have moved.
+const MOVED_MAX: usize = 10_000;
 /// Most groups in one `CopyOffsets` request.
 const GROUPS_MAX: usize = 1000;
 /// More than an offset needs in a request, apart from its metadata.
@@ -29,6 +32,10 @@ pub(crate) struct SyncRound {
     /// Number of the present round's requests that are unanswered.
     unanswered: usize,
     has_failed: bool,
+    /// The groups that have been found to have moved to the destination.
+    moved: BTreeSet<String>,
+    /// Whether the operator has been told that the source has no wanted group.
+    is_lack_noted: bool,
     /// Beginning of the last round that has succeeded.
     pub(crate) synced_at: Option<Duration>,
 }
@@ -50,6 +57,11 @@ impl SyncRound {
             }
         }
         if snapshot.failure.is_none() {
+            let lacks_groups = cx.job.has_groups && snapshot.groups.as_ref().is_some_and(Vec::is_empty);
+            if !std::mem::replace(&mut self.is_lack_noted, lacks_groups) && lacks_groups {
+                let text = "no group of the source matches `groups` and has offsets, or the copier's user may not describe one";
+                cx.note(Note::Problem(text.to_owned()));
+            }
             self.present.take_if(|present| self.unanswered == 0 && is_out_of_reach(present, &snapshot));
             self.next = Some(snapshot);
         }
@@ -89,6 +101,9 @@ impl SyncRound {
         let failures = match answer {
             Err(error) => vec![format!("cannot copy the groups' offsets: {}", error.message)],
             Ok(response) => {
+                for (group, result) in groups.iter().zip(&response.results) {
+                    self.note_own_offsets(cx, group, result);
+                }
                 let failure = |(group, result): (&String, &pb::CopiedGroupResult)| {
                     let error = result.error.iter().chain(&result.refused).find(|error| !is_harmless(error.code()))?;
                     Some(format!("cannot copy the offsets of group {group}: {}", error.message))
@@ -101,6 +116,19 @@ impl SyncRound {
             cx.problem(Lasts::UntilRound, text);
         }
         self.conclude(cx, topics)
+    }
+
+    /// Tells the operator, once, that a group does not take the source's offsets.
+    fn note_own_offsets(&mut self, cx: &mut Context, group: &str, result: &pb::CopiedGroupResult) {
+        if result.kept == 0 && result.error.as_ref().is_none_or(|error| error.code() != ErrorCode::GroupNotEmpty) {
+            self.moved.remove(group);
+        } else if self.moved.len() < MOVED_MAX && self.moved.insert(group.to_owned()) {
+            cx.note(Note::Problem(format!(
+                "group {} has members or offsets of its own at the destination, so it does not continue at the \
+                 source's; if that was only a trial, run `flowstone group delete` for it there",
+                group.escape_debug()
+            )));
+        }
     }
 
     fn conclude(&mut self, cx: &mut Context, topics: &mut Topics) -> bool {

@@ -85,7 +85,7 @@ pub struct Settings {
     pub total_bytes_max: usize,
     /// Size of a fetch from a source that answers quickly.
     pub fetch_bytes: usize,
-    /// Size of an append, unless one batch is larger.
+    /// Size of an append, unless one batch is larger. It shrinks after appends have timed out.
     pub append_bytes: usize,
 }
 
@@ -111,6 +111,6 @@ impl Default for Settings {
 impl Settings {
     /// Returns the settings of a copier in a broker's process, which may have little memory.
     pub fn inside_broker() -> Self {
-        Self { total_bytes_max: 8 << 20, ..Self::default() }
+        Self { total_bytes_max: 4 << 20, ..Self::default() }
     }
 }

@@ -3,6 +3,7 @@
 mod appender;
 mod destination_calls;
 mod metrics;
+mod moved_groups;
 mod source_calls;
 
 use std::collections::HashMap;
@@ -19,6 +20,7 @@ use self::appender::Appender;
 use self::destination_calls::DestinationCalls;
 pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror};
 pub use self::metrics::Metrics;
+pub use self::moved_groups::has_moved;
 use self::source_calls::SourceCalls;
 use crate::copier::{Copier, Status};
 use crate::file::MirrorFile;
@@ -132,6 +134,9 @@ impl Task {
                 Some(called) = calls.join_next() => {
                     let (id, answer, link) = finished(called);
                     links.extend(link);
+                    if let Answer::Mirror(Ok(destination)) = &answer {
+                        source.expect(&destination.listed);
+                    }
                     copier.answered(began.elapsed(), id, answer);
                 }
                 results = appender.results() => {

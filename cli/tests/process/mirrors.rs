@@ -40,7 +40,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let file = |name: &str, topics: &str| {
         let path = folder.path().join(format!("{name}-mirror.toml"));
         let sides = format!("from.kafka = '{kafka}'\nto.server = '{}'", centre.server);
-        std::fs::write(&path, format!("name = '{name}'\ntopics = {topics}\nprefix = '{name}.'\n{sides}"))
+        std::fs::write(&path, format!("name = '{name}'\ntopics = {topics}\ngroups = 'g'\nprefix = '{name}.'\n{sides}"))
             .expect("written");
         path.to_str().expect("UTF-8").to_owned()
     };
@@ -49,6 +49,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let edge = edge_setup.start();
     edge.run(&["topic", "create", "a", "b"]).ok();
     edge.feed(&["produce", "a"], b"1\n2\n").ok();
+    edge.run(&["consume", "a", "-g", "g", "-n", "1"]).ok();
     edge.kill();
     let edge = edge_setup.argument("--mirror").argument(&inside).start();
     wait_for_sync(&centre, "inside");
@@ -81,7 +82,12 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     edge.feed(&["produce", "b"], b"x\n").ok();
 
     let promote = |more: &[&str]| flowstone(&[&["mirror", "promote", &alone], more].concat());
-    assert_eq!(promote(&["--dry-run", "-o", "name"]).text(), "alone.a\nalone.b\n");
+    let planned = promote(&["--dry-run", "-o", "name"]);
+    assert!(planned.stderr.contains("1 group") && !planned.stderr.contains("alone.g"), "{}", planned.stderr);
+    assert_eq!(planned.text(), "alone.a\nalone.b\n");
+    assert_eq!(centre.run(&["consume", "alone.a", "-g", "alone.g", "-e"]).text(), "2\n");
+    let planned = promote(&["--dry-run"]);
+    assert!(planned.stderr.contains("group alone.g has members or offsets of its own"), "{}", planned.stderr);
     edge.kill();
     promote(&[]).fails(4, &["--force"]);
     promote(&["--force", "--topic", "d"]).fails(3, &["`d` matches no topic"]);

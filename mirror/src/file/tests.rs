@@ -115,6 +115,7 @@ fn each_mistake_is_named_with_its_line_and_remedy() {
         ("\"sensors.*\", \"alarms.eu\"", "", "line 2: `topics` is empty"),
         ("[\".*\"]", "[\"(\"]", "line 3: `groups`: the pattern `(` is not a valid"),
         ("\"edge7.\"", "\"edge7/\"", "line 4: `prefix`"),
+        ("2MB", "2", "line 5: `bytes_per_second`: 2 bytes would copy next to nothing"),
         ("2MB", "0", "line 5: `bytes_per_second`: 0 would copy nothing"),
         ("2MB", "2 Mbit", "`mbit` is not a unit of size"),
         ("127.0.0.1:9092", "localhost", "the port is missing; write HOST:PORT, such as 127.0.0.1:9092"),

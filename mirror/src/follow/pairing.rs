@@ -36,6 +36,14 @@ pub(super) fn take_mirror(cx: &mut Context, topics: &mut Topics, destination: &D
         let (Some(id), Some(origin)) = (TopicId::from_slice(&listed.topic_id), &listed.origin) else { continue };
         let Some(source) = &origin.source else { continue };
         if !(cx.job.wants_topic)(&source.topic) || listed.name != cx.job.name_at_destination(&source.topic) {
+            if origin.promoted_at_ms == 0 {
+                let (name, mirror) = (&listed.name, &cx.job.name);
+                let text = format!(
+                    "topic {name} belongs to mirror {mirror} and holds its recovery point back, but the file does not \
+                     name it; correct `topics` or `prefix`, or delete the topic at the destination"
+                );
+                cx.problem(Lasts::UntilLook, text);
+            }
             continue;
         }
         let mut topic = before.remove(&id).unwrap_or_else(|| MirrorTopic {
@@ -62,7 +70,7 @@ pub(super) fn take_mirror(cx: &mut Context, topics: &mut Topics, destination: &D
             }
         }
         if origin.promoted_at_ms != 0 && topic.standing != Standing::Promoted {
-            if topic.standing != Standing::Waiting && !cx.is_promoting() {
+            if !cx.is_promoting() {
                 cx.note(Note::Progress(format!("topic {} is promoted, and is not copied any more", topic.name)));
             }
             topic.standing = Standing::Promoted;
@@ -132,7 +140,8 @@ fn standing(
             Some(ends) => ahead_of(mirror, &ends).unwrap_or(Standing::Restored { to: source_of(cluster, topic), ends }),
             None if !is_same_cluster => other_cluster(),
             None => Standing::Foreign(
-                "its source was deleted and created again; delete the topic at the destination to copy the new one"
+                "its source was deleted and created again; promote it with `--force` to keep the old records, or delete \
+                 the topic at the destination to copy the new one"
                     .to_owned(),
             ),
         },

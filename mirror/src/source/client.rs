@@ -1,6 +1,6 @@
 //! Chooses the broker for each question to the source, and keeps unused connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -69,12 +69,36 @@ impl Source {
 
     /// Returns the settings of each topic, with Kafka's names and units. Sensitive ones are left out.
     pub async fn settings(&self, cluster: &Cluster, topics: &[&Topic]) -> Result<Vec<Result<Vec<Setting>>>> {
-        let address = self.state().informant.as_ref().map(|(address, _)| address.clone());
-        let address = address.unwrap_or_else(|| self.settings.bootstrap[0].clone());
-        let mut link = self.borrow(&address, Some(&cluster.id)).await?;
+        let mut link = self.borrow(&self.informant(), Some(&cluster.id)).await?;
         let settings = link.settings(topics).await;
         self.put_back(link);
         settings
+    }
+
+    /// Checks that the topics `names`, which `cluster` lacks, do not exist.
+    ///
+    /// # Errors
+    /// If the user may not describe one of them, or if one exists after all.
+    pub async fn confirm_gone(&self, cluster: &Cluster, names: BTreeSet<&str>) -> Result<()> {
+        let address = self.informant();
+        let mut link = self.borrow(&address, Some(&cluster.id)).await?;
+        let ids = link.ids(names.clone()).await;
+        self.put_back(link);
+        let ids = ids?;
+        names.into_iter().try_for_each(|name| match ids.get(name) {
+            Some(Ok(_)) => Err(SourceError::at(ErrorKind::Outdated, &address, format!("has not listed `{name}`"))),
+            Some(Err(code)) => {
+                let error = SourceError::refused(&address, *code, format!("describe `{name}`"), "Read");
+                if error.kind == ErrorKind::TopicGone { Ok(()) } else { Err(error) }
+            }
+            None => Ok(()),
+        })
+    }
+
+    /// Returns the address of the broker that sent the latest metadata.
+    fn informant(&self) -> Arc<str> {
+        let address = self.state().informant.as_ref().map(|(address, _)| address.clone());
+        address.unwrap_or_else(|| self.settings.bootstrap[0].clone())
     }
 
     /// Asks the leaders for an offset of each partition, all at once.

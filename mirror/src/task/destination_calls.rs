@@ -1,12 +1,15 @@
 //! Carries out a copier's requests to the destination, except for appends.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_client::mirror::Copying;
 use flowstone_client::{AlterTopic, Client, ClientBuilder, ConfigSource};
+use flowstone_coordination::config::topic::KEY_INDEX;
 use flowstone_protocol::{Error, ErrorCode, ErrorKind, pb};
 use tokio::sync::{OnceCell, Semaphore};
 
+use super::LOG_TARGET;
 use crate::file::MirrorFile;
 use crate::requests::{Answer, Destination, Request};
 
@@ -46,7 +49,17 @@ impl DestinationCalls {
 
     pub(super) async fn ask(&self, request: Request) -> Answer {
         match request {
-            Request::Mirror => Answer::Mirror(self.list().await.map_err(plain)),
+            Request::Mirror => Answer::Mirror(self.list().await.map_err(|error| {
+                let mut error = plain(error);
+                if !self.client.initialized()
+                    && !matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
+                {
+                    error
+                        .message
+                        .push_str(" (`to.server` must be a broker's `listen.client`, not its Kafka or HTTP port)");
+                }
+                error
+            })),
             Request::CopyOffsets(request) => {
                 let _turn = self.changes.acquire().await;
                 Answer::OffsetsCopied(async { self.copying().await?.copy_offsets(request).await }.await.map_err(plain))
@@ -79,34 +92,45 @@ impl DestinationCalls {
             Request::Trim { topic, partition, offset } => {
                 admin.trim(&topic, partition.get(), offset.get()).await.map(drop)
             }
-            Request::Alter { topic, partitions, settings } => {
-                let described = admin.describe_topic(&topic).await?;
-                // The name may belong to another topic by now, or the topic may be promoted.
-                if !described.mirror.as_ref().is_some_and(|it| it.mirror == self.mirror && it.promoted_at_ms.is_none())
-                {
-                    return Ok(());
-                }
-                // A call of its own, so that a refused setting does not hold the partitions back.
-                if described.partitions.len() < partitions as usize {
-                    admin.alter_topic(AlterTopic::new(&topic).partitions(partitions)).await?;
-                }
-                let own =
-                    |key: &str| described.configs.iter().find(|it| it.key == key && it.source == ConfigSource::Topic);
-                let mut different = settings
-                    .into_iter()
-                    .filter(|(key, value)| own(key).map(|it| &it.value) != value.as_ref())
-                    .peekable();
-                if different.peek().is_some() {
-                    let change = different.fold(AlterTopic::new(&topic), |change, (key, value)| match value {
-                        Some(value) => change.set(key, value),
-                        None => change.unset(key),
-                    });
-                    admin.alter_topic(change).await?;
-                }
-                Ok(())
-            }
+            Request::Alter { topic, partitions, settings } => self.alter(&topic, partitions, settings).await,
             other => unreachable!("{other:?} is no change at the destination"),
         }
+    }
+
+    async fn alter(
+        &self,
+        topic: &str,
+        partitions: i32,
+        settings: Vec<(String, Option<String>)>,
+    ) -> flowstone_client::Result<()> {
+        let admin = self.client().await?.admin();
+        let described = admin.describe_topic(topic).await?;
+        // The name may belong to another topic by now, or the topic may be promoted.
+        if !described.mirror.as_ref().is_some_and(|it| it.mirror == self.mirror && it.promoted_at_ms.is_none()) {
+            return Ok(());
+        }
+        let own = described.configs.into_iter().filter(|setting| setting.source == ConfigSource::Topic);
+        let mut own: BTreeMap<_, _> = own.map(|setting| (setting.key, setting.value)).collect();
+        // A call of its own, so that a refused setting does not hold the partitions back.
+        if described.partitions.len() < partitions as usize {
+            // An indexed topic takes no partitions. The next call sets its index again.
+            let change = AlterTopic::new(topic).partitions(partitions);
+            admin.alter_topic(if own.remove(KEY_INDEX).is_some() { change.unset(KEY_INDEX) } else { change }).await?;
+        }
+        let different: Vec<_> = settings.iter().filter(|(key, value)| own.get(key) != value.as_ref()).collect();
+        if different.is_empty() {
+            return Ok(());
+        }
+        let change = different.iter().fold(AlterTopic::new(topic), |change, (key, value)| match value {
+            Some(value) => change.set(key, value),
+            None => change.unset(key),
+        });
+        admin.alter_topic(change).await?;
+        for (key, value) in different {
+            let [from, to] = [own.get(key), value.as_ref()].map(|value| value.map_or("the default", String::as_str));
+            tracing::info!(target: LOG_TARGET, mirror = self.mirror, "changed `{key}` of {topic} from {from} to {to}");
+        }
+        Ok(())
     }
 }
 
@@ -129,7 +153,15 @@ pub async fn end_mirror(
 /// Converts an error of the client into the protocol's, which the state machine knows.
 pub(super) fn plain(error: flowstone_client::Error) -> Error {
     let code = ErrorCode::try_from(i32::from(error.code())).unwrap_or(ErrorCode::Unspecified);
-    let mut plain = Error::new(code, error.message());
+    // The client's advice is for the command line.
+    let hint = match error.message() {
+        text if text.contains("acl allow") => "; the operation `mirror` stands for all that a copier needs",
+        text if text.contains("--ca") || text.contains("--user") => {
+            "; in the copier's file, set `ca`, `user` and `password_file` under `to`"
+        }
+        _ => "",
+    };
+    let mut plain = Error::new(code, format!("{}{hint}", error.message()));
     plain.kind = if error.is_retriable() { ErrorKind::Retriable } else { ErrorKind::Fatal };
     plain
 }

@@ -1,21 +1,45 @@
 //! Carries out a copier's requests to the source.
 
-use flowstone_protocol::LeaderEpoch;
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
+use flowstone_protocol::{LeaderEpoch, pb};
 
 use crate::file::{MirrorFile, Names};
 use crate::requests::{Answer, Checked, Listing, Request};
-use crate::source::{Bound, Broker, ErrorKind, FetchFrom, Link, Partition, Result, Source, SourceError};
+use crate::source::{Bound, Broker, Cluster, ErrorKind, FetchFrom, Link, Partition, Result, Source, SourceError};
 
 #[derive(Debug)]
 pub(super) struct SourceCalls {
     source: Source,
     topics: Names,
     groups: Names,
+    /// The sources of the wanted mirror topics that are not promoted. Locked only to read or replace them.
+    mirrored: Mutex<Vec<pb::MirrorSource>>,
 }
 
 impl SourceCalls {
     pub(super) fn new(file: &MirrorFile) -> Self {
-        Self { source: Source::new(file.from.clone()), topics: file.topics.clone(), groups: file.groups.clone() }
+        let (topics, groups) = (file.topics.clone(), file.groups.clone());
+        Self { source: Source::new(file.from.clone()), topics, groups, mirrored: Mutex::default() }
+    }
+
+    /// Notes which of the source's topics have mirrors.
+    pub(super) fn expect(&self, listed: &pb::ListMirrorsResponse) {
+        let origins = listed.mirrors.iter().flat_map(|mirror| &mirror.topics).filter_map(|topic| topic.origin.as_ref());
+        let sources = origins.filter(|origin| origin.promoted_at_ms == 0).filter_map(|origin| origin.source.clone());
+        let wanted = sources.filter(|source| self.topics.matches(&source.topic)).collect();
+        *self.mirrored.lock().unwrap_or_else(PoisonError::into_inner) = wanted;
+    }
+
+    /// Fails if the listing lacks a mirrored topic that may still exist. A source hides the topics that a user may not
+    /// describe, and a round must not take those for deleted.
+    async fn check_missing(&self, cluster: &Cluster) -> Result<()> {
+        let mirrored = self.mirrored.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let is_missing = |name: &&str| cluster.topics.binary_search_by(|topic| (*topic.name).cmp(name)).is_err();
+        let names = mirrored.iter().filter(|source| *source.cluster_id == *cluster.id).map(|source| &*source.topic);
+        let missing: BTreeSet<&str> = names.filter(is_missing).collect();
+        if missing.is_empty() { Ok(()) } else { self.source.confirm_gone(cluster, missing).await }
     }
 
     /// Carries out a request that needs no particular connection.
@@ -34,6 +58,10 @@ impl SourceCalls {
 
     async fn list(&self, with_settings: bool) -> Result<Listing> {
         let cluster = self.source.cluster(&|name| self.topics.matches(name)).await?;
+        // Only rounds list without settings. The other topics are still copied.
+        if !with_settings {
+            self.check_missing(&cluster).await?;
+        }
         if !with_settings || cluster.topics.is_empty() {
             return Ok(Listing { cluster, settings: Vec::new() });
         }

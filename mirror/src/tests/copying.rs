@@ -216,6 +216,16 @@ fn rate_and_memory_stay_within_their_limits() {
     assert!(partitions.iter().all(|copy| copy.end > 0), "the partitions take turns");
 }
 
+#[test]
+fn appends_shrink_until_a_slow_link_carries_them() {
+    let mut world = World::new(1);
+    (0..1000).for_each(|_| world.log().write_sized(1, 1000));
+    world.append_bytes_max = 10_000;
+    world.start(Mode::Run);
+    world.sync();
+    assert_eq!(world.copy().end, 1000);
+}
+
 const RULES: Rules = Rules { append_bytes: 1 << 10, batch_bytes_max: 1 << 20, may_miss_tombstones: false };
 
 #[test]

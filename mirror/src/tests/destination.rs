@@ -36,6 +36,8 @@ pub(super) struct Destination {
     pub(super) refusals: BTreeMap<String, ErrorCode>,
     /// By group and topic.
     pub(super) offsets: BTreeMap<(String, String), i64>,
+    /// Number of offsets that each group has committed itself.
+    pub(super) kept: u32,
     pub(super) problems: Vec<String>,
     pub(super) batch_bytes_max: usize,
     pub(super) created: u128,
@@ -77,7 +79,10 @@ impl Destination {
                     }
                 }
                 Answer::OffsetsCopied(Ok(pb::CopyOffsetsResponse {
-                    results: vec![Default::default(); request.groups.len()],
+                    results: vec![
+                        pb::CopiedGroupResult { kept: self.kept, ..Default::default() };
+                        request.groups.len()
+                    ],
                 }))
             }
             change => Answer::Done(self.change(change, clock_ms)),

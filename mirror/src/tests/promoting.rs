@@ -73,6 +73,24 @@ fn promotion_refuses_a_stopped_or_stuck_mirror() {
 }
 
 #[test]
+fn promotion_warns_of_groups_that_do_not_follow_and_of_topics_outside_the_job() {
+    let mut world = World::new(1);
+    world.source.create("other", 1);
+    world.start(Mode::Run);
+    world.sync();
+    assert!(world.has_noted("no group of the source matches"));
+    world.copiers.clear();
+    world.source.topics.remove("other");
+    world.job.wants_topic = Arc::new(|name| name == "t");
+    world.source.offsets.insert(("g", "t"), 0);
+    world.destination.kept = 1;
+    assert_eq!(world.finish(only_t()), promoted(&[]));
+    for warning in ["group g has members or offsets of its own", "topic other belongs to mirror m"] {
+        assert_eq!(world.notes.iter().filter(|note| note.contains(warning)).count(), 1, "{:?}", world.notes);
+    }
+}
+
+#[test]
 fn record_at_the_last_moment_is_reported() {
     let mut world = World::new(1);
     let copier = world.start(only_t());

@@ -63,6 +63,28 @@ fn source_that_lost_a_whole_epoch_stops_the_mirror() {
 }
 
 #[test]
+fn leader_of_an_earlier_epoch_stops_the_mirror_only_if_it_stays() {
+    let mut world = synced(&[]);
+    let deposed = world.log().clone();
+    world.log().elect();
+    world.log().write(5);
+    world.sync();
+    let present = std::mem::replace(world.log(), deposed.clone());
+    let now = world.clock_ms();
+    world.pass(SECOND * 40);
+    assert!(world.has_noted("leader of t/0 is behind the mirror") && world.destination.topics["t"].synced_at_ms <= now);
+    *world.log() = present;
+    world.log().write(1);
+    world.sync();
+    assert_eq!(world.copy().end, 16);
+
+    *world.log() = deposed;
+    world.pass(SECOND * 40);
+    assert_eq!(world.copy().reported.stopped, "");
+    assert!(world.stopped().contains("lost records from offset 10 on"));
+}
+
+#[test]
 fn source_that_lost_only_uncopied_records_is_followed() {
     let mut world = synced(&[]);
     world.log().write_in_transaction(1, 5);

@@ -58,6 +58,8 @@ pub(super) struct World {
     /// Bytes of all appends so far, and the most that were on their way at once.
     pub(super) sent_bytes: usize,
     pub(super) queued_bytes_max: usize,
+    /// A larger append times out.
+    pub(super) append_bytes_max: usize,
     started: usize,
     links: BTreeSet<(usize, LinkId)>,
     /// By their arrival, with the copier that they belong to.
@@ -88,6 +90,7 @@ impl World {
             notes: Vec::new(),
             sent_bytes: 0,
             queued_bytes_max: 0,
+            append_bytes_max: usize::MAX,
             started: 0,
             links: BTreeSet::new(),
             messages: BTreeMap::new(),
@@ -209,6 +212,7 @@ impl World {
                 self.links.remove(&(copier, *link));
                 failure(&request)
             }
+            _ if bytes_of(&request) > self.append_bytes_max => failure(&request),
             _ if fails => {
                 if !is_source && wire.failures < 1.0 && self.rng.random() {
                     self.destination.answer(request.clone(), clock_ms);

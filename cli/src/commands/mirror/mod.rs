@@ -144,7 +144,9 @@ async fn describe(client: &Client, name: &str) -> Outcome<Mirror> {
 }
 
 pub(crate) fn read_file(path: &Path) -> Outcome<MirrorFile> {
-    MirrorFile::read(path).map_err(|error| Failure::usage(error.to_string()))
+    let is_name = !path.exists() && path.extension().is_none();
+    let hint = if is_name { "; give the copier's file, not the mirror's name" } else { "" };
+    MirrorFile::read(path).map_err(|error| Failure::usage(format!("{error}{hint}")))
 }
 
 fn refused(cause: Refusal, message: String) -> Failure {

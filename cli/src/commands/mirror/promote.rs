@@ -1,7 +1,7 @@
 //! `flowstone mirror promote`: ends a mirror, after catching up or by force.
 
-use super::run::{plan, warn};
-use super::view::recovery_point;
+use super::run::{plan, tell_groups, warn};
+use super::view::time_and_age;
 use super::{PromoteArgs, describe, read_file, refused};
 use crate::command_line::args::Common;
 use crate::failure::{Exit, Failure, Outcome};
@@ -9,9 +9,9 @@ use crate::output::status::LongWait;
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Done, List, counted};
 use flowstone_client::Client;
-use flowstone_client::mirror::MirrorTopic;
+use flowstone_client::mirror::{Mirror, MirrorTopic};
 use flowstone_mirror::file::{MirrorFile, Names};
-use flowstone_mirror::task::{Task, end_mirror};
+use flowstone_mirror::task::{Task, end_mirror, has_moved};
 use flowstone_mirror::{Action, Mode, Outcome as Ended, Selection, Settings, Status};
 use std::sync::Arc;
 
@@ -25,6 +25,14 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         file.topics.matches(source) && topic.name.strip_prefix(&file.prefix) == Some(source)
     });
     let of_file: Vec<&MirrorTopic> = of_file.collect();
+    let others = mirror.topics.iter().filter(|topic| topic.origin.promoted_at_ms.is_none()).count()
+        - of_file.iter().filter(|topic| topic.origin.promoted_at_ms.is_none()).count();
+    if others > 0 {
+        say(format_args!(
+            "warning: the file does not name {} of the mirror, which will stay read-only",
+            counted(others as u64, "topic")
+        ));
+    }
     let known: Vec<&str> = of_file.iter().flat_map(|topic| [&*topic.name, &*topic.origin.source_topic]).collect();
     if let Some(item) = names.unmatched(&known).first().copied().or(known.is_empty().then_some("topics")) {
         let message =
@@ -48,12 +56,16 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         force(&client, &file.name, (&names, &copied), args).await?;
     } else if args.dry_run {
         check(&file, &selection, common).await?;
+        check_groups(&client, &mirror, &file).await;
         for topic in copied.iter().filter(|topic| topic.partitions_stopped > 0) {
             let stopped = counted(topic.partitions_stopped as u64, "stopped partition");
             say(format_args!("warning: topic {} had {stopped} at the last report", topic.name));
         }
         say(format_args!("dry run: would catch up, wait for the source to stand still, and promote {what}"));
     } else {
+        // This shows the warnings about topics and groups before the question.
+        plan(&file, common).await.map_err(with_force)?;
+        check_groups(&client, &mirror, &file).await;
         confirm(&format!("Promote {what}? This cannot be undone."), args.yes)?;
         return planned(file, selection, common).await;
     }
@@ -72,12 +84,17 @@ async fn force(
     let mut loss = match synced_at {
         Some(_) => format!(
             "the recovery point is {}; later records may be missing, or be processed twice",
-            recovery_point(synced_at, None)
+            time_and_age(synced_at, None)
         ),
         None => "there is no recovery point, so any record and any offset of a group may be missing".to_owned(),
     };
     if let skipped @ 1.. = copied.iter().map(|topic| topic.skipped_offsets).sum() {
         loss.push_str(&format!("; the source had deleted {} before they were copied", counted(skipped, "offset")));
+    }
+    let stopped: Vec<&str> =
+        copied.iter().filter(|topic| topic.partitions_stopped > 0).map(|topic| &*topic.name).collect();
+    if !stopped.is_empty() {
+        loss.push_str(&format!("; {} had stopped partitions, which may lack earlier records too", stopped.join(", ")));
     }
     if args.dry_run {
         say(format_args!("dry run: would promote {what}; {loss}"));
@@ -103,6 +120,22 @@ async fn check(file: &MirrorFile, selection: &Selection, common: &Common) -> Out
     Ok(())
 }
 
+/// Warns of each group that will not continue at the source's offsets.
+async fn check_groups(client: &Client, mirror: &Mirror, file: &MirrorFile) {
+    for group in tell_groups(file).await {
+        let group = format!("{}{group}", file.prefix);
+        let shown = group.escape_debug();
+        match has_moved(client, mirror, &group).await {
+            Ok(false) => {}
+            Ok(true) => say(format_args!(
+                "warning: group {shown} has members or offsets of its own at the destination, so it will not continue \
+                 at the source's; if that was only a trial, run `flowstone group delete` for it there first"
+            )),
+            Err(error) => say(format_args!("warning: cannot check group {shown} at the destination: {error}")),
+        }
+    }
+}
+
 async fn planned(file: MirrorFile, selection: Selection, common: &Common) -> Outcome {
     let mirror = file.name.clone();
     let task = Task::new(file, Settings::default(), Mode::Promote(selection)).timeout(common.timeout).on_note(warn);
@@ -121,6 +154,7 @@ async fn planned(file: MirrorFile, selection: Selection, common: &Common) -> Out
         Ended::Planned(_) => unreachable!("a promotion is no dry run"),
     };
     say(format_args!("promoted {} of mirror {mirror}", counted(topics.len() as u64, "topic")));
+    say(format_args!("note: the source's topics still take records unless they are frozen; those are not copied"));
     print(&topics, false, common)?;
     if !moved.is_empty() {
         return Err(Failure::failed(format!(

@@ -11,6 +11,7 @@ use crate::signals::StopSignals;
 use flowstone_broker::config::{LogConfig, LogFormat};
 use flowstone_broker::{RunningBroker, telemetry};
 use flowstone_mirror::file::MirrorFile;
+use flowstone_mirror::source::Source;
 use flowstone_mirror::task::{LOG_TARGET, Metrics, Task};
 use flowstone_mirror::{Action, Mode, Note, Outcome as Ended, PlannedTopic, Settings};
 use std::path::PathBuf;
@@ -67,12 +68,41 @@ pub(super) fn warn(note: Note) {
     }
 }
 
+/// Says how many groups have offsets to copy, and warns of names that match none. Returns their names.
+pub(super) async fn tell_groups(file: &MirrorFile) -> Vec<String> {
+    if file.groups.is_empty() {
+        say(format_args!("note: the file has no `groups`, so no group's offsets are copied"));
+        return Vec::new();
+    }
+    let source = Source::new(file.from.clone());
+    let groups =
+        async { source.groups(&source.cluster(&|_| false).await?, &|name| file.groups.matches(name), false).await };
+    let groups = match groups.await {
+        Ok(groups) => groups,
+        Err(error) => {
+            say(format_args!("warning: cannot read the groups: {error}"));
+            return Vec::new();
+        }
+    };
+    let names: Vec<&str> = groups.iter().map(|group| group.name.as_str()).collect();
+    for item in file.groups.unmatched(&names) {
+        say(format_args!(
+            "warning: `{item}` matches no group that has offsets and that the copier's user may describe"
+        ));
+    }
+    let reading = groups.iter().filter(|group| group.offsets.iter().any(|offset| file.topics.matches(&offset.topic)));
+    let reading: Vec<String> = reading.map(|group| group.name.clone()).collect();
+    say(format_args!("the source has offsets of {} to copy", counted(reading.len() as u64, "group")));
+    reading
+}
+
 async fn dry_run(file: &MirrorFile, common: &Common) -> Outcome {
     let topics = plan(file, common).await?;
     let names: Vec<&str> = topics.iter().map(|topic| topic.source.as_str()).collect();
     for item in file.topics.unmatched(&names).into_iter().filter(|_| !names.is_empty()) {
         say(format_args!("warning: `{item}` matches no topic of the source"));
     }
+    tell_groups(file).await;
     let count =
         |is_counted: fn(&Action) -> bool| topics.iter().filter(|topic| is_counted(&topic.action)).count() as u64;
     let (new, old) = (count(|it| *it == Action::Create), count(|it| *it == Action::Continue));
@@ -98,6 +128,9 @@ pub(crate) fn read_files(paths: &[PathBuf]) -> Outcome<Vec<MirrorFile>> {
 
 /// Starts copiers in the broker's process, with their metrics among the broker's. They run until the result is dropped.
 pub(crate) fn beside(broker: &RunningBroker, files: Vec<MirrorFile>) -> JoinSet<()> {
+    if !files.is_empty() && broker.kafka_addrs.is_empty() {
+        tracing::warn!(target: LOG_TARGET, "a copier can read this broker's topics only if `listen.kafka` is set");
+    }
     let (mut tasks, mut metrics) = (JoinSet::new(), Vec::new());
     for file in files {
         let name = file.name.clone();

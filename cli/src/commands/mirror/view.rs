@@ -6,8 +6,11 @@ use flowstone_client::mirror::{Mirror, MirrorPartition, MirrorTopic};
 use flowstone_mirror::{Action, PlannedTopic};
 use serde::Serialize;
 
-/// Describes the time up to which a mirror has everything.
-pub(super) fn recovery_point(synced_at_ms: Option<i64>, age_ms: Option<u64>) -> String {
+/// A running copier reports several times within this time.
+const REPORT_AGE_MAX_MS: u64 = 20_000;
+
+/// Describes a time that may not have come yet, and its age.
+pub(super) fn time_and_age(synced_at_ms: Option<i64>, age_ms: Option<u64>) -> String {
     match (synced_at_ms.map(moment::rfc3339), age_ms) {
         (None, _) => "never".to_owned(),
         (Some(at), None) => at,
@@ -67,10 +70,18 @@ impl Shown for Mirror {
             ("name", self.name.clone()),
             ("state", state(self.promoted, self.partitions_stopped)),
             ("source cluster", printable(&self.source_cluster_id)),
-            ("synced at", recovery_point(self.synced_at_ms, (!self.promoted).then_some(self.synced_age_ms))),
+            ("synced at", time_and_age(self.synced_at_ms, (!self.promoted).then_some(self.synced_age_ms))),
         ];
         if !self.promoted {
-            let reported = self.reported_at_ms.map_or_else(|| "none to this controller".to_owned(), moment::rfc3339);
+            // The destination's clock, if the mirror shows it.
+            let now = self.synced_at_ms.map_or_else(moment::now_ms, |at| at + self.synced_age_ms.cast_signed());
+            let reported = match self.reported_at_ms.map(|at| (at, now.saturating_sub(at).max(0).cast_unsigned())) {
+                Some((at, age @ ..REPORT_AGE_MAX_MS)) => time_and_age(Some(at), Some(age)),
+                Some((at, age)) => {
+                    format!("{}; no copier runs, or it cannot reach this cluster", time_and_age(Some(at), Some(age)))
+                }
+                None => "none to this controller".to_owned(),
+            };
             pairs.extend([("last report", reported), ("lag", lag(self.lag_offsets))]);
         }
         pairs.push(("skipped offsets", self.skipped_offsets.to_string()));
@@ -114,7 +125,7 @@ impl Row for MirrorTopic {
             lag(self.lag_offsets),
             self.partitions_stopped.to_string(),
             self.skipped_offsets.to_string(),
-            recovery_point(self.synced_at_ms, None),
+            time_and_age(self.synced_at_ms, None),
             printable(&self.origin.source_topic),
         ]
     }

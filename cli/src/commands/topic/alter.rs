@@ -46,6 +46,13 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
                 Err(error) => say(format_args!("dry run: cannot tell whether records would be lost: {error}")),
             }
         }
+        if let Some(origin) = after.mirror.as_ref().filter(|origin| origin.promoted_at_ms.is_none()) {
+            say(format_args!(
+                "warning: topic {} is in mirror {}, whose copier puts the source's settings back; set yours under \
+                 `topic` in its file",
+                after.name, origin.mirror
+            ));
+        }
         retention::warn_of_small_local_limit(&after);
         altered.push(after);
     }

@@ -146,17 +146,19 @@ async fn job_that_does_not_fit_is_refused_before_any_change() {
     // Copies in both directions and within one cluster, all of `.*`, come to an end.
     let _there = run(&file(&source, &destination, "prefix = 'a.'"));
     sync(&to).await;
-    let _back = run(&file(&destination, &source, "prefix = 'b.'"));
-    sync(&from).await;
+    let back = run(&file(&destination, &source, "prefix = 'b.'"));
+    for client in [&from, &to, &from] {
+        sync(client).await;
+    }
+    drop(back);
     let _within = run(&MirrorFile { name: "within".to_owned(), ..file(&destination, &destination, "prefix = 'c.'") });
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    // Several looks have seen the copies by then.
     until("the copies within", async || match to.mirrors().describe("within").await {
-        Ok(Some(mirror)) if mirror.synced_at_ms.is_some() => Ok(()),
+        Ok(Some(mirror)) if mirror.synced_at_ms > Some(now + 500) => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
-    for client in [&to, &from, &to] {
-        sync(client).await;
-    }
     let names = async |client: &Client| {
         Vec::from_iter(client.admin().list_topics().await.unwrap().into_iter().map(|it| it.name))
     };

@@ -9,7 +9,7 @@ use flowstone_protocol::pb::AclOperation::{
 use flowstone_protocol::pb::ResourceType::{Group, Topic};
 use flowstone_test_worlds::secured::{PASSWORD, Secured, allow};
 
-use super::{all, committed, finish, quick, run, sync};
+use super::{all, committed, described, finish, quick, run, sync};
 use crate::support::{records, send};
 use crate::world::until;
 
@@ -24,6 +24,8 @@ async fn copier_works_with_tls_logins_and_the_documented_permissions() {
     let (from, to) = (admin(&source).await, admin(&destination).await);
     from.admin().create_topic(NewTopic::new("t")).await.unwrap();
     send(&from, "t", 0, &["a", "b"]).await.unwrap();
+    let indexed = AlterTopic::new("t").set("retention.ms", "-1").set("flowstone.key.index", "true");
+    from.admin().alter_topic(indexed).await.unwrap();
     from.admin().reset_offsets("g", &[Position::new("t", 0, 1)], false).await.unwrap();
     for side in [&source, &destination] {
         side.create_user("copier", &[]).await;
@@ -58,7 +60,19 @@ async fn copier_works_with_tls_logins_and_the_documented_permissions() {
     let file = file("right", "right");
     let _copier = run(&file);
     sync(&to).await;
+
+    // A topic that the source hides is not taken for deleted.
+    source.remove_acls(acls(&[(Read, Topic, "t")])).await;
+    described(&to, "the problem", |mirror| mirror.problems.iter().any(|text| text.contains("describe `t`"))).await;
+    let held = described(&to, "the stop", |mirror| mirror.partitions_stopped == 1).await;
+    let later =
+        described(&to, "reports", |mirror| mirror.reported_at_ms > held.reported_at_ms.map(|at| at + 300)).await;
+    assert_eq!(later.synced_at_ms, held.synced_at_ms);
+
+    // The mirror still has its index when it learns of the new partition.
+    from.admin().alter_topic(AlterTopic::new("t").unset("flowstone.key.index")).await.unwrap();
     from.admin().alter_topic(AlterTopic::new("t").partitions(2).set("segment.ms", "7200000")).await.unwrap();
+    source.add_acls(acls(&[(Read, Topic, "t")])).await;
     from.admin().trim("t", 0, 1).await.unwrap();
     until("the changes", async || {
         let topic = to.admin().describe_topic("p.t").await.unwrap();

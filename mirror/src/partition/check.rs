@@ -1,0 +1,54 @@
+//! Finds out whether the source still has the records that the mirror has.
+
+use std::time::Duration;
+
+use flowstone_protocol::LeaderEpoch;
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+
+use super::{PartitionCopy, Phase};
+use crate::requests::Checked;
+use crate::settings::Settings;
+use crate::stop::Stop;
+
+/// Number of follow intervals for which a leader may not know the mirror's epoch. A deposed leader of Kafka answers
+/// until it learns of its successor, and must not stop a mirror for good.
+const DOUBT_INTERVALS: u32 = 6;
+
+impl PartitionCopy {
+    /// Handles the answer to [`Need::Check`](super::Need::Check), from the leader of `leader_epoch`. Returns false if
+    /// that leader may be deposed, so that the check is repeated.
+    pub(crate) fn checked(
+        &mut self,
+        now: Duration,
+        checked: &Checked,
+        leader_epoch: LeaderEpoch,
+        settings: &Settings,
+    ) -> bool {
+        let end = self.next;
+        // The inner value is the first offset that is lost, if that is known.
+        let lost = match checked.epoch_end {
+            _ if is_injected(Bug::SkipEpochCheck) => None,
+            Some(found) if found.end < end => Some(Some(found.end)),
+            // The source forgets the epochs before its log start.
+            _ if end <= checked.log_start => None,
+            Some(found) => (found.epoch != self.epoch).then_some(None),
+            None if checked.high_watermark < end => Some(Some(checked.high_watermark)),
+            None => (self.epoch != LeaderEpoch::NONE).then_some(None),
+        };
+        self.source_end = Some(checked.high_watermark);
+        let Some(from) = lost else {
+            (self.source_start, self.source_stable) = (checked.log_start, checked.high_watermark);
+            (self.verified, self.doubted_since) = (Some((end, leader_epoch)), None);
+            self.phase = Phase::Copying;
+            return true;
+        };
+        self.verified = None;
+        let patience = settings.follow_interval * DOUBT_INTERVALS;
+        if checked.epoch_end.is_none() && now < *self.doubted_since.get_or_insert(now) + patience {
+            self.read_failed(now, settings);
+            return false;
+        }
+        self.stop(Stop::LostRecords { from, end });
+        true
+    }
+}
