@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use flowstone_chaos::flowstone_binary;
+use flowstone_chaos::{Setup, flowstone_binary};
 use flowstone_test_support::until;
 
 use crate::support::{Brokers, example_path, squeezed};
@@ -38,7 +38,8 @@ fn shell(brokers: &Brokers, line: &str) -> Command {
 /// A line's comment is what it prints, with `; ` between lines, or its `exit code`. `soon:` allows it some time.
 #[tokio::test]
 async fn commands_print_what_their_comments_say() {
-    let brokers = Brokers::with(&[]).await;
+    // The page has the offsets of `flowstone dev`.
+    let brokers = Brokers::of(Setup::new(1).set("cluster.dense_offsets=always"), &[]).await;
     let (mut background, mut compared) = (Vec::new(), 0);
     for line in blocks("sh").into_iter().flat_map(str::lines) {
         let (command, comment) = line.split_once(" # ").unwrap_or((line, ""));
