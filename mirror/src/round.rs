@@ -106,7 +106,13 @@ impl SyncRound {
                 }
                 let failure = |(group, result): (&String, &pb::CopiedGroupResult)| {
                     let error = result.error.iter().chain(&result.refused).find(|error| !is_harmless(error.code()))?;
-                    Some(format!("cannot copy the offsets of group {group}: {}", error.message))
+                    let hint = match error.code() {
+                        ErrorCode::UnstableOffsets => {
+                            " (if that lasts, compare the clocks of the destination's brokers)"
+                        }
+                        _ => "",
+                    };
+                    Some(format!("cannot copy the offsets of group {group}: {}{hint}", error.message))
                 };
                 groups.iter().zip(&response.results).filter_map(failure).collect()
             }
@@ -149,10 +155,11 @@ impl SyncRound {
     }
 }
 
-/// Returns whether a refused offset needs no copy: its group has moved here, its topic is promoted, or another copier
-/// has stored a later one.
+/// Returns whether a refused offset needs no copy: its group has moved here, or its topic is promoted.
+///
+/// An offset that seems to have been read later is no such reason. The destination's clocks may have gone back since.
 fn is_harmless(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::GroupNotEmpty | ErrorCode::NotAMirror | ErrorCode::UnstableOffsets)
+    matches!(code, ErrorCode::GroupNotEmpty | ErrorCode::NotAMirror)
 }
 
 /// Returns whether the mirror has all records of the snapshot.

@@ -38,6 +38,8 @@ pub(super) struct Destination {
     pub(super) offsets: BTreeMap<(String, String), i64>,
     /// Number of offsets that each group has committed itself.
     pub(super) kept: u32,
+    /// Whether the stored offsets seem to have been read later than any new ones.
+    pub(super) is_clock_behind: bool,
     pub(super) problems: Vec<String>,
     pub(super) batch_bytes_max: usize,
     pub(super) created: u128,
@@ -66,6 +68,11 @@ impl Destination {
                     }
                 }
                 Answer::Reported(Ok(pb::ReportMirrorResponse { clock_ms }))
+            }
+            Request::CopyOffsets(request) if self.is_clock_behind => {
+                let refused = vec![Error::new(ErrorCode::UnstableOffsets, "read later").to_detail()];
+                let results = vec![pb::CopiedGroupResult { refused, ..Default::default() }; request.groups.len()];
+                Answer::OffsetsCopied(Ok(pb::CopyOffsetsResponse { results }))
             }
             Request::CopyOffsets(request) => {
                 for group in &request.groups {

@@ -91,6 +91,17 @@ fn promotion_warns_of_groups_that_do_not_follow_and_of_topics_outside_the_job() 
 }
 
 #[test]
+fn offsets_that_are_refused_for_their_time_prevent_the_promotion() {
+    let mut world = World::new(1);
+    world.source.offsets.insert(("g", "t"), 0);
+    world.destination.is_clock_behind = true;
+    let outcome = world.finish(only_t());
+    assert!(matches!(&outcome, Outcome::NotPromoted(why) if why.contains("compare the clocks")), "{outcome:?}");
+    world.destination.is_clock_behind = false;
+    assert_eq!(world.finish(only_t()), promoted(&[]));
+}
+
+#[test]
 fn record_at_the_last_moment_is_reported() {
     let mut world = World::new(1);
     let copier = world.start(only_t());

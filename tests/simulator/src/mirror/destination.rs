@@ -180,7 +180,7 @@ pub(super) async fn copy_offsets(
             let command = Command::groups(GroupCommand::Copy { group: group.group.into(), offsets, read_at });
             let reply = host.process.submit(Kind::Groups.first(), command).await?.of_groups();
             let GroupReply::Copied { refused: more, kept } = reply else { unreachable!("{reply:?} answers no copy") };
-            let stored = (count - more.len() - kept as usize) as u64;
+            let stored = (count - more.len() - kept) as u64;
             host.process.tell(move |world| {
                 world.counts.offsets_copied += stored;
                 world.counts.own_offsets_kept += kept as u64;

@@ -35,7 +35,10 @@ impl World {
             }
             if let Some(Promotion::Planned { .. }) = promotion {
                 let quietly = Promotion::Planned { stops_clients: false, freezes: false };
-                let is_due = |world: &mut Self| !world.mirroring.is_promoted && world.mirroring.stopped.is_empty();
+                // After a clock has gone back, offsets may be refused for an hour, and with them the promotion.
+                let is_due = |world: &mut Self| {
+                    !world.mirroring.is_promoted && world.mirroring.stopped.is_empty() && world.counts.clock_jumps == 0
+                };
                 while caller.with(is_due).await && !promote(&caller, quietly).await {}
             }
         });
