@@ -121,6 +121,9 @@ pub(crate) struct PartitionCopy {
     caught_up_at: Timestamp,
     /// When this copier asked for the mirror's first records.
     began_at: Timestamp,
+    /// Whether the first append must succeed before another follows. The mirror may have older records after all, which
+    /// would lack tombstones, and a later append could happen to fit their end.
+    must_prove_empty: bool,
     /// The mirror has only empty batches before this offset, where the source's log began.
     empty_to: Offset,
     /// The destination's count of the offsets that the source deleted before they were copied.
@@ -160,6 +163,7 @@ impl PartitionCopy {
             Phase::Unchecked => Need::Check(self.epoch),
             Phase::Copying if self.rival_seen_at.is_some() => Need::Time,
             Phase::Copying if self.unanswered >= APPENDS_MAX => Need::Answers,
+            Phase::Copying if self.must_prove_empty && self.unanswered > 0 => Need::Answers,
             Phase::Copying if self.unanswered_bytes > settings.partition_bytes_max => Need::Answers,
             Phase::Copying => Need::Fetch(self.position()),
         }
@@ -192,8 +196,13 @@ impl PartitionCopy {
         rules: Rules,
     ) -> Vec<Append> {
         let is_first = self.next == Offset::ZERO;
+        self.must_prove_empty = is_first && rules.may_miss_tombstones;
         let rules = Rules { may_miss_tombstones: rules.may_miss_tombstones && !is_first, ..rules };
-        let (pieces, stop) = convert(fetched, self.position(), self.next, rules);
+        let (mut pieces, mut stop) = convert(fetched, self.position(), self.next, rules);
+        if self.must_prove_empty && pieces.len() > 1 {
+            pieces.truncate(1);
+            stop = None;
+        }
         // What a source deleted before it had a mirror was not skipped.
         let is_new = is_first && self.caught_up_at == Timestamp::default();
         if is_first {

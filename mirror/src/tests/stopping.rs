@@ -1,5 +1,6 @@
 //! Faults of the source that stop a partition.
 
+use super::destination::Copy;
 use super::source::Log;
 use super::world::{SECOND, World};
 use crate::Mode;
@@ -123,6 +124,28 @@ fn compacted_source_stops_a_mirror_that_was_behind_for_too_long() {
             assert_eq!(world.copy().end, 13);
         }
     }
+}
+
+#[test]
+fn outdated_answer_that_the_mirror_is_empty_hides_no_missed_tombstone() {
+    fn copy(world: &mut World) -> &mut Copy {
+        &mut world.destination.topics.get_mut("t").unwrap().partitions[0]
+    }
+    let mut world = synced(&[("cleanup.policy", "compact"), ("delete.retention.ms", "60000")]);
+    world.copiers.clear();
+    (0..3).for_each(|_| world.log().write(1));
+    world.log().compact(11);
+    world.pass(SECOND * 70);
+    // A deposed leader answers until the copier has begun again at offset 0.
+    let (real, sent_bytes) = (std::mem::take(copy(&mut world)), world.sent_bytes);
+    world.to_destination.one_way = SECOND / 5;
+    // Each batch is an append, so that one fits the real end.
+    world.settings.append_bytes = 1;
+    world.restart();
+    world.until("an append", |world| world.sent_bytes > sent_bytes);
+    *copy(&mut world) = real;
+    let why = world.stopped();
+    assert!(why.contains("offset 11") && why.contains("`delete.retention.ms`"), "{why}");
 }
 
 #[test]
