@@ -154,6 +154,7 @@ impl CopySession {
         cx.waker().wake_by_ref();
     }
 
+    #[allow(clippy::async_yields_async, reason = "the results of many requests are awaited at once")]
     fn take(&mut self, request: pb::AppendCopiedRequest) {
         self.node.metrics.received(Api::Produce, request.batches.len());
         self.guard.charge(Usage::BytesIn, request.batches.len());

@@ -28,6 +28,7 @@ pub type Answered = BoxFuture<'static, pb::AppendCopiedResult>;
 
 /// Checks a copier's request, waits for buffer space, and passes the batches to their partition. To keep the order of
 /// a partition's requests, await the outer future before the next call.
+#[allow(clippy::async_yields_async, reason = "the caller awaits many results at once")]
 pub fn append_copied<'a>(
     node: &'a Arc<Node>,
     caller: &'a Caller,

@@ -246,7 +246,9 @@ fn why_refused(error: &ConfigError) -> String {
 /// Returns the value of a configuration key, or a placeholder if the value may be a secret.
 fn without_secret(key: &str, value: &str) -> String {
     const SECRETS: [&str; 7] = ["password", "passwd", "secret", "token", "credential", "private", "key"];
-    let is_secret = key.split(['.', '_', '-']).any(|word| SECRETS.iter().any(|secret| word.ends_with(secret)));
+    let has_secret_word = key.split(['.', '_', '-']).any(|word| SECRETS.iter().any(|secret| word.ends_with(secret)));
+    // A size, such as `limits.key_index_bytes`, is no secret.
+    let is_secret = has_secret_word && !key.ends_with("_bytes");
     // The value is a URL with a login, such as scheme://user:password@host.
     let has_login = value.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
     if !value.is_empty() && (is_secret || has_login) { "(left out)".to_owned() } else { value.to_owned() }

@@ -133,7 +133,15 @@ impl Runs<AppendAudit> for Node {
             let permit = partition.replica.reserve(batch.len()).await;
             let (sender, appended) = oneshot::channel();
             let reply = Reply::new(move |produced| drop(sender.send(produced)));
-            partition.replica.append(Produce { batch, header, number: None, keys: None, acks: Acks::Quorum, permit, reply });
+            partition.replica.append(Produce {
+                batch,
+                header,
+                number: None,
+                keys: None,
+                acks: Acks::Quorum,
+                permit,
+                reply,
+            });
             appended.await.map_err(|_| Error::shutting_down())?.map(drop)
         })
     }
