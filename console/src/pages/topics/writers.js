@@ -1,4 +1,4 @@
-// Who may write to a topic: says that it is a mirror or frozen, and freezes and unfreezes it.
+// Shows that a topic is a mirror or frozen, and offers to freeze or unfreeze it.
 
 import { href } from '../../kit/address.js';
 import { api } from '../../kit/api.js';
