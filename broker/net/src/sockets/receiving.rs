@@ -464,22 +464,18 @@ mod tests {
 
     #[test]
     fn list_of_streams_matches_services() {
-        let text = [
-            include_str!("../../../../protocol/proto/flowstone/v1/log.proto"),
-            include_str!("../../../../protocol/proto/flowstone/v1/groups.proto"),
-            include_str!("../../../../protocol/proto/flowstone/v1/admin.proto"),
-            include_str!("../../../../protocol/proto/flowstone/v1/archive.proto"),
-            include_str!("../../../../protocol/proto/flowstone/v1/coordinator.proto"),
-            include_str!("../../../../protocol/proto/flowstone/v1/transactions.proto"),
-            include_str!("../../../../protocol/proto/flowstone/v1/security.proto"),
-            include_str!("../../../../protocol/proto/flowstone/peer/v1/peer.proto"),
-        ]
-        .concat();
+        let folders =
+            ["v1", "peer/v1"].map(|it| format!("{}/../../protocol/proto/flowstone/{it}", env!("CARGO_MANIFEST_DIR")));
+        let files = folders.iter().flat_map(|folder| std::fs::read_dir(folder).expect("a folder"));
+        let text: String =
+            files.map(|file| std::fs::read_to_string(file.expect("a file").path()).expect("text")).collect();
         // Finds declarations such as `rpc Produce(stream ProduceRequest) returns (stream ProduceResponse);`.
         let calls = text.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once("(stream "));
-        let names: Vec<&str> = calls.filter(|(name, _)| !name.contains('(')).map(|(name, _)| name).collect();
+        let mut names: Vec<&str> = calls.filter(|(name, _)| !name.contains('(')).map(|(name, _)| name).collect();
         let known = STREAMS.iter().filter(|path| path.starts_with("/flowstone."));
-        let known: Vec<&str> = known.filter_map(|path| path.rsplit('/').next()).collect();
+        let mut known: Vec<&str> = known.filter_map(|path| path.rsplit('/').next()).collect();
+        names.sort_unstable();
+        known.sort_unstable();
         assert_eq!(names, known);
     }
 }
