@@ -70,12 +70,19 @@ impl<M: Machine> Replica<M> {
         self.machine.aborts_forgotten_to()
     }
 
+    /// Requests compaction for another replica that wants to copy from this log, but has already dropped its tombstones
+    /// below `offset`. Until this log is compacted that far, the copy could bring back deleted records.
+    pub fn clean_for_copy(&mut self, offset: Offset) {
+        self.want_clean_to(offset);
+        // A leader compacts its objects first. A follower may wait for a leader that cannot, because it is the copier.
+        if !self.leadership.is_serving() {
+            self.raft.log_mut().need_clean_to(offset);
+        }
+    }
+
     /// Requests compaction of this log up to `offset`. Seals the active segment if necessary, because only sealed
     /// segments are compacted.
-    ///
-    /// Called when another replica wants to copy from this log, but has already dropped its tombstones below `offset`.
-    /// Until this log is compacted that far, the copy could bring back deleted records.
-    pub fn want_clean_to(&mut self, offset: Offset) {
+    fn want_clean_to(&mut self, offset: Offset) {
         let log = self.log();
         let is_due = log.config().compaction.is_some() && offset > log.cleanness().clean_to;
         drop(log);

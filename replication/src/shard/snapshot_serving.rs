@@ -61,7 +61,7 @@ impl<M: Machine> Shard<M> {
                 let own = log.cleanness();
                 drop(log);
                 if let State::Running(replica) = &mut self.slots[index as usize].state {
-                    replica.want_clean_to(held.dropped_to);
+                    replica.clean_for_copy(held.dropped_to);
                     // Only flushed entries below a checkpoint can be compacted.
                     self.event(index, Event::CheckpointNow);
                 }

@@ -10,6 +10,9 @@
 //! So a log is compacted only as far as its objects are. A log that was compacted further before it was archived keeps
 //! its segments until the archive has caught up. Only the catalog of the durable checkpoint counts, because a replica
 //! may serve reads with that one after a crash.
+//!
+//! If such a log leads and is damaged, it can neither be uploaded nor be repaired from logs that wait for the archive.
+//! So a follower that has all its segments may be compacted further too, and is then treated in the same way.
 
 use flowstone_protocol::Offset;
 
@@ -35,6 +38,12 @@ impl Log {
         self.compaction.wanted_to
     }
 
+    /// Lets compaction go ahead of the archive until the log is clean up to `offset`. This has no effect while the log
+    /// is offloaded, or once its objects are that clean.
+    pub fn need_clean_to(&mut self, offset: Offset) {
+        self.compaction.needed_to = self.compaction.needed_to.max(offset);
+    }
+
     pub(super) fn archive_clean_to(&self) -> Offset {
         self.checkpoint.catalog.clean_to()
     }
@@ -42,9 +51,15 @@ impl Log {
     /// Returns the offset at or below which the segments of a compaction pass must end.
     pub(super) fn compactable_to(&self) -> Offset {
         let is_archived = self.config.archive.is_some() || self.catalog().is_needed() || !self.catalog().is_empty();
-        if !is_archived || is_injected(Bug::CompactAboveCatalog) {
+        if !is_archived || self.must_go_ahead() || is_injected(Bug::CompactAboveCatalog) {
             return Offset::new(i64::MAX);
         }
         self.archive_clean_to().max(self.clean_to())
+    }
+
+    fn must_go_ahead(&self) -> bool {
+        // A catalog is clean beyond its end while the rest of a cleaner log is yet to be uploaded.
+        let objects_clean_to = self.catalog().end().map_or(self.log_start, |end| end.min(self.catalog().clean_to()));
+        self.compaction.needed_to > self.clean_to().max(objects_clean_to) && !self.is_offloaded()
     }
 }

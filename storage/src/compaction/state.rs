@@ -50,14 +50,16 @@ pub(crate) struct LogCompaction {
     pub(super) busy: Arc<Busy>,
     /// Offset up to which this log must be compacted before another replica can copy from it.
     pub(super) wanted_to: Offset,
+    /// Offset up to which this log must be compacted even if its objects are not.
+    pub(super) needed_to: Offset,
     /// Segment files that compaction has replaced, but that readers may still be using.
     pub(super) replaced: Vec<Arc<SealedFiles>>,
 }
 
 impl LogCompaction {
     pub(crate) fn opened(cleaning: Cleaning, cleaned_segments: usize) -> Self {
-        let busy = Arc::new(Busy::default());
-        Self { cleaned_segments, cleaning, busy, wanted_to: Offset::ZERO, replaced: Vec::new() }
+        let (busy, wanted_to, needed_to) = (Arc::new(Busy::default()), Offset::ZERO, Offset::ZERO);
+        Self { cleaned_segments, cleaning, busy, wanted_to, needed_to, replaced: Vec::new() }
     }
 }
 

@@ -212,6 +212,31 @@ fn log_that_is_cleaner_than_its_objects_keeps_its_segments() {
 }
 
 #[test]
+fn log_goes_ahead_of_the_archive_only_for_a_copy_and_only_with_all_its_segments() {
+    for (objects, is_offloaded) in [(0, false), (1, false), (1, true)] {
+        let mut it = ArchivedLog::uploaded(2, KEEP_NOTHING, objects);
+        if is_offloaded {
+            assert!(it.offload() > 0);
+        }
+        make_compacted(&mut it);
+        it.write(12, NOW);
+        let needed_to = it.log.high_watermark();
+        it.write(12, NOW);
+        it.checkpoint().expect("written");
+        it.log.want_clean_to(needed_to);
+        compact(&mut it.log).expect("no fault");
+        assert_eq!(it.log.clean_to(), Offset::ZERO, "{objects} objects");
+
+        it.log.need_clean_to(needed_to);
+        compact(&mut it.log).expect("no fault");
+        assert_eq!(it.log.clean_to() >= needed_to, !is_offloaded, "{objects} objects");
+        tidy(&mut it).expect("no fault");
+        assert_eq!(it.log.is_offloaded(), is_offloaded, "{objects} objects");
+        restart_and_check(&mut it, "compacted for a copy");
+    }
+}
+
+#[test]
 fn log_opens_whichever_removals_a_power_failure_has_kept() {
     for seed in [0, 2] {
         let build = || {
