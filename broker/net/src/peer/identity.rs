@@ -86,6 +86,14 @@ impl PeerIdentity {
     }
 }
 
+/// Returns whether a call was refused because the receiver's address has led to another broker.
+pub fn is_misdirected(error: &Error) -> bool {
+    error.code == ErrorCode::PermissionDenied && error.message.contains(MISDIRECTED)
+}
+
+/// Part of the message by which [`is_misdirected`] knows the error. Its code is that of all refusals.
+const MISDIRECTED: &str = "but has reached broker";
+
 /// Verifies the broker that sent a call, and returns that broker's identity. The caller must meet the requirements of
 /// `trust`. The call must be meant for the receiving broker, whose identity is `own`.
 ///
@@ -101,8 +109,8 @@ pub(crate) fn check_caller(
     let to = caller.map_or(-1, |caller| caller.to_broker_id);
     if to != -1 && to != own.broker.get() {
         return Err(refused(format!(
-            "broker {} tried to connect to broker {to} but has reached broker {}; correct the advertised peer address \
-             of broker {to}",
+            "broker {} tried to connect to broker {to} {MISDIRECTED} {}; correct the advertised peer address of broker \
+             {to}",
             from.broker, own.broker
         )));
     }

@@ -54,5 +54,5 @@ pub use calls::{PeerCalls, PeerEvents};
 pub use client::{PeerClient, is_unanswered};
 pub use config::{PeerConfig, QueueLimits};
 pub use counters::PeerStats;
-pub use identity::{PROTOCOL_VERSION, PeerIdentity};
+pub use identity::{PROTOCOL_VERSION, PeerIdentity, is_misdirected};
 pub use network::PeerNetwork;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use flowstone_broker_net::peer::is_misdirected;
 use flowstone_protocol::peer::{RegisterRequest, RegisterResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 
@@ -43,6 +44,8 @@ where
         for broker in hint.take().into_iter().chain(contacts()) {
             match register(broker, request.clone()).await {
                 Ok(response) => return Ok(response),
+                // The controller has not spoken. Its address may soon be corrected, or another broker may take over.
+                Err(error) if is_misdirected(&error) => why = Some(error),
                 Err(error) => {
                     hint = error.leader_hint.as_ref().map(|(leader, _)| *leader).filter(|leader| *leader != broker);
                     if error.code == ErrorCode::InvalidRequest && !error.is_retriable() {
@@ -106,6 +109,17 @@ mod tests {
         };
         let registered = register(contacts, ask, &RegisterRequest::default(), patience, &readiness).await;
         (tries.into_inner().expect("not poisoned"), registered)
+    }
+
+    #[tokio::test]
+    async fn address_that_leads_to_another_broker_is_no_refusal() {
+        let message = "broker 1 tried to connect to broker 2 but has reached broker 3";
+        let say = |attempt| match attempt {
+            1 | 2 => Err(Error::new(ErrorCode::PermissionDenied, message)),
+            _ => Ok(RegisterResponse::default()),
+        };
+        let (tries, registered) = register_at(Duration::ZERO, say).await;
+        assert_eq!((tries, registered.is_ok()), (3, true));
     }
 
     #[tokio::test]
