@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
@@ -112,10 +113,45 @@ impl View {
         Ok(from)
     }
 
+    /// Like [`Self::search`], but begins at `guess` and moves away from it in doubling steps. With a good guess it reads
+    /// one block of the index, where a binary search of a full segment reads ten.
+    fn search_near(
+        slots: &mut dyn Slots,
+        Range { start: mut from, end: mut to }: Range<usize>,
+        guess: usize,
+        is_before: impl Fn(&Slot) -> bool,
+    ) -> Result<usize, NoSlot> {
+        let (mut at, mut step) = (guess.min(to.saturating_sub(1)).max(from), 1);
+        while (from..to).contains(&at) {
+            if is_before(&slots.slot(at)?) {
+                (from, at) = (at + 1, at + step);
+            } else {
+                (to, at) = (at, at.wrapping_sub(step));
+            }
+            step *= 2;
+        }
+        Self::search(slots, from, to, is_before)
+    }
+
+    /// Returns the number of the batch that would contain `offset` if all batches had equally many offsets. The estimate
+    /// is corrected once, by the offset that is found there.
+    fn guess_batch_of(&self, slots: &mut dyn Slots, offset: Offset) -> Result<usize, NoSlot> {
+        let Some(last) = self.batches.checked_sub(1) else { return Ok(0) };
+        let offsets = i128::from(self.end_offset.get() - self.base_offset.get()).max(1);
+        let moved = |number: usize, found: Offset| {
+            let distance = (i128::from(offset.get()) - i128::from(found.get())) * self.batches as i128 / offsets;
+            (number as i128 + distance).clamp(0, last as i128) as usize
+        };
+        let first = moved(0, self.base_offset);
+        Ok(moved(first, slots.slot(first)?.base_offset(self.base_offset)))
+    }
+
     /// Finds the batch that contains `offset`. Returns its 0-based number within the segment, and its index entry.
     /// Skips control batches that occupy no offset, although they can have the same base offset as that batch.
     pub(crate) fn batch_of(&self, slots: &mut dyn Slots, offset: Offset) -> Result<(usize, Slot), NoSlot> {
-        let after = Self::search(slots, 0, self.batches, |slot| slot.base_offset(self.base_offset) <= offset)?;
+        let guess = self.guess_batch_of(slots, offset)?;
+        let after =
+            Self::search_near(slots, 0..self.batches, guess, |slot| slot.base_offset(self.base_offset) <= offset)?;
         let number = after.saturating_sub(1);
         Ok((number, slots.slot(number)?))
     }
@@ -161,7 +197,8 @@ impl View {
             self.readable
         } else {
             let fits = |slot: &Slot| slot.end_position() <= limit && slot.base_offset(self.base_offset) < below;
-            Self::search(slots, number + 1, self.readable, fits)?
+            let guess = number.saturating_add(bytes_max / (first.batch_bytes as usize).max(1));
+            Self::search_near(slots, number + 1..self.readable, guess, fits)?
         };
         while end > number + 1 && !slots.slot(end - 1)?.takes_offsets() {
             end -= 1;
@@ -625,4 +662,63 @@ pub(crate) fn replace_index_file(disk: &dyn Disk, dir: &Path, name: SegmentName,
         tracing::warn!(path = %path.display(), %error, "cannot write a rebuilt index");
     }
     written.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use flowstone_protocol::{BatchHeader, Compression, RecordBatchBuilder};
+
+    use super::*;
+
+    /// Index entries, and the blocks of them that were used.
+    struct Counting(Vec<Slot>, std::collections::BTreeSet<usize>);
+
+    impl Slots for Counting {
+        fn slot(&mut self, number: usize) -> Result<Slot, NoSlot> {
+            self.1.insert(number / BLOCK_SLOTS);
+            Ok(self.0[number])
+        }
+    }
+
+    /// Returns a segment whose batches have these numbers of offsets.
+    fn segment(sizes: impl Iterator<Item = i64>) -> (View, Counting) {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.append(Timestamp::new(1), None, None, []).expect("a small record");
+        let mut header = BatchHeader::parse(&builder.build()).expect("a batch");
+        let (base_offset, mut end, mut slots) = (Offset::new(1000), 0, Vec::new());
+        header.base_offset = base_offset;
+        for size in sizes {
+            slots.push(Slot::of(&header, None, end as u32, base_offset, None));
+            (header.base_offset, end) = (header.base_offset.plus(size), end + header.total_bytes() as u64);
+        }
+        let view =
+            View { base_offset, batches: slots.len(), readable: slots.len(), end_offset: header.base_offset, end };
+        (view, Counting(slots, Default::default()))
+    }
+
+    #[test]
+    fn search_has_the_same_result_from_every_guess() {
+        let (_, mut slots) = segment(std::iter::repeat_n(1, 20));
+        for (from, to, goal) in
+            (0..4).flat_map(|from| (0..=20).flat_map(move |to| (0..22).map(move |goal| (from, to, goal))))
+        {
+            let is_before = |slot: &Slot| slot.relative_offset < goal;
+            let expected = View::search(&mut slots, from, to, is_before).expect("in memory");
+            for guess in (0..22).chain([usize::MAX]) {
+                let found = View::search_near(&mut slots, from..to, guess, is_before).expect("in memory");
+                assert_eq!(found, expected, "{goal} in {from}..{to} from {guess}");
+            }
+        }
+    }
+
+    #[test]
+    fn read_of_one_batch_needs_few_blocks_of_the_index() {
+        let (view, mut slots) = segment((0..60_000).map(|number| 60 + number * 7919 % 29));
+        for offset in (view.base_offset.get()..view.end_offset.get()).step_by(100_003).map(Offset::new) {
+            slots.1.clear();
+            let extent = view.extent(&mut slots, offset, 1, view.end_offset).expect("in memory");
+            assert!(extent.first <= offset && offset < extent.next && extent.next <= extent.first.plus(89));
+            assert!(slots.1.len() <= 2, "{offset}: {:?}", slots.1);
+        }
+    }
 }
