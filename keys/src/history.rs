@@ -1,5 +1,6 @@
 //! Reads one page of a key's records.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -16,9 +17,10 @@ const PAGE_BATCHES_MAX: usize = 4096;
 const PAGE_READ_BYTES: usize = 64 << 20;
 /// Bytes that are counted for a record and for a header, besides their contents.
 const RECORD_BYTES: usize = 32;
-/// Least and greatest number of batches that are read at once, and the size that they should have together.
-const WINDOW: (usize, usize) = (8, 128);
-const WINDOW_BYTES: usize = 2 << 20;
+/// Least and greatest number of batches that are requested together, and the size that they should have. Up to two such
+/// windows are under way.
+const WINDOW: (usize, usize) = (8, 24);
+const WINDOW_BYTES: usize = 1 << 20;
 
 /// The part of a key's history that a page should have.
 #[derive(Clone, Copy, Debug)]
@@ -121,38 +123,41 @@ async fn fill(
     let mut next = if is_newest_first { plan.offsets.end } else { plan.offsets.start };
     let pass = |next: Offset, offset: Offset| if is_newest_first { next.min(offset) } else { next.max(offset.next()) };
     let (mut bytes, mut read_bytes, mut largest) = (0, 0, 1);
-    let (mut rest, mut window) = (&plan.entries[..], WINDOW.0);
-    while !rest.is_empty() {
-        let (entries, later) = rest.split_at(window.min(rest.len()));
-        let readings: Vec<_> = entries.iter().map(|entry| shared.read_batch(entry.offset())).collect();
-        for (&entry, reading) in entries.iter().zip(readings) {
-            let Some(mut picked) = call.pick(reading, key, entry, plan.offsets.clone()).await? else { return Ok(None) };
-            if picked.is_gone && plan.newest == Some(entry) {
-                call.note_gone(entry, plan.generation);
-                return Ok(None);
-            }
-            if picked.is_gone || picked.is_thinned {
-                page.complete_from = page.complete_from.max(entry.offset().plus(picked.is_gone.into()));
-            }
-            (read_bytes, largest) = (read_bytes + picked.batch_bytes, largest.max(picked.batch_bytes));
-            if is_newest_first {
-                picked.records.reverse();
-            }
-            for record in picked.records {
-                if is_full(&page, bytes) {
-                    return Ok(Some(Page { next: Some(next), ..page }));
-                }
-                (next, bytes) = (pass(next, record.offset), bytes + size(&record));
-                page.records.push(record);
-            }
-            next = pass(next, entry.offset());
+    let (mut unread, mut window) =
+        (plan.entries.iter().map(|&entry| (entry, shared.read_batch(entry.offset()))), WINDOW.0);
+    let mut readings: VecDeque<_> = unread.by_ref().take(window).collect();
+    while let Some((entry, reading)) = readings.pop_front() {
+        let Some(mut picked) = call.pick(reading, key, entry, plan.offsets.clone()).await? else { return Ok(None) };
+        if picked.is_gone && plan.newest == Some(entry) {
+            call.note_gone(entry, plan.generation);
+            return Ok(None);
         }
-        (rest, window) = (later, (WINDOW_BYTES / largest).clamp(WINDOW.0, WINDOW.1));
+        if picked.is_gone || picked.is_thinned {
+            page.complete_from = page.complete_from.max(entry.offset().plus(picked.is_gone.into()));
+        }
+        (read_bytes, largest) = (read_bytes + picked.batch_bytes, largest.max(picked.batch_bytes));
+        if is_newest_first {
+            picked.records.reverse();
+        }
+        for record in picked.records {
+            if is_full(&page, bytes) {
+                return Ok(Some(Page { next: Some(next), ..page }));
+            }
+            (next, bytes) = (pass(next, record.offset), bytes + size(&record));
+            page.records.push(record);
+        }
+        next = pass(next, entry.offset());
         if is_full(&page, bytes) || read_bytes >= PAGE_READ_BYTES || shared.parts.env.elapsed() >= ends_at {
             break;
         }
+        // The last window has begun to arrive. The shard reads the next one while this thread parses the rest.
+        if readings.len() < window {
+            window = (WINDOW_BYTES / largest).clamp(WINDOW.0, WINDOW.1);
+            readings.extend(unread.by_ref().take(window));
+        }
     }
-    Ok(Some(Page { next: (plan.has_more || !rest.is_empty()).then_some(next), ..page }))
+    let has_more = plan.has_more || readings.len() + unread.len() > 0;
+    Ok(Some(Page { next: has_more.then_some(next), ..page }))
 }
 
 fn size(record: &Record) -> usize {
