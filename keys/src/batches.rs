@@ -86,10 +86,7 @@ impl Shared {
         parse: impl FnOnce(&ReadAnswer) -> Result<T, BatchError> + Send + 'static,
     ) -> Result<T, Error> {
         let first = answer.bytes.first;
-        let is_plain = |batch: Result<(BatchHeader, Bytes), BatchError>| {
-            batch.is_ok_and(|(header, _)| header.attributes.compression() == Ok(Compression::None))
-        };
-        let is_quick = answer.bytes.len() <= INLINE_BYTES_MAX && batches(&answer).all(is_plain);
+        let is_quick = answer.bytes.len() <= INLINE_BYTES_MAX && answer.bytes.chunks.iter().all(|it| is_plain(it));
         let work = move || answer.bytes.verify().map(|()| parse(&answer));
         let parsed = if is_quick { work() } else { self.parts.budget.parsing.run(&*self.parts.env, work).await };
         let damage = match parsed {
@@ -109,6 +106,17 @@ impl Shared {
         let message = format!("{damage}; restore the topic from a backup with `flowstone topic restore`");
         Err(self.error(ErrorCode::CorruptLog, message))
     }
+}
+
+/// Returns whether `chunk` consists of uncompressed batches.
+fn is_plain(mut chunk: &[u8]) -> bool {
+    while let Ok(header) = BatchHeader::parse(chunk)
+        && header.attributes.compression() == Ok(Compression::None)
+        && let Some(rest) = chunk.get(header.total_bytes()..)
+    {
+        chunk = rest;
+    }
+    chunk.is_empty()
 }
 
 pub(crate) fn batches(answer: &ReadAnswer) -> impl Iterator<Item = Result<(BatchHeader, Bytes), BatchError>> {
@@ -213,7 +221,7 @@ impl Picked {
     /// Picks the records of `key` within `offsets` from the answer to a read of `entry`'s batch.
     pub(crate) fn of(
         answer: &ReadAnswer,
-        key: &[u8],
+        key: &Bytes,
         entry: Entry,
         offsets: Range<Offset>,
     ) -> Result<Self, BatchError> {
@@ -228,7 +236,7 @@ impl Picked {
         picked.batch_bytes = bytes.len();
         let part = |(at, length): (usize, usize)| &bytes[at..at + length];
         while let Some(record) = records.next_layout().transpose()?.filter(|record| record.offset <= entry.offset()) {
-            if record.key.map(part) != Some(key) {
+            if record.key.map(part) != Some(&key[..]) {
                 continue;
             }
             picked.is_gone &= record.offset != entry.offset() || record.value.is_none() != entry.is_tombstone();
@@ -239,7 +247,7 @@ impl Picked {
                 picked.records.push(Record {
                     offset: record.offset,
                     timestamp: record.timestamp,
-                    key: Some(copy(key)),
+                    key: Some(key.clone()),
                     value: record.value.map(part).map(copy),
                     headers: headers.map(|(name, value)| (copy(name), value.map(copy))).collect(),
                 });
