@@ -113,7 +113,7 @@ class Table:
             large, small = sides.Flowstone(context, many), sides.Flowstone(context, few)
             self._rest()
             our_mib = large.memory_mib()
-            of_large, of_small = self._take(many=(large.call, "get", gets), few=(small.call, "get", gets))
+            of_large, of_small = self._take(many=(large.get_from_cache, gets), few=(small.get_from_cache, gets))
         what = f"`get` among {many:,} keys, p50, us".replace(",000", " 000")
         yield Row("large", what, of_large["p50"], "a tenth of them", of_small["p50"], at_most(2))
         what = "the index's memory while they are written, MiB"

@@ -7,7 +7,7 @@ import re
 import statistics
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from harness import Context, expect, packages
@@ -43,6 +43,15 @@ class Flowstone:
 
     def call(self, call: str, calls: int, clients: int = 1) -> Figures:
         return self.bench(call, self._keys, "--calls", calls, "--clients", clients)
+
+    def get_from_cache(self, calls: int) -> Figures:
+        """Reads the broker's files first, because some kernels evict idle pages although memory is free."""
+        for path in self._cluster.brokers[0].data.glob("topics/**/*.*"):
+            # A merge may have removed the file.
+            with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+                while file.read(1 << 20):
+                    pass
+        return self.call("get", calls)
 
     def memory_mib(self) -> float:
         return _anonymous_mib(self._cluster.brokers[0].process.pid)
