@@ -15,8 +15,9 @@ SETTINGS = {"cluster.internal_partitions": 3, "group.initial_delay": "0s", "log.
 class Broker:
     """One broker. Its addresses and its data directory stay the same over restarts."""
 
-    def __init__(self, context, id, relayed):
+    def __init__(self, context, id, relayed, program):
         self._context = context
+        self.program = program
         self.id = id
         self.client, self.peer, self.admin, self.kafka = (f"127.0.0.1:{context.free_port()}" for _ in range(4))
         self.data = context.path(f"data-{id}")
@@ -32,7 +33,8 @@ class Broker:
 
     def start(self):
         options = ["--config=/dev/null", *(f"--set={key}={value}" for key, value in self.settings.items())]
-        self.process = self._context.start([FLOWSTONE, "broker", *options, *self.arguments], name=f"broker-{self.id}")
+        command = [self.program, "broker", *options, *self.arguments]
+        self.process = self._context.start(command, name=f"broker-{self.id}")
         self._runs.append(self.process)
 
     def wait_until_ready(self):
@@ -77,13 +79,14 @@ class Broker:
 class Cluster:
     """`bootstrap` has the addresses for Kafka clients, `servers` those for the `flowstone` command.
 
-    `options` are added to every `flowstone` command.
+    `options` are added to every `flowstone` command. `program` runs the commands, and at first the brokers.
     """
 
-    def __init__(self, context, size, settings, relayed, options=()):
+    def __init__(self, context, size, settings, relayed, options=(), program=FLOWSTONE):
         self._context = context
+        self.program = program
         self.options = list(options)
-        self.brokers = [Broker(context, id, relayed) for id in range(1, size + 1)]
+        self.brokers = [Broker(context, id, relayed, program) for id in range(1, size + 1)]
         self.bootstrap = ",".join(broker.relay.address if relayed else broker.kafka for broker in self.brokers)
         self.servers = ",".join(broker.client for broker in self.brokers)
         seeds = ",".join(broker.peer for broker in self.brokers)
@@ -99,7 +102,7 @@ class Cluster:
 
     def command(self, *arguments):
         """Returns a `flowstone` command line for this cluster."""
-        return [FLOWSTONE, *arguments, *self.options, "--server", self.servers, "--timeout", f"{TIMEOUT // 2}s"]
+        return [self.program, *arguments, *self.options, "--server", self.servers, "--timeout", f"{TIMEOUT // 2}s"]
 
     def cli(self, *arguments, input=""):
         """Runs a `flowstone` command that must succeed, and returns its stdout."""

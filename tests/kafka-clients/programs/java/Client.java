@@ -105,14 +105,14 @@ public final class Client {
     }
 
     private static Producer<String, String> newProducer(Map<String, Object> more) {
-        var settings = new HashMap<>(more);
+        var settings = withGiven(more);
         settings.put("bootstrap.servers", options.get("bootstrap"));
         settings.put("enable.idempotence", true);
         return new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
     }
 
     private static Consumer<String, String> newConsumer(Map<String, Object> more) {
-        var settings = new HashMap<>(more);
+        var settings = withGiven(more);
         settings.put("bootstrap.servers", options.get("bootstrap"));
         settings.put("group.id", options.get("group"));
         settings.put("group.protocol", options.get("protocol"));
@@ -123,6 +123,12 @@ public final class Client {
             settings.put("heartbeat.interval.ms", 500);
         }
         return new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
+    }
+
+    private static Map<String, Object> withGiven(Map<String, Object> settings) {
+        var all = new HashMap<>(settings);
+        options.keySet().stream().filter(name -> name.contains(".")).forEach(name -> all.put(name, options.get(name)));
+        return all;
     }
 
     private static Iterable<String> inputLines() {

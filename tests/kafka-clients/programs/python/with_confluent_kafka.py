@@ -3,9 +3,11 @@
 from cli import HEADERS, RECORDS_PER_TRANSACTION, commands, input_records, main, options, report, stopped
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
+GIVEN = {name: value for name, value in vars(options).items() if "." in name}
+
 
 def new_producer(settings):
-    return Producer({"bootstrap.servers": options.bootstrap, "enable.idempotence": True} | settings)
+    return Producer({"bootstrap.servers": options.bootstrap, "enable.idempotence": True} | settings | GIVEN)
 
 
 def new_consumer(settings):
@@ -19,7 +21,7 @@ def new_consumer(settings):
     }
     if options.protocol == "classic":
         settings |= {"session.timeout.ms": 10000, "heartbeat.interval.ms": 500}
-    return Consumer(settings)
+    return Consumer(settings | GIVEN)
 
 
 def checked(record):

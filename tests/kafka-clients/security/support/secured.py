@@ -27,12 +27,13 @@ class Authority:
 class SecuredCluster(Cluster):
     """`cli` and `json` run as the administrator `ops`. Clients may log in with a certificate of `authority`."""
 
-    def __init__(self, context, size=1, settings=None, authority=None):
+    def __init__(self, context, size=1, settings=None, authority=None, program=FLOWSTONE):
         self.authority = authority or Authority(context)
         self.ca = self.authority.ca
         self.certificate, self.key = self.authority.server("broker")
         tls = {"tls.certificate": self.certificate, "tls.key": self.key, "tls.ca": self.ca, "tls.client_ca": self.ca}
-        super().__init__(context, size, tls | (settings or {}), relayed=False, options=["--ca", self.ca])
+        settings = tls | (settings or {})
+        super().__init__(context, size, settings, relayed=False, options=["--ca", self.ca], program=program)
         context.clusters.append(self)
         self._password_files = {}
         self.create_user("ops", "--role", "admin")
@@ -43,7 +44,7 @@ class SecuredCluster(Cluster):
         """Creates a user through the local socket, and returns the generated password."""
         socket = f"unix:{self.broker(1).data}/admin.sock"
         file = self._password_files[name] = self._context.path(f"{name}.password")
-        file.write_text(self._context.run([FLOWSTONE, "user", "create", name, *options, "--server", socket]))
+        file.write_text(self._context.run([self.program, "user", "create", name, *options, "--server", socket]))
         return self.password(name)
 
     def password(self, name):
