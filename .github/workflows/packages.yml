@@ -1,4 +1,4 @@
-# Builds the packages of a tag. It publishes nothing: see docs/releasing.md.
+# Builds the packages and the image of a tag. It publishes nothing: see docs/releasing.md.
 name: packages
 
 on:
@@ -25,4 +25,21 @@ jobs:
         with:
           name: packages-${{ runner.arch }}
           path: target/packages/${{ github.ref_name }}
+          if-no-files-found: error
+
+  image:
+    strategy:
+      matrix:
+        machine: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.machine }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: packaging/build-image "$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@v6
+        with:
+          name: image-${{ runner.arch }}
+          path: target/images/${{ github.ref_name }}
           if-no-files-found: error
