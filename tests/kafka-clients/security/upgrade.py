@@ -75,8 +75,10 @@ def upgrade(context: Context) -> str:
     cluster.create_user("guest")
     cluster.cli("role", "grant", "accounting", "billing")
     cluster.allow("Role:accounting", "produce", "consume", "--topic=*", "--group=*", "--transactional-id=*")
-    logins = {"java-4": Java(context, cluster), "confluent-kafka": Librdkafka(cluster)}
-    applications = [Application(context, cluster, name, it.password("billing")) for name, it in logins.items()]
+    applications = [
+        Application(context, cluster, "java-4", Java(context, cluster).password("billing")),
+        Application(context, cluster, "confluent-kafka", Librdkafka(cluster).password("billing")),
+    ]
     level_before = feature_level(cluster)
 
     with contextlib.ExitStack() as feeding:
