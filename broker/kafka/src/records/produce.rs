@@ -42,6 +42,8 @@ use crate::transactions::version::transaction_version;
 /// Lower bound on the timeout of a `Produce` request, that is, on how long the broker waits for a majority to have the
 /// batches. A shorter timeout from a client is raised to this value.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// Timeout of a `Produce` request with `acks=1` that names none. Kafka needs none for such a request.
+const TIMEOUT_UNNAMED: Duration = Duration::from_secs(30);
 /// First version of Kafka's `Produce` API in which batches may be compressed with zstd.
 const ZSTD_SINCE: i16 = 7;
 /// Errors with which Kafka does not report the partition's log start.
@@ -227,7 +229,10 @@ impl Producing {
             }
             topics.push((name, partitions));
         }
-        let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or_default()).max(TIMEOUT_MIN);
+        let timeout = match u64::try_from(request.timeout_ms).unwrap_or_default() {
+            0 if request.acks == 1 => TIMEOUT_UNNAMED,
+            millis => Duration::from_millis(millis).max(TIMEOUT_MIN),
+        };
         let refusals = Arc::clone(&self.refusals);
         async move {
             if count > 0 {
