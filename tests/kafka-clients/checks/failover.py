@@ -11,7 +11,8 @@ PARTITIONS = 6
 @check_each_client("failover-kip-848", needs="kip-848", protocol="consumer")
 @check_each_client("failover")
 def failover(context, driver):
-    cluster = context.cluster(3, {"group.heartbeat_interval": "500ms"})
+    # librdkafka does not repeat a LeaveGroup, so the coordinator must not move back while the members leave.
+    cluster = context.cluster(3, {"group.heartbeat_interval": "500ms", "cluster.preferred_leaders": "false"})
     cluster.create_topic("events", PARTITIONS)
     producer = driver.start("produce", cluster, "events")
     members = [driver.start("consume", cluster, "events") for _ in range(3)]
