@@ -110,7 +110,7 @@ pub struct Log {
     /// Number of bytes that were appended since the last large append; the maximum if there was none.
     pub(crate) small_bytes: u32,
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.
-    pub(crate) poison: Option<String>,
+    pub(crate) poison: Option<Box<str>>,
     /// How long the log has held records whose timestamps are in the future. Retention and compaction use this time as
     /// the age of those records (see `age.rs`). `None` if there are no such records.
     pub(crate) ahead: Option<Box<Ahead>>,
@@ -277,7 +277,7 @@ impl Log {
     fn check_writable(&self) -> Result<(), StorageError> {
         match &self.poison {
             None => Ok(()),
-            Some(reason) => Err(StorageError::Poisoned { path: self.dir.to_path_buf(), reason: reason.clone() }),
+            Some(reason) => Err(StorageError::Poisoned { path: self.dir.to_path_buf(), reason: reason.to_string() }),
         }
     }
 
@@ -286,7 +286,7 @@ impl Log {
     fn poisoned_by(&mut self, error: StorageError) -> StorageError {
         if self.poison.is_none() {
             tracing::error!(dir = %self.dir.display(), %error, "the log accepts no more writes");
-            self.poison = Some(error.to_string());
+            self.poison = Some(error.to_string().into());
         }
         error
     }
