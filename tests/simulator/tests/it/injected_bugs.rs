@@ -80,7 +80,8 @@ const OF_ARCHIVE: [(&[Bug], &str, Search); 24] = [
     (&[Bug::UploadIncompatible], "keyed", Search::Seeds(700)),
     (&[Bug::ReplaceNewestFirst], "keyed", Search::Seeds(100)),
     (&[Bug::BackupWithoutPause], "torn transaction", Search::Seeds(100)),
-    (&[Bug::PauseBeforeMarkers], "torn transaction", Search::Seeds(100)),
+    // The transaction is torn, or missing although it was committed before the recovery point.
+    (&[Bug::PauseBeforeMarkers], "TransactionWrite", Search::Seeds(1500)),
     (&[Bug::PauseUnconfirmed], "torn transaction", Search::Seeds(200)),
     (&[Bug::CutBeforeOffsets], "offset ahead", Search::Scenario(archive::offsets_are_committed_during_a_backup)),
     (&[Bug::CutBeforeNames, Bug::SweepAtOnce], "is deleted", Search::Scenario(archive::upload_ends_during_a_sweep)),
