@@ -75,7 +75,7 @@ pub(crate) struct KeyedReader {
     /// miss a tombstone, because replicas are compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
-    /// Offset below which tombstones were already removed at the first read of the scan.
+    /// Offset below which tombstones were removed in every answer of the scan.
     removed_to: Offset,
     /// Broker from which the scan must read. Set only for the final scans at the end of a simulator run; `None` in all
     /// other scans.
@@ -263,7 +263,8 @@ impl World {
             return Some(self.random.millis(20, 200));
         }
         let of = (operation.broker, self.copied_to(operation.broker));
-        if it.first.is_none() {
+        // A scan may go from objects to segments that are compacted less, and back once those are offloaded.
+        if it.first.is_none() || answer.tombstones_removed_to < it.removed_to {
             it.removed_to = answer.tombstones_removed_to;
         }
         // The archive is like another replica: it may be compacted further than what this one served a moment ago. The
