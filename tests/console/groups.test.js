@@ -108,7 +108,10 @@ test('an open transaction is shown with its partitions and aborted, by button an
   }
 });
 
-test('a group that reads slower than is written appears among the causes', { long: true, timeout: 400_000 }, async ({ cluster, open, t }) => {
+test('a group that reads slower than is written appears among the causes', { long: true, timeout: 400_000 }, async ({ open, t }) => {
+  // The overview names only three groups, and other tests leave some behind.
+  const cluster = await Cluster.start();
+  t.after(() => cluster.stop());
   const group = unique('slow');
   const [topic] = await lagging(cluster, group);
   const writer = cluster.piped('produce', topic);
@@ -118,13 +121,17 @@ test('a group that reads slower than is written appears among the causes', { lon
     writer.stdin.write(line.repeat(10));
     reader.stdout.read(4 * line.length);
   }, 200);
-  t.after(() => [clearInterval(load), writer.kill('SIGKILL'), reader.kill('SIGKILL')]);
-
-  const page = await open('#/overview');
-  const cause = page.locator('.cause', { hasText: `Group ${group} has been falling behind` });
-  await cause.waitFor({ timeout: 300_000 });
-  await cause.getByRole('link', { name: 'Show group' }).click();
-  await page.getByText('make them faster, or add partitions').waitFor();
+  try {
+    const page = await open('#/overview', { cluster });
+    const cause = page.locator('.cause', { hasText: `Group ${group} has been falling behind` });
+    await cause.waitFor({ timeout: 300_000 });
+    await cause.getByRole('link', { name: 'Show group' }).click();
+    await page.getByText('make them faster, or add partitions').waitFor();
+  } finally {
+    clearInterval(load);
+    writer.kill('SIGKILL');
+    reader.kill('SIGKILL');
+  }
 });
 
 test('the list of 10 000 groups shows one page, and finds any of them', { long: true, timeout: 600_000 }, async ({ open, t }) => {
