@@ -9,10 +9,14 @@ import { tour } from './support/tour.js';
 
 const healthy = (cluster) => until(async () => (await cluster.api('GET', 'cluster/health')).healthy, 'a healthy cluster');
 
-/** Brokers 1 and 2 each add a warning if the disk that the tests run on is nearly full. */
-async function fullDisks(cluster) {
-  const { brokers } = await cluster.api('GET', 'cluster/health');
-  return brokers.filter(({ id, disk_free_bytes: free, disk_total_bytes: total }) => id !== 3 && total > 0 && free <= total / 10).length;
+/**
+ * Brokers 1 and 2 each add a warning if the disk that the tests run on is nearly full. Topics with two replicas, which
+ * other tests leave behind, add one problem.
+ */
+async function otherProblems(cluster) {
+  const { brokers, leaderless } = await cluster.api('GET', 'cluster/health');
+  const full = brokers.filter(({ id, disk_free_bytes: free, disk_total_bytes: total }) => id !== 3 && total > 0 && free <= total / 10);
+  return full.length + Number(leaderless > 0);
 }
 
 test('with a broker killed the pages name it, and its own console leads through the login to the same view', async ({ cluster, open }) => {
@@ -27,7 +31,7 @@ test('with a broker killed the pages name it, and its own console leads through 
     assert(await row.isVisible());
     await other.locator('.causes').getByText(/broker 3/i).first().waitFor();
     await until(async () => {
-      const name = new RegExp(`^Brokers (Warning|Problem) ?${1 + await fullDisks(cluster)}$`);
+      const name = new RegExp(`^Brokers (Warning|Problem) ?${1 + await otherProblems(cluster)}$`);
       return other.locator('nav').getByRole('link', { name }).isVisible();
     }, 'the count of problems beside Brokers');
     await tour(other, LONG ? more : [], () => LONG && audit(other));
