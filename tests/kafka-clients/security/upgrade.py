@@ -46,7 +46,7 @@ class Application:
 
     def commit(self) -> None:
         order(self._copier, "commit")
-        # librdkafka's next transaction would hang if the group's coordinator has stopped meanwhile (its issue 5511).
+        # librdkafka's next transaction can hang if the group's coordinator has stopped meanwhile (its issue 5511).
         if self._driver.client.name == "confluent-kafka":
             self._copier.finish()
             self._copier = self._start_copier()
