@@ -1,6 +1,6 @@
 //! Fuzz targets: functions that accept arbitrary bytes and must neither panic nor allocate without a limit. The
-//! `assert!`s in a target state what must be true for every input. The crate in `fuzz/` runs the targets with
-//! libFuzzer, and a test runs them on the inputs saved in `fuzz/corpus`.
+//! `assert!`s in a target state what must be true for every input. The crate in `tests/fuzz` runs the targets with
+//! libFuzzer, and a test runs them on the inputs saved in `tests/fuzz/corpus`.
 
 use bytes::Bytes;
 use prost::Message;

@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 
-import { href } from '../../console/src/kit/address.js';
-import { aclCommands, aclsOf, resourceText, shortPrincipal } from '../../console/src/pages/permissions/rules.js';
-import { entityOf, quotaChange, quotaCommands } from '../../console/src/pages/users/limits.js';
+import { href } from '../../web/console/src/kit/address.js';
+import { aclCommands, aclsOf, resourceText, shortPrincipal } from '../../web/console/src/pages/permissions/rules.js';
+import { entityOf, quotaChange, quotaCommands } from '../../web/console/src/pages/users/limits.js';
 import { WAYS, fill, finish, json, press } from './support/dialogs.js';
 import { audit, test, unique, unit, until, visit } from './support/harness.js';
 import { USER } from './support/hostile.js';

@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 
-import { href } from '../../console/src/kit/address.js';
-import { healthCauses } from '../../console/src/pages/brokers/health.js';
-import { partitionCell, topicCell } from '../../console/src/pages/replicas/cells.js';
+import { href } from '../../web/console/src/kit/address.js';
+import { healthCauses } from '../../web/console/src/pages/brokers/health.js';
+import { partitionCell, topicCell } from '../../web/console/src/pages/replicas/cells.js';
 import { Cluster } from './support/cluster.js';
 import { WAYS, fill, finish, json, press } from './support/dialogs.js';
 import { audit, test, unique, unit, until, visit } from './support/harness.js';

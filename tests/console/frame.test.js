@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 
-import { href } from '../../console/src/kit/address.js';
-import { PAGES } from '../../console/src/pages.js';
+import { href } from '../../web/console/src/kit/address.js';
+import { PAGES } from '../../web/console/src/pages.js';
 import { HOSTILE_NAME, audit, settled, test, unique, until, visit } from './support/harness.js';
 import { fillWithHostileNames } from './support/hostile.js';
 

@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 
-import { href } from '../../console/src/kit/address.js';
-import { shown } from '../../console/src/kit/text.js';
+import { href } from '../../web/console/src/kit/address.js';
+import { shown } from '../../web/console/src/kit/text.js';
 import { Cluster } from './support/cluster.js';
 import { WAYS, fill, finish, json, press } from './support/dialogs.js';
 import { HOSTILE_NAME, audit, settled, test, unique, until, visit } from './support/harness.js';

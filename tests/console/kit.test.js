@@ -3,16 +3,16 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 
-import { href, parseAddress } from '../../console/src/kit/address.js';
-import { route } from '../../console/src/kit/api.js';
-import * as format from '../../console/src/kit/format.js';
-import { parseExact, stringifyExact } from '../../console/src/kit/json.js';
-import { paths, runs, scaleTop, valueAt } from '../../console/src/kit/plot.js';
-import { prefer } from '../../console/src/kit/preferences.js';
-import { aclCommand, refusal, setSession } from '../../console/src/kit/session.js';
-import { commandLine, quote } from '../../console/src/kit/shell.js';
-import { arranged } from '../../console/src/kit/table.js';
-import { INVISIBLE, shown } from '../../console/src/kit/text.js';
+import { href, parseAddress } from '../../web/console/src/kit/address.js';
+import { route } from '../../web/console/src/kit/api.js';
+import * as format from '../../web/console/src/kit/format.js';
+import { parseExact, stringifyExact } from '../../web/console/src/kit/json.js';
+import { paths, runs, scaleTop, valueAt } from '../../web/console/src/kit/plot.js';
+import { prefer } from '../../web/console/src/kit/preferences.js';
+import { aclCommand, refusal, setSession } from '../../web/console/src/kit/session.js';
+import { commandLine, quote } from '../../web/console/src/kit/shell.js';
+import { arranged } from '../../web/console/src/kit/table.js';
+import { INVISIBLE, shown } from '../../web/console/src/kit/text.js';
 import { HOSTILE, HOSTILE_SHOWN, unit } from './support/harness.js';
 
 const PIECES = [...'a-_=~!*?[]{}()<>|&;$`\\\'" #%/.+:,@\n\r\t\u001b\u007f\u0085\u202e\u2066\u200bé😀', '..', '%2', '$(id)', '\\x41'];

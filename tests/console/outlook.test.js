@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 
-import { outlook, standing, stragglers } from '../../console/src/pages/groups/outlook.js';
-import { resetCommand, resetEffect, resetRequest } from '../../console/src/pages/groups/reset.js';
-import { diagnosis, groupCauses, outlookText } from '../../console/src/pages/groups/words.js';
+import { outlook, standing, stragglers } from '../../web/console/src/pages/groups/outlook.js';
+import { resetCommand, resetEffect, resetRequest } from '../../web/console/src/pages/groups/reset.js';
+import { diagnosis, groupCauses, outlookText } from '../../web/console/src/pages/groups/words.js';
 import { unit } from './support/harness.js';
 
 const STEP_MS = 30_000;

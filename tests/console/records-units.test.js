@@ -2,15 +2,15 @@
 
 import assert from 'node:assert/strict';
 
-import { binAt, binsOf, countsOf, edgeOf } from '../../console/src/pages/records/bins.js';
-import { hexDump } from '../../console/src/pages/records/bytes.js';
-import { columnsOf } from '../../console/src/pages/records/columns.js';
-import { draftOf, recordOf } from '../../console/src/pages/records/draft.js';
-import { EventParser } from '../../console/src/pages/records/events.js';
-import { contentOf, fieldsOf, normalized } from '../../console/src/pages/records/fields.js';
-import { indent, tokenize } from '../../console/src/pages/records/json.js';
-import { Listing, ROWS_MAX } from '../../console/src/pages/records/listing.js';
-import { spansInWhole, termsOf } from '../../console/src/pages/records/matches.js';
+import { binAt, binsOf, countsOf, edgeOf } from '../../web/console/src/pages/records/bins.js';
+import { hexDump } from '../../web/console/src/pages/records/bytes.js';
+import { columnsOf } from '../../web/console/src/pages/records/columns.js';
+import { draftOf, recordOf } from '../../web/console/src/pages/records/draft.js';
+import { EventParser } from '../../web/console/src/pages/records/events.js';
+import { contentOf, fieldsOf, normalized } from '../../web/console/src/pages/records/fields.js';
+import { indent, tokenize } from '../../web/console/src/pages/records/json.js';
+import { Listing, ROWS_MAX } from '../../web/console/src/pages/records/listing.js';
+import { spansInWhole, termsOf } from '../../web/console/src/pages/records/matches.js';
 import { unit } from './support/harness.js';
 
 const SAMPLE = String.raw`{"id":7331451071417548801,"2":[1.50,-0,1E+400,true,null],"1":{},"id":"a\"\u00fc\n😀","a b":{"c":[[]]}}`;

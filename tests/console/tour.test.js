@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 
-import { href } from '../../console/src/kit/address.js';
-import { shown } from '../../console/src/kit/text.js';
+import { href } from '../../web/console/src/kit/address.js';
+import { shown } from '../../web/console/src/kit/text.js';
 import { audit, test, unique, visit } from './support/harness.js';
 import { GROUPS, LONG_TOPIC, fillWithHostileNames } from './support/hostile.js';
 import { startProxy } from './support/proxy.js';

@@ -1,4 +1,4 @@
-//! Runs every fuzz target of this crate with its corpus in `fuzz/corpus/<target>`.
+//! Runs every fuzz target of this crate with its corpus in `tests/fuzz/corpus/<target>`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,7 +14,7 @@ use flowstone_protocol::{BrokerId, ControlType, Offset, PartitionId, RaftIndex, 
 use prost::Message;
 
 fn corpus(target: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus").join(target)
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn messages_target_decodes_requests_of_all_services() {
 /// Writes the seed inputs of the fuzzing corpus; the fuzzer adds more later. This test is ignored by default. Run it
 /// with `cargo t --test protocol write_seeds -- --ignored`.
 #[test]
-#[ignore = "writes into fuzz/corpus"]
+#[ignore = "writes into tests/fuzz/corpus"]
 fn write_seeds() {
     let save = |target: &str, name: &str, bytes: &[u8]| {
         let folder = corpus(target);

@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn stored_format_is_read() {
-        let stored = include_bytes!("../../../fuzz/corpus/read_journal/three_entries");
+        let stored = include_bytes!("../../../tests/fuzz/corpus/read_journal/three_entries");
         let last = entries(stored).nth(2).expect("three entries");
         let tp = TopicPartition::new(TopicId::new(5), PartitionId::new(2));
         let segment = SegmentId { tp, key: Key(9), name: SegmentName::of_raft(Offset::new(0), RaftIndex::new(2)) };

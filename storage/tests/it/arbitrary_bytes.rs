@@ -146,16 +146,16 @@ fn flipped_bit_in_checkpoint_is_detected() {
 
 #[test]
 fn arbitrary_range_is_refused_or_stored_unchanged() {
-    check(pull_range, include_bytes!("../../../fuzz/corpus/pull_range/a_log"), 2_000);
+    check(pull_range, include_bytes!("../../../tests/fuzz/corpus/pull_range/a_log"), 2_000);
 }
 
 #[test]
 fn arbitrary_install_files_create_no_replica() {
-    check(resume_install, include_bytes!("../../../fuzz/corpus/resume_install/half_way"), 1_000);
-    check(resume_install, include_bytes!("../../../fuzz/corpus/resume_install/whole"), 1_000);
+    check(resume_install, include_bytes!("../../../tests/fuzz/corpus/resume_install/half_way"), 1_000);
+    check(resume_install, include_bytes!("../../../tests/fuzz/corpus/resume_install/whole"), 1_000);
 }
 
 #[test]
 fn arbitrary_journal_file_gives_only_whole_entries() {
-    check(read_journal, include_bytes!("../../../fuzz/corpus/read_journal/three_entries"), 2_000);
+    check(read_journal, include_bytes!("../../../tests/fuzz/corpus/read_journal/three_entries"), 2_000);
 }

@@ -1,4 +1,4 @@
-//! Runs every fuzz target of this crate on its saved inputs, which are in `fuzz/corpus/<target>`.
+//! Runs every fuzz target of this crate on its saved inputs, which are in `tests/fuzz/corpus/<target>`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use flowstone_storage::{Disk, HardState, HardStateFile, Install, SimDisk};
 use crate::source::{DIR, config, filled, identity, range};
 
 fn corpus(target: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus").join(target)
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn fuzz_targets_accept_their_corpus() {
 /// Writes the seed inputs of the fuzz corpus, to which the fuzzer later adds its own. Run it with
 /// `cargo t --test storage write_seeds -- --ignored`.
 #[test]
-#[ignore = "writes into fuzz/corpus"]
+#[ignore = "writes into tests/fuzz/corpus"]
 fn write_seeds() {
     let save = |target: &str, name: &str, bytes: &[u8]| {
         let folder = corpus(target);

@@ -1,7 +1,7 @@
 // Visits every page of the console, and every tab of each.
 
-import { href } from '../../../console/src/kit/address.js';
-import { PAGES } from '../../../console/src/pages.js';
+import { href } from '../../../web/console/src/kit/address.js';
+import { PAGES } from '../../../web/console/src/pages.js';
 import { visit } from './browser.js';
 
 /**

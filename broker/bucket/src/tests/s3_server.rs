@@ -21,7 +21,7 @@ struct Server {
 impl Server {
     /// Starts the server. Returns `None`, and prints why, if it is not installed.
     fn start(folder: &Path) -> Option<Self> {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/backup/s3");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/backup/s3");
         let process = Command::new(script).arg("serve").arg(folder).stdout(Stdio::piped()).spawn().unwrap();
         let mut server = Self { process, endpoint: String::new() };
         let line = BufReader::new(server.process.stdout.take().unwrap()).lines().next();

@@ -2,7 +2,7 @@
 
 import { createRequire } from 'node:module';
 
-const tool = createRequire(new URL('../target/console/', import.meta.url));
+const tool = createRequire(new URL('../../target/console/', import.meta.url));
 const globals = tool('globals');
 
 const PARSES_HTML = ['innerHTML', 'outerHTML', 'insertAdjacentHTML', 'setHTMLUnsafe', 'createContextualFragment', 'srcdoc'];
@@ -23,7 +23,7 @@ export default [
     },
   },
   {
-    files: ['console/src/**'],
+    files: ['web/console/src/**'],
     languageOptions: { globals: globals.browser },
     rules: {
       'no-alert': 'error',
@@ -34,7 +34,7 @@ export default [
     },
   },
   {
-    files: ['tests/console/**', 'console/*.js'],
+    files: ['tests/console/**', 'web/console/*.js'],
     languageOptions: { globals: { ...globals.node, ...globals.browser } },
   },
 ];
