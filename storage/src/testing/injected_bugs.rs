@@ -1,4 +1,5 @@
-//! Injected bugs, to test that the simulator finds them. They exist only in builds with the feature `injected_bugs`.
+//! Injected bugs, to test that the simulator finds them. They exist only in debug builds, and with the feature
+//! `injected_bugs`. No command or setting of the program can inject one.
 
 /// A rule that the program breaks on purpose, to test that the simulator notices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -365,7 +366,7 @@ impl Bug {
     ];
 }
 
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 thread_local! {
     /// One bit per bug.
     static INJECTED: std::cell::Cell<u128> = const { std::cell::Cell::new(0) };
@@ -373,19 +374,19 @@ thread_local! {
 
 /// Injects these bugs, and no others, into all code that this thread runs from now on. Several are needed where a
 /// second rule covers for a broken one.
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 pub fn inject(bugs: impl IntoIterator<Item = Bug>) {
     INJECTED.set(bugs.into_iter().fold(0, |bits, bug| bits | 1 << bug as u32));
 }
 
 /// Returns whether this bug is injected.
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 pub fn is_injected(bug: Bug) -> bool {
     INJECTED.get() & (1 << bug as u32) != 0
 }
 
 /// Returns whether this bug is injected. Always false, as this build has no injected bugs.
-#[cfg(not(feature = "injected_bugs"))]
+#[cfg(not(any(debug_assertions, feature = "injected_bugs")))]
 pub const fn is_injected(_bug: Bug) -> bool {
     false
 }

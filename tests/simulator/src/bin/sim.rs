@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use flowstone_simulator::{Counts, Plan, Report, World, hear_panics, take_panic};
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 use flowstone_storage::injected_bugs::{Bug, inject};
 
 /// Runs the simulator.
@@ -40,7 +40,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Inject this bug, several as `A+B`, or each of `all`, and print how many seeds it takes to find it (needs the feature `injected_bugs`).
-    #[cfg(feature = "injected_bugs")]
+    #[cfg(any(debug_assertions, feature = "injected_bugs"))]
     #[arg(long)]
     inject: Option<String>,
     /// Whether to include transactions, groups and compaction; by default, this depends on the seed.
@@ -99,7 +99,7 @@ fn main() -> std::process::ExitCode {
         hear_panics();
     }
     if let Some(seed) = arguments.seed {
-        #[cfg(feature = "injected_bugs")]
+        #[cfg(any(debug_assertions, feature = "injected_bugs"))]
         inject(arguments.inject.iter().flat_map(|names| bugs_named(names)));
         let mut plan = if arguments.calm { Plan::calm(seed) } else { arguments.plan(seed) };
         if arguments.calm && arguments.coordinators == Some(true) {
@@ -117,7 +117,7 @@ fn main() -> std::process::ExitCode {
             None => std::process::ExitCode::SUCCESS,
         };
     }
-    #[cfg(feature = "injected_bugs")]
+    #[cfg(any(debug_assertions, feature = "injected_bugs"))]
     if let Some(name) = &arguments.inject {
         return find_injected(&arguments, name);
     }
@@ -125,7 +125,7 @@ fn main() -> std::process::ExitCode {
 }
 
 /// Returns the bugs whose names `names` joins with `+`.
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 fn bugs_named(names: &str) -> Vec<Bug> {
     let is_named = |bug: &Bug| names.split('+').any(|name| format!("{bug:?}").eq_ignore_ascii_case(name));
     let all = [&Bug::ALL[..], &Bug::OF_JOURNAL, &Bug::OF_ARCHIVE, &Bug::OF_MIRRORS, &Bug::OF_KEYS];
@@ -133,7 +133,7 @@ fn bugs_named(names: &str) -> Vec<Bug> {
 }
 
 /// Prints how many seeds the simulator needs to find each injected bug.
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
     let mut missed = false;
     let of_feature = |feature: &Feature| match feature {

@@ -8,12 +8,12 @@
 //!   the other tests are not affected.
 
 mod archive;
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod feature_bugs;
 mod features;
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod injected_bugs;
-#[cfg(feature = "injected_bugs")]
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
 #[path = "../../../../storage/tests/it/journal_model.rs"]
 mod journal_model;
 mod panics;
