@@ -1,6 +1,6 @@
 //! Tests TLS, logins and permissions as an administrator sets them up with the command line.
 
-use crate::bundle::unpacked;
+use super::bundle::unpacked;
 use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::until;
 use crate::running::{Ended, FLOWSTONE, Running};

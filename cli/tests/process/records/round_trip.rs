@@ -15,7 +15,7 @@ fn folder() -> TempDir {
 fn real_lines() -> Vec<u8> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut text = Vec::new();
-    for file in ["Cargo.lock", "LICENSE", "README.md", "cli/tests/process/round_trip.rs"] {
+    for file in ["Cargo.lock", "LICENSE", "README.md", "cli/tests/process/records/round_trip.rs"] {
         text.extend(std::fs::read(root.join(file)).unwrap_or_else(|error| panic!("{file}: {error}")));
     }
     let lines = text.iter().filter(|byte| **byte == b'\n').count();

@@ -1,0 +1,14 @@
+//! Tests the commands that inspect and change a cluster.
+
+mod apply;
+mod backups;
+mod bundle;
+mod configuring;
+mod doctor;
+mod groups;
+mod mirrors;
+mod operations;
+mod replicas;
+mod retention;
+mod security;
+mod topics;

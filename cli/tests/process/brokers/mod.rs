@@ -1,0 +1,7 @@
+//! Tests the processes of brokers: their start, signals, kills and missing resources.
+
+mod cluster;
+mod crash;
+mod hangup;
+mod healthy_start;
+mod resources;

@@ -1,0 +1,10 @@
+//! Tests the commands that write and read records.
+
+mod benchmarks;
+mod ending;
+mod filter;
+mod idle;
+mod input;
+mod keys;
+mod round_trip;
+mod verify;
