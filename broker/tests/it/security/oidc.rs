@@ -22,8 +22,8 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::Channel;
 
+use super::tls::https;
 use crate::secured::{Secured, allow, with_token};
-use crate::tls::https;
 use crate::world::{error_of, until};
 
 pub(crate) const ISSUER: &str = "https://id.example.com";

@@ -16,7 +16,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::oidc::{ISSUER, SigningKey};
+use super::oidc::{ISSUER, SigningKey};
 use crate::secured::*;
 use crate::world::{batch, build, now, soon, until};
 
