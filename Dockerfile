@@ -25,6 +25,9 @@ USER 10001
 VOLUME /var/lib/flowstone
 # `dev` listens on every interface of the container, and tells clients to connect to localhost.
 ENV FLOWSTONE_DEV_LISTEN=0.0.0.0
+# `dev` writes the address of its admin port here, for the health check. /dev/shm is writable under a read-only root too,
+# and empty at each start.
+ENV FLOWSTONE_DEV_HEALTH_FILE=/dev/shm/flowstone-dev
 # Clients, peers, admin HTTP, the console and the HTTP API, Kafka clients.
 EXPOSE 7070 7071 7072 7073 9092
 STOPSIGNAL SIGTERM

@@ -2,6 +2,7 @@
 
 use crate::command_line::args::{Common, VERSION};
 use crate::commands::mirror;
+use crate::connect::health_file::HealthFile;
 use crate::connect::probe;
 use crate::failure::{Exit, Failure, Outcome, chain};
 use crate::output::stdio::say;
@@ -129,10 +130,11 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
     serve(broker, level, signals, Some(reloads)).await
 }
 
-/// Checks whether the broker that runs with this configuration is ready.
+/// Checks whether the broker that runs with this configuration is ready, or the broker of a `flowstone dev` that has
+/// written a [`HealthFile`].
 async fn check_health(config: &Config, common: &Common) -> Outcome {
-    let admin = &config.listen.admin;
-    let readiness = probe::readiness(admin, HEALTH_TIMEOUT).await.map_err(|error| {
+    let admin = HealthFile::read().unwrap_or_else(|| config.listen.admin.clone());
+    let readiness = probe::readiness(&admin, HEALTH_TIMEOUT).await.map_err(|error| {
         Failure::new(Exit::Unreachable, format!("cannot ask {admin}: {error}; is the broker running?"))
     })?;
     let reasons = if readiness.ready { Vec::new() } else { readiness.reasons.lines().map(str::to_owned).collect() };

@@ -74,7 +74,8 @@ fn compose_file_runs_as_three_processes() {
     let mut servers = Vec::new();
     for (name, service) in &compose.services {
         let mut environment = BTreeMap::new();
-        for (key, value) in &service.environment {
+        // `FLOWSTONE_SERVER` is for commands in the container, and does not configure the broker.
+        for (key, value) in service.environment.iter().filter(|(key, _)| *key != "FLOWSTONE_SERVER") {
             let mut replace = |address: &str| {
                 let (listener, address) = address.split_at(address.find('=').map_or(0, |at| at + 1));
                 let (host, port) = address.split_once(':').expect("host and port");
@@ -181,6 +182,8 @@ fn image_and_compose_file_have_same_health_check() {
     // Without this setting, `docker run -p 7070:7070 flowstone dev` would listen on loopback, which published ports do
     // not reach.
     assert!(dockerfile.contains("\nENV FLOWSTONE_DEV_LISTEN=0.0.0.0\n"));
+    // Without this one, the health check would not find `dev --port 9000`.
+    assert!(dockerfile.contains("\nENV FLOWSTONE_DEV_HEALTH_FILE="));
 }
 
 #[test]

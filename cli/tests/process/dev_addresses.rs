@@ -1,5 +1,6 @@
 //! Tests the addresses of `flowstone dev`. The container image relies on them to be reachable from outside.
 
+use crate::dev_cluster::until;
 use crate::running::{Running, flowstone, program};
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -41,4 +42,25 @@ fn dev_gives_clients_the_advertised_host() {
         assert!(server.starts_with("localhost:") && cluster.contains(server), "{server}: {cluster}");
         write_and_read(server);
     });
+}
+
+#[test]
+fn health_check_finds_dev_on_any_port() {
+    for brokers in ["1", "2"] {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let file = folder.path().join("health");
+        let start = |arguments: &[&str]| {
+            let mut command = program();
+            command.args(arguments).env("FLOWSTONE_DEV_HEALTH_FILE", &file).env("TMPDIR", folder.path());
+            Running::spawn(command)
+        };
+        let shipped = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/broker.toml");
+        // Nothing listens on port 1.
+        let check = || start(&["broker", "--config", shipped, "--set", "listen.admin=127.0.0.1:1", "--check-health"]);
+        let dev = start(&["dev", "--port", "0", "-n", brokers]);
+        until("a health check that passes", || check().end().status.success());
+        rustix::process::kill_process(dev.pid(), rustix::process::Signal::TERM).expect("it runs");
+        dev.end().ok();
+        check().end().fails(4, &["127.0.0.1:1:"]);
+    }
 }

@@ -5,6 +5,7 @@ use super::greeting::{Address, Greeting};
 use super::secure::Secure;
 use super::{DevArgs, PORT, PORTS_APART, http_port, kafka_port};
 use crate::commands::broker::SHUTDOWN_DEADLINE;
+use crate::connect::health_file::HealthFile;
 use crate::connect::probe;
 use crate::failure::{Failure, Outcome};
 use crate::output::shell;
@@ -153,6 +154,7 @@ pub(super) async fn run(
         access = greeting.set_up_and_say(&addresses, secure.as_ref()) => access?,
         () = signals.next() => return stop(processes, signals).await,
     };
+    let _health_file = addresses.first().and_then(|first| HealthFile::write(&first.admin));
     loop {
         tokio::select! {
             () = signals.next() => return stop(processes, signals).await,

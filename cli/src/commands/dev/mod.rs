@@ -9,6 +9,7 @@ mod secure;
 
 use crate::command_line::args::Common;
 use crate::commands::broker::{init_log, serve, start_failure};
+use crate::connect::health_file::HealthFile;
 use crate::failure::{Failure, Outcome, chain};
 use crate::output::stdio::waiting_for;
 use crate::signals::StopSignals;
@@ -246,6 +247,7 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         socket: broker.local_socket.as_ref().map(|socket| socket.display().to_string()),
     }];
     let _access = greeting.set_up_and_say(&addresses, secure.as_ref()).await?;
+    let _health_file = HealthFile::write(&addresses[0].admin);
     serve(broker, level, signals, None).await
 }
 
