@@ -19,7 +19,6 @@ async fn produce(world: &World, leader: i32, topic: &Topic, batch: &Bytes) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: waits for real timeouts, or writes much"]
 async fn expired_producer_is_refused_by_later_leaders_until_new_epoch() {
     let mut world = World::places(3).await;
     for id in 1..=3 {

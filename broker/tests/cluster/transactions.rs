@@ -374,7 +374,6 @@ async fn successor_writes_missing_marker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: waits for real timeouts, or writes much"]
 async fn transaction_over_200_partitions_survives_dying_leaders() {
     const PARTITIONS: i32 = 200;
     let mut world = World::of(3).await;

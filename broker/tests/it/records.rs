@@ -303,7 +303,6 @@ async fn reader_of_old_epoch_continues_and_reader_of_lost_history_gets_error() {
 }
 
 #[tokio::test]
-#[ignore = "long: waits for real timeouts, or writes much"]
 async fn replaced_positions_leave_no_waiting_reads() {
     let mut world = World::new().await;
     let topic = world.create("orders", 1).await;

@@ -120,7 +120,6 @@ async fn position_beyond_its_leader_epoch_is_diverged() {
 }
 
 #[tokio::test]
-#[ignore = "long: waits for real timeouts, or writes much"]
 async fn answer_without_its_tombstone_says_that_tombstones_are_removed() {
     let topic = NewTopic::new("t").partitions(1).config("cleanup.policy", "compact").config("delete.retention.ms", "0");
     let topic = topic.config("segment.bytes", "65536").config("min.cleanable.dirty.ratio", "0");

@@ -82,7 +82,6 @@ fn paused_leader_loses_no_lines() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts, or writes much"]
 fn killed_cluster_restarts_with_all_lines() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let data = folder.path().join("data");
@@ -159,7 +158,6 @@ fn dev_refuses_wrong_folders_and_ports() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts, or writes much"]
 fn operator_commands_move_partitions_and_report_health() {
     let cluster = DevCluster::start(3, None);
     cluster.run(&["topic", "create", "t", "-p", "2"]).ok();

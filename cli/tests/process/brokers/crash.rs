@@ -26,7 +26,6 @@ fn enough(round: usize) -> usize {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts, or writes much"]
 fn killed_broker_keeps_acknowledged_lines_whole() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let data = folder.path().join("data");

@@ -201,7 +201,6 @@ fn trim_most(broker: &Daemon) {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts, or writes much"]
 fn disk_filled_by_log_is_freed_by_trim_or_delete() {
     let Some((broker, setup, _mounted, _folder)) = on_a_disk_that_it_filled() else { return };
     // Trimming and deleting work on a full disk, both before and after a restart.
@@ -219,7 +218,6 @@ fn disk_filled_by_log_is_freed_by_trim_or_delete() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts, or writes much"]
 fn broker_without_free_byte_waits_and_reports_full_disk() {
     let Some((broker, setup, mounted, _folder)) = on_a_disk_that_it_filled() else { return };
     // Other files fill even the space that the broker left free.
@@ -289,7 +287,6 @@ fn second_signal_stops_broker() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts, or writes much"]
 fn broker_without_file_descriptors_keeps_running_and_data() {
     let folder = folder();
     let data = folder.path().join("data");

@@ -141,7 +141,6 @@ fn of_partitions(mut segments: Vec<PathBuf>) -> Vec<PathBuf> {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn flipped_byte_in_committed_tail_is_copied_again() {
     killed_and_damaged(|data_dir| {
         lose_journal(data_dir);
@@ -152,7 +151,6 @@ fn flipped_byte_in_committed_tail_is_copied_again() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn missing_flushed_tail_is_detected() {
     killed_and_damaged(|data_dir| {
         lose_journal(data_dir);
@@ -184,7 +182,6 @@ fn files(folder: &Path, fits: &dyn Fn(&str) -> bool) -> Vec<PathBuf> {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn rotten_indexes_and_checkpoints_are_rebuilt() {
     killed_and_damaged(|data_dir| {
         let rotten = files(data_dir, &|name| name.ends_with(".index") || name.ends_with(".state"));
@@ -195,7 +192,6 @@ fn rotten_indexes_and_checkpoints_are_rebuilt() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn replica_with_rotten_hard_state_is_replaced() {
     killed_and_damaged(|data_dir| {
         let states = files(data_dir, &|name| name.starts_with("hard-state-"));
@@ -217,7 +213,6 @@ fn forget_memory(data_dir: &Path) -> usize {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn restarted_machines_with_relaxed_topic_recover_longest_log() {
     let mut cluster = Setup::new(3).start().expect("three brokers form a cluster");
     cluster.ok(&["topic", "create", "relaxed", "-r", "3", "-c", "flowstone.flush=relaxed"]).expect("a topic");
@@ -248,7 +243,6 @@ fn restarted_machines_with_relaxed_topic_recover_longest_log() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn copy_stopped_by_full_disk_continues_when_space_is_free() {
     let folder = tempfile::tempdir().expect("a folder");
     let disk = match SmallDisk::mount(&folder.path().join("disk"), 192) {

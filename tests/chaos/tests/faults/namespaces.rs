@@ -91,7 +91,6 @@ impl World {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn packet_loss_in_one_direction_elects_new_leader() {
     let folder = tempfile::tempdir().expect("a folder");
     let namespaces = match Namespaces::new(BROKERS) {

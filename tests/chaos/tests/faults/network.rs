@@ -16,7 +16,6 @@ fn leader_cut_off_from_brokers_is_replaced() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn one_way_cut_does_not_stop_cluster() {
     for mute in [true, false] {
         let (cluster, mut workload) = three();
@@ -33,7 +32,6 @@ fn one_way_cut_does_not_stop_cluster() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn cluster_with_one_bridge_continues() {
     let (cluster, mut workload) = three();
     let leader = cluster.leader("checked", 0).expect("asked").expect("a leader");
@@ -46,7 +44,6 @@ fn cluster_with_one_bridge_continues() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn leader_cut_off_from_clients_causes_no_election() {
     // With the default setting, leaderships would move even without a fault.
     let mut cluster =
@@ -76,7 +73,6 @@ fn leader_cut_off_from_clients_causes_no_election() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn delay_and_loss_do_not_stop_cluster() {
     let (cluster, mut workload) = three();
     for one in cluster.ids() {
@@ -91,7 +87,6 @@ fn delay_and_loss_do_not_stop_cluster() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn larger_half_of_five_continues_and_so_does_ring() {
     let cluster = Setup::new(5).start().expect("five brokers form a cluster");
     cluster.ok(&["topic", "create", "checked", "-p", "1", "-r", "5"]).expect("a topic on all of them");

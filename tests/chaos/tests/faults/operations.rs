@@ -49,7 +49,6 @@ fn plan_of(cluster: &Cluster) -> Vec<serde_json::Value> {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn dead_broker_is_replaced_by_new_one() {
     let (mut cluster, mut workload) = three();
     cluster.broker(3).kill().expect("it runs");
@@ -71,7 +70,6 @@ fn drain_without_other_broker_is_refused() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn cancelled_move_ends_waiting_command_with_error() {
     let setup = Setup::new(4).set("limits.broker_session_timeout=10m");
     let mut cluster = setup.start().expect("four brokers form a cluster");
@@ -100,7 +98,6 @@ fn waiting(cluster: &Cluster, arguments: &[&str]) -> Child {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn running_move_reports_its_progress() {
     let setup = Setup::new(2).set("limits.pull_bytes_per_second=1 MiB");
     let mut cluster = setup.start().expect("two brokers form a cluster");
@@ -130,7 +127,6 @@ fn running_move_reports_its_progress() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn broker_with_new_address_rejoins() {
     let (mut cluster, mut workload) = three();
     cluster.broker(3).kill().expect("it runs");
@@ -144,7 +140,6 @@ fn broker_with_new_address_rejoins() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn killed_broker_continues_interrupted_copy() {
     let mut cluster = Setup::new(3).prepare().expect("three brokers");
     cluster.broker(2).set("limits.pull_bytes_per_second=1 MiB");
@@ -198,7 +193,6 @@ fn recovery(topic: &str) -> [&str; 7] {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn last_metadata_voter_recovers_after_restart() {
     let mut cluster = Setup::new(3).start().expect("three brokers form a cluster");
     cluster.ok(&["topic", "create", "kept", "-p", "1"]).expect("a topic");

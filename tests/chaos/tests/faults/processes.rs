@@ -18,7 +18,6 @@ fn killed_leader_is_replaced() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn killed_majority_loses_nothing_after_restart() {
     let (mut cluster, workload) = three();
     cluster.broker(1).kill().expect("it runs");
@@ -54,7 +53,6 @@ fn paused_leader_is_replaced_and_returns_nothing_stale() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn resumed_controller_decides_nothing() {
     let (mut cluster, mut workload) = three();
     let controller = |cluster: &Cluster| {
@@ -112,7 +110,6 @@ fn rolling_restart_loses_nothing() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn broker_without_file_descriptors_blocks_no_other_and_recovers() {
     let (mut cluster, mut workload) = three();
     let open = cluster.broker(2).metric("flowstone_process_open_files").expect("asked");
@@ -130,7 +127,6 @@ fn broker_without_file_descriptors_blocks_no_other_and_recovers() {
 }
 
 #[test]
-#[ignore = "long: waits for real timeouts"]
 fn paused_follower_does_not_grow_memory_of_leader() {
     let mut cluster = Setup::new(3)
         .set("storage.in_flight_bytes_max=16 MiB")
