@@ -346,17 +346,8 @@ impl Admin {
                 Err(_) => None,
             };
             let mut retried = false;
-            let created = self
-                .cluster
-                .call_admin_once(
-                    |mut admin| {
-                        let request = request.clone();
-                        async move { admin.create_topic(request).await }
-                    },
-                    &mut retried,
-                )
-                .await
-                .map_err(|error| error.at_topic(&name));
+            let created =
+                self.cluster.call_admin_once(&request, &mut retried).await.map_err(|error| error.at_topic(&name));
             if request.validate_only {
                 return description(created?.topic);
             }
@@ -449,12 +440,7 @@ impl Admin {
     #[inline(never)]
     fn list(&self, include_internal: bool) -> BoxFuture<'_, Result<Vec<TopicSummary>>> {
         Box::pin(async move {
-            let response = self
-                .cluster
-                .call_admin(
-                    |mut admin| async move { admin.list_topics(pb::ListTopicsRequest { include_internal }).await },
-                )
-                .await?;
+            let response = self.cluster.call_admin(&pb::ListTopicsRequest { include_internal }).await?;
             let mut topics: Vec<TopicSummary> = response.topics.into_iter().map(TopicSummary::from_pb).collect();
             topics.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(topics)
@@ -474,10 +460,7 @@ impl Admin {
         Box::pin(async move {
             let response = self
                 .cluster
-                .call_admin(|mut admin| {
-                    let request = pb::DescribeTopicRequest { name: name.to_owned() };
-                    async move { admin.describe_topic(request).await }
-                })
+                .call_admin(&pb::DescribeTopicRequest { name: name.to_owned() })
                 .await
                 .map_err(|error| error.at_topic(name))?;
             Ok(response.topic)
@@ -499,13 +482,7 @@ impl Admin {
             let mut retried = false;
             let altered = self
                 .cluster
-                .call_admin_once(
-                    |mut admin| {
-                        let request = request.clone();
-                        async move { admin.alter_topic(request).await }
-                    },
-                    &mut retried,
-                )
+                .call_admin_once(&request, &mut retried)
                 .await
                 .map_err(|error| error.at_topic(&request.name));
             match altered {
@@ -534,16 +511,8 @@ impl Admin {
     fn delete_topic_boxed<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let mut retried = false;
-            let deleted = self
-                .cluster
-                .call_admin_once(
-                    |mut admin| {
-                        let request = pb::DeleteTopicRequest { name: name.to_owned() };
-                        async move { admin.delete_topic(request).await }
-                    },
-                    &mut retried,
-                )
-                .await;
+            let deleted =
+                self.cluster.call_admin_once(&pb::DeleteTopicRequest { name: name.to_owned() }, &mut retried).await;
             match deleted {
                 // The first attempt deleted the topic, but its answer was lost.
                 Err(error) if retried && error.code() == ErrorCode::UnknownTopic => {}
@@ -582,15 +551,7 @@ impl Admin {
             let leader = self.leader(topic, partition).await?;
             let response = self
                 .cluster
-                .call_admin_at(
-                    leader.as_ref(),
-                    |mut admin| {
-                        let request = pb::TrimPartitionRequest { topic: topic.to_owned(), partition, offset };
-                        async move { admin.trim_partition(request).await }
-                    },
-                    // Trimming is idempotent, so it does not matter whether an earlier attempt succeeded.
-                    &mut false,
-                )
+                .call(leader.as_ref(), &pb::TrimPartitionRequest { topic: topic.to_owned(), partition, offset })
                 .await
                 .map_err(|error| error.at(topic, partition))?;
             Ok(response.log_start)
@@ -614,10 +575,7 @@ impl Admin {
     #[inline(never)]
     fn describe_cluster_boxed(&self) -> BoxFuture<'_, Result<ClusterDescription>> {
         Box::pin(async move {
-            let response = self
-                .cluster
-                .call_admin(|mut admin| async move { admin.describe_cluster(pb::DescribeClusterRequest {}).await })
-                .await?;
+            let response = self.cluster.call_admin(&pb::DescribeClusterRequest {}).await?;
             Ok(ClusterDescription::from_pb(response))
         })
     }

@@ -22,12 +22,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::archive_client::ArchiveClient;
+use flowstone_protocol::unary::Unary;
 use serde::Serialize;
 
-use crate::any_response::Answered;
 use crate::cluster::Cluster;
-use crate::connection::BrokerChannel;
 use crate::error::{Error, ErrorCode, Result};
 
 pub use backups::{ArchivedCluster, Backup, BackupList, ObjectFault, Verification, VerifyBackup};
@@ -79,26 +77,15 @@ impl Archive {
         self
     }
 
-    /// Makes a gRPC call by passing `request` to `send`. Tries the controller first, which does the work.
-    async fn call<R: Clone + Sync, T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        request: &R,
-        send: &(impl Fn(ArchiveClient<BrokerChannel>, R) -> F + Sync),
-    ) -> Result<T> {
-        let controller = self.cluster.controller();
-        self.cluster.call_coordinating(controller.as_ref(), |broker| send(broker.archive(), request.clone())).await
-    }
-
     /// Repeats a call until `progress` finds none in the response.
-    async fn call_until_done<R: Clone + Sync, T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
+    async fn call_until_done<R: Unary>(
         &self,
         request: R,
-        send: impl Fn(ArchiveClient<BrokerChannel>, R) -> F + Sync,
-        progress: fn(&mut T) -> Option<pb::Progress>,
-    ) -> Result<T> {
+        progress: fn(&mut R::Response) -> Option<pb::Progress>,
+    ) -> Result<R::Response> {
         let mut has_begun = false;
         loop {
-            let mut response = self.call(&request, &send).await.map_err(|error| {
+            let mut response = self.cluster.call_admin(&request).await.map_err(|error| {
                 let is_open = has_begun && error.is_retriable() && error.code() != ErrorCode::StorageFailed;
                 if is_open { error.adding("the work had begun, and may go on") } else { error }
             })?;

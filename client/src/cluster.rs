@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use flowstone_protocol::pb;
+use flowstone_protocol::unary::Unary;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -13,8 +14,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::address::{Addressing, ServerAddress};
-use crate::any_response::{Answered, AnyAttempt, AnyResponse};
-use crate::connection::{BrokerChannel, ConnectionSettings, ControlConnections, CoordinatorConnection};
+use crate::any_call::{AnyAttempt, AnyCall, AnyResponse};
+use crate::connection::{BrokerChannel, ConnectionSettings, ControlConnections};
 use crate::error::{Error, ErrorCode, Result};
 use crate::key_links::KeyLinks;
 use crate::locked;
@@ -202,10 +203,10 @@ impl Cluster {
     pub(crate) fn ask_for_topic<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<TopicInfo>>> {
         Box::pin(async move {
             let answer = self
-                .call_log(self.controller().as_ref(), |mut log| {
-                    let request = pb::MetadataRequest { topics: vec![name.to_owned()], include_internal: true };
-                    async move { log.metadata(request).await }
-                })
+                .call(
+                    self.controller().as_ref(),
+                    &pb::MetadataRequest { topics: vec![name.to_owned()], include_internal: true },
+                )
                 .await
                 .map_err(|error| error.at_topic(name))?;
             let missing =
@@ -310,25 +311,13 @@ impl Cluster {
     }
 
     /// Sends a request to one broker after another, starting with `first`, until it succeeds, fails with a
-    /// non-retriable error or times out. The closure `attempt` sends the request to one address. If an error names the
-    /// leader, that broker is tried next. Sets `retried` if a failed attempt may have taken effect.
-    async fn call<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
+    /// non-retriable error or times out. If an error names the leader, that broker is tried next. Sets `retried` if a
+    /// failed attempt may have taken effect.
+    async fn call_any(
         &self,
         first: Option<&ServerAddress>,
         if_slow: IfSlow,
-        attempt: impl Fn(&ServerAddress) -> Result<F> + Sync,
-        retried: &mut bool,
-    ) -> Result<T> {
-        let attempt = |address: &ServerAddress| attempt(address).map(AnyResponse::of);
-        self.call_any(first, if_slow, &attempt, retried).await.map(AnyResponse::into_message)
-    }
-
-    /// Does the work of [`Cluster::call`], for responses of every type.
-    async fn call_any<'a>(
-        &self,
-        first: Option<&ServerAddress>,
-        if_slow: IfSlow,
-        attempt: &(dyn Fn(&ServerAddress) -> Result<AnyAttempt<'a>> + Sync),
+        call: &AnyCall,
         retried: &mut bool,
     ) -> Result<AnyResponse> {
         let deadline = Instant::now() + self.request_timeout;
@@ -352,7 +341,7 @@ impl Cluster {
                 let until = deadline.min(Instant::now() + share);
                 let is_cut_short = until == deadline;
                 answer.asks(&address);
-                let mut current = attempt(&address)?;
+                let mut current = self.connections.send(&address, call)?;
                 let answered = tokio::select! {
                     biased;
                     response = first_success(&mut overdue) => return Ok(response),
@@ -443,66 +432,41 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn call_log<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        first: Option<&ServerAddress>,
-        attempt: impl Fn(pb::log_client::LogClient<BrokerChannel>) -> F + Sync,
-    ) -> Result<T> {
-        self.call(first, IfSlow::AskNext, |address| Ok(attempt(self.connections.log(address)?)), &mut false).await
+    /// Returns the shared connections, for calls that go to one certain broker.
+    pub(crate) fn connections(&self) -> &ControlConnections {
+        &self.connections
     }
 
-    /// Sends a request about consumer groups, transactions or security. Tries one broker after another, starting at the
-    /// address `first`, until the request succeeds, fails with a non-retriable error or times out.
-    pub(crate) async fn call_coordinating<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        first: Option<&ServerAddress>,
-        attempt: impl Fn(CoordinatorConnection) -> F + Sync,
-    ) -> Result<T> {
-        self.call(first, IfSlow::AskNext, |address| Ok(attempt(self.connections.coordinating(address)?)), &mut false)
-            .await
+    /// Sends a request to one broker after another, starting at the address `first`, until it succeeds, fails with a
+    /// non-retriable error or times out.
+    pub(crate) async fn call<R: Unary>(&self, first: Option<&ServerAddress>, request: &R) -> Result<R::Response> {
+        Ok(self.call_any(first, IfSlow::AskNext, &AnyCall::of(request), &mut false).await?.answering::<R>())
     }
 
-    /// Returns the shared connection to the broker that coordinates a group or a transactional id.
-    pub(crate) fn coordinating(&self, address: &ServerAddress) -> Result<CoordinatorConnection> {
-        self.connections.coordinating(address)
-    }
-
-    /// Calls the admin service, on the controller first. Other brokers forward the request to the controller.
-    pub(crate) async fn call_admin<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F + Sync,
-    ) -> Result<T> {
-        self.call_admin_at(self.controller().as_ref(), attempt, &mut false).await
+    /// Sends a request to the controller first, which does the work. Other brokers forward the request to it.
+    pub(crate) async fn call_admin<R: Unary>(&self, request: &R) -> Result<R::Response> {
+        Ok(self.call_controller(IfSlow::AskNext, AnyCall::of(request), &mut false).await?.answering::<R>())
     }
 
     /// Sends an admin request that starts moves of replicas or leaders, or only plans them if `is_dry_run` is set.
-    pub(crate) async fn call_admin_moving<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        is_dry_run: bool,
-        attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F + Sync,
-    ) -> Result<T> {
+    pub(crate) async fn call_admin_moving<R: Unary>(&self, is_dry_run: bool, request: &R) -> Result<R::Response> {
         let if_slow = if is_dry_run { IfSlow::AskNext } else { IfSlow::Wait };
-        let first = self.controller();
-        self.call(first.as_ref(), if_slow, |address| Ok(attempt(self.connections.admin(address)?)), &mut false).await
+        Ok(self.call_controller(if_slow, AnyCall::of(request), &mut false).await?.answering::<R>())
     }
 
     /// Sends a non-idempotent admin request to the controller, and tries other brokers if that fails. Sets `retried` if
     /// a failed attempt may have taken effect. The cluster may then have received the request more than once.
-    pub(crate) async fn call_admin_once<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F + Sync,
-        retried: &mut bool,
-    ) -> Result<T> {
-        self.call_admin_at(self.controller().as_ref(), attempt, retried).await
+    pub(crate) async fn call_admin_once<R: Unary>(&self, request: &R, retried: &mut bool) -> Result<R::Response> {
+        Ok(self.call_controller(IfSlow::AskNext, AnyCall::of(request), retried).await?.answering::<R>())
     }
 
-    pub(crate) async fn call_admin_at<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        first: Option<&ServerAddress>,
-        attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F + Sync,
-        retried: &mut bool,
-    ) -> Result<T> {
-        self.call(first, IfSlow::AskNext, |address| Ok(attempt(self.connections.admin(address)?)), retried).await
+    fn call_controller<'a>(
+        &'a self,
+        if_slow: IfSlow,
+        call: AnyCall,
+        retried: &'a mut bool,
+    ) -> BoxFuture<'a, Result<AnyResponse>> {
+        Box::pin(async move { self.call_any(self.controller().as_ref(), if_slow, &call, retried).await })
     }
 
     /// Returns the controller's address; `None` if it is not known.
@@ -513,7 +477,7 @@ impl Cluster {
 }
 
 /// Waits until one of `attempts` succeeds, and drops those that fail. Never returns if none succeeds. Cancel-safe.
-async fn first_success(attempts: &mut FuturesUnordered<AnyAttempt<'_>>) -> AnyResponse {
+async fn first_success(attempts: &mut FuturesUnordered<AnyAttempt>) -> AnyResponse {
     while let Some(answered) = attempts.next().await {
         if let Ok(response) = answered {
             return response;
@@ -632,16 +596,16 @@ async fn refresh_stale_topics(
         }
         let Some(strong) = cluster.upgrade() else { return };
         let topics: Vec<String> = locked(&stale_topics.topics).drain().map(|name| name.to_string()).collect();
+        let call = AnyCall::of(&pb::MetadataRequest { topics, include_internal: true });
         let watching = locked(&stale_topics.watching).clone();
         let mut candidates = strong.candidates(watching.as_ref());
         candidates.truncate(REFRESH_BROKERS_MAX);
         // Duration of the quickest attempt that was answered or timed out.
         let mut quickest: Option<Duration> = None;
         for address in candidates {
-            let Ok(mut client) = strong.connections.log(&address) else { continue };
-            let request = pb::MetadataRequest { topics: topics.clone(), include_internal: true };
+            let Ok(attempt) = strong.connections.send(&address, &call) else { continue };
             let asked = Instant::now();
-            let answer = tokio::time::timeout(answer_max, client.metadata(request)).await;
+            let answer = tokio::time::timeout(answer_max, attempt).await;
             if !matches!(answer, Ok(Err(_))) {
                 quickest = Some(asked.elapsed().min(quickest.unwrap_or(Duration::MAX)));
             }
@@ -653,7 +617,7 @@ async fn refresh_stale_topics(
                 continue;
             };
             strong.connections.answered(&address);
-            let answer = answer.into_inner();
+            let answer = answer.answering::<pb::MetadataRequest>();
             let mut news = false;
             strong.watched.send_if_modified(|watched| {
                 news = watched.snapshot.as_mut().is_some_and(|snapshot| Arc::make_mut(snapshot).learn(&answer));

@@ -16,19 +16,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use flowstone_protocol::pb::admin_client::AdminClient;
-use flowstone_protocol::pb::archive_client::ArchiveClient;
-use flowstone_protocol::pb::auth_client::AuthClient;
-use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::pb::log_client::LogClient;
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
-use flowstone_protocol::pb::security_client::SecurityClient;
-use flowstone_protocol::pb::transactions_client::TransactionsClient;
 use tonic::transport::Endpoint;
 
 use crate::address::ServerAddress;
+use crate::any_call::{AnyAttempt, AnyCall};
 use crate::error::{Error, ErrorCode, Result};
 
 pub(crate) use access::Access;
@@ -153,12 +147,6 @@ impl ConnectionSettings {
         direct.access.socket = LocalSocket::at(address);
         direct
     }
-
-    pub(crate) fn log_client(&self, channel: BrokerChannel) -> LogClient<BrokerChannel> {
-        // The limit on sent messages is the batch size. The broker checks it, so that the program gets the broker's own
-        // error.
-        LogClient::new(channel).max_decoding_message_size(self.message_bytes_max).max_encoding_message_size(usize::MAX)
-    }
 }
 
 /// Shared connections for metadata, offset and admin requests, one per address. Each is opened at first use, and again
@@ -211,63 +199,23 @@ impl ControlConnections {
         Ok(channel)
     }
 
+    /// Sends `call` once to the broker at `address`.
+    pub(crate) fn send(&self, address: &ServerAddress, call: &AnyCall) -> Result<AnyAttempt> {
+        Ok(call.send(self.channel(address)?, self.settings.message_bytes_max))
+    }
+
+    /// Returns the client for the stream `WatchMetadata`.
     pub(crate) fn log(&self, address: &ServerAddress) -> Result<LogClient<BrokerChannel>> {
-        Ok(self.settings.log_client(self.channel(address)?))
+        Ok(LogClient::new(self.channel(address)?).max_decoding_message_size(self.settings.message_bytes_max))
     }
 
-    pub(crate) fn admin(&self, address: &ServerAddress) -> Result<AdminClient<BrokerChannel>> {
-        Ok(AdminClient::new(self.channel(address)?).max_decoding_message_size(self.settings.message_bytes_max))
+    /// Returns the client for the stream `Session`.
+    pub(crate) fn groups(&self, address: &ServerAddress) -> Result<GroupsClient<BrokerChannel>> {
+        Ok(GroupsClient::new(self.channel(address)?).max_decoding_message_size(self.settings.message_bytes_max))
     }
 
-    pub(crate) fn coordinating(&self, address: &ServerAddress) -> Result<CoordinatorConnection> {
-        Ok(CoordinatorConnection {
-            channel: self.channel(address)?,
-            message_bytes_max: self.settings.message_bytes_max,
-        })
-    }
-}
-
-/// The shared connection to one broker, for requests about consumer groups, transactions and security.
-#[derive(Debug)]
-pub(crate) struct CoordinatorConnection {
-    channel: BrokerChannel,
-    message_bytes_max: usize,
-}
-
-impl CoordinatorConnection {
-    pub(crate) fn coordinators(self) -> CoordinatorsClient<BrokerChannel> {
-        CoordinatorsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
-    }
-
-    pub(crate) fn admin(&self) -> AdminClient<BrokerChannel> {
-        AdminClient::new(self.channel.clone()).max_decoding_message_size(self.message_bytes_max)
-    }
-
-    pub(crate) fn archive(self) -> ArchiveClient<BrokerChannel> {
-        ArchiveClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
-    }
-
-    pub(crate) fn keys(self) -> KeysClient<BrokerChannel> {
-        KeysClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
-    }
-
-    pub(crate) fn mirrors(self) -> MirrorsClient<BrokerChannel> {
-        MirrorsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
-    }
-
-    pub(crate) fn groups(self) -> GroupsClient<BrokerChannel> {
-        GroupsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
-    }
-
-    pub(crate) fn auth(self) -> AuthClient<BrokerChannel> {
-        AuthClient::new(self.channel)
-    }
-
-    pub(crate) fn security(self) -> SecurityClient<BrokerChannel> {
-        SecurityClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
-    }
-
-    pub(crate) fn transactions(self) -> TransactionsClient<BrokerChannel> {
-        TransactionsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
+    /// Returns the client for the stream `VerifyKeyIndex`.
+    pub(crate) fn keys(&self, address: &ServerAddress) -> Result<KeysClient<BrokerChannel>> {
+        Ok(KeysClient::new(self.channel(address)?).max_decoding_message_size(self.settings.message_bytes_max))
     }
 }

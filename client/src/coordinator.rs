@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::CoordinatorKind;
+use flowstone_protocol::unary::Unary;
 use tokio::time::Instant;
 
 use crate::address::ServerAddress;
-use crate::any_response::{Answered, AnyAttempt, AnyResponse};
+use crate::any_call::{AnyCall, AnyResponse};
 use crate::cluster::Cluster;
-use crate::connection::CoordinatorConnection;
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::retry::{Backoff, BackoffPolicy};
@@ -48,13 +48,7 @@ impl Coordinator {
             return Ok(known);
         }
         let request = pb::FindCoordinatorsRequest { kind: self.kind.into(), keys: vec![self.key.clone()] };
-        let answer = self
-            .cluster
-            .call_coordinating(None, |broker| {
-                let request = request.clone();
-                async move { broker.coordinators().find_coordinators(request).await }
-            })
-            .await?;
+        let answer = self.cluster.call(None, &request).await?;
         let found = answer.coordinators.into_iter().next().unwrap_or_default();
         if let Some(detail) = &found.error {
             return Err(Error::from_detail(detail));
@@ -85,30 +79,18 @@ impl Coordinator {
     }
 
     /// Sends a request to the coordinator, retrying until it succeeds, fails with a non-retriable error or times out.
-    pub(crate) async fn call<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        attempt: impl Fn(CoordinatorConnection) -> F + Sync,
-    ) -> Result<T> {
-        self.call_once(attempt, &mut false).await
+    pub(crate) async fn call<R: Unary>(&self, request: &R) -> Result<R::Response> {
+        self.call_once(request, &mut false).await
     }
 
     /// Sends a non-idempotent request to the coordinator, and retries failed attempts. Sets `retried` to true if a
     /// failed attempt may have taken effect anyway.
-    pub(crate) async fn call_once<T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        attempt: impl Fn(CoordinatorConnection) -> F + Sync,
-        retried: &mut bool,
-    ) -> Result<T> {
-        let attempt = |coordinator| AnyResponse::of(attempt(coordinator));
-        self.call_any(&attempt, retried).await.map(AnyResponse::into_message)
+    pub(crate) async fn call_once<R: Unary>(&self, request: &R, retried: &mut bool) -> Result<R::Response> {
+        Ok(self.call_any(&AnyCall::of(request), retried).await?.answering::<R>())
     }
 
-    /// Does the work of [`Coordinator::call_once`], for responses of every type.
-    async fn call_any<'a>(
-        &self,
-        attempt: &(dyn Fn(CoordinatorConnection) -> AnyAttempt<'a> + Sync),
-        retried: &mut bool,
-    ) -> Result<AnyResponse> {
+    /// Does the work of [`Coordinator::call_once`], for calls of every type.
+    async fn call_any(&self, call: &AnyCall, retried: &mut bool) -> Result<AnyResponse> {
         let deadline = Instant::now() + self.cluster.request_timeout();
         let mut backoff = Backoff::new(BackoffPolicy::REQUEST);
         // If the coordinator hangs for this long, another broker may have taken over.
@@ -118,7 +100,7 @@ impl Coordinator {
             let error = match self.address().await {
                 Ok(address) => {
                     waiting.asks(&address);
-                    let answer = attempt(self.cluster.coordinating(&address)?);
+                    let answer = self.cluster.connections().send(&address, call)?;
                     let error = match unless_moved(answer, share, deadline, || self.has_left(&address)).await {
                         Ok(Ok(response)) => return Ok(response),
                         Ok(Err(status)) => Error::from_status(&address, status),
@@ -202,11 +184,16 @@ async fn unless_moved<T, M: Future<Output = bool>>(
 
 /// Sends a request to all group coordinators or to all transaction coordinators, depending on `kind`. Returns one
 /// response per broker. Failed calls are retried until the request timeout, following coordinators that move.
-pub(crate) async fn ask_all_coordinators<T, F: Future<Output = Answered<T>>>(
+pub(crate) async fn ask_all_coordinators<R: Unary>(
     cluster: &Arc<Cluster>,
     kind: CoordinatorKind,
-    attempt: impl Fn(CoordinatorConnection) -> F,
-) -> Result<Vec<T>> {
+    request: &R,
+) -> Result<Vec<R::Response>> {
+    let answers = ask_all(cluster, kind, &AnyCall::of(request)).await?;
+    Ok(answers.into_iter().map(AnyResponse::answering::<R>).collect())
+}
+
+async fn ask_all(cluster: &Arc<Cluster>, kind: CoordinatorKind, call: &AnyCall) -> Result<Vec<AnyResponse>> {
     let name = match kind {
         CoordinatorKind::Transaction => "__transaction_state",
         CoordinatorKind::Group | CoordinatorKind::Unspecified => "__consumer_offsets",
@@ -252,11 +239,11 @@ pub(crate) async fn ask_all_coordinators<T, F: Future<Output = Answered<T>>>(
                 let leads = cluster.snapshot().topic(name).is_none_or(|topic| topic.leaders.contains(leader));
                 std::future::ready(!leads)
             };
-            let answer = attempt(cluster.coordinating(&address)?);
+            let answer = cluster.connections().send(&address, call)?;
             let error = match unless_moved(answer, share, deadline, has_moved).await {
                 Ok(Ok(response)) => {
                     asked.push(*broker);
-                    answers.push(response.into_inner());
+                    answers.push(response);
                     continue;
                 }
                 Ok(Err(status)) => Error::from_status(&address, status),

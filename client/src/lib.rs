@@ -83,7 +83,7 @@
 
 mod address;
 pub mod admin;
-mod any_response;
+mod any_call;
 pub mod archive;
 mod client;
 mod cluster;

@@ -16,12 +16,9 @@ mod status;
 use std::sync::Arc;
 
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use futures::future::BoxFuture;
 
-use crate::any_response::Answered;
 use crate::cluster::Cluster;
-use crate::connection::BrokerChannel;
 use crate::error::Result;
 
 #[doc(hidden)]
@@ -104,20 +101,6 @@ impl Mirrors {
 
     #[inline(never)]
     fn set_frozen(&self, request: pb::FreezeTopicsRequest) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            self.call(request, |mut mirrors, request| async move { mirrors.freeze_topics(request).await })
-                .await
-                .map(drop)
-        })
-    }
-
-    /// Makes a gRPC call by passing `request` to `send`. Tries the controller first, which does most of the work.
-    async fn call<R: Clone + Sync, T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        request: R,
-        send: impl Fn(MirrorsClient<BrokerChannel>, R) -> F + Sync,
-    ) -> Result<T> {
-        let controller = self.cluster.controller();
-        self.cluster.call_coordinating(controller.as_ref(), |broker| send(broker.mirrors(), request.clone())).await
+        Box::pin(async move { self.cluster.call_admin(&request).await.map(drop) })
     }
 }

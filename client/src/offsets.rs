@@ -185,12 +185,7 @@ fn look_up<'a>(
                     let topic_id = cluster.topic(name).await?.id.clone();
                     request.queries.push(pb::OffsetQuery { topic_id, partition, at: Some(at) });
                 }
-                let response = cluster
-                    .call_log(address.as_ref(), |mut log| {
-                        let request = request.clone();
-                        async move { log.list_offsets(request).await }
-                    })
-                    .await?;
+                let response = cluster.call(address.as_ref(), &request).await?;
                 if response.answers.len() != numbers.len() {
                     return Err(Error::new(
                         ErrorCode::Internal,

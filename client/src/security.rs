@@ -25,13 +25,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::security_client::SecurityClient;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use crate::any_response::Answered;
 use crate::cluster::Cluster;
-use crate::connection::BrokerChannel;
 use crate::error::{Error, ErrorCode, Result};
 
 pub use acls::{Acl, Operation, Resource};
@@ -108,10 +105,7 @@ impl Security {
     #[inline(never)]
     fn who_am_i_boxed(&self) -> BoxFuture<'_, Result<Identity>> {
         Box::pin(async move {
-            let answer = self
-                .cluster
-                .call_coordinating(None, |broker| async move { broker.auth().who_am_i(pb::WhoAmIRequest {}).await })
-                .await?;
+            let answer = self.cluster.call(None, &pb::WhoAmIRequest {}).await?;
             Ok(Identity {
                 access: AccessMode::from_name(&answer.access),
                 principal: answer.principal,
@@ -120,17 +114,6 @@ impl Security {
                 is_tls: answer.is_tls,
             })
         })
-    }
-
-    /// Makes a gRPC call of the security service by passing `request` to the closure `send`. Tries the controller
-    /// first, because any other broker would forward the request to the controller.
-    async fn call<R: Clone + Sync, T: Send + 'static, F: Future<Output = Answered<T>> + Send>(
-        &self,
-        request: R,
-        send: impl Fn(SecurityClient<BrokerChannel>, R) -> F + Sync,
-    ) -> Result<T> {
-        let controller = self.cluster.controller();
-        self.cluster.call_coordinating(controller.as_ref(), |broker| send(broker.security(), request.clone())).await
     }
 }
 

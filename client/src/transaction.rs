@@ -112,13 +112,7 @@ impl TransactionalId {
         Box::pin(async move {
             let request =
                 pb::InitTransactionsRequest { transactional_id: self.name.clone(), timeout_ms: self.timeout_ms };
-            let answer = self
-                .coordinator
-                .call(|coordinator| {
-                    let request = request.clone();
-                    async move { coordinator.transactions().init_transactions(request).await }
-                })
-                .await?;
+            let answer = self.coordinator.call(&request).await?;
             Identity::from_pb(answer.producer_id, answer.producer_epoch)
         })
     }
@@ -136,13 +130,7 @@ impl TransactionalId {
     async fn end(&self, identity: Identity, end: End) -> Result<Identity> {
         let (commit, begin_next) = (end != End::Abort, end == End::CommitAndBegin);
         let request = pb::EndTransactionRequest { transaction: Some(self.reference(identity)), commit, begin_next };
-        let answer = self
-            .coordinator
-            .call(|coordinator| {
-                let request = request.clone();
-                async move { coordinator.transactions().end_transaction(request).await }
-            })
-            .await?;
+        let answer = self.coordinator.call(&request).await?;
         if commit {
             locked(&self.coordinator.cluster().recent_commits).add(&self.name, Instant::now());
         }
@@ -673,12 +661,7 @@ impl<'a> Transaction<'a> {
             transaction: Some(self.producer.id.reference(self.producer.identity)),
         };
         let coordinator: Arc<Coordinator> = member.coordinator();
-        let answer = coordinator
-            .call(|coordinator| {
-                let request = request.clone();
-                async move { coordinator.groups().commit_offsets(request).await }
-            })
-            .await?;
+        let answer = coordinator.call(&request).await?;
         match answer.errors.iter().find_map(|failed| failed.error.as_ref()) {
             Some(detail) => Err(Error::from_detail(detail)),
             None => Ok(()),

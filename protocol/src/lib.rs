@@ -11,8 +11,8 @@
 //!
 //! The crate does not use files, sockets or clocks. Time is an argument.
 //!
-//! The default feature `grpc` adds the generated clients and servers, and the conversions between [`Error`] and a gRPC
-//! status. Without it, the crate has all messages and does not depend on tonic.
+//! The default feature `grpc` adds the generated clients and servers, the module `unary`, and the conversions between
+//! [`Error`] and a gRPC status. Without it, the crate has all messages and does not depend on tonic.
 
 #![forbid(unsafe_code)]
 
@@ -27,6 +27,8 @@ pub mod ids;
 pub mod murmur2;
 pub mod record;
 pub mod rewrite;
+#[cfg(feature = "grpc")]
+pub mod unary;
 mod varint;
 mod writers;
 

@@ -3,47 +3,41 @@
 use std::sync::Arc;
 
 use flowstone_broker_net::sockets::connections::ConnectionCalls;
-use flowstone_broker_node::access::{Login, Step};
+use flowstone_broker_node::access::{Caller, Login, Step};
 use flowstone_broker_node::node::Node;
-use flowstone_protocol::pb::auth_server::Auth;
 use flowstone_protocol::{Error, ErrorCode, pb};
-use futures::stream::{self, BoxStream, StreamExt};
-use tonic::{Request, Response, Status, Streaming};
+use futures::future::BoxFuture;
+use futures::stream;
+use http::{Request, Response};
+use tonic::body::Body;
+use tonic::{Status, Streaming};
 
-use super::caller;
+use crate::bodies::{Sizes, serve_many};
+use crate::calls::{Call, Parts, Serve, unary};
 
-/// Implements the gRPC service `flowstone.v1.Auth`.
-#[derive(Clone, Debug)]
-pub(super) struct AuthService {
-    pub(super) node: Arc<Node>,
-}
+pub(crate) const CALLS: &[Call] = &[
+    Call { path: "/flowstone.v1.Auth/Login", serve: Serve::Streams(login) },
+    unary!(None, node, WhoAmIRequest, who_am_i),
+];
 
-#[tonic::async_trait]
-impl Auth for AuthService {
-    type LoginStream = BoxStream<'static, Result<pb::LoginResponse, Status>>;
-
-    async fn login(
-        &self,
-        request: Request<Streaming<pb::LoginRequest>>,
-    ) -> Result<Response<Self::LoginStream>, Status> {
-        let Some(connection) = request.extensions().get::<ConnectionCalls>().cloned() else {
+fn login(parts: &Parts, call: Request<Body>, sizes: Sizes) -> BoxFuture<'_, Response<Body>> {
+    Box::pin(serve_many(call, sizes, |extensions, requests| {
+        let Some(connection) = extensions.get::<ConnectionCalls>().cloned() else {
             return Err(Status::internal("the call has no connection; report this bug"));
         };
-        let node = Arc::clone(&self.node);
-        let exchange = Exchange { node, connection, requests: request.into_inner(), login: None };
+        let exchange = Exchange { node: Arc::clone(&parts.node), connection, requests, login: None };
         // The stream ends after the token or the first error.
-        let responses = stream::unfold(Some(exchange), |exchange| async move {
+        Ok(stream::unfold(Some(exchange), |exchange| async move {
             let mut exchange = exchange?;
             let response = exchange.answer_next().await.map_err(|error| error.to_status());
             let continues = response.as_ref().is_ok_and(|response| response.token.is_empty());
             Some((response, continues.then_some(exchange)))
-        });
-        Ok(Response::new(responses.boxed()))
-    }
+        }))
+    }))
+}
 
-    async fn who_am_i(&self, request: Request<pb::WhoAmIRequest>) -> Result<Response<pb::WhoAmIResponse>, Status> {
-        Ok(Response::new(caller(request.extensions()).describe()))
-    }
+async fn who_am_i(_: &Node, caller: &Caller, _: pb::WhoAmIRequest) -> Result<pb::WhoAmIResponse, Error> {
+    Ok(caller.describe())
 }
 
 /// State of one `Login` call.

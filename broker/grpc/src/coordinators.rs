@@ -8,40 +8,17 @@ use flowstone_broker_node::coordinator_topics::ensured;
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_protocol::pb::coordinators_server::Coordinators;
 use flowstone_protocol::{Error, ErrorCode, pb};
-use prost::Message;
-use tonic::{Request, Response, Status};
 
-use super::{caller, counted};
+use crate::calls::{Call, unary_calls};
 
 /// Maximum number of keys (group names or transactional ids) in one `FindCoordinators` call.
 const KEYS_MAX: usize = 1000;
 
-/// Implements the gRPC service `flowstone.v1.Coordinators`.
-#[derive(Clone, Debug)]
-pub(crate) struct CoordinatorsService {
-    node: Arc<Node>,
-}
-
-impl CoordinatorsService {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node }
-    }
-}
-
-#[tonic::async_trait]
-impl Coordinators for CoordinatorsService {
-    async fn find_coordinators(
-        &self,
-        request: Request<pb::FindCoordinatorsRequest>,
-    ) -> Result<Response<pb::FindCoordinatorsResponse>, Status> {
-        let caller = caller(request.extensions());
-        let request = request.into_inner();
-        let bytes = request.encoded_len();
-        counted(&self.node, Api::FindCoordinators, bytes, find_coordinators(&self.node, &caller, request)).await
-    }
-}
+pub(crate) const CALLS: &[Call] = unary_calls! {
+    Api::FindCoordinators, node:
+    FindCoordinatorsRequest => find_coordinators,
+};
 
 async fn find_coordinators(
     node: &Arc<Node>,

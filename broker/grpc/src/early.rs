@@ -9,16 +9,19 @@ use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::cluster::recovery;
 use flowstone_broker_node::readiness::Readiness;
 use flowstone_coordination::metadata::table::METADATA_TOPIC;
-use flowstone_protocol::pb::admin_server::Admin;
+use flowstone_protocol::unary::{Unary, decode, encode};
 use flowstone_protocol::{Error, ErrorCode, pb};
-use tonic::{Request, Response, Status};
+use http::{Request, Response};
+use tonic::body::Body;
 
-use super::caller;
+use crate::bodies::{Answer, Sizes, only, serve_one};
+use crate::calls::caller;
 
 /// HTTP path of `RecoverPartition`, the only admin call that a broker answers before it has joined its cluster.
-pub(crate) const RECOVER_PATH: &str = "/flowstone.v1.Admin/RecoverPartition";
+pub(crate) const RECOVER_PATH: &str = pb::RecoverPartitionRequest::PATH;
+const SIZES: Sizes = Sizes { request_bytes_max: 4 << 20, response_bytes_max: usize::MAX };
 
-/// Implements `flowstone.v1.Admin` until the broker has joined its cluster.
+/// Answers `RecoverPartition` until the broker has joined its cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct EarlyAdmin {
     joined: Arc<JoinedCluster>,
@@ -29,6 +32,15 @@ pub(crate) struct EarlyAdmin {
 impl EarlyAdmin {
     pub(crate) fn new(joined: Arc<JoinedCluster>, readiness: Readiness, access: Arc<Access>) -> Self {
         Self { joined, readiness, access }
+    }
+
+    /// Answers a call with the path [`RECOVER_PATH`], which the server has authenticated.
+    pub(crate) async fn answer(&self, call: Request<Body>) -> Response<Body> {
+        let early = self.clone();
+        let answer: Answer = Box::new(|extensions, request| {
+            Box::pin(async move { Ok(only(encode(&early.recover(&caller(&extensions), decode(request)?).await?))) })
+        });
+        serve_one(call, SIZES, answer).await
     }
 
     async fn recover(
@@ -55,45 +67,4 @@ pub(crate) fn starting(readiness: &Readiness) -> Error {
             readiness.held().join("; ")
         ),
     )
-}
-
-macro_rules! not_yet {
-    ($($name:ident($request:ident) -> $response:ident;)*) => {
-        #[tonic::async_trait]
-        impl Admin for EarlyAdmin {
-            async fn recover_partition(
-                &self,
-                request: Request<pb::RecoverPartitionRequest>,
-            ) -> Result<Response<pb::RecoverPartitionResponse>, Status> {
-                self.recover(&caller(request.extensions()), request.into_inner()).await.map(Response::new).map_err(|error| error.to_status())
-            }
-
-            $(async fn $name(&self, _request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
-                Err(starting(&self.readiness).to_status())
-            })*
-        }
-    };
-}
-
-not_yet! {
-    create_topic(CreateTopicRequest) -> CreateTopicResponse;
-    list_topics(ListTopicsRequest) -> ListTopicsResponse;
-    describe_topic(DescribeTopicRequest) -> DescribeTopicResponse;
-    alter_topic(AlterTopicRequest) -> AlterTopicResponse;
-    delete_topic(DeleteTopicRequest) -> DeleteTopicResponse;
-    trim_partition(TrimPartitionRequest) -> TrimPartitionResponse;
-    describe_cluster(DescribeClusterRequest) -> DescribeClusterResponse;
-    describe_cluster_config(DescribeClusterConfigRequest) -> DescribeClusterConfigResponse;
-    alter_cluster_config(AlterClusterConfigRequest) -> AlterClusterConfigResponse;
-    cluster_health(ClusterHealthRequest) -> ClusterHealthResponse;
-    drain_broker(DrainBrokerRequest) -> DrainBrokerResponse;
-    decommission_broker(DecommissionBrokerRequest) -> DecommissionBrokerResponse;
-    replace_broker(ReplaceBrokerRequest) -> ReplaceBrokerResponse;
-    move_partition(MovePartitionRequest) -> MovePartitionResponse;
-    cancel_move(CancelMoveRequest) -> CancelMoveResponse;
-    list_moves(ListMovesRequest) -> ListMovesResponse;
-    transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse;
-    list_partitions(ListPartitionsRequest) -> ListPartitionsResponse;
-    read_history(ReadHistoryRequest) -> ReadHistoryResponse;
-    rebalance(RebalanceRequest) -> RebalanceResponse;
 }

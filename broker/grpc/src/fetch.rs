@@ -46,7 +46,7 @@ use prost::Message;
 use tonic::{Status, Streaming};
 
 use super::stream_guard::StreamGuard;
-use super::unreadable;
+use crate::calls::unreadable;
 
 /// Buffer space of one fetch stream, for unsent responses and running reads. It is enough to have the next response
 /// ready when the previous one has been sent.

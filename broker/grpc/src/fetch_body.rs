@@ -30,11 +30,9 @@ use tonic::codec::{Codec, Streaming};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
-use super::caller;
 use super::fetch::{FetchSession, Fetched};
+use crate::calls::caller;
 
-/// HTTP path of the call `Fetch`.
-pub(crate) const PATH: &str = "/flowstone.v1.Log/Fetch";
 /// Field number of `FetchResponse.batches` in `log.proto`.
 const BATCHES_FIELD: u32 = 3;
 /// Size up to which a fetch response's batches are copied into the HTTP/2 frame that holds the response's other fields.

@@ -24,61 +24,31 @@ use flowstone_broker_node::transactions::calls::OpenTransaction;
 use flowstone_coordination::groups::commands::NewOffset;
 use flowstone_coordination::groups::state::CommittedOffset;
 use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_protocol::pb::groups_server::Groups;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, pb};
-use prost::Message;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use tonic::body::Body;
 
-use super::{caller, counted};
+use crate::bodies::{Sizes, serve_many};
+use crate::calls::{Call, Parts, Serve, caller, unary_calls};
 
-/// Implements the gRPC service `flowstone.v1.Groups`.
-#[derive(Clone, Debug)]
-pub(crate) struct GroupsService {
-    node: Arc<Node>,
-}
+pub(crate) const CALLS: &[Call] = unary_calls! {
+    Api::Groups, node:
+    CommitOffsetsRequest => commit_offsets,
+    FetchOffsetsRequest => fetch_offsets,
+    ListGroupsRequest => list_groups,
+    DescribeGroupRequest => describe_group,
+    DeleteGroupRequest => delete_group,
+    ResetOffsetsRequest => reset_offsets,
+};
 
-impl GroupsService {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node }
-    }
-}
+pub(crate) const STREAMS: &[Call] = &[Call { path: "/flowstone.v1.Groups/Session", serve: Serve::Streams(session) }];
 
-macro_rules! unary {
-    ($($name:ident($request:ident) -> $response:ident;)*) => {
-        #[tonic::async_trait]
-        impl Groups for GroupsService {
-            type SessionStream = ReceiverStream<Result<pb::SessionResponse, Status>>;
-
-            async fn session(
-                &self,
-                request: Request<Streaming<pb::SessionRequest>>,
-            ) -> Result<Response<Self::SessionStream>, Status> {
-                let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
-                let caller = caller(request.extensions());
-                Ok(Response::new(session::begin(Arc::clone(&self.node), caller, request.into_inner(), held)))
-            }
-
-            $(async fn $name(
-                &self,
-                request: Request<pb::$request>,
-            ) -> Result<Response<pb::$response>, Status> {
-                let caller = caller(request.extensions());
-                let request = request.into_inner();
-                let bytes = request.encoded_len();
-                counted(&self.node, Api::Groups, bytes, $name(&self.node, &caller, request)).await
-            })*
-        }
-    };
-}
-
-unary! {
-    commit_offsets(CommitOffsetsRequest) -> CommitOffsetsResponse;
-    fetch_offsets(FetchOffsetsRequest) -> FetchOffsetsResponse;
-    list_groups(ListGroupsRequest) -> ListGroupsResponse;
-    describe_group(DescribeGroupRequest) -> DescribeGroupResponse;
-    delete_group(DeleteGroupRequest) -> DeleteGroupResponse;
-    reset_offsets(ResetOffsetsRequest) -> ResetOffsetsResponse;
+fn session(parts: &Parts, call: Request<Body>, sizes: Sizes) -> BoxFuture<'_, Response<Body>> {
+    Box::pin(serve_many(call, sizes, |extensions, requests| {
+        let held = extensions.get::<CallReservations>().cloned().unwrap_or_default();
+        Ok(session::begin(Arc::clone(&parts.node), caller(&extensions), requests, held))
+    }))
 }
 
 async fn commit_offsets(

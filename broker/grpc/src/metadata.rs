@@ -17,7 +17,7 @@ use tonic::Status;
 pub(super) async fn metadata(
     node: &Node,
     caller: &Caller,
-    request: &pb::MetadataRequest,
+    request: pb::MetadataRequest,
 ) -> Result<pb::MetadataResponse, Error> {
     let names_max = node.config.limits.queries_per_request;
     if request.topics.len() > names_max {

@@ -1,86 +1,51 @@
 //! The service `flowstone.v1.Mirrors`. [`flowstone_broker_mirror`] has the functions behind its unary calls.
 
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::buf::Chain;
 use bytes::{Buf, Bytes};
-use flowstone_broker_mirror::{Mirrors as State, offsets, reports, status, topics};
+use flowstone_broker_mirror::{offsets, reports, status, topics};
 use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, Usage};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::records::copied::{Answered, append_copied};
-use flowstone_protocol::pb::mirrors_server::{Mirrors, MirrorsServer};
 use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
-use futures::stream::{self, FuturesUnordered};
+use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};
 use prost::Message;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Request, Response, Status, Streaming};
 
-use super::own_stream::{OwnStream, respond};
 use super::stream_guard::StreamGuard;
 use super::stream_requests::{FromWire, HEAD_BYTES_MAX, StreamRequests};
-use crate::{caller, counted, unreadable};
+use crate::bodies::respond;
+use crate::calls::{Call, Serve, caller, unary_calls, unreadable};
 
 /// Maximum number of unanswered requests of one stream. The stream is not read while it has that many.
 const UNANSWERED_MAX: usize = 4_096;
 /// Maximum number of requests that a stream takes before other tasks may run.
 const REQUESTS_PER_TURN: usize = 64;
 
-/// Implements the gRPC service `flowstone.v1.Mirrors`.
-#[derive(Clone, Debug)]
-pub(super) struct MirrorsService {
-    node: Arc<Node>,
-    mirrors: Arc<State>,
-}
+pub(crate) const CALLS: &[Call] = unary_calls! {
+    Api::Admin, mirrors:
+    CreateMirrorTopicRequest => topics::create,
+    ChangeMirrorSourceRequest => topics::change_source,
+    CopyOffsetsRequest => offsets::copy,
+    ReportMirrorRequest => reports::report,
+    ListMirrorsRequest => status::list,
+    EndMirrorRequest => topics::end,
+    FreezeTopicsRequest => topics::freeze,
+};
 
-impl MirrorsService {
-    pub(super) fn server(node: &Arc<Node>, mirrors: &Arc<State>) -> OwnStream<MirrorsServer<Self>> {
-        let (service, node) = (Self { node: Arc::clone(node), mirrors: Arc::clone(mirrors) }, Arc::clone(node));
-        OwnStream {
-            path: "/flowstone.v1.Mirrors/AppendCopied",
-            others: MirrorsServer::new(service).max_decoding_message_size(node.config.limits.admin_request_bytes),
-            serve: Arc::new(move |request| respond(CopySession::new(Arc::clone(&node), request))),
-        }
-    }
-}
-
-/// Passes each unary call to its function.
-macro_rules! mirror_calls {
-    ($($name:ident($request:ident) -> $response:ident = $function:path;)*) => {
-        #[tonic::async_trait]
-        impl Mirrors for MirrorsService {
-            type AppendCopiedStream = stream::Empty<Result<pb::AppendCopiedResponse, Status>>;
-
-            /// Never called: [`OwnStream`] passes `AppendCopied` to a [`CopySession`].
-            async fn append_copied(
-                &self,
-                _request: Request<Streaming<pb::AppendCopiedRequest>>,
-            ) -> Result<Response<Self::AppendCopiedStream>, Status> {
-                Err(Status::internal("`AppendCopied` was routed to the wrong handler; report this bug"))
-            }
-
-            $(async fn $name(&self, request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
-                let (caller, request) = (caller(request.extensions()), request.into_inner());
-                counted(&self.node, Api::Admin, request.encoded_len(), $function(&self.mirrors, &caller, request)).await
-            })*
-        }
-    };
-}
-
-mirror_calls! {
-    create_mirror_topic(CreateMirrorTopicRequest) -> CreateMirrorTopicResponse = topics::create;
-    change_mirror_source(ChangeMirrorSourceRequest) -> ChangeMirrorSourceResponse = topics::change_source;
-    copy_offsets(CopyOffsetsRequest) -> CopyOffsetsResponse = offsets::copy;
-    report_mirror(ReportMirrorRequest) -> ReportMirrorResponse = reports::report;
-    list_mirrors(ListMirrorsRequest) -> ListMirrorsResponse = status::list;
-    end_mirror(EndMirrorRequest) -> EndMirrorResponse = topics::end;
-    freeze_topics(FreezeTopicsRequest) -> FreezeTopicsResponse = topics::freeze;
-}
+pub(crate) const STREAMS: &[Call] = &[Call {
+    path: "/flowstone.v1.Mirrors/AppendCopied",
+    serve: Serve::Streams(|parts, call, _| Box::pin(ready(respond(CopySession::new(Arc::clone(&parts.node), call))))),
+}];
 
 impl FromWire for pb::AppendCopiedRequest {
     fn from_wire(message: Chain<Bytes, Bytes>) -> Result<Self, Status> {

@@ -34,19 +34,15 @@ use flowstone_protocol::{Error, Timestamp, pb};
 use flowstone_replication::{Acks, Produced};
 use futures::Stream;
 use futures::task::AtomicWaker;
-use http::{HeaderValue, header};
 use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codec::{Codec, EncodeBody};
-use tonic_prost::ProstCodec;
 
 use super::produce_requests::ProduceRequests;
 use super::stream_guard::StreamGuard;
-use super::{caller, unreadable};
+use crate::bodies::respond;
+use crate::calls::{caller, unreadable};
 
-/// HTTP path of the call `Produce`.
-pub(crate) const PATH: &str = "/flowstone.v1.Log/Produce";
 /// Maximum number of messages that a session handles before other tasks may run.
 const MESSAGES_PER_TURN: usize = 64;
 
@@ -55,12 +51,7 @@ pub(crate) fn serve(node: Arc<Node>, request: http::Request<Body>) -> http::Resp
     let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
     let caller = caller(request.extensions());
     let requests = ProduceRequests::new(request.into_body(), node.config.limits.request_bytes);
-    let session = ProduceSession::new(node, caller, requests, held);
-    let encoder = ProstCodec::<pb::ProduceResponse, ()>::default().encoder();
-    let body = EncodeBody::new_server(encoder, session, None, Default::default(), None);
-    let mut response = http::Response::new(Body::new(body));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    response
+    respond(ProduceSession::new(node, caller, requests, held))
 }
 
 /// State of one `Produce` call: reads batches from the client, and returns a stream of answers.

@@ -1,7 +1,6 @@
 //! The service `flowstone.v1.Transactions`: calls that producers and operators send to the transaction coordinators on
 //! this broker.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_broker_node::access::Caller;
@@ -11,50 +10,19 @@ use flowstone_broker_node::node::Node;
 use flowstone_broker_node::transactions::calls::{self, Filter, Listed, OpenTransaction};
 use flowstone_coordination::transactions::commands::check_id;
 use flowstone_coordination::transactions::state::{Stage, TransactionVersion};
-use flowstone_protocol::pb::transactions_server::Transactions;
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, pb};
-use prost::Message;
-use tonic::{Request, Response, Status};
 
 use super::groups::to_partitions;
-use super::{caller, counted};
+use crate::calls::{Call, unary_calls};
 
-/// Implements the gRPC service `flowstone.v1.Transactions`.
-#[derive(Clone, Debug)]
-pub(crate) struct TransactionsService {
-    node: Arc<Node>,
-}
-
-impl TransactionsService {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node }
-    }
-}
-
-macro_rules! unary {
-    ($($name:ident($request:ident) -> $response:ident = $call:ident;)*) => {
-        #[tonic::async_trait]
-        impl Transactions for TransactionsService {
-            $(async fn $name(
-                &self,
-                request: Request<pb::$request>,
-            ) -> Result<Response<pb::$response>, Status> {
-                let caller = caller(request.extensions());
-                let request = request.into_inner();
-                let bytes = request.encoded_len();
-                counted(&self.node, Api::Transactions, bytes, $call(&self.node, &caller, request)).await
-            })*
-        }
-    };
-}
-
-unary! {
-    init_transactions(InitTransactionsRequest) -> InitTransactionsResponse = init;
-    end_transaction(EndTransactionRequest) -> EndTransactionResponse = end;
-    list_transactions(ListTransactionsRequest) -> ListTransactionsResponse = list;
-    describe_transaction(DescribeTransactionRequest) -> DescribeTransactionResponse = describe;
-    abort_transaction(AbortTransactionRequest) -> AbortTransactionResponse = abort;
-}
+pub(crate) const CALLS: &[Call] = unary_calls! {
+    Api::Transactions, node:
+    InitTransactionsRequest => init,
+    EndTransactionRequest => end,
+    ListTransactionsRequest => list,
+    DescribeTransactionRequest => describe,
+    AbortTransactionRequest => abort,
+};
 
 async fn init(
     node: &Node,

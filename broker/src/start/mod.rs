@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use flowstone_broker_archive::{Archive, Connection, Runtime};
 use flowstone_broker_config::{Config, ConfigError};
-use flowstone_broker_grpc::server::Features;
+use flowstone_broker_grpc::Parts;
 use flowstone_broker_history::Recorder;
 use flowstone_broker_keys::Keys;
 use flowstone_broker_mirror::Mirrors;
@@ -159,7 +159,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     // A shutdown waits for this task as it does for the servers, so that the last write is completed.
     starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
     peer_service.serve_all(&node);
-    starting.gate.open(&node, &Features { history, archive, mirrors, keys });
+    starting.gate.open(Parts { node: Arc::clone(&node), history, archive, mirrors, keys });
     http_port.open(&node, starting.serve_relayed(&node, &peer_service));
     starting.serve_kafka(&node, kafka);
     starting.spawn(catching_up::hold(Arc::clone(&node), starting.readiness.clone()));

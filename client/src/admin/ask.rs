@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::admin_client::AdminClient;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::{Admin, BrokerDescription, ClusterDescription, PartitionRecovery};
 use crate::address::ServerAddress;
+use crate::any_call::AnyCall;
 use crate::error::{Error, Result};
 
 /// Answer of the broker at the address given to [`Admin::ask_broker`].
@@ -50,11 +50,11 @@ impl Admin {
             let request_timeout = self.cluster.request_timeout();
             let asked = async {
                 let channel = self.cluster.settings().direct_to(&address).connect(&address).await?;
-                let mut admin = AdminClient::new(channel);
                 let began = Instant::now();
-                let answer = admin.describe_cluster(pb::DescribeClusterRequest {}).await;
-                let answer = answer.map_err(|status| Error::from_status(&address, status))?.into_inner();
-                Ok(BrokerAnswer::new(answer, began.elapsed()))
+                let call = AnyCall::of(&pb::DescribeClusterRequest {});
+                let answer = call.send(channel, self.cluster.settings().message_bytes_max).await;
+                let answer = answer.map_err(|status| Error::from_status(&address, status))?;
+                Ok(BrokerAnswer::new(answer.answering::<pb::DescribeClusterRequest>(), began.elapsed()))
             };
             tokio::time::timeout(request_timeout, asked).await.unwrap_or_else(|_| {
                 Err(Error::unreachable(format!("the broker at {address} did not answer in {request_timeout:?}")))

@@ -54,9 +54,7 @@ impl Admin {
     #[inline(never)]
     fn cluster_config_boxed(&self) -> BoxFuture<'_, Result<Vec<ConfigValue>>> {
         Box::pin(async move {
-            let answer = self.cluster.call_admin(|mut admin| async move {
-                admin.describe_cluster_config(pb::DescribeClusterConfigRequest {}).await
-            });
+            let answer = self.cluster.call_admin(&pb::DescribeClusterConfigRequest {});
             Ok(answer.await?.configs.into_iter().map(ConfigValue::from_pb).collect())
         })
     }
@@ -73,10 +71,7 @@ impl Admin {
     #[inline(never)]
     fn alter_cluster_config_boxed(&self, change: AlterClusterConfig) -> BoxFuture<'_, Result<Vec<ConfigValue>>> {
         Box::pin(async move {
-            let answer = self.cluster.call_admin(|mut admin| {
-                let request = change.request.clone();
-                async move { admin.alter_cluster_config(request).await }
-            });
+            let answer = self.cluster.call_admin(&change.request);
             Ok(answer.await?.configs.into_iter().map(ConfigValue::from_pb).collect())
         })
     }

@@ -11,7 +11,6 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::Admin;
-use crate::connection::CoordinatorConnection;
 use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, Result};
 use crate::offsets::{Position, check_range, known_partition};
@@ -138,12 +137,7 @@ impl Admin {
     #[inline(never)]
     fn describe_group_boxed<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<GroupDescription>> {
         Box::pin(async move {
-            let answer = self
-                .coordinator_of(group)
-                .call(|coordinator| async move {
-                    coordinator.groups().describe_group(pb::DescribeGroupRequest { group: group.to_owned() }).await
-                })
-                .await?;
+            let answer = self.coordinator_of(group).call(&pb::DescribeGroupRequest { group: group.to_owned() }).await?;
             let state = state(answer.state());
             let mut members: Vec<_> = answer.members.into_iter().map(member).collect();
             members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
@@ -195,13 +189,7 @@ impl Admin {
                 });
             }
             let request = pb::ResetOffsetsRequest { group: group.to_owned(), offsets, dry_run };
-            let answer = self
-                .coordinator_of(group)
-                .call(|coordinator| {
-                    let request = request.clone();
-                    async move { coordinator.groups().reset_offsets(request).await }
-                })
-                .await?;
+            let answer = self.coordinator_of(group).call(&request).await?;
             match answer.errors.into_iter().find_map(|failed| failed.error) {
                 Some(detail) => Err(Error::from_detail(&detail)),
                 None => Ok(()),
@@ -221,10 +209,8 @@ impl Admin {
     fn delete_group_boxed<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let mut retried = false;
-            let attempt = |coordinator: CoordinatorConnection| async move {
-                coordinator.groups().delete_group(pb::DeleteGroupRequest { group: group.to_owned() }).await
-            };
-            match self.coordinator_of(group).call_once(attempt, &mut retried).await {
+            let request = pb::DeleteGroupRequest { group: group.to_owned() };
+            match self.coordinator_of(group).call_once(&request, &mut retried).await {
                 // The first attempt deleted the group, but its answer was lost.
                 Err(error) if retried && error.code() == ErrorCode::UnknownGroup => Ok(()),
                 deleted => deleted.map(drop),

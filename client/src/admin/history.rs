@@ -10,7 +10,6 @@ use serde::Serialize;
 
 use super::Admin;
 use super::survey::answers_of;
-use crate::connection::CoordinatorConnection;
 use crate::error::Result;
 
 /// What [`Admin::read_history`] returns figures of. `docs/monitoring.md` describes the series.
@@ -94,11 +93,7 @@ impl Admin {
     fn read_history_boxed(&self, of: HistoryOf, span: HistorySpan) -> BoxFuture<'_, Result<History>> {
         Box::pin(async move {
             let request = request(&of, span);
-            let attempt = |broker: CoordinatorConnection| {
-                let request = request.clone();
-                async move { broker.admin().read_history(request).await }
-            };
-            let (answers, missing) = answers_of("the history", self.ask_each_broker(attempt).await?).await?;
+            let (answers, missing) = answers_of("the history", self.ask_each_broker(&request).await?).await?;
             Ok(History { missing, ..combine::combine(&of, &answers) })
         })
     }

@@ -207,10 +207,7 @@ impl Admin {
     #[inline(never)]
     fn cluster_health_boxed(&self) -> BoxFuture<'_, Result<ClusterHealth>> {
         Box::pin(async move {
-            let health = self
-                .cluster
-                .call_admin(|mut admin| async move { admin.cluster_health(pb::ClusterHealthRequest {}).await })
-                .await?;
+            let health = self.cluster.call_admin(&pb::ClusterHealthRequest {}).await?;
             let mut brokers: Vec<BrokerHealth> = health.brokers.into_iter().map(BrokerHealth::from_pb).collect();
             brokers.sort_by_key(|broker| broker.id);
             let causes: Vec<HealthCause> = health.causes.into_iter().map(HealthCause::from_pb).collect();
@@ -258,9 +255,7 @@ impl Admin {
     #[inline(never)]
     fn drain(&self, request: pb::DrainBrokerRequest) -> BoxFuture<'_, Result<Vec<PlannedMove>>> {
         Box::pin(async move {
-            let answer = self
-                .cluster
-                .call_admin_moving(request.validate_only, |mut admin| async move { admin.drain_broker(request).await });
+            let answer = self.cluster.call_admin_moving(request.validate_only, &request);
             Ok(planned(answer.await?.moves))
         })
     }
@@ -299,9 +294,7 @@ impl Admin {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let request = pb::DecommissionBrokerRequest { broker_id: broker, validate_only };
-            let done = self
-                .cluster
-                .call_admin_once(|mut admin| async move { admin.decommission_broker(request).await }, retried);
+            let done = self.cluster.call_admin_once(&request, retried);
             done.await.map(drop)
         })
     }
@@ -325,9 +318,7 @@ impl Admin {
     #[inline(never)]
     fn replace(&self, request: pb::ReplaceBrokerRequest) -> BoxFuture<'_, Result<Vec<PlannedMove>>> {
         Box::pin(async move {
-            let answer = self.cluster.call_admin_moving(request.validate_only, |mut admin| async move {
-                admin.replace_broker(request).await
-            });
+            let answer = self.cluster.call_admin_moving(request.validate_only, &request);
             Ok(planned(answer.await?.moves))
         })
     }
@@ -372,13 +363,7 @@ impl Admin {
         Box::pin(async move {
             let (name, brokers) = (topic.to_owned(), brokers.to_vec());
             let request = pb::MovePartitionRequest { topic: name, partition, brokers, validate_only };
-            let answer = self.cluster.call_admin_once(
-                |mut admin| {
-                    let request = request.clone();
-                    async move { admin.move_partition(request).await }
-                },
-                retried,
-            );
+            let answer = self.cluster.call_admin_once(&request, retried);
             told(answer.await.map_err(|error| error.at(topic, partition))?.r#move)
         })
     }
@@ -400,13 +385,7 @@ impl Admin {
             let before = self.describe_partition(topic, partition).await?;
             let request = pb::CancelMoveRequest { topic: topic.to_owned(), partition };
             let mut retried = false;
-            let cancelled = self.cluster.call_admin_once(
-                |mut admin| {
-                    let request = request.clone();
-                    async move { admin.cancel_move(request).await }
-                },
-                &mut retried,
-            );
+            let cancelled = self.cluster.call_admin_once(&request, &mut retried);
             match cancelled.await.map_err(|error| error.at(topic, partition)) {
                 // The first attempt cancelled the move, but its answer was lost. The partition has other replicas by
                 // now.
@@ -440,10 +419,7 @@ impl Admin {
     #[inline(never)]
     fn list_moves_boxed(&self) -> BoxFuture<'_, Result<Vec<MoveDescription>>> {
         Box::pin(async move {
-            let answer = self
-                .cluster
-                .call_admin(|mut admin| async move { admin.list_moves(pb::ListMovesRequest {}).await })
-                .await?;
+            let answer = self.cluster.call_admin(&pb::ListMovesRequest {}).await?;
             Ok(answer.moves.into_iter().map(MoveDescription::from_pb).collect())
         })
     }
@@ -468,10 +444,7 @@ impl Admin {
         Box::pin(async move {
             let to_broker_id = to.unwrap_or(-1);
             let request = pb::TransferLeaderRequest { topic: topic.to_owned(), partition, to_broker_id };
-            let answer = self.cluster.call_admin_moving(false, |mut admin| {
-                let request = request.clone();
-                async move { admin.transfer_leader(request).await }
-            });
+            let answer = self.cluster.call_admin_moving(false, &request);
             Ok(broker_id(answer.await.map_err(|error| error.at(topic, partition))?.leader_id))
         })
     }
@@ -497,10 +470,7 @@ impl Admin {
     #[inline(never)]
     fn rebalance_as(&self, request: pb::RebalanceRequest) -> BoxFuture<'_, Result<RebalancePlan>> {
         Box::pin(async move {
-            let answer = self
-                .cluster
-                .call_admin_moving(request.validate_only, |mut admin| async move { admin.rebalance(request).await })
-                .await?;
+            let answer = self.cluster.call_admin_moving(request.validate_only, &request).await?;
             Ok(RebalancePlan { moves: planned(answer.moves), leader_transfers: answer.leader_transfers })
         })
     }
@@ -582,13 +552,7 @@ impl Admin {
             let topic_name = topic.to_owned();
             let request =
                 pb::RecoverPartitionRequest { topic: topic_name, partition, from_broker_id: from, validate_only };
-            let answer = self.cluster.call_admin_once(
-                |mut admin| {
-                    let request = request.clone();
-                    async move { admin.recover_partition(request).await }
-                },
-                retried,
-            );
+            let answer = self.cluster.call_admin_once(&request, retried);
             let answer = answer.await.map_err(|error| error.at(topic, partition))?;
             Ok(RecoveredPartition {
                 end_offset: (answer.end_offset >= 0).then_some(answer.end_offset),

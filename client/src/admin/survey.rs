@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_protocol::pb;
+use flowstone_protocol::unary::Unary;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use serde::Serialize;
 
 use super::{Admin, TopicDescription, description};
-use crate::any_response::Answered;
-use crate::connection::CoordinatorConnection;
+use crate::any_call::AnyCall;
 use crate::error::{Error, ErrorCode, Result};
 
 /// Time that each broker gets to answer, unless the client's request timeout is shorter.
@@ -28,7 +28,7 @@ pub struct Gathered<T> {
 }
 
 /// Calls in flight, one to each broker. Each yields the broker's id and its answer.
-type Calls<'a, T> = FuturesUnordered<BoxFuture<'a, (i32, Result<T>)>>;
+type Calls<T> = FuturesUnordered<BoxFuture<'static, (i32, Result<T>)>>;
 
 impl Admin {
     /// Returns all topics with their partitions, sorted by name, without their [configs](TopicDescription::configs).
@@ -45,8 +45,7 @@ impl Admin {
     fn survey_topics_boxed(&self, include_internal: bool) -> BoxFuture<'_, Result<Gathered<TopicDescription>>> {
         Box::pin(async move {
             let request = pb::ListPartitionsRequest { include_internal };
-            let answer =
-                self.cluster.call_admin(|mut admin| async move { admin.list_partitions(request).await }).await?;
+            let answer = self.cluster.call_admin(&request).await?;
             let mut items = answer.topics.into_iter().map(|it| description(Some(it))).collect::<Result<Vec<_>>>()?;
             items.sort_unstable_by(|a, b| a.name.cmp(&b.name));
             // A silent broker's partitions may all have other leaders by now.
@@ -62,19 +61,17 @@ impl Admin {
     }
 
     /// Sends one request to each broker, all at the same time and without retries.
-    pub(super) async fn ask_each_broker<'a, T, F: Future<Output = Answered<T>> + Send + 'a>(
-        &self,
-        attempt: impl Fn(CoordinatorConnection) -> F,
-    ) -> Result<Calls<'a, T>> {
+    pub(super) async fn ask_each_broker<R: Unary>(&self, request: &R) -> Result<Calls<R::Response>> {
         self.cluster.reached().await?;
         let snapshot = self.cluster.snapshot();
         let patience = ANSWER_MAX.min(self.cluster.request_timeout());
-        let calls = snapshot.brokers.iter().map(|(&id, broker)| -> BoxFuture<'a, _> {
+        let call = AnyCall::of(request);
+        let calls = snapshot.brokers.iter().map(|(&id, broker)| -> BoxFuture<'static, _> {
             let address = broker.address.clone();
-            let call = self.cluster.coordinating(&address).map(&attempt);
+            let attempt = self.cluster.connections().send(&address, &call);
             let answer = async move {
-                match tokio::time::timeout(patience, call?).await {
-                    Ok(Ok(answer)) => Ok(answer.into_inner()),
+                match tokio::time::timeout(patience, attempt?).await {
+                    Ok(Ok(answer)) => Ok(answer.answering::<R>()),
                     Ok(Err(status)) => Err(Error::from_status(&address, status)),
                     Err(_) => Err(Error::unreachable(format!("it did not answer in {patience:?}"))),
                 }
@@ -86,7 +83,7 @@ impl Admin {
 }
 
 /// Waits for all `calls`. Returns the answers by broker id, and the sentences of [`missing`]. Fails like that function.
-pub(super) async fn answers_of<T>(what: &str, mut calls: Calls<'_, T>) -> Result<(BTreeMap<i32, T>, Vec<String>)> {
+pub(super) async fn answers_of<T>(what: &str, mut calls: Calls<T>) -> Result<(BTreeMap<i32, T>, Vec<String>)> {
     let (mut answers, mut failed) = (BTreeMap::new(), Vec::new());
     while let Some((broker, answer)) = calls.next().await {
         match answer {

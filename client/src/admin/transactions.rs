@@ -11,7 +11,6 @@ use serde::Serialize;
 use super::Admin;
 use super::groups::{MemberPartition, partitions};
 use super::survey::{Gathered, answers_of};
-use crate::connection::CoordinatorConnection;
 use crate::coordinator::{Coordinator, ask_all_coordinators};
 use crate::error::{ErrorCode, Result};
 
@@ -88,11 +87,7 @@ impl Admin {
     ) -> BoxFuture<'_, Result<Vec<TransactionSummary>>> {
         Box::pin(async move {
             let request = list_request(open_longer_than);
-            let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Transaction, |coordinator| {
-                let request = request.clone();
-                async move { coordinator.transactions().list_transactions(request).await }
-            })
-            .await?;
+            let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Transaction, &request).await?;
             Ok(summaries(answers))
         })
     }
@@ -115,10 +110,8 @@ impl Admin {
         open_longer_than: Option<Duration>,
     ) -> BoxFuture<'_, Result<Gathered<TransactionSummary>>> {
         Box::pin(async move {
-            let attempt = |broker: CoordinatorConnection| async move {
-                broker.transactions().list_transactions(list_request(open_longer_than)).await
-            };
-            let (answers, missing) = answers_of("the transactions", self.ask_each_broker(attempt).await?).await?;
+            let request = list_request(open_longer_than);
+            let (answers, missing) = answers_of("the transactions", self.ask_each_broker(&request).await?).await?;
             Ok(Gathered { items: summaries(answers.into_values().collect()), missing })
         })
     }
@@ -138,13 +131,7 @@ impl Admin {
     ) -> BoxFuture<'a, Result<TransactionDescription>> {
         Box::pin(async move {
             let request = pb::DescribeTransactionRequest { transactional_id: transactional_id.to_owned() };
-            let answer = self
-                .transaction_coordinator(transactional_id)
-                .call(|coordinator| {
-                    let request = request.clone();
-                    async move { coordinator.transactions().describe_transaction(request).await }
-                })
-                .await?;
+            let answer = self.transaction_coordinator(transactional_id).call(&request).await?;
             Ok(TransactionDescription {
                 summary: summary(answer.transaction.unwrap_or_default()),
                 coordinator: answer.coordinator.map_or(-1, |broker| broker.broker_id),
@@ -168,11 +155,7 @@ impl Admin {
         Box::pin(async move {
             let request = pb::AbortTransactionRequest { transactional_id: transactional_id.to_owned() };
             let mut retried = false;
-            let attempt = |coordinator: CoordinatorConnection| {
-                let request = request.clone();
-                async move { coordinator.transactions().abort_transaction(request).await }
-            };
-            match self.transaction_coordinator(transactional_id).call_once(attempt, &mut retried).await {
+            match self.transaction_coordinator(transactional_id).call_once(&request, &mut retried).await {
                 // The first attempt aborted the transaction, but its answer was lost.
                 Err(error) if retried && error.code() == ErrorCode::InvalidTransactionState => Ok(()),
                 aborted => aborted.map(drop),

@@ -140,7 +140,6 @@ impl Archive {
         Box::pin(async move {
             let answer = self.call_until_done(
                 pb::CreateBackupRequest { request_id: request_id() },
-                |mut archive, request| async move { archive.create_backup(request).await },
                 |answer: &mut pb::CreateBackupResponse| answer.progress.take(),
             );
             present(answer.await?.backup, "the backup").map(Backup::from_pb)
@@ -161,7 +160,6 @@ impl Archive {
         Box::pin(async move {
             let answer = self.call_until_done(
                 pb::ListBackupsRequest { cluster_id, request_id: request_id() },
-                |mut archive, request| async move { archive.list_backups(request).await },
                 |answer: &mut pb::ListBackupsResponse| answer.progress.take(),
             );
             let answer = answer.await?;
@@ -189,7 +187,6 @@ impl Archive {
         Box::pin(async move {
             let answer = self.call_until_done(
                 pb::VerifyBackupRequest { request_id: request_id(), ..request },
-                |mut archive, request| async move { archive.verify_backup(request).await },
                 |answer: &mut pb::VerifyBackupResponse| answer.progress.take(),
             );
             let answer = answer.await?;

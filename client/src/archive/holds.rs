@@ -90,7 +90,6 @@ impl Archive {
         Box::pin(async move {
             let answer = self.call_until_done(
                 pb::ReleaseHoldRequest { request_id: request_id(), ..request },
-                |mut archive, request| async move { archive.release_hold(request).await },
                 |answer: &mut pb::ReleaseHoldResponse| answer.progress.take(),
             );
             let answer = answer.await?;
@@ -122,7 +121,6 @@ impl Archive {
         Box::pin(async move {
             let answer = self.call_until_done(
                 pb::AdoptClusterRequest { cluster_id, validate_only, request_id: request_id() },
-                |mut archive, request| async move { archive.adopt_cluster(request).await },
                 |answer: &mut pb::AdoptClusterResponse| answer.progress.take(),
             );
             let answer = answer.await?;

@@ -152,7 +152,6 @@ impl Archive {
         Box::pin(async move {
             let answer = self.call_until_done(
                 pb::RestoreTopicRequest { request_id: request_id(), ..request },
-                |mut archive, request| async move { archive.restore_topic(request).await },
                 |answer: &mut pb::RestoreTopicResponse| answer.progress.take(),
             );
             Restore::from_pb(answer.await?.restore)
@@ -174,7 +173,6 @@ impl Archive {
         Box::pin(async move {
             let answer = self.call_until_done(
                 pb::RestoreClusterRequest { request_id: request_id(), ..request },
-                |mut archive, request| async move { archive.restore_cluster(request).await },
                 |answer: &mut pb::RestoreClusterResponse| answer.progress.take(),
             );
             Restore::from_pb(answer.await?.restore)

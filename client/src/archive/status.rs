@@ -108,9 +108,7 @@ impl Archive {
     fn status_boxed(&self) -> BoxFuture<'_, Result<ArchiveStatus>> {
         Box::pin(async move {
             let request = pb::DescribeArchiveRequest {};
-            let answer = self
-                .call(&request, &|mut archive, request| async move { archive.describe_archive(request).await })
-                .await?;
+            let answer = self.cluster.call_admin(&request).await?;
             present(answer.status, "the status").map(ArchiveStatus::from_pb)
         })
     }
@@ -137,7 +135,6 @@ impl Archive {
         Box::pin(async move {
             let answer = self.call_until_done(
                 pb::EnableArchiveRequest { validate_only, request_id: request_id() },
-                |mut archive, request| async move { archive.enable_archive(request).await },
                 |answer: &mut pb::EnableArchiveResponse| answer.progress.take(),
             );
             let answer = answer.await?;

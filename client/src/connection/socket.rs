@@ -8,13 +8,16 @@ use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
 
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::admin_client::AdminClient;
 use tonic::transport::Channel;
 
 use super::connector::Transport;
 use crate::address::ServerAddress;
+use crate::any_call::AnyCall;
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
+
+/// Maximum size of the description of a cluster.
+const DESCRIPTION_BYTES_MAX: usize = 4 << 20;
 
 /// A broker's local Unix socket, which the client uses if its server address has the form `unix:PATH`.
 #[derive(Debug)]
@@ -56,9 +59,9 @@ impl LocalSocket {
         if *wanted == self.address || locked(&self.advertised).as_ref() == Some(wanted) {
             return Ok(());
         }
-        let mut admin = AdminClient::new(channel.clone());
-        let answer = admin.describe_cluster(pb::DescribeClusterRequest {}).await;
-        let answer = answer.map_err(|status| Error::from_status(&self.address, status))?.into_inner();
+        let answer = AnyCall::of(&pb::DescribeClusterRequest {}).send(channel.clone(), DESCRIPTION_BYTES_MAX).await;
+        let answer = answer.map_err(|status| Error::from_status(&self.address, status))?;
+        let answer = answer.answering::<pb::DescribeClusterRequest>();
         let own = answer.brokers.iter().find(|broker| broker.id == answer.broker_id);
         if own.is_some_and(|own| own.address == wanted.to_string()) {
             *locked(&self.advertised) = Some(wanted.clone());

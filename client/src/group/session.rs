@@ -140,7 +140,7 @@ impl Session {
         &self,
     ) -> Result<(ServerAddress, tonic::Streaming<pb::SessionResponse>, mpsc::UnboundedSender<pb::SessionRequest>)> {
         let address = self.coordinator.address().await?;
-        let client = self.coordinator.cluster().coordinating(&address)?.groups();
+        let client = self.coordinator.cluster().connections().groups(&address)?;
         match self.open(&address, client).await {
             Ok((stream, outbound)) => Ok((address, stream, outbound)),
             Err(error) => {
@@ -445,12 +445,7 @@ async fn find_starts(
             member_epoch: membership.epoch(),
         }
     };
-    let answer = coordinator
-        .call(|coordinator| {
-            let request = request.clone();
-            async move { coordinator.groups().fetch_offsets(request).await }
-        })
-        .await;
+    let answer = coordinator.call(&request).await;
     let answer = match answer {
         Ok(answer) => answer,
         Err(error) => return (Vec::new(), Some(error)),

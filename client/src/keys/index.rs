@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
-use flowstone_protocol::pb::keys_client::KeysClient;
 use futures::future::{BoxFuture, join_all};
 use serde::Serialize;
 
 use super::calls::Target;
 use crate::address::ServerAddress;
-use crate::connection::BrokerChannel;
+use crate::any_call::AnyCall;
 use crate::error::{Error, ErrorCode, Result};
 
 /// The index of one replica.
@@ -117,12 +116,7 @@ pub(super) fn status(target: &Target) -> BoxFuture<'_, Result<Vec<IndexStatus>>>
 async fn topic_with_replicas(target: &Target) -> Result<pb::TopicMetadata> {
     let Target { cluster, topic: name, .. } = target;
     let request = pb::MetadataRequest { topics: vec![name.to_string()], include_internal: true };
-    let answer = cluster
-        .call_log(cluster.controller().as_ref(), |mut log| {
-            let request = request.clone();
-            async move { log.metadata(request).await }
-        })
-        .await?;
+    let answer = cluster.call(cluster.controller().as_ref(), &request).await?;
     let missing = || Error::new(ErrorCode::UnknownTopic, "there is no such topic; create it first").at_topic(name);
     let topic = answer.topics.into_iter().next().ok_or_else(missing)?;
     match &topic.error {
@@ -132,10 +126,10 @@ async fn topic_with_replicas(target: &Target) -> Result<pb::TopicMetadata> {
 }
 
 async fn describe(target: &Target, broker: i32, topic_id: Bytes) -> Result<Vec<pb::KeyIndexStatus>> {
-    let (address, mut keys) = connect(target, broker)?;
-    let request = pb::DescribeKeyIndexRequest { topic_id };
-    match tokio::time::timeout(target.timeout, keys.describe_key_index(request)).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner().replicas),
+    let address = address_of(target, broker)?;
+    let call = AnyCall::of(&pb::DescribeKeyIndexRequest { topic_id });
+    match tokio::time::timeout(target.timeout, target.cluster.connections().send(&address, &call)?).await {
+        Ok(Ok(answer)) => Ok(answer.answering::<pb::DescribeKeyIndexRequest>().replicas),
         Ok(Err(status)) => Err(Error::from_status(&address, status)),
         Err(_) => Err(Error::unreachable(format!("the broker at {address} did not answer in time"))),
     }
@@ -150,7 +144,8 @@ pub(super) fn verify<'a>(
 ) -> BoxFuture<'a, Result<IndexVerification>> {
     Box::pin(async move {
         let topic_id = target.cluster.topic(&target.topic).await?.id.clone();
-        let (address, mut keys) = connect(target, broker)?;
+        let address = address_of(target, broker)?;
+        let mut keys = target.cluster.connections().keys(&address)?;
         let failed = |status| Error::from_status(&address, status).at(&target.topic, partition);
         let request = pb::VerifyKeyIndexRequest { topic_id, partition };
         let mut messages = keys.verify_key_index(request).await.map_err(failed)?.into_inner();
@@ -164,9 +159,7 @@ pub(super) fn verify<'a>(
     })
 }
 
-fn connect(target: &Target, broker: i32) -> Result<(ServerAddress, KeysClient<BrokerChannel>)> {
+fn address_of(target: &Target, broker: i32) -> Result<ServerAddress> {
     let unknown = || Error::unreachable(format!("the address of broker {broker} is not known; is it running?"));
-    let address = target.cluster.snapshot().address(broker).cloned().ok_or_else(unknown)?;
-    let keys = target.cluster.coordinating(&address)?.keys();
-    Ok((address, keys))
+    target.cluster.snapshot().address(broker).cloned().ok_or_else(unknown)
 }

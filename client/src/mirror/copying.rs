@@ -20,24 +20,24 @@ const BATCHES_FIELD: u32 = 6;
 pub struct Copying(pub(super) Mirrors);
 
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $response:ident = $method:ident;)*) => {
+    ($($name:ident($request:ident) -> $response:ident;)*) => {
         impl Copying {$(
             #[doc = concat!("Sends a `", stringify!($request), "`.")]
             #[inline(never)]
             pub fn $name(&self, request: pb::$request) -> BoxFuture<'_, Result<pb::$response>> {
-                Box::pin(self.0.call(request, |mut mirrors, request| async move { mirrors.$method(request).await }))
+                Box::pin(async move { self.0.cluster.call_admin(&request).await })
             }
         )*}
     };
 }
 
 calls! {
-    list(ListMirrorsRequest) -> ListMirrorsResponse = list_mirrors;
-    create_topic(CreateMirrorTopicRequest) -> CreateMirrorTopicResponse = create_mirror_topic;
-    change_source(ChangeMirrorSourceRequest) -> ChangeMirrorSourceResponse = change_mirror_source;
-    copy_offsets(CopyOffsetsRequest) -> CopyOffsetsResponse = copy_offsets;
-    report(ReportMirrorRequest) -> ReportMirrorResponse = report_mirror;
-    end(EndMirrorRequest) -> EndMirrorResponse = end_mirror;
+    list(ListMirrorsRequest) -> ListMirrorsResponse;
+    create_topic(CreateMirrorTopicRequest) -> CreateMirrorTopicResponse;
+    change_source(ChangeMirrorSourceRequest) -> ChangeMirrorSourceResponse;
+    copy_offsets(CopyOffsetsRequest) -> CopyOffsetsResponse;
+    report(ReportMirrorRequest) -> ReportMirrorResponse;
+    end(EndMirrorRequest) -> EndMirrorResponse;
 }
 
 impl Copying {

@@ -703,9 +703,7 @@ async fn renew_producer_id(core: Arc<ProducerCore>, queue: Arc<PartitionQueue>) 
 #[inline(never)]
 pub(crate) fn init_producer(cluster: &Arc<Cluster>) -> BoxFuture<'_, Result<Identity>> {
     Box::pin(async move {
-        let response = cluster
-            .call_log(None, |mut log| async move { log.init_producer(pb::InitProducerRequest {}).await })
-            .await?;
+        let response = cluster.call(None, &pb::InitProducerRequest {}).await?;
         Identity::from_pb(response.producer_id, response.producer_epoch)
     })
 }

@@ -319,7 +319,7 @@ impl Security {
     #[inline(never)]
     fn alter_acls(&self, request: pb::AlterAclsRequest) -> BoxFuture<'_, Result<AccessMode>> {
         Box::pin(async move {
-            let answer = self.call(request, |mut security, request| async move { security.alter_acls(request).await });
+            let answer = self.cluster.call_admin(&request);
             Ok(AccessMode::from_name(&answer.await?.access))
         })
     }
@@ -336,7 +336,7 @@ impl Security {
     fn list_acls_boxed(&self) -> BoxFuture<'_, Result<Vec<Acl>>> {
         Box::pin(async move {
             let request = pb::ListAclsRequest {};
-            let answer = self.call(request, |mut security, request| async move { security.list_acls(request).await });
+            let answer = self.cluster.call_admin(&request);
             let mut acls = answer.await?.acls.into_iter().map(Acl::from_pb).collect::<Result<Vec<_>>>()?;
             acls.sort();
             Ok(acls)

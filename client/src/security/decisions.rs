@@ -100,7 +100,7 @@ impl Security {
     #[inline(never)]
     fn test_access_boxed(&self, test: AccessTest) -> BoxFuture<'_, Result<AccessDecision>> {
         Box::pin(async move {
-            let answer = self.call(test.0, |mut security, request| async move { security.test_access(request).await });
+            let answer = self.cluster.call_admin(&test.0);
             AccessDecision::from_pb(answer.await?)
         })
     }
@@ -118,8 +118,7 @@ impl Security {
     fn list_denials_boxed(&self) -> BoxFuture<'_, Result<Denials>> {
         Box::pin(async move {
             let request = pb::ListDenialsRequest {};
-            let answer =
-                self.call(request, |mut security, request| async move { security.list_denials(request).await });
+            let answer = self.cluster.call_admin(&request);
             let pb::ListDenialsResponse { denials, silent_brokers, decisions } = answer.await?;
             let mut decisions = decisions.into_iter();
             let denial = |denial: pb::Denial| {

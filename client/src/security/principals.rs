@@ -148,8 +148,7 @@ impl Security {
             for change in changes {
                 request.changes.push(change.into_pb().await?);
             }
-            let answer =
-                self.call(request, |mut security, request| async move { security.alter_principals(request).await });
+            let answer = self.cluster.call_admin(&request);
             Ok(AccessMode::from_name(&answer.await?.access))
         })
     }
@@ -232,8 +231,7 @@ impl Security {
     fn list_principals_boxed(&self) -> BoxFuture<'_, Result<Vec<PrincipalDescription>>> {
         Box::pin(async move {
             let request = pb::ListPrincipalsRequest {};
-            let answer =
-                self.call(request, |mut security, request| async move { security.list_principals(request).await });
+            let answer = self.cluster.call_admin(&request);
             let describe = |stored: pb::PrincipalDescription| {
                 let hashes = HASHES.iter().filter(|(_, number)| stored.keys.iter().any(|key| key.hash() == *number));
                 PrincipalDescription {

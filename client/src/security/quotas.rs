@@ -65,7 +65,7 @@ impl Security {
     fn alter_quotas(&self, quotas: Vec<pb::Quota>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let request = pb::AlterQuotasRequest { quotas, validate_only: false };
-            self.call(request, |mut security, request| async move { security.alter_quotas(request).await }).await?;
+            self.cluster.call_admin(&request).await?;
             Ok(())
         })
     }
@@ -82,7 +82,7 @@ impl Security {
     fn list_quotas_boxed(&self) -> BoxFuture<'_, Result<Vec<Quota>>> {
         Box::pin(async move {
             let request = pb::ListQuotasRequest {};
-            let answer = self.call(request, |mut security, request| async move { security.list_quotas(request).await });
+            let answer = self.cluster.call_admin(&request);
             let mut quotas = Vec::new();
             for pb::Quota { entity, key, value } in answer.await?.quotas {
                 let kind = QuotaKind::ALL.iter().copied().find(|kind| kind.as_str() == key);

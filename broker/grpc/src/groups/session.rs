@@ -38,7 +38,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{parse_offsets, parse_partitions, to_errors, to_partitions};
-use crate::unreadable;
+use crate::calls::unreadable;
 
 /// Maximum number of responses queued for sending on the gRPC stream of one consumer group member.
 const ANSWERS_MAX: usize = 4;

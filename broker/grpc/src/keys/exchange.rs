@@ -24,9 +24,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::requests::Received;
+use crate::calls::{caller, unreadable};
 use crate::stream_guard::StreamGuard;
 use crate::stream_requests::StreamRequests;
-use crate::{caller, unreadable};
 
 /// Memory of a stream's running calls at which it stops reading requests.
 const RUNNING_BYTES_MAX: usize = 16 << 20;

@@ -1,17 +1,22 @@
 //! Client for calls to other brokers. Each call has a deadline.
+//!
+//! The calls return boxed futures. Otherwise each crate that awaits one would compile a client for HTTP/2 and TLS.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use flowstone_protocol::peer as pb;
+use flowstone_protocol::unary::{self, Unary};
 use flowstone_protocol::{BrokerId, DirectoryId, Error, ErrorCode};
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use pb::peer_client::PeerClient as GrpcClient;
+use prost::Message;
 use tokio::time::timeout;
-use tonic::codegen::{BoxFuture, Service};
+use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 
 use super::channels::Lane;
 use super::config::RESPONSE_BYTES_MAX;
@@ -38,21 +43,21 @@ pub struct PeerClient {
 }
 
 macro_rules! call {
-    ($(#[$doc:meta])* $name:ident, $request:ident, $response:ident) => {
+    ($(#[$doc:meta])* $name:ident, $request:ident, $response:ident, $lane:expr) => {
         $(#[$doc])*
         ///
         /// # Errors
         /// The error of the called broker, or a retriable error if that broker does not answer within `deadline`.
-        pub async fn $name(
+        #[inline(never)]
+        pub fn $name(
             &self,
             to: BrokerId,
             mut request: pb::$request,
             deadline: Duration,
-        ) -> Result<pb::$response, Error> {
+        ) -> BoxFuture<'_, Result<pb::$response, Error>> {
             request.caller = Some(self.shared.identity().to_caller(Some(to)));
-            let (address, mut client) = self.to(to, Lane::Calls)?;
-            let answer = answered(to, deadline, client.$name(Request::new(request))).await;
-            self.heard(to, Lane::Calls, &address, answer).await
+            let answer = self.exchange(to, $lane, pb::$request::PATH, unary::encode(&request), deadline);
+            Box::pin(async move { decoded(to, answer.await?) })
         }
     };
 }
@@ -69,86 +74,114 @@ impl PeerClient {
     ///
     /// # Errors
     /// Nothing answers in time, or the answer is not from a broker with the same protocol version.
-    pub async fn hello(
-        &self,
-        address: &str,
+    #[inline(never)]
+    pub fn hello<'a>(
+        &'a self,
+        address: &'a str,
         mut request: pb::HelloRequest,
         deadline: Duration,
-    ) -> Result<pb::HelloResponse, Error> {
-        request.caller = Some(self.shared.identity().to_caller(None));
-        let whom = format!("the broker at {address}");
-        let (endpoint, connector) = route(&self.shared, address)?;
-        let connected = endpoint.connect_with_connector(connector).await;
-        let mut client = grpc(connected.map_err(|error| error_of(&whom, &Status::from_error(Box::new(error))))?);
-        match timeout(deadline, client.hello(Request::new(request))).await {
-            Ok(answer) => answer.map(Response::into_inner).map_err(|status| error_of(&whom, &status)),
-            Err(_) => Err(Error::new(
-                ErrorCode::TimedOut,
-                format!("{whom} did not answer within {deadline:?}; is it running?"),
-            )),
-        }
+    ) -> BoxFuture<'a, Result<pb::HelloResponse, Error>> {
+        Box::pin(async move {
+            request.caller = Some(self.shared.identity().to_caller(None));
+            let whom = format!("the broker at {address}");
+            let (endpoint, connector) = route(&self.shared, address)?;
+            let connected = endpoint.connect_with_connector(connector).await;
+            let channel = connected.map_err(|error| error_of(&whom, &Status::from_error(Box::new(error))))?;
+            let call = unary::send(channel, pb::HelloRequest::PATH, unary::encode(&request), RESPONSE_BYTES_MAX);
+            match timeout(deadline, call).await {
+                Ok(answer) => answer.and_then(unary::decode).map_err(|status| error_of(&whom, &status)),
+                Err(_) => Err(Error::new(
+                    ErrorCode::TimedOut,
+                    format!("{whom} did not answer within {deadline:?}; is it running?"),
+                )),
+            }
+        })
     }
 
     call!(
         /// Registers this broker with the controller.
         register,
         RegisterRequest,
-        RegisterResponse
+        RegisterResponse,
+        Lane::Calls
     );
     call!(
         /// Sends this broker's heartbeat to the controller.
         broker_heartbeat,
         BrokerHeartbeatRequest,
-        BrokerHeartbeatResponse
+        BrokerHeartbeatResponse,
+        Lane::Calls
     );
     call!(
         /// Forwards a request that this broker cannot handle itself to a broker that can, such as the controller.
         forward,
         ForwardRequest,
-        ForwardResponse
+        ForwardResponse,
+        Lane::Calls
     );
     call!(
         /// Requests the state of a broker's replicas.
         report,
         ReportRequest,
-        ReportResponse
+        ReportResponse,
+        Lane::Calls
     );
     call!(
         /// Asks the leader of a partition to transfer its leadership to another replica.
         instruct,
         InstructRequest,
-        InstructResponse
+        InstructResponse,
+        Lane::Calls
     );
     call!(
         /// Asks a coordinator to add partitions to transactions. The call may be repeated, because adding a partition
         /// again changes nothing.
         add_to_transaction,
         AddToTransactionRequest,
-        AddToTransactionResponse
+        AddToTransactionResponse,
+        Lane::Calls
     );
     call!(
         /// Asks a broker to end transactions in partitions that it leads. The call may be repeated, because ending a
         /// transaction again changes nothing.
         write_markers,
         WriteMarkersRequest,
-        WriteMarkersResponse
+        WriteMarkersResponse,
+        Lane::Calls
+    );
+    call!(
+        /// Fetches a checkpoint or a log range from broker `to`, as part of a snapshot transfer.
+        pull,
+        PullRequest,
+        PullResponse,
+        Lane::Ranges
     );
 
-    /// Fetches a checkpoint or a log range from broker `to`, as part of a snapshot transfer.
-    pub async fn pull(
+    /// Sends an encoded request to broker `to`, and returns the encoded response.
+    async fn exchange(
         &self,
         to: BrokerId,
-        mut request: pb::PullRequest,
+        lane: Lane,
+        path: &'static str,
+        request: Bytes,
         deadline: Duration,
-    ) -> Result<pb::PullResponse, Error> {
-        request.caller = Some(self.shared.identity().to_caller(Some(to)));
-        let (address, mut client) = self.to(to, Lane::Ranges)?;
-        let answer = answered(to, deadline, client.pull(Request::new(request))).await;
-        self.heard(to, Lane::Ranges, &address, answer).await
+    ) -> Result<Bytes, Error> {
+        let (address, channel) = self.to(to, lane)?;
+        let answer = match timeout(deadline, unary::send(channel, path, request, RESPONSE_BYTES_MAX)).await {
+            Ok(answer) => answer.map_err(|status| error_of(&format!("broker {to}"), &status)),
+            Err(_) => {
+                let why = format!(
+                    "broker {to} did not answer within {deadline:?}: the request may have been carried out; check \
+                     before you repeat it"
+                );
+                Err(Error::new(ErrorCode::TimedOut, why))
+            }
+        };
+        self.heard(to, lane, &address, answer).await
     }
 
-    /// Returns the address of broker `to` and a gRPC client for it. `lane` selects the connection.
-    pub(super) fn to(&self, to: BrokerId, lane: Lane) -> Result<(String, GrpcClient<Channel>), Error> {
+    /// Returns the address of broker `to` and a channel to it. `lane` selects the connection.
+    pub(super) fn to(&self, to: BrokerId, lane: Lane) -> Result<(String, Channel), Error> {
         let address = match self.shared.book.get(to) {
             Some(entry) if !entry.address.is_empty() => entry.address,
             _ => {
@@ -162,13 +195,13 @@ impl PeerClient {
         if let Some((made_for, channel)) = open.get(&(to, lane))
             && *made_for == address
         {
-            return Ok((address, grpc(channel.clone())));
+            return Ok((address, channel.clone()));
         }
         // The channel connects with the first call, and connects again after the connection broke.
         let (endpoint, connector) = route(&self.shared, &address)?;
         let channel = endpoint.connect_with_connector_lazy(connector);
         open.insert((to, lane), (address.clone(), channel.clone()));
-        Ok((address, grpc(channel)))
+        Ok((address, channel))
     }
 
     /// Checks whether a call meant for broker `to` reached the wrong broker. `answer` is the result of that call.
@@ -201,11 +234,14 @@ impl PeerClient {
     /// Returns true if the broker whose data directory has the id `directory` certainly no longer listens at `address`.
     /// That is the case if the connection is refused, or if a broker with another directory id answers. Returns false
     /// after a timeout, which proves nothing.
-    pub async fn has_left(&self, address: &str, directory: DirectoryId) -> bool {
-        match dial::connect(address, PROBE_TIMEOUT).await {
-            Ok(_) => self.probe(address).await.is_some_and(|there| there.directory != directory),
-            Err(error) => error.kind() == std::io::ErrorKind::ConnectionRefused,
-        }
+    #[inline(never)]
+    pub fn has_left<'a>(&'a self, address: &'a str, directory: DirectoryId) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            match dial::connect(address, PROBE_TIMEOUT).await {
+                Ok(_) => self.probe(address).await.is_some_and(|there| there.directory != directory),
+                Err(error) => error.kind() == std::io::ErrorKind::ConnectionRefused,
+            }
+        })
     }
 
     /// Returns the identity of the broker at `address`, if it answers within [`PROBE_TIMEOUT`]. The caller has just
@@ -229,10 +265,6 @@ impl PeerClient {
         let of = there.cluster.map_or_else(|| "no cluster yet".to_owned(), |cluster| format!("cluster {cluster}"));
         Some(format!("its address {address} now belongs to broker {} ({of})", there.broker))
     }
-}
-
-fn grpc(channel: Channel) -> GrpcClient<Channel> {
-    GrpcClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 /// Returns the HTTP/2 settings and the connector for a gRPC channel to `address`.
@@ -263,7 +295,7 @@ struct Connector {
 impl Service<Uri> for Connector {
     type Response = TokioIo<ByteStream>;
     type Error = std::io::Error;
-    type Future = BoxFuture<Self::Response, Self::Error>;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Poll::Ready(Ok(()))
@@ -275,23 +307,8 @@ impl Service<Uri> for Connector {
     }
 }
 
-async fn answered<T>(
-    to: BrokerId,
-    deadline: Duration,
-    call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Error> {
-    let whom = format!("broker {to}");
-    match timeout(deadline, call).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(error_of(&whom, &status)),
-        Err(_) => {
-            let why = format!(
-                "{whom} did not answer within {deadline:?}: the request may have been carried out; check before \
-                     you repeat it"
-            );
-            Err(Error::new(ErrorCode::TimedOut, why))
-        }
-    }
+fn decoded<M: Message + Default>(from: BrokerId, response: Bytes) -> Result<M, Error> {
+    unary::decode(response).map_err(|status| error_of(&format!("broker {from}"), &status))
 }
 
 /// Text in the error of every call that did not reach its broker. [`is_unanswered`] looks for it.

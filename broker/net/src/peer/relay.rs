@@ -11,12 +11,14 @@ use std::future::{pending, ready};
 use bytes::{BufMut, BytesMut};
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use super::client::{PeerClient, UNREACHED, error_of};
+use super::config::RESPONSE_BYTES_MAX;
 use super::identity::{PeerIdentity, check_directory};
 use super::shared::NetworkState;
 use crate::sockets::buffer_space::FREE_BYTES_MAX;
@@ -32,13 +34,19 @@ impl PeerClient {
     ///
     /// # Errors
     /// That broker refuses, or does not answer; or this broker relays too many connections to it.
-    pub async fn relay(&self, to: BrokerId, client: pb::ForwardedClient) -> Result<DuplexStream, Error> {
+    #[inline(never)]
+    pub fn relay(&self, to: BrokerId, client: pb::ForwardedClient) -> BoxFuture<'_, Result<DuplexStream, Error>> {
+        Box::pin(self.open_relay(to, client))
+    }
+
+    async fn open_relay(&self, to: BrokerId, client: pb::ForwardedClient) -> Result<DuplexStream, Error> {
         let (lane, permit) = self.shared.relays.take(to)?;
-        let (address, mut peer) = {
+        let (address, channel) = {
             // A search calls from a runtime of low priority, where no connection must run that others share.
             let _entered = self.shared.runtime.enter();
             self.to(to, lane)?
         };
+        let mut peer = pb::peer_client::PeerClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let caller = self.shared.identity().to_caller(Some(to));
         let first = pb::RelayMessage { caller: Some(caller), client: Some(client), ..Default::default() };
         let (theirs, ours) = pipe();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_security::tls::{self, ALPN_HTTP1, Roots};
+use futures::future::BoxFuture;
 use http::header::{HOST, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
 use http_body_util::Full;
@@ -26,17 +27,24 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 /// Connects to the host of `url`. Without `roots`, the connection is direct and has no TLS.
-pub async fn connect(url: &Uri, proxy: Option<&Proxy>, roots: Option<&Roots>) -> Result<Box<dyn Socket>, String> {
-    let socket = match proxy.zip(roots) {
-        None => connect_tcp(url).await?,
-        Some((proxy, roots)) => tunnel(proxy, url, roots).await.map_err(|why| {
-            format!("the proxy in `HTTPS_PROXY` failed: {why}; to connect directly, list the host in `NO_PROXY`")
-        })?,
-    };
-    match roots {
-        Some(roots) => start_tls(socket, url, roots).await,
-        None => Ok(socket),
-    }
+#[inline(never)]
+pub fn connect<'a>(
+    url: &'a Uri,
+    proxy: Option<&'a Proxy>,
+    roots: Option<&'a Roots>,
+) -> BoxFuture<'a, Result<Box<dyn Socket>, String>> {
+    Box::pin(async move {
+        let socket = match proxy.zip(roots) {
+            None => connect_tcp(url).await?,
+            Some((proxy, roots)) => tunnel(proxy, url, roots).await.map_err(|why| {
+                format!("the proxy in `HTTPS_PROXY` failed: {why}; to connect directly, list the host in `NO_PROXY`")
+            })?,
+        };
+        match roots {
+            Some(roots) => start_tls(socket, url, roots).await,
+            None => Ok(socket),
+        }
+    })
 }
 
 /// Asks `proxy` for a tunnel to the host of `url`. The proxy resolves the host's name.
@@ -75,20 +83,23 @@ async fn start_tls(socket: Box<dyn Socket>, url: &Uri, roots: &Roots) -> Result<
 }
 
 /// Sends one request to the server `url`. Returns the response, and the task that transfers its body until it is dropped.
-pub async fn send(
+#[inline(never)]
+pub fn send(
     socket: Box<dyn Socket>,
     url: &Uri,
     request: http::request::Builder,
     body: Bytes,
-) -> Result<(Response<Incoming>, JoinSet<()>), String> {
-    let request = request.header(USER_AGENT, "flowstone").body(Full::new(body));
-    let request = request.map_err(|error| failed(url, &error))?;
-    let handshake = http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(socket));
-    let (mut sender, connection) = handshake.await.map_err(|error| failed(url, &error))?;
-    let mut transfer = JoinSet::new();
-    // The connection passes its errors on to the response.
-    transfer.spawn(async move { drop(connection.with_upgrades().await) });
-    Ok((sender.send_request(request).await.map_err(|error| failed(url, &error))?, transfer))
+) -> BoxFuture<'_, Result<(Response<Incoming>, JoinSet<()>), String>> {
+    Box::pin(async move {
+        let request = request.header(USER_AGENT, "flowstone").body(Full::new(body));
+        let request = request.map_err(|error| failed(url, &error))?;
+        let handshake = http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(socket));
+        let (mut sender, connection) = handshake.await.map_err(|error| failed(url, &error))?;
+        let mut transfer = JoinSet::new();
+        // The connection passes its errors on to the response.
+        transfer.spawn(async move { drop(connection.with_upgrades().await) });
+        Ok((sender.send_request(request).await.map_err(|error| failed(url, &error))?, transfer))
+    })
 }
 
 fn is_https(url: &Uri) -> bool {

@@ -11,7 +11,6 @@ use serde::Serialize;
 use super::{CommittedOffset, GroupState, committed, state};
 use crate::admin::Admin;
 use crate::admin::survey::{Gathered, missing};
-use crate::connection::CoordinatorConnection;
 use crate::coordinator::ask_all_coordinators;
 use crate::error::Result;
 
@@ -65,9 +64,11 @@ impl Admin {
     #[inline(never)]
     fn list_groups_boxed(&self) -> BoxFuture<'_, Result<Vec<GroupSummary>>> {
         Box::pin(async move {
-            let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Group, |coordinator| async move {
-                coordinator.groups().list_groups(pb::ListGroupsRequest { with_lag: true, topic: String::new() }).await
-            })
+            let answers = ask_all_coordinators(
+                &self.cluster,
+                CoordinatorKind::Group,
+                &pb::ListGroupsRequest { with_lag: true, topic: String::new() },
+            )
             .await?;
             Ok(summaries(answers))
         })
@@ -86,11 +87,8 @@ impl Admin {
     #[inline(never)]
     fn survey_groups_boxed<'a>(&'a self, topic: Option<&'a str>) -> BoxFuture<'a, Result<Gathered<GroupSummary>>> {
         Box::pin(async move {
-            let attempt = |broker: CoordinatorConnection| {
-                let request = pb::ListGroupsRequest { with_lag: true, topic: topic.unwrap_or_default().to_owned() };
-                async move { broker.groups().list_groups(request).await }
-            };
-            let mut calls = self.ask_each_broker(attempt).await?;
+            let request = pb::ListGroupsRequest { with_lag: true, topic: topic.unwrap_or_default().to_owned() };
+            let mut calls = self.ask_each_broker(&request).await?;
             let (mut answers, mut failed, mut older) = (Vec::new(), Vec::new(), Vec::new());
             let mut coverage = Coverage::default();
             // A broker that is down need not be awaited once the others coordinate its groups.

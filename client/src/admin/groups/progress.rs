@@ -55,13 +55,7 @@ impl Admin {
         }
         let partitions = topics.into_values().collect();
         let request = pb::FetchOffsetsRequest { group: group.to_owned(), partitions, ..Default::default() };
-        let answer = self
-            .coordinator_of(group)
-            .call(|coordinator| {
-                let request = request.clone();
-                async move { coordinator.groups().fetch_offsets(request).await }
-            })
-            .await?;
+        let answer = self.coordinator_of(group).call(&request).await?;
         let committed: HashMap<(Bytes, i32), i64> =
             answer.offsets.into_iter().map(|offset| ((offset.topic_id, offset.partition), offset.offset)).collect();
         // Without a committed offset, reading starts at the first record.
