@@ -1,5 +1,6 @@
 //! State shared by all services of one broker.
 
+use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
@@ -27,7 +28,6 @@ use crate::topic_creations::TopicCreations;
 use crate::transactions::progress::Transactions;
 
 /// State and components of one broker that its services use.
-#[derive(Debug)]
 pub struct Node {
     pub config: Config,
     pub id: BrokerId,
@@ -72,6 +72,13 @@ pub struct Node {
     /// Loads offloaded records. Set during the start, if the broker has an archive.
     pub archived_reads: OnceLock<Box<dyn ArchivedReads>>,
     pub ready_since: Instant,
+}
+
+// Derived, this would make each crate that names a `Node` compile `Debug` for the whole broker.
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("id", &self.id).field("cluster", &self.cluster).finish_non_exhaustive()
+    }
 }
 
 impl Node {

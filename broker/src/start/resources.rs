@@ -6,10 +6,11 @@ use std::sync::atomic::AtomicBool;
 
 use flowstone_broker_config::Config;
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
+use flowstone_broker_node::partitions::calls;
 use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::{ClusterId, DirectoryId};
-use flowstone_replication::{PeerTransport, Shards, ShardsConfig, StartError as ShardsError, system_clock};
+use flowstone_replication::{PeerTransport, Shards, ShardsConfig, StartError as ShardsError};
 use flowstone_storage::{DataDir, Disk, JournalConfig};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -84,9 +85,8 @@ pub(super) async fn start_shards(
         ..ShardsConfig::default()
     };
     let path = config.node.data_dir.clone();
-    let starting = tokio::task::spawn_blocking(move || {
-        Shards::start(shards_config, data_dir, system_clock(), transport).map(Arc::new)
-    });
+    let starting =
+        tokio::task::spawn_blocking(move || calls::start_shards(shards_config, data_dir, transport).map(Arc::new));
     match starting.await {
         Ok(Ok(shards)) => Ok(shards),
         Ok(Err(error @ ShardsError::HardState(_))) => Err(StartError::DataDir { path, reason: error.to_string() }),

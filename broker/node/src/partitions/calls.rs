@@ -1,11 +1,14 @@
 //! Requests to a single replica on this broker, and to the shard that runs it.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::{Error, ErrorCode, ReplicaId, TopicPartition};
-use flowstone_replication::{GroupStatus, Health, ReplicaSpec, Reply, Role, Shards};
+use flowstone_replication::{
+    GroupStatus, Health, PeerTransport, ReplicaSpec, Reply, Role, Shards, ShardsConfig, StartError, system_clock,
+};
+use flowstone_storage::DataDir;
 use flowstone_storage::error::names_full_disk;
 use tokio::sync::oneshot;
 
@@ -13,6 +16,22 @@ use super::open::Replica;
 
 /// Timeout of a request to a replica.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// Starts this broker's shards.
+///
+/// The Raft loop is generic, so it is compiled in the crate that starts it. This crate is optimized for speed, and the
+/// crate `broker` for size.
+///
+/// # Errors
+/// Those of [`Shards::start`].
+#[inline(never)]
+pub fn start_shards(
+    config: ShardsConfig,
+    data_dir: Arc<DataDir>,
+    transport: Arc<dyn PeerTransport>,
+) -> Result<Shards<PartitionMachine>, StartError> {
+    Shards::start(config, data_dir, system_clock(), transport)
+}
 
 /// Returns the status of the replica's Raft group, as this replica knows it.
 ///
