@@ -1,12 +1,11 @@
 //! Tests that a broker serves HTTP users with the partitions, groups and controller of other brokers.
 
-use std::net::{Ipv4Addr, TcpStream};
-use std::process::Child;
+use std::net::TcpStream;
 
 use flowstone_broker::http::Site;
 use flowstone_broker::{Broker, Config, Listeners};
 use flowstone_client::{Client, ErrorCode, StartAt};
-use flowstone_test_support::{soon, until};
+use flowstone_test_support::{Process, free_address, soon, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -173,35 +172,21 @@ async fn stream_and_writes_follow_when_the_leader_stops_or_dies() {
     }
 }
 
-/// A broker's process, which ends when it is dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[tokio::test]
 async fn brokers_that_all_advertise_the_same_dead_address_are_found_by_id() {
-    // Loopback addresses that no other process has, so that the ports can be fixed.
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let host = |broker: u8| Ipv4Addr::new(127, high, low, 100 + broker);
-    let seeds = [1, 2, 3].map(|broker| format!("{}:22071", host(broker))).join(",");
+    let dead = free_address().to_string();
+    let [peers, consoles] = [(); 2].map(|()| [(); 3].map(|()| free_address().to_string()));
     let data = tempfile::tempdir().expect("a temporary folder");
-    let _brokers = [1, 2, 3].map(|broker| {
+    let _brokers = [1, 2, 3].map(|broker: usize| {
         let mut command = program();
         command.env_clear().args(["broker", "--config", "/dev/null"]).env("FLOWSTONE_LOG__LEVEL", "error");
-        for (listener, port) in [("CLIENT", 22070), ("PEER", 22071), ("ADMIN", 22072), ("HTTP", 22073)] {
-            command.env(format!("FLOWSTONE_LISTEN__{listener}"), format!("{}:{port}", host(broker)));
-        }
-        command.env("FLOWSTONE_NODE__ID", broker.to_string()).env("FLOWSTONE_CLUSTER__SEEDS", &seeds);
+        command.env("FLOWSTONE_LISTEN__CLIENT", "127.0.0.1:0").env("FLOWSTONE_LISTEN__ADMIN", "127.0.0.1:0");
+        command.env("FLOWSTONE_LISTEN__PEER", &peers[broker - 1]).env("FLOWSTONE_LISTEN__HTTP", &consoles[broker - 1]);
+        command.env("FLOWSTONE_NODE__ID", broker.to_string()).env("FLOWSTONE_CLUSTER__SEEDS", peers.join(","));
         command.env("FLOWSTONE_NODE__DATA_DIR", data.path().join(broker.to_string()));
-        command.env("FLOWSTONE_ADVERTISE__CLIENT", format!("{}:22070", host(0)));
-        Process(command.spawn().expect("it starts"))
+        Process::logged(command.env("FLOWSTONE_ADVERTISE__CLIENT", &dead)).expect("it starts")
     });
-    let apis = [1, 2, 3].map(|broker| Api::at(&format!("{}:22073", host(broker))));
+    let apis = consoles.each_ref().map(|address| Api::at(address));
     for api in &apis {
         until("the port is open", async || TcpStream::connect(&api.address).is_ok()).await;
         until("the cluster is ready", async || api.get("cluster").await.json()["brokers"][2].is_object()).await;

@@ -73,10 +73,7 @@ fn invalid_server_address_is_exit_code_2() {
 
 #[test]
 fn unreachable_or_silent_broker_is_exit_code_4() {
-    // This port was free a moment ago, so nothing listens there.
-    let port =
-        std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port").port();
-    let server = format!("127.0.0.1:{port}");
+    let server = flowstone_test_support::free_address().to_string();
     for arguments in [
         &["topic", "list"][..],
         &["cluster", "health"],

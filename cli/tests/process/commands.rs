@@ -1,9 +1,8 @@
 //! Tests the CLI's output formats, and its commands other than those that produce or consume records.
 
 use crate::daemon::{Daemon, Setup};
-use crate::running::{FLOWSTONE, Running, flowstone};
-use rustix::process::{Signal, kill_process};
-use std::io::{BufRead, BufReader};
+use crate::running::{FLOWSTONE, Running, flowstone, greeting};
+use rustix::process::Signal;
 use std::process::Command;
 
 #[test]
@@ -21,12 +20,7 @@ fn dev_prints_address_and_working_commands() {
     let mut command = Command::new(FLOWSTONE);
     command.args(["dev", "--port", "0"]).env_remove("FLOWSTONE_SERVER");
     let mut dev = Running::spawn(command);
-    let mut lines = BufReader::new(dev.child.stdout.take().expect("stdout is piped")).lines();
-    let mut greeting = Vec::new();
-    while greeting.last().is_none_or(|line: &String| !line.contains("Ctrl-C")) {
-        greeting.push(lines.next().expect("it greets").expect("text"));
-    }
-    let greeting = greeting.join("\n");
+    let greeting = greeting(&mut dev);
     let data = greeting.lines().find_map(|line| line.trim().strip_prefix("data ")).expect("a folder");
     let data = data.trim().split(' ').next().expect("a folder");
     assert!(std::fs::exists(data).expect("a path"));
@@ -43,7 +37,7 @@ fn dev_prints_address_and_working_commands() {
     let kafka = greeting.lines().find_map(|line| line.trim().strip_prefix("kcat -b ")?.split(' ').next());
     std::net::TcpStream::connect(kafka.expect("a line for kcat")).expect("the broker listens for Kafka clients");
     // Ctrl-C stops the command without an error, and the command removes its temporary directory.
-    kill_process(dev.pid(), Signal::INT).expect("it runs");
+    dev.signal(Signal::INT).expect("it runs");
     dev.end().ok();
     assert!(!std::fs::exists(data).expect("a path"));
 }
@@ -56,20 +50,16 @@ fn dev_keeps_data_in_given_folder() {
         let mut command = Command::new(FLOWSTONE);
         command.args(["dev", "--port", "0", "--data-dir"]).arg(&data).env_remove("FLOWSTONE_SERVER");
         let mut dev = Running::spawn(command);
-        let mut lines = BufReader::new(dev.child.stdout.take().expect("stdout is piped")).lines();
-        let server = lines
-            .by_ref()
-            .map_while(Result::ok)
-            .find_map(|line| line.trim().strip_prefix("clients ").map(|server| server.trim().to_owned()))
-            .expect("an address");
-        let server = ["--server", &server];
+        let greeting = greeting(&mut dev);
+        let server = greeting.lines().find_map(|line| line.trim().strip_prefix("clients ")).expect("an address");
+        let server = ["--server", server.trim()];
         let run = |arguments: &[&str]| flowstone(&[arguments, &server].concat());
         if expected.is_empty() {
             run(&["topic", "create", "t"]).ok();
         }
         assert_eq!(run(&["consume", "t", "-e"]).text(), expected);
         Running::start(&[&["produce", "t"], &server[..]].concat()).with_input(b"line\n").ok();
-        kill_process(dev.pid(), Signal::TERM).expect("it runs");
+        dev.signal(Signal::TERM).expect("it runs");
         dev.end().ok();
     }
 }

@@ -1,8 +1,9 @@
 //! Tests the CLI's tab completion by calling the CLI in the same way as a shell does.
 
-use crate::daemon::{Daemon, port_for_later};
+use crate::daemon::Daemon;
 use crate::dev_cluster::until;
 use crate::running::{FLOWSTONE, Running, flowstone};
+use flowstone_test_support::free_address;
 use std::path::Path;
 use std::process::Command;
 
@@ -47,6 +48,6 @@ fn bash_completes_commands_flags_topics_and_groups() {
 
 #[test]
 fn completion_without_broker_is_silent() {
-    let closed = port_for_later().local_addr().expect("its address");
+    let closed = free_address();
     assert_eq!(offered(&format!("flowstone --server {closed} consume ord")), [""; 0]);
 }

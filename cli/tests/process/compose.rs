@@ -1,12 +1,12 @@
 //! Tests the shipped `docker-compose.yml` without a container engine. The three brokers of the file run as three
 //! processes, with the environment, ports and health check from the file.
 
-use crate::daemon::port_for_later;
 use crate::dev_cluster::until;
 use crate::running::{FLOWSTONE, Running};
+use flowstone_test_support::free_address;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
@@ -37,20 +37,11 @@ struct HealthCheck {
 #[derive(Default)]
 struct Ports {
     by_place: BTreeMap<(String, String), SocketAddr>,
-    /// Listeners that reserve the ports chosen so far, so that no port is chosen twice.
-    held: Vec<TcpListener>,
 }
 
 impl Ports {
     fn of(&mut self, host: &str, port: &str) -> String {
-        let held = &mut self.held;
-        let here = self.by_place.entry((host.to_owned(), port.to_owned())).or_insert_with(|| {
-            let listener = port_for_later();
-            let here = listener.local_addr().expect("its address");
-            held.push(listener);
-            here
-        });
-        here.to_string()
+        self.by_place.entry((host.to_owned(), port.to_owned())).or_insert_with(free_address).to_string()
     }
 }
 
@@ -112,7 +103,6 @@ fn compose_file_runs_as_three_processes() {
         assert_eq!(service.restart, "unless-stopped");
     }
 
-    drop(ports.held);
     let command = |environment: &BTreeMap<String, String>, arguments: &[&str]| {
         let mut command = Command::new(FLOWSTONE);
         let arguments = arguments.iter().map(|argument| match *argument {

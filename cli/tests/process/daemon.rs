@@ -1,28 +1,22 @@
 //! Runs `flowstone broker` as a separate process, for tests. Its data directory is kept when the process ends.
 
-use crate::running::{Ended, FLOWSTONE, Running};
-use rustix::process::{Signal, kill_process};
-use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
+use crate::dev_cluster::until;
+use crate::running::{Ended, FLOWSTONE, HANG, Running};
+use flowstone_test_support::{Process, free_address};
+use rustix::process::Signal;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
-use std::sync::mpsc;
-use std::thread::JoinHandle;
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
-
-/// How long a test waits for a broker to log that it is ready.
-const HANG: Duration = Duration::from_secs(120);
 
 /// A running `flowstone broker`. Dropping it kills the process.
 pub(crate) struct Daemon {
-    child: Child,
+    pub(crate) process: Process,
     /// `HOST:PORT` of the broker's client listener.
     pub(crate) server: String,
     /// `HOST:PORT` of the broker's admin listener.
     pub(crate) admin: String,
     /// Time from the start of the process until the broker logged `ready`.
     pub(crate) ready_after: Duration,
-    messages: JoinHandle<String>,
 }
 
 /// Settings for starting a broker.
@@ -49,8 +43,7 @@ impl Setup {
 
     /// Picks a fixed client address for the broker, so that clients can reconnect after a restart.
     pub(crate) fn at_one_address(self) -> Setup {
-        let address = port_for_later().local_addr().expect("its address");
-        self.at(&address.to_string())
+        self.at(&free_address().to_string())
     }
 
     /// Returns the `HOST:PORT` on which the broker listens for clients.
@@ -111,25 +104,18 @@ impl Setup {
     #[track_caller]
     pub(crate) fn start_heard(&self, mut hear: impl FnMut(&str)) -> Daemon {
         let began = Instant::now();
-        let mut child = self
-            .command()
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the binary starts");
-        let stderr = BufReader::new(child.stderr.take().expect("stderr is piped"));
-        let (said, saying) = mpsc::channel::<String>();
-        let messages = std::thread::spawn(move || follow(stderr, &said));
-        while let Ok(line) = saying.recv_timeout(HANG.saturating_sub(began.elapsed())) {
-            if let Some([server, admin]) = ready_at(&line) {
-                return Daemon { child, server, admin, ready_after: began.elapsed(), messages };
-            }
-            hear(&line);
-        }
-        let _ = child.kill();
-        let _ = child.wait();
-        panic!("the broker did not become ready: {}", messages.join().unwrap_or_default());
+        let mut process =
+            Process::logged(self.command().stdin(Stdio::null()).stdout(Stdio::null())).expect("it starts");
+        let [server, admin] = until("the broker to be ready", || {
+            process.next_logged(|line| {
+                let addresses = ready_at(line);
+                if addresses.is_none() {
+                    hear(line);
+                }
+                addresses
+            })
+        });
+        Daemon { process, server, admin, ready_after: began.elapsed() }
     }
 
     /// Starts a broker that is expected to fail at startup, and waits for it to exit.
@@ -139,37 +125,11 @@ impl Setup {
     }
 }
 
-/// Reserves a port that a broker will bind later. Prefers 127.0.0.2: on 127.0.0.1, an outgoing connection could take
-/// the port after the test releases it and before the broker binds it.
-pub(crate) fn port_for_later() -> TcpListener {
-    TcpListener::bind("127.0.0.2:0").or_else(|_| TcpListener::bind("127.0.0.1:0")).expect("a port")
-}
-
 /// Extracts the client and admin addresses from the broker's `ready` log line. Returns `None` for any other line.
 fn ready_at(line: &str) -> Option<[String; 2]> {
     let message: serde_json::Value = serde_json::from_str(line).ok()?;
     (message["message"] == "ready")
         .then(|| ["client", "admin"].map(|key| message[key].as_str().expect("an address").to_owned()))
-}
-
-/// Reads a broker's stderr to the end and returns it. Forwards each line to `said` as it arrives.
-fn follow(mut stderr: BufReader<ChildStderr>, said: &mpsc::Sender<String>) -> String {
-    let mut all = String::new();
-    let mut line = String::new();
-    loop {
-        line.clear();
-        match stderr.read_line(&mut line) {
-            Ok(0) => return all,
-            Ok(_) => {}
-            Err(_) => {
-                let mut rest = Vec::new();
-                let _ = stderr.read_to_end(&mut rest);
-                return all;
-            }
-        }
-        all.push_str(&line);
-        let _ = said.send(line.clone());
-    }
 }
 
 impl Daemon {
@@ -198,36 +158,20 @@ impl Daemon {
     }
 
     /// Kills the broker with SIGKILL.
-    #[track_caller]
     pub(crate) fn kill(mut self) {
-        self.child.kill().expect("it runs");
-        self.child.wait().expect("it is our child");
+        self.process.kill();
     }
 
     /// Sends a signal to the broker's process.
     #[track_caller]
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(rustix::process::Pid::from_child(&self.child), signal).expect("it runs");
+        self.process.signal(signal).expect("it runs");
     }
 
     /// Stops the broker with SIGTERM. Returns the exit status of its process, and all messages that it logged.
     #[track_caller]
     pub(crate) fn stop(mut self) -> (ExitStatus, String) {
         self.signal(Signal::TERM);
-        let status = self.child.wait().expect("it is our child");
-        let messages = std::mem::replace(&mut self.messages, std::thread::spawn(String::new));
-        (status, messages.join().expect("following does not panic"))
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            // The broker's messages often explain why a test failed.
-            let messages = std::mem::replace(&mut self.messages, std::thread::spawn(String::new));
-            eprintln!("the broker at {} said:\n{}", self.server, messages.join().unwrap_or_default());
-        }
+        (self.process.wait(HANG).expect("it stops"), self.process.log())
     }
 }

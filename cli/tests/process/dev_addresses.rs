@@ -57,9 +57,10 @@ fn health_check_finds_dev_on_any_port() {
         let shipped = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/broker.toml");
         // Nothing listens on port 1.
         let check = || start(&["broker", "--config", shipped, "--set", "listen.admin=127.0.0.1:1", "--check-health"]);
-        let dev = start(&["dev", "--port", "0", "-n", brokers]);
+        let [port, kafka_port] = flowstone_test_support::dev_port_flags();
+        let dev = start(&["dev", &port, &kafka_port, "-n", brokers]);
         until("a health check that passes", || check().end().status.success());
-        rustix::process::kill_process(dev.pid(), rustix::process::Signal::TERM).expect("it runs");
+        dev.signal(rustix::process::Signal::TERM).expect("it runs");
         dev.end().ok();
         check().end().fails(4, &["127.0.0.1:1:"]);
     }

@@ -1,18 +1,14 @@
 //! Runs `flowstone dev -n N`, for tests: a cluster of real processes. Tests can send signals to each process.
 
-use crate::running::{Ended, FLOWSTONE, Running};
-use flowstone_test_support::{Look, blocking};
+use crate::running::{Ended, FLOWSTONE, Running, greeting};
+use flowstone_test_support::{Look, Process, blocking, dev_port_flags};
 use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::thread::JoinHandle;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Time after which a test gives up waiting for a condition.
 const HANG: Duration = Duration::from_secs(120);
-/// Maximum number of attempts to start a cluster if other programs take its ports.
-const STARTS_MAX: usize = 3;
 
 /// A broker of the cluster.
 #[derive(Clone, Debug)]
@@ -24,67 +20,26 @@ pub(crate) struct Broker {
 
 /// A running `flowstone dev -n N`. Dropping it kills the process, and the brokers end with it.
 pub(crate) struct DevCluster {
-    pub(crate) dev: Running,
+    dev: Process,
     pub(crate) brokers: Vec<Broker>,
     /// Comma-separated client addresses of all brokers.
     pub(crate) servers: String,
     pub(crate) data: PathBuf,
-    messages: Option<JoinHandle<String>>,
 }
 
 impl DevCluster {
-    /// Starts a cluster on free ports and waits until it is ready. Retries if a port is already in use. That can happen
-    /// because `flowstone dev` releases its chosen ports before the brokers bind them.
+    /// Starts a cluster on free ports and waits until it is ready.
     #[track_caller]
     pub(crate) fn start(brokers: usize, data: Option<&Path>) -> DevCluster {
-        let mut starts = 1;
-        loop {
-            match DevCluster::start_once(brokers, data) {
-                Ok(cluster) => return cluster,
-                // This is the system's message for a port that is taken. If another broker uses the data directory, the
-                // message is different, and the test has a mistake.
-                Err(why) if starts < STARTS_MAX && why.contains("Address already in use") => starts += 1,
-                Err(why) => panic!("it did not become ready: {why}"),
-            }
-        }
-    }
-
-    /// Tries to start a cluster. If it ends before it is ready, returns the messages that it printed.
-    fn start_once(brokers: usize, data: Option<&Path>) -> Result<DevCluster, String> {
         let mut command = Command::new(FLOWSTONE);
-        command.args(["dev", "-n", &brokers.to_string(), "--port", "0"]).env_remove("FLOWSTONE_SERVER");
+        command.args(["dev", "-n", &brokers.to_string()]).args(dev_port_flags()).env_remove("FLOWSTONE_SERVER");
         if let Some(data) = data {
             command.arg("--data-dir").arg(data);
         }
-        let mut dev = Running::spawn(command);
-        let mut stderr = dev.child.stderr.take().expect("stderr is piped");
-        // Keep reading stderr, because the process blocks if nothing reads its messages.
-        let messages = std::thread::spawn(move || {
-            let mut said = Vec::new();
-            let _ = stderr.read_to_end(&mut said);
-            String::from_utf8_lossy(&said).into_owned()
-        });
-        let stdout = BufReader::new(dev.child.stdout.take().expect("stdout is piped"));
-        let mut greeting = Vec::new();
-        for line in stdout.lines().map_while(Result::ok) {
-            let last = line.contains("Ctrl-C");
-            greeting.push(line);
-            if last {
-                break;
-            }
-        }
-        if !greeting.last().is_some_and(|line| line.contains("Ctrl-C")) {
-            let _ = dev.child.kill();
-            return Err(format!("{greeting:?} {}", messages.join().unwrap_or_default()));
-        }
-        let mut cluster = DevCluster {
-            dev,
-            brokers: Vec::new(),
-            servers: String::new(),
-            data: PathBuf::new(),
-            messages: Some(messages),
-        };
-        for line in &greeting {
+        let mut dev = Process::logged(command.stdin(Stdio::null()).stdout(Stdio::piped())).expect("it starts");
+        let greeting = greeting(&mut dev);
+        let mut cluster = DevCluster { dev, brokers: Vec::new(), servers: String::new(), data: PathBuf::new() };
+        for line in greeting.lines() {
             let words: Vec<&str> = line.split_whitespace().collect();
             match words[..] {
                 ["broker", id, "process", pid, "clients", client, ..] => cluster.brokers.push(Broker {
@@ -97,8 +52,8 @@ impl DevCluster {
                 _ => {}
             }
         }
-        assert_eq!(cluster.brokers.len(), brokers, "{greeting:?}");
-        Ok(cluster)
+        assert_eq!(cluster.brokers.len(), brokers, "{greeting}");
+        cluster
     }
 
     /// Runs a command against the cluster, without input.
@@ -155,16 +110,16 @@ impl DevCluster {
     /// Sends `signal` to `flowstone dev` and waits for the process to exit. Returns its result and its stderr.
     #[track_caller]
     pub(crate) fn end(self, signal: Signal) -> (Ended, String) {
-        kill_process(self.dev.pid(), signal).expect("it runs");
+        self.dev.signal(signal).expect("it runs");
         self.ends()
     }
 
     /// Waits for `flowstone dev` to exit on its own. Returns its result and its stderr.
     #[track_caller]
-    pub(crate) fn ends(mut self) -> (Ended, String) {
-        let messages = self.messages.take().expect("it is read").join().expect("reading does not panic");
-        let DevCluster { dev, .. } = self;
-        (dev.end(), messages)
+    pub(crate) fn ends(self) -> (Ended, String) {
+        let ended = Ended::of(self.dev);
+        let messages = ended.stderr.clone();
+        (ended, messages)
     }
 }
 

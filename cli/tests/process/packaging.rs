@@ -1,11 +1,12 @@
 //! Tests the files that are shipped with the program. The dashboard and the alerts must use metrics that a broker has,
 //! and the systemd unit must run a broker.
 
-use crate::daemon::{Daemon, Setup, port_for_later};
+use crate::daemon::{Daemon, Setup};
 use crate::running::{FLOWSTONE, Running, flowstone};
 use flowstone_client::Client;
 use flowstone_protocol::pb;
-use rustix::process::{Signal, kill_process};
+use flowstone_test_support::free_address;
+use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,8 +85,8 @@ fn create_mirror_topic(broker: &Daemon) {
 
 /// Starts a broker, sends it some traffic and scrapes it. Returns each metric name with its label names.
 fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
-    let admin = port_for_later().local_addr().expect("its address");
-    let kafka = port_for_later().local_addr().expect("its address");
+    let admin = free_address();
+    let kafka = free_address();
     // One metric exists only with a certificate.
     let dir = folder.to_str().expect("text");
     flowstone(&["cert", "create-ca", "--dir", dir]).ok();
@@ -242,7 +243,7 @@ fn systemd_unit_runs_broker_and_does_not_retry_invalid_configuration() {
     let is_ready = said.by_ref().map_while(Result::ok).any(|line| line.contains("\"message\":\"ready\""));
     assert!(is_ready, "it ended before");
     assert_eq!(settings["KillSignal"], "SIGTERM");
-    kill_process(broker.pid(), Signal::TERM).expect("it runs");
+    broker.signal(Signal::TERM).expect("it runs");
     broker.end().ok();
 
     let mut mistaken = Command::new(FLOWSTONE);

@@ -1,16 +1,17 @@
 //! Runs `flowstone` commands for tests, and returns their results.
 
-use rustix::process::{Signal, kill_process};
+use flowstone_test_support::Process;
 use std::ffi::OsStr;
-use std::io::{Read, Write};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::io::Write;
+use std::ops::{Deref, DerefMut};
+use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 /// Time after which a command counts as hanging. It is far above the time that any command needs, even on a slow
 /// machine. A test with a hanging command then fails with a message that names the command.
-const HANG: Duration = Duration::from_secs(180);
+pub(crate) const HANG: Duration = Duration::from_secs(180);
 
 /// Path of the program under test.
 pub(crate) const FLOWSTONE: &str = env!("CARGO_BIN_EXE_flowstone");
@@ -24,6 +25,14 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
+    /// Closes the stdin of a process and waits until it ends.
+    #[track_caller]
+    pub(crate) fn of(process: Process) -> Ended {
+        let what = process.to_string();
+        let Output { status, stdout, stderr } = process.output(HANG).unwrap_or_else(|error| panic!("{error}"));
+        Ended { what, status, stdout, stderr: String::from_utf8_lossy(&stderr).into_owned() }
+    }
+
     /// Checks that the command succeeded, and returns its stdout.
     #[track_caller]
     pub(crate) fn ok(self) -> Vec<u8> {
@@ -57,12 +66,9 @@ impl Ended {
     }
 }
 
-/// A running command. Dropping it kills the process.
+/// A running command with pipes for input and output. It is killed if it hangs, and when this value is dropped.
 pub(crate) struct Running {
-    what: String,
-    pub(crate) child: Child,
-    /// Dropping this sender cancels a watchdog thread. The watchdog kills a hanging command, so that reads of its
-    /// output do not block forever.
+    process: Process,
     _watched: mpsc::Sender<()>,
 }
 
@@ -76,26 +82,9 @@ impl Running {
 
     /// Starts any command with pipes for input and output.
     pub(crate) fn spawn(mut command: Command) -> Running {
-        let what = format!("{command:?}");
-        let child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap_or_else(|error| panic!("{what}: {error}"));
-        let pid = rustix::process::Pid::from_child(&child);
-        let (watched, ended) = mpsc::channel::<()>();
-        thread::spawn(move || {
-            if ended.recv_timeout(HANG) == Err(mpsc::RecvTimeoutError::Timeout) {
-                let _ = kill_process(pid, Signal::KILL);
-            }
-        });
-        Running { what, child, _watched: watched }
-    }
-
-    /// Returns the process id of the command, for sending signals.
-    pub(crate) fn pid(&self) -> rustix::process::Pid {
-        rustix::process::Pid::from_child(&self.child)
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let process = Process::spawn(&mut command).expect("it starts");
+        Running { _watched: process.kill_after(HANG), process }
     }
 
     /// Writes the input to the command's stdin, and waits until the command ends.
@@ -112,46 +101,29 @@ impl Running {
 
     /// Closes the command's stdin and waits until the command ends.
     #[track_caller]
-    pub(crate) fn end(mut self) -> Ended {
-        drop(self.child.stdin.take());
-        let (done, both) = mpsc::channel();
-        let mut stdout = self.child.stdout.take();
-        let mut stderr = self.child.stderr.take();
-        let out_done = done.clone();
-        thread::spawn(move || {
-            let mut bytes = Vec::new();
-            if let Some(stdout) = &mut stdout {
-                let _ = stdout.read_to_end(&mut bytes);
-            }
-            let _ = out_done.send((true, bytes));
-        });
-        thread::spawn(move || {
-            let mut bytes = Vec::new();
-            if let Some(stderr) = &mut stderr {
-                let _ = stderr.read_to_end(&mut bytes);
-            }
-            let _ = done.send((false, bytes));
-        });
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        for _ in 0..2 {
-            match both.recv_timeout(HANG) {
-                Ok((true, bytes)) => stdout = bytes,
-                Ok((false, bytes)) => stderr = bytes,
-                Err(_) => panic!("{} does not end", self.what),
-            }
-        }
-        let status = self.child.wait().expect("it is our child");
-        let stderr = String::from_utf8_lossy(&stderr).into_owned();
-        Ended { what: self.what.clone(), status, stdout, stderr }
+    pub(crate) fn end(self) -> Ended {
+        Ended::of(self.process)
     }
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        // These calls have no effect if the process has already ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl Deref for Running {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
     }
+}
+
+impl DerefMut for Running {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
+    }
+}
+
+/// Waits until `flowstone dev` is ready, and returns what it has printed.
+#[track_caller]
+pub(crate) fn greeting(dev: &mut Process) -> String {
+    dev.until_printed(HANG, |text| text.contains("Ctrl-C")).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Returns a command that runs `flowstone` with the default action for SIGHUP. If the tests were started with `nohup`,

@@ -1,8 +1,8 @@
 //! Tests that a CLI command prints which broker it is waiting for if that broker does not respond, and that the command
 //! fails at once if the connection is refused.
 
-use crate::daemon::port_for_later;
 use crate::running::flowstone;
+use flowstone_test_support::free_address;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ fn silent_broker_is_named_after_a_second() {
 
 #[test]
 fn refused_connection_fails_at_once() {
-    let closed = port_for_later().local_addr().expect("its address").to_string();
+    let closed = free_address().to_string();
     let began = Instant::now();
     flowstone(&["topic", "list", "--server", &closed, "--timeout", "100s"]).fails(4, &["refused", &closed]);
     assert!(began.elapsed() < Duration::from_secs(50), "it took {:?}", began.elapsed());

@@ -1,24 +1,14 @@
 //! Runs the commands of `docs/event-sourcing.md`, and compares its code with `streams/examples/bank.rs`.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use flowstone_chaos::{Setup, flowstone_binary};
-use flowstone_test_support::until;
+use flowstone_chaos::Setup;
+use flowstone_test_support::{Process, flowstone_binary, until};
 
 use crate::support::{Brokers, example_path, squeezed};
 
 const PAGE: &str = include_str!("../../../docs/event-sourcing.md");
-
-/// A command that the page runs in the background. Dropping this kills it.
-struct Background(Child);
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn blocks(language: &str) -> Vec<&'static str> {
     PAGE.split(&format!("```{language}\n")).skip(1).filter_map(|rest| rest.split("```").next()).collect()
@@ -44,7 +34,7 @@ async fn commands_print_what_their_comments_say() {
     for line in blocks("sh").into_iter().flat_map(str::lines) {
         let (command, comment) = line.split_once(" # ").unwrap_or((line, ""));
         if let Some(command) = command.trim_end().strip_suffix('&') {
-            background.push(Background(shell(&brokers, &format!("exec {command}")).spawn().unwrap()));
+            background.push(Process::spawn(&mut shell(&brokers, &format!("exec {command}"))).unwrap());
             continue;
         }
         let run = |wanted: &str| {

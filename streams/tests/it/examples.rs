@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::ops::Range;
-use std::process::Child;
 
 use flowstone_client::Record;
 use flowstone_streams::{App, Timestamp, Topic, json, text};
-use flowstone_test_support::until;
-use rustix::process::{Pid, Signal, kill_process};
+use flowstone_test_support::{Process, until};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,17 +21,16 @@ const HOUR: i64 = 60 * MINUTE;
 
 /// An example that runs. Dropping this kills it, and shows its log if the test has failed.
 struct Program {
-    process: Child,
+    process: Process,
     stdout: NamedTempFile,
-    stderr: NamedTempFile,
 }
 
 impl Program {
     fn start(brokers: &Brokers, name: &str, arguments: &[&str]) -> Self {
-        let (stdout, stderr) = (NamedTempFile::new().unwrap(), NamedTempFile::new().unwrap());
+        let stdout = NamedTempFile::new().unwrap();
         let mut command = brokers.example(name);
-        command.args(arguments).stdout(File::create(&stdout).unwrap()).stderr(File::create(&stderr).unwrap());
-        Self { process: command.spawn().unwrap(), stdout, stderr }
+        command.args(arguments).stdout(File::create(&stdout).unwrap());
+        Self { process: Process::logged(&mut command).unwrap(), stdout }
     }
 
     /// Returns the whole lines of its output.
@@ -43,19 +41,9 @@ impl Program {
 
     /// Sends Ctrl-C, and waits until the program has ended without an error.
     async fn interrupt(mut self) {
-        kill_process(Pid::from_child(&self.process), Signal::INT).unwrap();
-        let status = until("the program's end", async || self.process.try_wait().unwrap()).await;
+        self.process.signal(Signal::INT).unwrap();
+        let status = until("the program's end", async || self.process.child.try_wait().unwrap()).await;
         assert!(status.success(), "{status}");
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        if std::thread::panicking() {
-            eprintln!("{}", fs::read_to_string(&self.stderr).unwrap_or_default());
-        }
     }
 }
 
@@ -314,7 +302,7 @@ async fn slow_step_and_slow_sink_leave_their_input_in_the_topics() {
     .await;
     assert_eq!(printed, (0..printed.len()).map(|id| format!("sale {id}: 200 cents of tax")).collect::<Vec<_>>());
 
-    let status = fs::read_to_string(format!("/proc/{}/status", program.process.id())).unwrap();
+    let status = fs::read_to_string(format!("/proc/{}/status", program.process.child.id())).unwrap();
     let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB")).unwrap();
     let bytes = kib.trim().parse::<usize>().unwrap() << 10;
     assert!(bytes < INPUT_BYTES / 2, "the program has {bytes} bytes in memory");

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 
 use flowstone_client::Record;
 use flowstone_streams::{Timestamp, Windowed};
-use flowstone_test_support::until;
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use flowstone_test_support::{PATIENCE, Process, free_address, until};
+use rustix::process::{Signal, geteuid};
 use serde_json::json;
 use tokio_postgres::NoTls;
 
@@ -31,7 +31,7 @@ async fn hashtags_equal_a_recount_after_an_outage_a_restored_backup_and_a_kill()
     database.start();
     let brokers = Brokers::with(&[("posts", PARTITIONS), ("mentions", PARTITIONS)]).await;
     let config = database.config();
-    let start_worker = || Process::start(brokers.example("hashtags_postgres").arg(&config), Signal::KILL);
+    let start_worker = || Process::logged(brokers.example("hashtags_postgres").arg(&config)).unwrap();
     let worker = start_worker();
     let mut posts = Posts::new();
 
@@ -119,30 +119,6 @@ impl Posts {
     }
 }
 
-/// A child that gets a signal when this is dropped. A failed test prints its log.
-struct Process {
-    child: Child,
-    ends_with: Signal,
-    log: tempfile::NamedTempFile,
-}
-
-impl Process {
-    fn start(command: &mut Command, ends_with: Signal) -> Self {
-        let log = tempfile::NamedTempFile::new().unwrap();
-        Self { child: command.stderr(log.reopen().unwrap()).spawn().unwrap(), ends_with, log }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = kill_process(Pid::from_child(&self.child), self.ends_with);
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            eprintln!("{}", std::fs::read_to_string(&self.log).unwrap_or_default());
-        }
-    }
-}
-
 /// A server on loopback, with its data in a temporary folder.
 struct Postgres {
     server: Option<Process>,
@@ -153,8 +129,7 @@ struct Postgres {
 
 impl Postgres {
     fn create(programs: PathBuf) -> Self {
-        let [address, ..] = flowstone_chaos::free_addresses().unwrap();
-        let this = Self { server: None, data: tempfile::tempdir().unwrap(), programs, address };
+        let this = Self { server: None, data: tempfile::tempdir().unwrap(), programs, address: free_address() };
         if geteuid().is_root() {
             std::os::unix::fs::chown(this.data.path(), Some(NOBODY), Some(NOBODY)).unwrap();
         }
@@ -177,12 +152,14 @@ impl Postgres {
         let mut command = self.command("postgres");
         command.args([format!("--listen_addresses={}", self.address.ip()), format!("--port={}", self.address.port())]);
         command.args(["--unix_socket_directories=", "--log_min_messages=fatal"]);
-        // SIGINT ends all connections and stops the server.
-        self.server = Some(Process::start(&mut command, Signal::INT));
+        self.server = Some(Process::logged(&mut command).unwrap());
     }
 
     fn stop(&mut self) {
-        self.server = None;
+        if let Some(mut server) = self.server.take() {
+            // SIGINT ends all connections and stops the server. After SIGKILL, its other processes would remain.
+            let _ = (server.signal(Signal::INT), server.wait(PATIENCE));
+        }
     }
 
     fn config(&self) -> String {
@@ -195,6 +172,12 @@ impl Postgres {
         let (connection, socket) = until("a connection to PostgreSQL", connect).await;
         tokio::spawn(socket);
         connection
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        self.stop();
     }
 }
 

@@ -3,16 +3,15 @@
 use crate::failure::{Failure, Outcome};
 use crate::network::{Network, Node};
 use crate::proxy::{Dialers, Proxy};
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use flowstone_test_support::{Process, free_address};
+use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Polling interval of a test that waits for a condition.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -30,15 +29,18 @@ pub struct Broker {
     network: Arc<Network>,
     /// Configuration overrides for this broker, each as `key=value`.
     settings: Vec<String>,
+    listeners: Listeners,
     process: Option<Process>,
+    /// Whether the process is paused with SIGSTOP.
+    paused: bool,
 }
 
+/// Addresses on which the process listens, behind its proxies.
 #[derive(Debug)]
-struct Process {
-    child: Child,
-    admin: SocketAddr,
+struct Listeners {
+    client: SocketAddr,
     peer: SocketAddr,
-    paused: bool,
+    admin: SocketAddr,
 }
 
 /// Information about a broker process that has ended by itself.
@@ -61,7 +63,9 @@ impl Broker {
             client: Proxy::start(network, Node::Broker(id), Dialers::Clients)?,
             network: network.clone(),
             settings: Vec::new(),
+            listeners: Listeners { client: free_address(), peer: free_address(), admin: free_address() },
             process: None,
+            paused: false,
         })
     }
 
@@ -88,7 +92,7 @@ impl Broker {
     /// Returns the direct address of the inter-broker listener, bypassing the test proxy, or `None` if the broker is
     /// not running. Tests use this address to send the broker invalid data.
     pub fn peer_listener(&self) -> Option<SocketAddr> {
-        self.process.as_ref().map(|process| process.peer)
+        self.is_running().then_some(self.listeners.peer)
     }
 
     /// Gives the broker new advertised client and peer addresses, by replacing its test proxies with new ones. The
@@ -116,7 +120,7 @@ impl Broker {
     /// Starts the binary `flowstone` as this broker's process, with `seeds` as its seed brokers. The process listens on
     /// free ports, and the broker's test proxies forward to these ports. Does not wait until the broker is ready.
     pub(crate) fn start(&mut self, flowstone: &Path, seeds: &[SocketAddr]) -> Outcome {
-        let [client, peer, admin] = free_addresses()?;
+        let Listeners { client, peer, admin } = self.listeners;
         let seeds: Vec<String> = seeds.iter().map(|seed| format!("{:?}", seed.to_string())).collect();
         let config = self.folder.join("broker.toml");
         let text = format!(
@@ -139,16 +143,12 @@ impl Broker {
         for assignment in &self.settings {
             command.args(["--set", assignment]);
         }
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .map_err(Failure::of(format!("cannot start {}", flowstone.display())))?;
-        self.network.runs_as(Node::Broker(self.id), child.id());
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        let process = Process::spawn(&mut command).map_err(Failure::of(format!("broker {}", self.id)))?;
+        self.network.runs_as(Node::Broker(self.id), process.child.id());
         self.client.set_target(Some(client));
         self.peer.set_target(Some(peer));
-        self.process = Some(Process { child, admin, peer, paused: false });
+        self.process = Some(process);
         Ok(())
     }
 
@@ -163,9 +163,7 @@ impl Broker {
     }
 
     fn signal(&self, signal: Signal) -> Outcome {
-        let process = self.running()?;
-        kill_process(Pid::from_child(&process.child), signal)
-            .map_err(Failure::of(format!("cannot signal broker {}", self.id)))
+        self.running()?.signal(signal).map_err(Failure::of(format!("broker {}", self.id)))
     }
 
     fn running(&self) -> Outcome<&Process> {
@@ -183,9 +181,8 @@ impl Broker {
     }
 
     fn end(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            let _ = (process.child.kill(), process.child.wait());
-        }
+        self.process = None;
+        self.paused = false;
         self.client.set_target(None);
         self.peer.set_target(None);
     }
@@ -196,7 +193,7 @@ impl Broker {
     /// The broker is not running.
     pub fn pause(&mut self) -> Outcome {
         self.signal(Signal::STOP)?;
-        self.process.iter_mut().for_each(|process| process.paused = true);
+        self.paused = true;
         Ok(())
     }
 
@@ -206,7 +203,7 @@ impl Broker {
     /// The broker is not running.
     pub fn resume(&mut self) -> Outcome {
         self.signal(Signal::CONT)?;
-        self.process.iter_mut().for_each(|process| process.paused = false);
+        self.paused = false;
         Ok(())
     }
 
@@ -216,7 +213,7 @@ impl Broker {
     /// # Errors
     /// The broker is not running.
     pub fn limit_open_files(&self, files: u64) -> Outcome<u64> {
-        let process = Pid::from_child(&self.running()?.child);
+        let process = self.running()?.pid();
         let failure = || Failure::of(format!("the limits of broker {}", self.id));
         let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
         let limit = Rlimit { current: Some(files), maximum };
@@ -239,7 +236,7 @@ impl Broker {
 
     /// Returns whether the process is paused with SIGSTOP.
     pub fn is_paused(&self) -> bool {
-        self.process.as_ref().is_some_and(|process| process.paused)
+        self.paused
     }
 
     /// Stops the process with SIGTERM and waits until it has ended.
@@ -256,21 +253,13 @@ impl Broker {
     /// # Errors
     /// The process does not end within `patience`.
     pub fn wait_for_end(&mut self, patience: Duration) -> Outcome<Ended> {
-        let deadline = Instant::now() + patience;
-        loop {
-            let status = match &mut self.process {
-                None => return Err(Failure::new(format!("broker {} is not running", self.id))),
-                Some(process) => process.child.try_wait().map_err(Failure::of(format!("broker {}", self.id)))?,
-            };
-            if let Some(status) = status {
-                self.end();
-                return Ok(Ended { status, messages: self.messages() });
-            }
-            if Instant::now() > deadline {
-                return Err(Failure::new(format!("broker {} did not exit: {}", self.id, self.last_messages())));
-            }
-            thread::sleep(LOOK_INTERVAL);
-        }
+        let Some(process) = &mut self.process else {
+            return Err(Failure::new(format!("broker {} is not running", self.id)));
+        };
+        let status = process.wait(patience);
+        let status = status.map_err(|error| Failure::new(format!("{error}: {}", self.last_messages())))?;
+        self.end();
+        Ok(Ended { status, messages: self.messages() })
     }
 
     /// Deletes the data directory. The broker must be stopped.
@@ -316,7 +305,8 @@ impl Broker {
     /// The broker does not answer.
     pub fn http(&self, path: &str) -> Outcome<(u16, String)> {
         let failure = || Failure::of::<std::io::Error>(format!("broker {}: {path}", self.id));
-        let address = self.running()?.admin;
+        self.running()?;
+        let address = self.listeners.admin;
         let patience = Duration::from_secs(5);
         let mut stream = TcpStream::connect_timeout(&address, patience).map_err(failure())?;
         stream.set_read_timeout(Some(patience)).map_err(failure())?;
@@ -369,26 +359,4 @@ impl Drop for Broker {
     fn drop(&mut self) {
         self.end();
     }
-}
-
-/// Returns free addresses for a broker's client, peer and admin listeners.
-///
-/// Uses a loopback address other than 127.0.0.1 if possible. On 127.0.0.1, an outgoing connection could take one of the
-/// ports before the broker binds it.
-///
-/// # Errors
-/// No port is free.
-pub fn free_addresses() -> Outcome<[SocketAddr; 3]> {
-    static ASKED: AtomicU8 = AtomicU8::new(0);
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let own = Ipv4Addr::new(127, 1 + ASKED.fetch_add(1, Ordering::Relaxed) % 250, high, low);
-    let hold = || {
-        let listener = TcpListener::bind((own, 0)).or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
-        let listener = listener.map_err(Failure::of("no port is free"))?;
-        let address = listener.local_addr().map_err(Failure::of("a port without a number"))?;
-        Ok::<_, Failure>((listener, address))
-    };
-    // All three ports are held at the same time, so that they differ.
-    let (one, other, third) = (hold()?, hold()?, hold()?);
-    Ok([one.1, other.1, third.1])
 }

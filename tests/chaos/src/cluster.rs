@@ -1,12 +1,12 @@
 //! Runs a test cluster of broker processes, and runs `flowstone` commands against it.
 
-use crate::binary::flowstone_binary;
 use crate::broker::{Broker, LOOK_INTERVAL};
 use crate::failure::{Failure, Outcome};
 use crate::network::{Network, Node};
+use flowstone_test_support::{Process, flowstone_binary};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -56,7 +56,7 @@ impl Setup {
     /// # Errors
     /// There is no `flowstone` binary, a folder cannot be created, or no port is free.
     pub fn prepare(self) -> Outcome<Cluster> {
-        let flowstone = self.flowstone.map_or_else(flowstone_binary, Ok)?;
+        let flowstone = self.flowstone.map_or_else(flowstone_binary, Ok).map_err(Failure::new)?;
         let temporary = match &self.folder {
             Some(_) => None,
             None => Some(
@@ -216,6 +216,14 @@ impl Cluster {
         self.command_at(&self.servers(), arguments)
     }
 
+    /// Starts a `flowstone` command that targets this cluster, with pipes for its output.
+    ///
+    /// # Errors
+    /// The command cannot be started.
+    pub fn spawn(&self, arguments: &[&str]) -> Outcome<Process> {
+        Process::spawn(&mut self.command(arguments)).map_err(|error| Failure::new(error.to_string()))
+    }
+
     fn command_at(&self, servers: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.flowstone);
         command.args(arguments).args(["--server", servers]).env_remove("FLOWSTONE_SERVER");
@@ -328,39 +336,4 @@ impl Drop for Cluster {
         // The brokers must end before their files are deleted.
         self.brokers.clear();
     }
-}
-
-/// Waits until a process has ended, and returns its output. Kills the process if it is still running after the timeout
-/// `patience`.
-///
-/// # Errors
-/// The process did not end in time. The error uses `what` to describe the process.
-pub(crate) fn wait_for(mut child: Child, patience: Duration, what: &str) -> Outcome<Output> {
-    let deadline = Instant::now() + patience;
-    // Separate threads read the output, so that the process does not block on a full pipe.
-    let stdout = child.stdout.take().map(reader);
-    let stderr = child.stderr.take().map(reader);
-    loop {
-        match child.try_wait().map_err(Failure::of(what))? {
-            Some(status) => {
-                let all = |thread: Option<thread::JoinHandle<Vec<u8>>>| {
-                    thread.and_then(|thread| thread.join().ok()).unwrap_or_default()
-                };
-                return Ok(Output { status, stdout: all(stdout), stderr: all(stderr) });
-            }
-            None if Instant::now() > deadline => {
-                let _ = (child.kill(), child.wait());
-                return Err(Failure::new(format!("{what} does not exit")));
-            }
-            None => thread::sleep(LOOK_INTERVAL),
-        }
-    }
-}
-
-fn reader(mut from: impl std::io::Read + Send + 'static) -> thread::JoinHandle<Vec<u8>> {
-    thread::spawn(move || {
-        let mut bytes = Vec::new();
-        let _ = from.read_to_end(&mut bytes);
-        bytes
-    })
 }

@@ -18,7 +18,6 @@
 
 #![forbid(unsafe_code)]
 
-mod binary;
 mod broker;
 mod cluster;
 mod dialer;
@@ -31,11 +30,11 @@ mod run;
 mod schedule;
 mod workload;
 
-pub use binary::flowstone_binary;
-pub use broker::{Broker, Ended, free_addresses};
+pub use broker::{Broker, Ended};
 pub use cluster::{Cluster, HANG, Setup};
 pub use disk::{SmallDisk, active_segments, flip_byte, forget_tail, sealed_segments};
 pub use failure::{Failure, Outcome};
+pub use flowstone_test_support::{Process, flowstone_binary, free_address, free_block};
 pub use namespaces::Namespaces;
 pub use network::{Link, Network, Node};
 pub use run::{Report, Settings, run};

@@ -9,6 +9,7 @@
 
 use crate::failure::{Failure, Outcome};
 use crate::network::{Network, Node};
+use flowstone_test_support::free_address;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -60,8 +61,8 @@ impl Proxy {
     /// # Errors
     /// No port is free.
     pub fn start(network: &Arc<Network>, node: Node, dialers: Dialers) -> Outcome<Proxy> {
-        let listener = TcpListener::bind("127.0.0.1:0").map_err(Failure::of("a proxy cannot listen"))?;
-        let address = listener.local_addr().map_err(Failure::of("a proxy has no address"))?;
+        let address = free_address();
+        let listener = TcpListener::bind(address).map_err(Failure::of("a proxy cannot listen"))?;
         let shared = Arc::new(ProxyState {
             network: network.clone(),
             node,

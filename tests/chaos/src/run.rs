@@ -1,6 +1,6 @@
 //! Causes faults in a cluster while `flowstone verify` writes, reads and checks records.
 
-use crate::cluster::{Cluster, Setup, wait_for};
+use crate::cluster::{Cluster, Setup};
 use crate::disk::{flip_byte, sealed_segments};
 use crate::failure::{Failure, Outcome};
 use crate::network::{Link, Node};
@@ -80,7 +80,7 @@ pub fn run(settings: &Settings, tell: &mut dyn FnMut(Duration, &str)) -> Outcome
         &["--heal", &heal],
     ]
     .concat();
-    let mut verify = cluster.command(&arguments).spawn().map_err(Failure::of("flowstone verify"))?;
+    let mut verify = cluster.spawn(&arguments)?;
     let schedule = Schedule::new(settings.seed, settings.length, &cluster.ids(), &settings.kinds);
     let mut report = Report {
         verdict: Value::Null,
@@ -91,7 +91,7 @@ pub fn run(settings: &Settings, tell: &mut dyn FnMut(Duration, &str)) -> Outcome
     };
     for step in schedule.steps {
         thread::sleep(step.at.saturating_sub(began.elapsed()));
-        if matches!(verify.try_wait(), Ok(Some(_))) {
+        if matches!(verify.child.try_wait(), Ok(Some(_))) {
             // The workload may end before the last fault without an error, because healing can take longer than
             // planned.
             if began.elapsed() < settings.length {
@@ -119,7 +119,7 @@ pub fn run(settings: &Settings, tell: &mut dyn FnMut(Duration, &str)) -> Outcome
     }
     tell(began.elapsed(), "no more faults");
     let patience = settings.length.saturating_sub(began.elapsed()) + HEAL + JUDGE;
-    let output = wait_for(verify, patience, "flowstone verify")?;
+    let output = verify.output(patience).map_err(Failure::of("flowstone verify"))?;
     report.verdict = serde_json::from_slice(&output.stdout).map_err(|_| {
         Failure::new(format!("flowstone verify: {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim()))
     })?;

@@ -1,11 +1,11 @@
 //! Runs the command `flowstone verify`, which writes, reads and checks records, for as long as a test needs it.
 
 use crate::broker::LOOK_INTERVAL;
-use crate::cluster::{Cluster, HANG, wait_for};
+use crate::cluster::{Cluster, HANG};
 use crate::failure::{Failure, Outcome};
-use rustix::process::{Pid, Signal, kill_process};
+use flowstone_test_support::Process;
+use rustix::process::Signal;
 use serde_json::Value;
-use std::process::Child;
 use std::thread;
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ use std::time::Instant;
 pub struct Workload {
     topic: String,
     partitions: usize,
-    child: Option<Child>,
+    process: Option<Process>,
 }
 
 impl Workload {
@@ -28,8 +28,8 @@ impl Workload {
         let count = partitions.to_string();
         let arguments =
             ["verify", "--for", "1h", "--rate", "1000", "-o", "json", "--topic", topic, "--partitions", &count];
-        let child = cluster.command(&[&arguments, more].concat()).spawn().map_err(Failure::of("flowstone verify"))?;
-        let mut workload = Workload { topic: topic.to_owned(), partitions, child: Some(child) };
+        let process = cluster.spawn(&[&arguments, more].concat())?;
+        let mut workload = Workload { topic: topic.to_owned(), partitions, process: Some(process) };
         workload.goes_on(cluster)?;
         Ok(workload)
     }
@@ -68,7 +68,7 @@ impl Workload {
             if before.iter().zip(&now).filter(|(before, now)| **now >= *before + 20).count() >= partitions {
                 return Ok(());
             }
-            if let Some(Ok(Some(status))) = self.child.as_mut().map(Child::try_wait) {
+            if let Some(Ok(Some(status))) = self.process.as_mut().map(|process| process.child.try_wait()) {
                 return Err(Failure::new(format!("flowstone verify ended early with {status}: {}", self.output()?)));
             }
             if began.elapsed() > HANG {
@@ -83,8 +83,8 @@ impl Workload {
     /// # Errors
     /// The workload has found an anomaly, or no record was acknowledged.
     pub fn finish(mut self) -> Outcome<Value> {
-        if let Some(child) = &self.child {
-            kill_process(Pid::from_child(child), Signal::INT).map_err(Failure::of("flowstone verify"))?;
+        if let Some(process) = &self.process {
+            process.signal(Signal::INT).map_err(Failure::of("flowstone verify"))?;
         }
         let text = self.output()?;
         let verdict: Value =
@@ -95,17 +95,9 @@ impl Workload {
 
     /// Waits until the process has ended. Returns what it has written to stdout, or to stderr if stdout is empty.
     fn output(&mut self) -> Outcome<String> {
-        let child = self.child.take().ok_or_else(|| Failure::new("flowstone verify has already exited"))?;
-        let output = wait_for(child, HANG * 2, "flowstone verify")?;
+        let process = self.process.take().ok_or_else(|| Failure::new("flowstone verify has already exited"))?;
+        let output = process.output(HANG * 2).map_err(Failure::of("flowstone verify"))?;
         let text = if output.stdout.is_empty() { output.stderr } else { output.stdout };
         Ok(String::from_utf8_lossy(&text).into_owned())
-    }
-}
-
-impl Drop for Workload {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = (child.kill(), child.wait());
-        }
     }
 }

@@ -1,4 +1,5 @@
-//! What the tests of several crates share: waiting for a condition, with a time limit.
+//! What the tests of several crates share: child processes ([`Process`]), the program
+//! ([`flowstone_binary`]), ports ([`free_address`]), and waiting for a condition with a time limit.
 //!
 //! | the test waits for | async | blocking |
 //! |---|---|---|
@@ -9,11 +10,18 @@
 //! A condition is a closure that returns a [`Look`]: a `bool`, an `Option`, or a `Result` whose error says what the
 //! closure saw instead.
 
+mod binary;
 pub mod blocking;
+mod ports;
+mod process;
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+pub use self::binary::flowstone_binary;
+pub use self::ports::{dev_port_flags, free_address, free_block};
+pub use self::process::Process;
 
 /// Maximum time for a wait that names no limit of its own. After it, the test fails.
 pub const PATIENCE: Duration = Duration::from_secs(60);

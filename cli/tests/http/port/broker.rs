@@ -1,10 +1,10 @@
 //! One process of `flowstone broker`, with settings that `flowstone dev` does not offer.
 
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::path::Path;
+use std::process::Stdio;
 
 use flowstone_client::{Client, Secret, Security};
-use flowstone_test_support::until;
+use flowstone_test_support::{Process, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -14,7 +14,7 @@ use crate::support::running::{Running, program};
 pub(super) const PASSWORD: &str = "grün: a long password";
 
 pub(super) struct Broker {
-    pub(super) process: Child,
+    pub(super) process: Process,
     /// The APIs at the addresses of `listen.http`.
     pub(super) apis: Vec<Api>,
     settings: Vec<String>,
@@ -46,7 +46,7 @@ impl Broker {
     }
 
     pub(super) async fn restart(&mut self) {
-        self.kill();
+        self.process.kill();
         self.process = spawn(self.folder.path(), &self.settings);
         self.wait_until_ready().await;
     }
@@ -61,7 +61,7 @@ impl Broker {
     }
 
     pub(super) fn log(&self) -> String {
-        std::fs::read_to_string(log_in(self.folder.path())).expect("the log")
+        self.process.log()
     }
 
     fn socket(&self) -> String {
@@ -69,39 +69,15 @@ impl Broker {
     }
 
     async fn wait_until_ready(&mut self) {
-        let addresses = until("the broker to be ready", async || {
-            assert!(self.process.try_wait().expect("our child").is_none(), "the broker has ended");
-            let log = self.log();
-            let mut events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-            events.find_map(|event| Some(event["http"].as_str()?.to_owned()))
-        });
-        self.apis = addresses.await.trim_matches(['[', ']']).split(", ").map(Api::at).collect();
-    }
-
-    fn kill(&mut self) {
-        // These calls have no effect if the process has ended.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        let http = |line: &str| Some(serde_json::from_str::<Value>(line).ok()?["http"].as_str()?.to_owned());
+        let addresses = until("the broker to be ready", async || self.process.next_logged(http)).await;
+        self.apis = addresses.trim_matches(['[', ']']).split(", ").map(Api::at).collect();
     }
 }
 
-impl Drop for Broker {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("the broker logged:\n{}", self.log());
-        }
-        self.kill();
-    }
-}
-
-fn spawn(folder: &Path, settings: &[String]) -> Child {
+fn spawn(folder: &Path, settings: &[String]) -> Process {
     let mut command = program();
     command.current_dir(folder).env("NO_PROXY", "*").args(["broker", "--config", "broker.toml"]);
     command.args(settings.iter().flat_map(|setting| ["--set", setting]));
-    let log = std::fs::File::create(log_in(folder)).expect("a file");
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("it starts")
-}
-
-fn log_in(folder: &Path) -> PathBuf {
-    folder.join("log")
+    Process::logged(command.stdin(Stdio::null()).stdout(Stdio::null())).expect("it starts")
 }

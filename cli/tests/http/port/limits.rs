@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flowstone_client::security::QuotaKind;
 use flowstone_test_support::{soon, until};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -113,12 +113,12 @@ async fn stop_ends_open_streams_and_idle_connections() {
     let mut idle = send(broker.api(), SESSION).await;
     read_through(&mut idle, "}\n").await;
     let mut events = broker.api().events("topics/t/records?from=end").await;
-    kill_process(Pid::from_child(&broker.process), Signal::TERM).expect("the broker runs");
+    broker.process.signal(Signal::TERM).expect("the broker runs");
     let mut last = None;
     while let Some(event) = events.next().await {
         last = Some(event);
     }
     assert_eq!(last.expect("an event").data["error"]["code"], "SHUTTING_DOWN");
-    assert!(until("the end", async || broker.process.try_wait().expect("our child")).await.success());
+    assert!(until("the end", async || broker.process.child.try_wait().expect("our child")).await.success());
     assert!(broker.log().contains(r#""drained":true"#));
 }

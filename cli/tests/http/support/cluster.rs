@@ -1,18 +1,18 @@
 //! A cluster of `flowstone dev`, which ends when it is dropped.
 
-use std::io::BufReader;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use flowstone_client::{Client, Login, Secret, Tls};
+use flowstone_test_support::{Process, dev_port_flags};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::request::Api;
-use super::running::{Ended, Running, program};
+use super::running::{Ended, HANG, Running, program};
 
 /// Returns a name that no other test uses, for a topic, group or user in a shared cluster.
 pub(crate) fn unique(stem: &str) -> String {
@@ -21,20 +21,20 @@ pub(crate) fn unique(stem: &str) -> String {
 }
 
 pub(crate) struct Cluster {
-    dev: Child,
+    dev: Process,
     /// What `flowstone dev -o json` has printed.
     pub(crate) ready: Value,
     home: TempDir,
 }
 
 impl Cluster {
-    /// Returns three brokers without security, which other tests use at the same time.
+    /// Returns three brokers without security, which other tests of this process use at the same time.
     pub(crate) fn open() -> Arc<Self> {
         static RUNNING: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
         Self::share(&RUNNING, &["-n", "3"])
     }
 
-    /// Returns three brokers that enforce permissions, which other tests use at the same time.
+    /// Returns three brokers that enforce permissions, which other tests of this process use at the same time.
     pub(crate) fn secure() -> Arc<Self> {
         static RUNNING: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
         Self::share(&RUNNING, &["-n", "3", "--secure"])
@@ -51,19 +51,20 @@ impl Cluster {
     pub(crate) fn start(flags: &[&str]) -> Self {
         let home = tempfile::tempdir().expect("a temporary folder");
         let mut command = at_home(home.path());
-        command.args(["dev", "--port", "0", "-o", "json", "--data-dir"]).arg(home.path().join("data")).args(flags);
-        let log = std::fs::File::create(home.path().join("log")).expect("a file");
-        let mut dev = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn().expect("it starts");
-        let printed = BufReader::new(dev.stdout.as_mut().expect("stdout is piped"));
-        let ready = serde_json::Deserializer::from_reader(printed).into_iter().next().and_then(Result::ok);
-        let cluster = Self { dev, ready: ready.unwrap_or_default(), home };
-        assert!(cluster.ready.is_object(), "`flowstone dev` did not get ready: {}", cluster.log());
-        cluster
+        command
+            .args(["dev", "-o", "json", "--data-dir"])
+            .arg(home.path().join("data"))
+            .args(dev_port_flags())
+            .args(flags);
+        let mut dev = Process::logged(command.stdin(Stdio::null()).stdout(Stdio::piped())).expect("it starts");
+        let printed = dev.until_printed(HANG, |text| serde_json::from_str::<Value>(text).is_ok());
+        let ready = serde_json::from_str(&printed.unwrap_or_else(|error| panic!("{error}"))).expect("JSON");
+        Self { dev, ready, home }
     }
 
     /// Returns what the brokers have logged.
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.home.path().join("log")).expect("the log")
+        self.dev.log()
     }
 
     /// Returns the API of a broker, counted from 1. In a secure cluster, requests log in as the administrator.
@@ -116,17 +117,6 @@ impl Cluster {
     pub(crate) fn signal(&self, broker: usize, signal: Signal) {
         let pid = self.broker(broker)["process"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
         kill_process(pid.expect("a process id"), signal).expect("the broker runs");
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("the brokers logged:\n{}", self.log());
-        }
-        // The brokers end with `flowstone dev`.
-        let _ = self.dev.kill();
-        let _ = self.dev.wait();
     }
 }
 

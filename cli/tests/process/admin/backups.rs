@@ -1,9 +1,10 @@
 //! Tests the commands for the archive, for backups and for restores, with a directory as the archive.
 
-use crate::daemon::{Daemon, Setup, port_for_later};
+use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::until;
 use crate::running::{FLOWSTONE, flowstone};
 use crate::terminal::on_a_terminal;
+use flowstone_test_support::free_address;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -181,7 +182,7 @@ fn lost_archive_fails_the_status_but_not_the_health() {
 #[ignore = "long: waits until a killed broker's session has ended"]
 fn health_names_the_command_that_recovers_a_lost_only_replica() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let peer = port_for_later().local_addr().expect("its address");
+    let peer = free_address();
     let seeds = format!("cluster.seeds={peer}");
     let first = setup(folder.path(), "first").set(&seeds).set(&format!("listen.peer={peer}")).start();
     let second = setup(folder.path(), "second").set(&seeds).set("node.id=2");

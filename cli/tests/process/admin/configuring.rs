@@ -1,13 +1,8 @@
 //! Tests `flowstone cluster config`, which sets the configuration of all brokers and topics.
 
 use crate::daemon::{Daemon, Setup};
-use crate::running::{Running, flowstone};
-use std::io::{BufRead, BufReader};
-use std::sync::mpsc;
-use std::time::Duration;
-
-/// Time after which a step of a test counts as hanging.
-const PATIENCE: Duration = Duration::from_secs(120);
+use crate::dev_cluster::until;
+use crate::running::flowstone;
 
 fn retention(broker: &Daemon) -> (String, String) {
     let described = broker.run(&["topic", "describe", "t", "-o", "json"]).json();
@@ -64,20 +59,10 @@ fn cluster_defaults_apply_to_topics_and_override_files() {
 #[test]
 fn log_level_changes_without_restart() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut broker = Running::spawn(Setup::new(&folder.path().join("data")).command());
-    let lines = BufReader::new(broker.child.stderr.take().expect("stderr is piped")).lines();
-    let (sender, messages) = mpsc::channel();
-    // Keep reading stderr, because a broker blocks if nothing reads its messages.
-    std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
-    let heard = |part: &str| loop {
-        let line = messages.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("no message with {part}"));
-        if line.contains(part) {
-            return line;
-        }
-    };
-    let ready: serde_json::Value = serde_json::from_str(&heard(r#""message":"ready""#)).expect("json");
-    let server = ready["client"].as_str().expect("an address");
-    let run = |arguments: &[&str]| flowstone(&[arguments, &["--server", server]].concat()).ok();
+    let mut broker = Daemon::start(&folder.path().join("data"));
+    let server = broker.server.clone();
+    let run = |arguments: &[&str]| flowstone(&[arguments, &["--server", &server]].concat()).ok();
+    let mut heard = |part: &str| until(part, || broker.process.next_logged(|line| line.contains(part).then_some(())));
     run(&["cluster", "config", "set", "log.level=trace"]);
     heard(r#""to":"trace""#);
     run(&["cluster", "info"]);

@@ -1,8 +1,9 @@
 //! Tests `flowstone doctor` with healthy brokers, wrong advertised addresses, and dead brokers.
 
-use crate::daemon::{Daemon, Setup, port_for_later};
+use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::{DevCluster, until};
 use crate::running::flowstone;
+use flowstone_test_support::free_address;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -44,14 +45,14 @@ fn wrong_advertised_address_is_problem() {
     let found = problem(&other.server, "a");
     assert!(found.contains("another cluster") && found.contains("advertise.client"), "{found}");
     // This port is reserved, but nothing listens there.
-    let closed = port_for_later().local_addr().expect("its address").to_string();
+    let closed = free_address().to_string();
     let found = problem(&closed, "b");
     assert!(found.contains(&closed) && found.contains("refused"), "{found}");
 }
 
 #[test]
 fn unreachable_server_is_exit_code_4() {
-    let closed = port_for_later().local_addr().expect("its address").to_string();
+    let closed = free_address().to_string();
     let found = examined(&closed, 4);
     assert!(matches!(&found[..], [(check, result, _)] if check == "server" && result == "problem"), "{found:?}");
 }

@@ -4,7 +4,7 @@ use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::until;
 use crate::running::Running;
 use flowstone_client::{Assignor, Client};
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::json;
 use std::io::{BufRead, BufReader, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -82,7 +82,7 @@ fn signal_commits_printed_records_and_leaves_group() {
         let mut seen: Vec<u32> = lines(&mut member, 10).iter().map(|line| line.parse().expect("a number")).collect();
         seen.sort_unstable();
         assert_eq!(seen, (first..first + 10).collect::<Vec<_>>(), "from where the one before was");
-        kill_process(member.pid(), signal).expect("it runs");
+        member.signal(signal).expect("it runs");
         assert_eq!(member.end().text(), "");
         let described = broker.run(&["group", "describe", "g", "-o", "json"]).json();
         assert_eq!((&described["state"], &described["members"]), (&json!("empty"), &json!([])));
@@ -93,7 +93,7 @@ fn signal_commits_printed_records_and_leaves_group() {
     let mut member = broker.begin(&["consume", "t", "-g", "g", "-n", "100"]);
     broker.feed(&["produce", "t"], b"21\n").ok();
     assert_eq!(lines(&mut member, 1), ["21"]);
-    kill_process(member.pid(), Signal::TERM).expect("it runs");
+    member.signal(Signal::TERM).expect("it runs");
     member.end().fails(1, &["before the end"]);
     // Records that were printed before the signal are still committed.
     assert_eq!(broker.run(&["consume", "t", "-g", "g", "-e"]).text(), "");
@@ -129,7 +129,7 @@ fn two_members_share_partitions() {
     broker.run(&["group", "seek", "g", "--to", "start"]).fails(1, &["member"]);
     broker.run(&["group", "delete", "g"]).fails(1, &["members; stop them first"]);
     for member in [first, second] {
-        kill_process(member.pid(), Signal::TERM).expect("it runs");
+        member.signal(Signal::TERM).expect("it runs");
         assert_eq!(member.end().text(), "");
     }
 }
@@ -220,7 +220,7 @@ fn lag_of_unread_topic_is_not_shown() {
         let row: Vec<&str> = table.lines().find(|line| line.starts_with("t ")).expect("a row").split(' ').collect();
         assert_eq!(row.last(), Some(&"-"), "{table}");
     }
-    kill_process(member.pid(), Signal::TERM).expect("it runs");
+    member.signal(Signal::TERM).expect("it runs");
     member.end().ok();
 }
 
@@ -249,7 +249,7 @@ fn seek_to_time_changes_watched_lag() {
         assert_eq!(row.split_whitespace().nth(4), Some(behind), "{table:?}");
         broker.feed(&["produce", "t"], b"one more\n").ok();
     }
-    kill_process(watching.pid(), Signal::INT).expect("it runs");
+    watching.signal(Signal::INT).expect("it runs");
     watching.end().ok();
 }
 
@@ -279,7 +279,7 @@ fn whole_input_is_one_transaction() {
         let mut open = broker.begin(&produce);
         open.child.stdin.as_mut().expect("stdin is piped").write_all(b"thrown away\n").expect("it reads");
         wait_for(&broker, &["txn", "describe", "a"], |it| it["state"] == "ongoing");
-        kill_process(open.pid(), signal).expect("it runs");
+        open.signal(signal).expect("it runs");
         // Keep the command's stdin open while it runs.
         let stdin = open.child.stdin.take();
         open.end().fails(1, &["interrupted", "none of its records count"]);
@@ -334,7 +334,7 @@ fn member_paused_beyond_session_reverts_no_commit() {
     broker.feed(&["produce", "t"], b"1\n").ok();
     let mut first = broker.begin(&["consume", "t", "-g", "g"]);
     assert_eq!(lines(&mut first, 1), ["1"]);
-    kill_process(first.pid(), Signal::STOP).expect("it runs");
+    first.signal(Signal::STOP).expect("it runs");
     // The session of the first member ends, and the second member gets the partition. Records that the first member
     // printed but did not commit are printed again.
     let mut second = broker.begin(&["consume", "t", "-g", "g"]);
@@ -349,7 +349,7 @@ fn member_paused_beyond_session_reverts_no_commit() {
     assert!(owner.is_string(), "{group}");
     let committed = wait_for(&broker, &["group", "lag", "g"], |lag| lag[0]["lag"] == 0);
     // The first member continues, notices that its session has ended, and waits without a partition.
-    kill_process(first.pid(), Signal::CONT).expect("it runs");
+    first.signal(Signal::CONT).expect("it runs");
     wait_for(&broker, &["group", "describe", "g"], |group| {
         let members = group["members"].as_array().cloned().unwrap_or_default();
         let keeps = members.iter().any(|member| member["member_id"] == owner && has_all(member));
@@ -360,7 +360,7 @@ fn member_paused_beyond_session_reverts_no_commit() {
     broker.feed(&["produce", "t"], b"3\n").ok();
     assert_eq!(lines(&mut second, 1), ["3"]);
     let rest_of = |member: Running| {
-        kill_process(member.pid(), Signal::TERM).expect("it runs");
+        member.signal(Signal::TERM).expect("it runs");
         member.end().text()
     };
     // The first member may still print records that it received before it was stopped, because delivery is at least

@@ -1,16 +1,13 @@
 //! Tests the commands of mirroring. The test of docs/mirroring.md runs their plainest uses.
 
-use crate::daemon::{Daemon, Setup, port_for_later};
+use crate::daemon::{Daemon, Setup};
 use crate::running::{Running, flowstone};
 use flowstone_test_support::blocking::until;
-use rustix::process::{Signal, kill_process};
+use flowstone_test_support::free_address;
+use rustix::process::Signal;
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-
-fn free_address() -> String {
-    port_for_later().local_addr().expect("its address").to_string()
-}
 
 /// Waits until the metrics at `address` have each of the `lines`.
 fn wait_for_metrics(address: &str, lines: &[&str]) {
@@ -36,7 +33,7 @@ fn wait_for_sync(centre: &Daemon, mirror: &str) {
 fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
-    let (centre, kafka) = (setup("centre").start(), free_address());
+    let (centre, kafka) = (setup("centre").start(), free_address().to_string());
     let file = |name: &str, topics: &str| {
         let path = folder.path().join(format!("{name}-mirror.toml"));
         let sides = format!("from.kafka = '{kafka}'\nto.server = '{}'", centre.server);
@@ -61,7 +58,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     assert_eq!(planned.json()[0], created);
     centre.run(&["mirror", "describe", "alone"]).fails(3, &["no mirror `alone`"]);
 
-    let metrics = free_address();
+    let metrics = free_address().to_string();
     let copier = Running::start(&["mirror", "run", &alone, "--metrics", &metrics]);
     wait_for_sync(&centre, "alone");
     let counters = [
@@ -69,7 +66,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
         "flowstone_mirror_skipped_offsets_total{mirror=\"alone\"} 0",
     ];
     wait_for_metrics(&metrics, &[counters[0], counters[1], "flowstone_mirror_lag_offsets{mirror=\"alone\"} 0"]);
-    kill_process(copier.pid(), Signal::TERM).expect("it runs");
+    copier.signal(Signal::TERM).expect("it runs");
     copier.end().ok();
     let described = centre.run(&["mirror", "describe", "alone", "-o", "wide"]).text();
     assert!(described.contains("synced at:") && described.contains("alone.b  0"), "{described}");

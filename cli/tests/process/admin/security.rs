@@ -3,11 +3,10 @@
 use super::bundle::unpacked;
 use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::until;
-use crate::running::{Ended, FLOWSTONE, Running};
+use crate::running::{Ended, FLOWSTONE, HANG, Running};
 use crate::terminal::on_a_terminal;
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -270,10 +269,8 @@ fn broker_checks_certificates_and_reloads_them() {
 fn secure_dev(home: &Home, flags: &str) -> (Running, Vec<String>) {
     for starts_left in (0..3).rev() {
         let mut dev = home.begin(&format!("exec flowstone dev --secure --port 0 {flags}"));
-        let lines = BufReader::new(dev.child.stdout.take().expect("stdout is piped")).lines().map_while(Result::ok);
-        let greeting: Vec<String> = lines.take_while(|line| !line.contains("Ctrl-C")).collect();
-        if !greeting.is_empty() {
-            return (dev, greeting);
+        if let Ok(greeting) = dev.until_printed(HANG, |text| text.contains("Ctrl-C")) {
+            return (dev, greeting.lines().take_while(|line| !line.contains("Ctrl-C")).map(str::to_owned).collect());
         }
         // Another program may take a port between its choice and the start of its broker.
         let said = dev.end().stderr;
@@ -304,7 +301,7 @@ fn secure_dev_prints_working_commands_and_keeps_other_profiles() {
         if flags == "-n 3" {
             home.run("flowstone verify --for 1s --rate 100 --workload transaction --profile dev-2").ok();
         }
-        kill_process(dev.pid(), Signal::INT).expect("it runs");
+        dev.signal(Signal::INT).expect("it runs");
         dev.end().ok();
         assert_eq!(home.read("flowstone/profiles.toml"), profiles);
     }

@@ -1,12 +1,13 @@
 //! Tests commands that are given another port of a broker than the one for clients.
 
-use crate::daemon::{Setup, port_for_later};
+use crate::daemon::Setup;
 use crate::running::flowstone;
+use flowstone_test_support::free_address;
 
 #[test]
 fn kafka_port_and_admin_port_are_named_without_waiting_for_timeout() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let kafka = port_for_later().local_addr().expect("its address").to_string();
+    let kafka = free_address().to_string();
     let broker = Setup::new(&folder.path().join("data")).set(&format!("listen.kafka={kafka}")).start();
     for (server, key) in [(&kafka, "`listen.kafka`"), (&broker.admin, "`listen.admin`")] {
         for command in [&["topic", "list"][..], &["produce", "t"], &["cluster", "health", "--wait", "1h"], &["doctor"]]
@@ -23,8 +24,8 @@ fn ports_of_broker_with_tls_are_named_too() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let dir = folder.path().to_str().expect("text");
     flowstone(&["cert", "create-ca", "--dir", dir]).ok();
-    flowstone(&["cert", "create-broker", "localhost", "127.0.0.1", "127.0.0.2", "--dir", dir]).ok();
-    let kafka = port_for_later().local_addr().expect("its address").to_string();
+    flowstone(&["cert", "create-broker", "localhost", "127.0.0.1", "--dir", dir]).ok();
+    let kafka = free_address().to_string();
     let ca = format!("{dir}/ca.crt");
     let broker = Setup::new(&folder.path().join("data"))
         .set(&format!("listen.kafka={kafka}"))

@@ -3,6 +3,7 @@
 use crate::daemon::Daemon;
 use crate::dev_cluster::{DevCluster, runs, until};
 use crate::running::{Running, flowstone};
+use flowstone_test_support::free_block;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -141,18 +142,9 @@ fn dev_refuses_wrong_folders_and_ports() {
     let several = several.to_str().expect("text");
     flowstone(&["dev", "--port", "0", "--data-dir", several]).fails(1, &[several, "several brokers", "-n"]);
     flowstone(&["dev", "-n", "3", "--port", "65400"]).fails(2, &["65400", "lower"]);
-    // Find a port that is taken while the port below it is free. It becomes the peer port of the first broker. A socket
-    // that is bound but does not listen reserves the lower port. Programs that ask for any free port do not get the
-    // reserved port, but `dev` asks for this port and gets it.
-    let (_taken, _free, port) = loop {
-        let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let port = taken.local_addr().expect("its address").port();
-        let free = tokio::net::TcpSocket::new_v4().expect("a socket");
-        free.set_reuseaddr(true).expect("a socket that is not bound yet");
-        if free.bind(([127, 0, 0, 1], port - 1).into()).is_ok() {
-            break (taken, free, port);
-        }
-    };
+    // The peer port of the first broker is taken.
+    let port = free_block() + 1;
+    let _taken = std::net::TcpListener::bind(("127.0.0.1", port)).expect("a free port");
     let first = (port - 1).to_string();
     flowstone(&["dev", "-n", "2", "--port", &first]).fails(1, &[&port.to_string(), "in use", "--port"]);
 }

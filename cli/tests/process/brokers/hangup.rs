@@ -2,8 +2,9 @@
 
 use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::until;
-use crate::running::{FLOWSTONE, Running, program};
-use rustix::process::{Signal, kill_process};
+use crate::running::{FLOWSTONE, Running, greeting, program};
+use flowstone_test_support::dev_port_flags;
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 use tempfile::TempDir;
@@ -26,7 +27,7 @@ fn hangup_makes_produce_abort_transaction() {
     let mut open = broker.begin(&["produce", "t", "--transactional-id", "a"]);
     open.child.stdin.as_mut().expect("stdin is piped").write_all(b"thrown away\n").expect("it reads");
     until("an open transaction", || state(&broker, "a").as_deref() == Some("ongoing"));
-    kill_process(open.pid(), Signal::HUP).expect("it runs");
+    open.signal(Signal::HUP).expect("it runs");
     // Keep the command's stdin open while it runs.
     let stdin = open.child.stdin.take();
     let said = open.end().fails(1, &["the transaction was aborted"]);
@@ -42,7 +43,7 @@ fn hangup_makes_group_member_commit_and_leave() {
     let mut member = broker.begin(&["consume", "t", "-g", "g"]);
     let stdout = member.child.stdout.as_mut().expect("stdout is piped");
     assert_eq!(BufReader::new(stdout).lines().next().expect("a line").expect("text"), "1");
-    kill_process(member.pid(), Signal::HUP).expect("it runs");
+    member.signal(Signal::HUP).expect("it runs");
     member.end().ok();
     assert_eq!(broker.run(&["consume", "t", "-g", "g", "-e"]).text(), "");
 }
@@ -52,12 +53,11 @@ fn hangup_makes_dev_remove_its_data() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for brokers in ["1", "2"] {
         let mut command = program();
-        command.args(["dev", "--port", "0", "-n", brokers]).env("TMPDIR", folder.path());
+        command.args(["dev", "-n", brokers]).args(dev_port_flags()).env("TMPDIR", folder.path());
         let mut dev = Running::spawn(command);
-        let stdout = dev.child.stdout.take().expect("stdout is piped");
-        BufReader::new(stdout).lines().map_while(Result::ok).find(|line| line.contains("Ctrl-C")).expect("a greeting");
+        greeting(&mut dev);
         assert_eq!(std::fs::read_dir(folder.path()).expect("a folder").count(), 1);
-        kill_process(dev.pid(), Signal::HUP).expect("it runs");
+        dev.signal(Signal::HUP).expect("it runs");
         dev.end().ok();
         assert_eq!(std::fs::read_dir(folder.path()).expect("a folder").count(), 0, "{brokers}");
     }
@@ -85,7 +85,7 @@ fn hangup_does_not_stop_command_under_nohup() {
     for line in ["before", "after"] {
         writeln!(produce.child.stdin.as_mut().expect("stdin is piped"), "{line}").expect("it reads");
         assert_eq!(lines.next().expect("a line").expect("text"), line);
-        kill_process(produce.pid(), Signal::HUP).expect("it runs");
+        produce.signal(Signal::HUP).expect("it runs");
     }
     produce.end().ok();
 }

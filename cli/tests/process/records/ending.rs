@@ -2,7 +2,7 @@
 
 use crate::daemon::{Daemon, Setup};
 use crate::running::Running;
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
 use tempfile::TempDir;
 
@@ -79,7 +79,7 @@ fn group_reads_to_end_after_member_is_killed() {
     let mut killed = broker.begin(&["consume", "t", "-g", "g", "-n", "3"]);
     fill(&broker, "t", "0", 0..1);
     assert_eq!(next_line(&mut killed), "0");
-    kill_process(killed.pid(), Signal::KILL).expect("it runs");
+    killed.signal(Signal::KILL).expect("it runs");
     fill(&broker, "t", "1", 1..3);
     let read = broker.run(&["consume", "t", "-g", "g", "-e"]).text();
     // Records that were printed but not committed may be printed again.
@@ -137,6 +137,6 @@ fn pattern_includes_topics_created_later() {
     broker.run(&["topic", "delete", "t1", "--yes"]).ok();
     broker.feed(&["produce", "t2"], b"third\n").ok();
     assert_eq!(next_line(&mut reading), "third");
-    kill_process(reading.pid(), Signal::INT).expect("it runs");
+    reading.signal(Signal::INT).expect("it runs");
     reading.end().ok();
 }

@@ -6,7 +6,7 @@ use flowstone_client::Client;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::transactions_client::TransactionsClient;
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
 
 /// Reads the messages of a running command until a message contains `part`.
@@ -38,7 +38,7 @@ fn waiting_commands_name_reason() {
         let mut command = broker.begin(arguments);
         // The command's stdin stays open while it runs.
         says(&mut command, part);
-        kill_process(command.pid(), Signal::TERM).expect("it runs");
+        command.signal(Signal::TERM).expect("it runs");
     }
 }
 
@@ -49,11 +49,11 @@ fn member_waiting_for_others_names_their_partitions() {
     broker.run(&["topic", "create", "t"]).ok();
     let mut first = broker.begin(&["consume", "t", "-g", "g"]);
     says(&mut first, "waiting for more records");
-    kill_process(first.pid(), Signal::STOP).expect("it runs");
+    first.signal(Signal::STOP).expect("it runs");
     broker.feed(&["produce", "t"], b"1\n").ok();
     let mut second = broker.begin(&["consume", "t", "-g", "g", "-e"]);
     says(&mut second, "waiting for other members of group g to read t/0");
-    kill_process(first.pid(), Signal::CONT).expect("it runs");
+    first.signal(Signal::CONT).expect("it runs");
     assert_eq!(second.end().text(), "", "the first one has read it");
 }
 
@@ -64,12 +64,12 @@ fn group_with_stuck_member_fails_after_timeout() {
     broker.run(&["topic", "create", "t"]).ok();
     let mut stuck = broker.begin(&["consume", "t", "-g", "g"]);
     says(&mut stuck, "waiting for more records");
-    kill_process(stuck.pid(), Signal::STOP).expect("it runs");
+    stuck.signal(Signal::STOP).expect("it runs");
     broker.feed(&["produce", "t"], b"1\n").ok();
     broker
         .run(&["consume", "t", "-g", "g", "-e", "--timeout", "3s"])
         .fails(4, &["has not read t/0", "flowstone group describe g", "--timeout waits longer"]);
-    kill_process(stuck.pid(), Signal::KILL).expect("it is stopped");
+    stuck.signal(Signal::KILL).expect("it is stopped");
 }
 
 /// Commits an offset for `group` inside a transaction with the transactional id `id`. Leaves the transaction open, as a

@@ -2,7 +2,7 @@
 
 use crate::daemon::Daemon;
 use crate::running::Running;
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use tempfile::TempDir;
@@ -241,12 +241,12 @@ fn ctrl_c_stops_produce_after_sent_records_are_stored() {
     produce.child.stdin.as_mut().expect("stdin is piped").write_all(b"one\n").expect("produce reads");
     let mut line = String::new();
     seen.read_line(&mut line).expect("consume prints");
-    kill_process(produce.pid(), Signal::INT).expect("it runs");
+    produce.signal(Signal::INT).expect("it runs");
     let stdin = produce.child.stdin.take();
     produce.end().fails(1, &["interrupted", "1 record"]);
     drop(stdin);
     // If a consumer reads without a limit, Ctrl-C is not an error.
-    kill_process(consume.pid(), Signal::INT).expect("it runs");
+    consume.signal(Signal::INT).expect("it runs");
     consume.end().ok();
 }
 

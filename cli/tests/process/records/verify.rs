@@ -3,7 +3,7 @@
 use crate::daemon::{Daemon, Setup};
 use crate::dev_cluster::{DevCluster, until};
 use crate::running::{Running, flowstone};
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ fn endless(broker: &Daemon, topic: &str) -> Running {
 }
 
 fn interrupt(verify: &Running) {
-    kill_process(verify.pid(), Signal::INT).expect("it runs");
+    verify.signal(Signal::INT).expect("it runs");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn second_interrupt_ends_without_last_reading() {
     while verify.child.try_wait().expect("it is our child").is_none() {
         assert!(began.elapsed() < HANG, "it goes on");
         std::thread::sleep(Duration::from_millis(200));
-        let _ = kill_process(verify.pid(), Signal::INT);
+        let _ = verify.signal(Signal::INT);
     }
     let report = verify.end().json();
     assert_eq!(report["anomalies"], serde_json::json!([]));

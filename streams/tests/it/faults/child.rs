@@ -1,14 +1,13 @@
 //! The app as a process of its own, which a test can kill and whose log it can read. It is this test program again.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Once;
 use std::time::Duration;
 
 use flowstone_streams::{App, Client};
-use flowstone_test_support::until;
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use flowstone_test_support::{Process, until};
+use rustix::process::{Signal, getpid, kill_process};
 
 use super::scene::{Scene, WORDS, count};
 
@@ -27,27 +26,25 @@ pub(super) enum Steps {
 
 /// Dropping this kills the process with SIGKILL.
 pub(super) struct Child {
-    process: std::process::Child,
-    log: PathBuf,
+    process: Process,
 }
 
 impl Child {
     pub(super) fn start(scene: &Scene, steps: Steps, folder: &Path) -> Self {
-        let log = scene.brokers.path(&format!("{}.log", rand::random::<u64>()));
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "faults::child::app", "--ignored", "--nocapture"]);
         command.env(STEPS, format!("{steps:?}")).env(FOLDER, folder);
         command.env("FLOWSTONE_SERVER", scene.brokers.cluster.servers());
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(&log).unwrap());
-        Self { process: command.spawn().unwrap(), log }
+        command.stdin(Stdio::piped()).stdout(Stdio::null());
+        Self { process: Process::logged(&mut command).unwrap() }
     }
 
     pub(super) fn id(&self) -> u32 {
-        self.process.id()
+        self.process.child.id()
     }
 
     pub(super) fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
+        self.process.log()
     }
 
     pub(super) async fn until_it_logs(&self, words: &str) {
@@ -55,24 +52,15 @@ impl Child {
     }
 
     pub(super) fn wake(&self) {
-        kill_process(Pid::from_child(&self.process), Signal::CONT).unwrap();
+        self.process.signal(Signal::CONT).unwrap();
     }
 
     /// Stops the app in order, and returns its log.
     pub(super) async fn stop(mut self) -> String {
-        drop(self.process.stdin.take());
-        let status = until("the end of the process", async || self.process.try_wait().unwrap()).await;
+        drop(self.process.child.stdin.take());
+        let status = until("the end of the process", async || self.process.child.try_wait().unwrap()).await;
         assert!(status.success(), "{status}");
         self.log()
-    }
-}
-
-impl Drop for Child {
-    fn drop(&mut self) {
-        let _ = (self.process.kill(), self.process.wait());
-        if std::thread::panicking() {
-            eprintln!("the log of process {}:\n{}", self.id(), self.log());
-        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Fault tests in which real broker processes are killed, paused, cut off, wiped, damaged or misconfigured.
-//! `docs/faults.md` lists the test for each fault. Each test has its own cluster, and one test runs per CPU core.
+//! `docs/faults.md` lists the test for each fault. Each test has its own cluster.
 
 mod disks;
 mod joining;
@@ -11,8 +11,7 @@ mod table;
 mod topics;
 
 use flowstone_chaos::{Cluster, HANG, Setup, Workload};
-use std::process::Child;
-use std::time::{Duration, Instant};
+use flowstone_test_support::Process;
 
 /// Starts a cluster of three brokers, and a workload on three partitions.
 fn three() -> (Cluster, Workload) {
@@ -31,16 +30,8 @@ fn all_is_well(cluster: &Cluster, mut workload: Workload) {
 
 /// Checks that a command ends with this exit code, and that its message on stderr contains `says`.
 #[track_caller]
-fn fails(mut command: Child, code: i32, says: &str) {
-    let began = Instant::now();
-    while command.try_wait().expect("it is our child").is_none() {
-        if began.elapsed() > HANG {
-            let _ = command.kill();
-            panic!("it still waits, and should say `{says}`");
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    let output = command.wait_with_output().expect("it has ended");
+fn fails(command: Process, code: i32, says: &str) {
+    let output = command.output(HANG).unwrap_or_else(|error| panic!("it should say `{says}`: {error}"));
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(code) && said.contains(says), "{}: {said}", output.status);
 }

@@ -1,26 +1,18 @@
 //! Tests with brokers in network namespaces. Packets between two brokers are dropped in one direction, below TCP.
 
-use flowstone_chaos::{HANG, Namespaces, flowstone_binary};
-use rustix::process::{Pid, Signal, kill_process};
+use flowstone_chaos::{HANG, Namespaces};
+use flowstone_test_support::{Process, flowstone_binary};
+use rustix::process::Signal;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-
-/// A process that is killed when this is dropped.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
-}
 
 const BROKERS: u8 = 3;
 
 struct World {
     flowstone: std::path::PathBuf,
     // Declared before `namespaces`, because the brokers must end before their namespaces are removed.
-    _brokers: Vec<Running>,
+    _brokers: Vec<Process>,
     namespaces: Namespaces,
 }
 
@@ -43,10 +35,9 @@ impl World {
             );
             let config = home.join("broker.toml");
             std::fs::write(&config, text).expect("written");
-            let log = std::fs::File::create(home.join("messages.log")).expect("made");
             let mut command = namespaces.broker(broker, &flowstone);
-            command.arg("broker").arg("--config").arg(config).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-            Running(command.spawn().expect("it starts"))
+            command.arg("broker").arg("--config").arg(config).stdin(Stdio::null()).stdout(Stdio::null());
+            Process::logged(&mut command).expect("it starts")
         });
         let brokers = brokers.collect();
         World { flowstone, _brokers: brokers, namespaces }
@@ -101,7 +92,7 @@ fn packet_loss_in_one_direction_elects_new_leader() {
     world.until(&["cluster", "health", "--timeout", "5s"], |_| true);
     let arguments =
         ["verify", "--for", "1h", "--rate", "1000", "-o", "json", "--topic", "checked", "--partitions", "1"];
-    let mut verify = Running(world.command(&arguments).spawn().expect("it starts"));
+    let verify = Process::spawn(&mut world.command(&arguments)).expect("it starts");
     for mute in [true, false] {
         let leader = world.leader(None);
         let others: Vec<u8> = (1..=BROKERS).filter(|broker| *broker != leader).collect();
@@ -116,10 +107,10 @@ fn packet_loss_in_one_direction_elects_new_leader() {
         }
         world.until(&["cluster", "health", "--timeout", "5s"], |_| true);
     }
-    kill_process(Pid::from_child(&verify.0), Signal::INT).expect("it runs");
-    let stdout = verify.0.stdout.take().expect("piped");
-    let verdict: serde_json::Value = serde_json::from_reader(stdout).expect("a verdict");
-    assert!(verify.0.wait().expect("our child").success(), "{verdict}");
+    verify.signal(Signal::INT).expect("it runs");
+    let output = verify.output(HANG * 2).expect("it ends");
+    let verdict: serde_json::Value = serde_json::from_slice(&output.stdout).expect("a verdict");
+    assert!(output.status.success(), "{verdict}");
     assert_eq!(verdict["anomalies"].as_array().map(Vec::len), Some(0), "{verdict}");
     assert!(verdict["acknowledged"].as_u64() > Some(0), "{verdict}");
 }

@@ -2,9 +2,9 @@
 
 use crate::{all_is_well, fails, three};
 use flowstone_chaos::{Cluster, HANG, Setup, Workload};
+use flowstone_test_support::Process;
 use serde_json::json;
 use std::path::Path;
-use std::process::Child;
 use std::time::{Duration, Instant};
 
 #[test]
@@ -87,8 +87,8 @@ fn cancelled_move_ends_waiting_command_with_error() {
 }
 
 /// Spawns a `flowstone` command that moves partitions, and returns the running process once a move is in progress.
-fn waiting(cluster: &Cluster, arguments: &[&str]) -> Child {
-    let command = cluster.command(&[arguments, &["--timeout", "60s"]].concat()).spawn().expect("the binary starts");
+fn waiting(cluster: &Cluster, arguments: &[&str]) -> Process {
+    let command = cluster.spawn(&[arguments, &["--timeout", "60s"]].concat()).expect("the binary starts");
     let began = Instant::now();
     while cluster.json(&["partition", "list", "--moving"]).expect("asked") == json!([]) {
         assert!(began.elapsed() < HANG, "nothing moves");

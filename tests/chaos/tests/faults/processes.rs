@@ -142,11 +142,11 @@ fn paused_follower_does_not_grow_memory_of_leader() {
     // These records need much more space than the 64 MiB of appends that may wait for the paused follower.
     let arguments =
         ["bench", "produce", "--topic", "wide", "--records", "4000", "--size", "100000", "--timeout", "90s"];
-    let mut produce = cluster.command(&arguments).spawn().expect("it starts");
+    let mut produce = cluster.spawn(&arguments).expect("it starts");
     let (began, mut most) = (Instant::now(), 0);
     let status = loop {
         most = most.max(cluster.broker(leader).own_memory().expect("it runs"));
-        match produce.try_wait().expect("our child") {
+        match produce.child.try_wait().expect("our child") {
             Some(status) => break status,
             None => assert!(began.elapsed() < HANG * 2, "400 MB are not written"),
         }

@@ -28,7 +28,7 @@ fn producer_to_deleted_topic_fails() {
     for _ in 0..3 {
         cluster.ok(&["topic", "create", "short-lived", "-p", "3", "-r", "3"]).expect("a topic, again");
         let arguments = ["bench", "produce", "--topic", "short-lived", "--records", "100000000", "--rate", "2000"];
-        let produce = cluster.command(&arguments).spawn().expect("it starts");
+        let produce = cluster.spawn(&arguments).expect("it starts");
         cluster.eventually(&["consume", "short-lived", "-n", "100", "--timeout", "5s"]).expect("it is written");
         cluster.ok(&["topic", "delete", "short-lived", "--yes"]).expect("deleted while it is written");
         // A client that writes must not create the deleted topic again.

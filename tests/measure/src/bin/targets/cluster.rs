@@ -4,12 +4,12 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use flowstone_chaos::free_addresses;
+use flowstone_chaos::{Process, free_address};
 use flowstone_client::{Client, NewTopic, Record};
 use serde_json::Value;
 
@@ -102,7 +102,7 @@ pub(crate) fn failover(_cli: &Cli, programs: &Programs, folder: &Folder) -> Resu
         let leader = cluster.leader(topic)?;
         writer.goes_on()?;
         let at = Instant::now();
-        cluster.kill(leader)?;
+        cluster.kill(leader);
         killed.push(writer.next_after(at)?.as_secs_f64() * 1e3);
         cluster.restart(programs, leader)?;
     }
@@ -136,7 +136,7 @@ pub(crate) fn catch_up(cli: &Cli, programs: &Programs, folder: &Folder) -> Resul
     cluster.healthy()?;
     let leader = cluster.leader(topic)?;
     let away = leader % BROKERS + 1;
-    cluster.kill(away)?;
+    cluster.kill(away);
     let megabytes = cli.megabytes * 5 / 2;
     let produce = |cluster: &Cluster, records: u64, rate: Option<u64>| {
         let (records, rate) = (records.to_string(), rate.map(|rate| rate.to_string()));
@@ -191,7 +191,7 @@ pub(crate) struct Cluster {
 }
 
 struct Member {
-    child: Child,
+    process: Process,
     /// Folder with the broker's configuration file, data directory and log messages.
     folder: PathBuf,
     client: SocketAddr,
@@ -201,7 +201,7 @@ struct Member {
 impl Cluster {
     pub(crate) fn start(programs: &Programs, folder: &Folder, name: &str) -> Result<Self, Failure> {
         let folder = folder.0.join(name);
-        let listeners = (0..BROKERS).map(|_| free_addresses()).collect::<Result<Vec<_>, _>>()?;
+        let listeners = [(); BROKERS].map(|()| free_addresses());
         let seeds: Vec<String> = listeners.iter().map(|[_, peer, _]| format!("\"{peer}\"")).collect();
         let flowstone = programs.folder.join("flowstone");
         let mut cluster = Self { brokers: Vec::new(), flowstone, folder, seeds: seeds.join(", ") };
@@ -225,20 +225,20 @@ impl Cluster {
                 self.seeds
             ),
         )?;
-        let child = spawn(programs, &folder)?;
-        self.brokers.push(Member { child, folder, client, admin });
+        let process = spawn(programs, &folder)?;
+        self.brokers.push(Member { process, folder, client, admin });
         Ok(())
     }
 
     /// Starts an additional broker that joins this cluster. Returns its id.
     pub(crate) fn add(&mut self, programs: &Programs) -> Result<usize, Failure> {
-        self.start_one(programs, free_addresses()?)?;
+        self.start_one(programs, free_addresses())?;
         Ok(self.brokers.len())
     }
 
     /// Shuts down one broker of the cluster gracefully. Brokers are numbered from 1.
     pub(crate) fn stop_one(&mut self, broker: usize) -> Result<(), Failure> {
-        terminate(&mut self.brokers[broker - 1].child)
+        terminate(&mut self.brokers[broker - 1].process)
     }
 
     /// Reads the metric `name` from one broker, and returns its sum over all labels. Brokers are numbered from 1.
@@ -308,7 +308,7 @@ impl Cluster {
     fn healthy_within(&self, patience: Duration) -> Result<(), Failure> {
         let from = Instant::now();
         while !self.is_healthy()? {
-            if let Some(ended) = self.brokers.iter().find(|broker| has_ended(broker.child.id())) {
+            if let Some(ended) = self.brokers.iter().find(|broker| has_ended(broker.process.child.id())) {
                 let messages = fs::read_to_string(ended.folder.join(MESSAGES))?;
                 let last = messages.lines().last().unwrap_or("nothing");
                 return Err(format!("the broker in {} exited; its last output: {last}", ended.folder.display()).into());
@@ -358,54 +358,43 @@ impl Cluster {
         Ok(usize::try_from(leader)?)
     }
 
-    fn kill(&mut self, broker: usize) -> Result<(), Failure> {
-        let child = &mut self.brokers[broker - 1].child;
-        child.kill()?;
-        child.wait()?;
-        Ok(())
+    fn kill(&mut self, broker: usize) {
+        self.brokers[broker - 1].process.kill();
     }
 
     fn restart(&mut self, programs: &Programs, broker: usize) -> Result<(), Failure> {
         let member = &mut self.brokers[broker - 1];
-        member.child = spawn(programs, &member.folder)?;
+        member.process = spawn(programs, &member.folder)?;
         Ok(())
     }
 
     fn each(&self, figure: fn(u32) -> Result<f64, Failure>) -> Result<Vec<f64>, Failure> {
-        self.brokers.iter().map(|broker| figure(broker.child.id())).collect()
+        self.brokers.iter().map(|broker| figure(broker.process.child.id())).collect()
     }
 
     pub(crate) fn stop(mut self) -> Result<(), Failure> {
         for broker in &mut self.brokers {
             // The broker may have been stopped before.
-            if broker.child.try_wait()?.is_none() {
-                terminate(&mut broker.child)?;
+            if broker.process.child.try_wait()?.is_none() {
+                terminate(&mut broker.process)?;
             }
         }
         Ok(())
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for broker in &mut self.brokers {
-            let _ = broker.child.kill();
-            let _ = broker.child.wait();
-        }
-    }
+/// Returns addresses for the client, peer and admin listeners of a broker.
+fn free_addresses() -> [SocketAddr; 3] {
+    [(); 3].map(|()| free_address())
 }
 
 /// Starts the broker whose configuration file is in this folder. The broker's log messages are written to the same
 /// folder.
-fn spawn(programs: &Programs, folder: &Path) -> Result<Child, Failure> {
+fn spawn(programs: &Programs, folder: &Path) -> Result<Process, Failure> {
     let messages = fs::OpenOptions::new().create(true).append(true).open(folder.join(MESSAGES))?;
-    Ok(Command::new(programs.folder.join("flowstone"))
-        .args(["broker", "--config"])
-        .arg(folder.join("broker.toml"))
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(messages)
-        .spawn()?)
+    let mut command = Command::new(programs.folder.join("flowstone"));
+    command.args(["broker", "--config"]).arg(folder.join("broker.toml"));
+    Ok(Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(messages))?)
 }
 
 /// Returns the fields of `/proc/PID/stat`, beginning with the process state. The earlier fields are skipped, because

@@ -1,12 +1,14 @@
 //! Measures adding one broker to a cluster and removing another, while clients write and read.
 
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use flowstone_chaos::Process;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::running::{Folder, Programs, field};
+use crate::running::{Folder, HANG, Programs, field};
 use crate::{Cli, Failure};
 
 /// Number of records per second that `flowstone verify` writes. Each record has at least 128 B.
@@ -26,7 +28,7 @@ pub(crate) fn grow(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Ve
     cluster.flowstone(&["topic", "create", "held", "-p", "12", "-r", "3"])?;
     cluster.flowstone(&["bench", "produce", "--topic", "held", "--records", &records, "--size", "1000"])?;
     let arguments = ["verify", "--for", "2h", "--rate", RATE, "--topic", "checked", "--partitions", "12"];
-    let mut workload = Workload(cluster.command(&arguments).stdout(Stdio::piped()).spawn()?);
+    let workload = Process::spawn(cluster.command(&arguments).stdout(Stdio::piped()))?;
     cluster.healthy()?;
 
     let began = Instant::now();
@@ -56,7 +58,8 @@ pub(crate) fn grow(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Ve
     cluster.flowstone_within(COMMAND, &["broker-admin", "decommission", "1", "--yes"])?;
     cluster.stop_one(1)?;
     let (gone, all_copied) = (began.elapsed(), pulled(&cluster, fourth)?);
-    let verdict = workload.finish()?;
+    workload.signal(Signal::INT)?;
+    let verdict: Value = serde_json::from_slice(&workload.output(HANG)?.stdout)?;
     cluster.stop()?;
     let seconds = Duration::as_secs_f64;
     let count = |name: &str| field(&verdict, name).map(|count| count as u64);
@@ -85,25 +88,4 @@ pub(crate) fn grow(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Ve
 /// is not asked, because the benchmark stops it before the last measurement.
 fn pulled(cluster: &Cluster, brokers: usize) -> Result<f64, Failure> {
     (2..=brokers).map(|broker| cluster.metric(broker, "flowstone_pulled_bytes_total")).sum()
-}
-
-/// A running `flowstone verify`. Dropping this value kills the process.
-struct Workload(Child);
-
-impl Workload {
-    /// Stops `flowstone verify` and returns its JSON report.
-    fn finish(&mut self) -> Result<Value, Failure> {
-        // The standard library can only send SIGKILL, so the command `kill` is used to send SIGINT.
-        Command::new("kill").args(["-INT", &self.0.id().to_string()]).status()?;
-        let stdout = self.0.stdout.take().ok_or("the workload has already exited")?;
-        let verdict = serde_json::from_reader(stdout)?;
-        self.0.wait()?;
-        Ok(verdict)
-    }
-}
-
-impl Drop for Workload {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
 }

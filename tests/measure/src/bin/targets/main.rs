@@ -254,7 +254,7 @@ fn start(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Vec<String>,
             "--batch-bytes",
             "1",
         ])?;
-        broker.kill()?;
+        broker.kill();
         broker = Broker::start(programs, &data)?;
         full.push(broker.ready_after.as_secs_f64() * 1e3);
         resident.push(broker.resident_mib()?);

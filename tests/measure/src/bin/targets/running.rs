@@ -1,15 +1,18 @@
 //! Functions that all measurements use: they start and stop programs, and collect the results of several runs.
 
 use std::fs;
-use std::io::{self, BufRead, BufReader};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use flowstone_chaos::{Process, free_block};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::Failure;
+
+/// Time after which a start or an end of a process counts as hanging.
+pub(crate) const HANG: Duration = Duration::from_secs(1800);
 
 /// Results of the same measurement in several runs.
 #[derive(Default)]
@@ -66,7 +69,7 @@ pub(crate) fn json(command: &mut Command) -> Result<Value, Failure> {
 
 /// A running broker. Dropping this value kills the process, in case the measurement ends early.
 pub(crate) struct Broker {
-    child: Child,
+    process: Process,
     flowstone: PathBuf,
     pub(crate) server: String,
     /// Address of the Kafka listener. `None` if the Flowstone version under test has none.
@@ -77,33 +80,15 @@ pub(crate) struct Broker {
 impl Broker {
     pub(crate) fn start(programs: &Programs, data: &Path) -> Result<Self, Failure> {
         let flowstone = programs.folder.join("flowstone");
-        let port = free_ports()?;
+        let port = free_block();
+        let mut command = Command::new(&flowstone);
+        command.args(["dev", "--port", &port.to_string(), "--data-dir"]).arg(data);
         let from = Instant::now();
-        let mut child = Command::new(&flowstone)
-            .args(["dev", "--port", &port.to_string(), "--data-dir"])
-            .arg(data)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()?;
-        let stdout = child.stdout.take().ok_or("the broker has no output")?;
-        let server = format!("127.0.0.1:{port}");
-        let mut broker = Self { child, flowstone, server, kafka: None, ready_after: Duration::ZERO };
-        let mut lines = BufReader::new(stdout);
-        let mut line = String::new();
-        while !line.contains("Ctrl-C") {
-            if let Some(address) = line.trim().strip_prefix("Kafka ") {
-                broker.kafka = Some(address.trim().to_owned());
-            }
-            line.clear();
-            if lines.read_line(&mut line)? == 0 {
-                return Err("the broker ended before it was ready: start flowstone dev by hand to see why".into());
-            }
-        }
-        broker.ready_after = from.elapsed();
-        // The rest of the broker's output must be read too. Otherwise the broker would block once the pipe is full.
-        std::thread::spawn(move || io::copy(&mut lines, &mut io::sink()));
-        Ok(broker)
+        let mut process = Process::logged(command.stdin(Stdio::null()).stdout(Stdio::piped()))?;
+        let greeting = process.until_printed(HANG, |text| text.contains("Ctrl-C"))?;
+        let ready_after = from.elapsed();
+        let kafka = greeting.lines().rev().find_map(|line| Some(line.trim().strip_prefix("Kafka ")?.trim().to_owned()));
+        Ok(Self { process, flowstone, server: format!("127.0.0.1:{port}"), kafka, ready_after })
     }
 
     pub(crate) fn flowstone(&self, args: &[&str]) -> Result<Value, Failure> {
@@ -148,38 +133,16 @@ impl Broker {
     }
 
     pub(crate) fn resident_mib(&self) -> Result<f64, Failure> {
-        resident_mib(self.child.id())
+        resident_mib(self.process.child.id())
     }
 
     pub(crate) fn stop(mut self) -> Result<(), Failure> {
-        terminate(&mut self.child)
+        terminate(&mut self.process)
     }
 
-    pub(crate) fn kill(mut self) -> Result<(), Failure> {
-        self.child.kill()?;
-        self.child.wait()?;
-        Ok(())
+    pub(crate) fn kill(mut self) {
+        self.process.kill();
     }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Finds three consecutive free ports, which `flowstone dev` needs, and returns the first of them.
-fn free_ports() -> Result<u16, Failure> {
-    for _ in 0..100 {
-        let first = TcpListener::bind(("127.0.0.1", 0))?;
-        let port = first.local_addr()?.port();
-        let next = |by: u16| port.checked_add(by).is_some_and(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-        if next(1) && next(2) {
-            return Ok(port);
-        }
-    }
-    Err("no three free ports in a row".into())
 }
 
 /// A temporary folder. Dropping this value deletes the folder with all its files.
@@ -212,9 +175,8 @@ pub(crate) fn resident_mib(pid: u32) -> Result<f64, Failure> {
 }
 
 /// Stops a broker cleanly, and waits until its process has ended.
-pub(crate) fn terminate(child: &mut Child) -> Result<(), Failure> {
-    // The standard library can only send SIGKILL, so the command `kill` is used to send SIGTERM.
-    let killed = Command::new("kill").args(["-TERM", &child.id().to_string()]).status()?;
-    let ended = child.wait()?;
-    if killed.success() && ended.success() { Ok(()) } else { Err(format!("a broker ended with {ended}").into()) }
+pub(crate) fn terminate(process: &mut Process) -> Result<(), Failure> {
+    process.signal(Signal::TERM)?;
+    let ended = process.wait(HANG)?;
+    if ended.success() { Ok(()) } else { Err(format!("a broker ended with {ended}").into()) }
 }

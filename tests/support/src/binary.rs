@@ -1,6 +1,5 @@
-//! Finds the `flowstone` binary that the clusters run, and has cargo bring it up to date.
+//! Finds the `flowstone` binary for tests of other packages than its own, and has cargo bring it up to date.
 
-use crate::failure::{Failure, Outcome};
 use serde_json::Value;
 use std::env;
 use std::ffi::OsStr;
@@ -16,18 +15,18 @@ use std::sync::LazyLock;
 ///
 /// # Errors
 /// The binary cannot be built.
-pub fn flowstone_binary() -> Outcome<PathBuf> {
-    static BINARY: LazyLock<Outcome<PathBuf>> = LazyLock::new(find);
+pub fn flowstone_binary() -> Result<PathBuf, String> {
+    static BINARY: LazyLock<Result<PathBuf, String>> = LazyLock::new(find);
     BINARY.clone()
 }
 
-fn find() -> Outcome<PathBuf> {
+fn find() -> Result<PathBuf, String> {
     if let Some(named) = env::var_os("FLOWSTONE_BIN") {
         return Ok(named.into());
     }
-    let this = env::current_exe().map_err(Failure::of("this program"))?;
+    let this = env::current_exe().map_err(|error| format!("this program: {error}"))?;
     let folder = this.ancestors().skip(1).find(|folder| !folder.ends_with("deps"));
-    let folder = folder.ok_or_else(|| Failure::new("the path of this program has no parent directory"))?;
+    let folder = folder.ok_or("the path of this program has no parent directory")?;
     let is_test = this.parent() != Some(folder);
     let beside = folder.join("flowstone");
     match env::var_os("CARGO") {
@@ -38,7 +37,7 @@ fn find() -> Outcome<PathBuf> {
 }
 
 /// Builds the binary with the profile whose output directory is `folder`. Returns the path that cargo reports.
-fn build(cargo: &OsStr, folder: &Path, is_test: bool) -> Outcome<PathBuf> {
+fn build(cargo: &OsStr, folder: &Path, is_test: bool) -> Result<PathBuf, String> {
     let profile = match folder.file_name().and_then(OsStr::to_str) {
         Some("debug") | None if is_test => "test",
         Some("debug") | None => "dev",
@@ -63,14 +62,14 @@ fn build(cargo: &OsStr, folder: &Path, is_test: bool) -> Outcome<PathBuf> {
         }
     }
     command.current_dir(env!("CARGO_MANIFEST_DIR")).stderr(Stdio::inherit());
-    let output = command.output().map_err(Failure::of("cargo"))?;
+    let output = command.output().map_err(|error| format!("cargo: {error}"))?;
     if !output.status.success() {
-        return Err(Failure::new(format!("building flowstone: cargo ended with {}", output.status)));
+        return Err(format!("building flowstone: cargo ended with {}", output.status));
     }
     String::from_utf8_lossy(&output.stdout)
         .lines()
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
         .filter(|message| message["target"]["name"] == "flowstone")
         .find_map(|message| message["executable"].as_str().map(PathBuf::from))
-        .ok_or_else(|| Failure::new("cargo has reported no binary `flowstone`; name one in `FLOWSTONE_BIN`"))
+        .ok_or_else(|| "cargo has reported no binary `flowstone`; name one in `FLOWSTONE_BIN`".to_owned())
 }
