@@ -26,7 +26,7 @@ async fn cluster_starts_at_new_addresses_while_another_one_has_its_old_ones() {
     let theirs = other.any().create("theirs", 3, 3).await.expect("created");
 
     for id in 1..=3 {
-        world.places.get_mut(&id).expect("a place").peer = free_address().await;
+        world.places.get_mut(&id).expect("a place").peer = free_address();
     }
     world.seeds = [1, 2, 3].map(|id| world.places[&id].peer.clone()).to_vec();
     world.start_all(&[1, 2, 3]).await;

@@ -38,7 +38,7 @@ async fn first_seed_killed_before_others_join_restores_same_cluster() {
     let mut world = World::places(3).await;
     // Broker 1 can connect to the others, but they cannot connect to it, because nothing listens at its advertised
     // address.
-    let (told, elsewhere) = (world.places[&1].peer.clone(), free_address().await);
+    let (told, elsewhere) = (world.places[&1].peer.clone(), free_address());
     world.set(1, "advertise.peer", &told);
     world.set(1, "listen.peer", &elsewhere);
     let initial_voter = tokio::spawn(world.starting(1));

@@ -107,7 +107,7 @@ async fn broker_restarts_under_new_address() {
     let mut world = World::of(3).await;
     let topic = world.any().create("orders", 1, 3).await.expect("created");
     world.kill(2).await;
-    let moved = super::world::free_address().await;
+    let moved = super::world::free_address();
     world.places.get_mut(&2).expect("a place").peer = moved;
     world.start(2).await;
     world.healthy().await;
@@ -125,7 +125,7 @@ async fn restarted_broker_finds_leader_that_moved() {
     // Broker 2 has only the old address of broker 3, in its seeds and in its metadata.
     world.kill(2).await;
     world.kill(3).await;
-    let moved = super::world::free_address().await;
+    let moved = super::world::free_address();
     world.places.get_mut(&3).expect("a place").peer = moved;
     world.start(3).await;
     world.hand_over("orders", 0, 3).await;

@@ -72,7 +72,7 @@ async fn registration_at_moved_controller_returns_its_new_address() {
     let mut before = world.places[&1].peer.clone();
     for round in 0..5 {
         world.kill(1).await;
-        let address = free_address().await;
+        let address = free_address();
         world.places.get_mut(&1).expect("a place").peer = address.clone();
         world.seeds = vec![address.clone()];
         let starting = tokio::spawn(world.starting(1));

@@ -74,7 +74,7 @@ async fn metadata_recovers_from_last_voter() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_survivor_recovers_metadata_before_registration() {
     let (mut world, topic) = only_the_third_disk_is_left().await;
-    let address = free_address().await;
+    let address = free_address();
     world.set(3, "listen.client", &address);
     let starting = tokio::spawn(world.starting(3));
     let mut client = Client::of(address.parse().expect("an address"));

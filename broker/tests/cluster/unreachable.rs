@@ -13,7 +13,7 @@ async fn start_without_metadata_fails_after_decommission() {
     let mut world = World::of(3).await;
     world.add_place(4).await;
     // Broker 4 can connect to the others, but they cannot connect to it, so it never receives the metadata.
-    let nowhere = free_address().await;
+    let nowhere = free_address();
     world.set(4, "advertise.peer", &nowhere);
     let starting = tokio::spawn(world.starting(4));
     until("broker 4 is registered", async || {

@@ -17,12 +17,13 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::support::proxy::Proxy;
+use crate::support::restartable;
 
 /// Settings for fast tests: few internal partitions, so that they are created quickly, and short session timeouts.
 const SETTINGS: &[(&str, &str)] = &[("cluster.internal_partitions", "2"), ("group.session_timeout_min", "100 ms")];
 
 async fn start(partitions: i32) -> (TestBroker, Client) {
-    let broker = TestBroker::with_config(SETTINGS).await.unwrap();
+    let broker = restartable(SETTINGS).await;
     let client = broker.client().await.unwrap();
     client.admin().create_topic(NewTopic::new("t").partitions(partitions)).await.unwrap();
     (broker, client)
@@ -511,7 +512,7 @@ async fn member_resumes_after_broker_restart_and_cut_stream() {
     let proxy = Proxy::start("127.0.0.1:1".parse().unwrap()).await;
     let address = proxy.address.to_string();
     let settings = [SETTINGS, &[("advertise.client", &*address)]].concat();
-    let mut broker = TestBroker::with_config(&settings).await.unwrap();
+    let mut broker = restartable(&settings).await;
     proxy.aim(broker.address().parse().unwrap());
     let client = Client::connect(&address).await.unwrap();
     client.admin().create_topic(NewTopic::new("t").partitions(2)).await.unwrap();

@@ -11,13 +11,14 @@ use flowstone_test_support::{soon, until};
 use futures::FutureExt;
 
 use crate::support::proxy::Proxy;
+use crate::support::restartable;
 
 const SETTINGS: &[(&str, &str)] = &[("cluster.internal_partitions", "2"), ("group.session_timeout_min", "100 ms")];
 const LEAVE_MAX: Duration = Duration::from_secs(30);
 
 /// Starts a broker with the topics `t` and `u`.
 async fn start(partitions: [i32; 2]) -> (TestBroker, Client) {
-    let broker = TestBroker::with_config(SETTINGS).await.unwrap();
+    let broker = restartable(SETTINGS).await;
     let client = broker.client().await.unwrap();
     for (topic, partitions) in ["t", "u"].into_iter().zip(partitions) {
         client.admin().create_topic(NewTopic::new(topic).partitions(partitions)).await.unwrap();

@@ -604,7 +604,7 @@ async fn added_partition_accepts_records() {
 
 #[tokio::test]
 async fn unreachable_broker_returns_timeout() {
-    let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = flowstone_test_support::free_address();
     let builder = Client::builder(closed.to_string()).request_timeout(Duration::from_millis(200));
     let error = builder.connect().await.unwrap_err();
     assert!(error.is_unreachable() && error.code() == ErrorCode::TimedOut, "{error:?}");

@@ -11,6 +11,7 @@ use flowstone_test_support::soon;
 use futures::StreamExt;
 
 use crate::support::proxy::Proxy;
+use crate::support::restartable;
 
 async fn topic(broker: &TestBroker, partitions: i32) -> Client {
     let client = broker.client().await.unwrap();
@@ -76,7 +77,7 @@ async fn consumer_starts_at_each_kind_of_position() {
 
 #[tokio::test]
 async fn client_continues_after_broker_restart() {
-    let mut broker = TestBroker::start().await.unwrap();
+    let mut broker = restartable(&[]).await;
     let client = topic(&broker, 2).await;
     let producer = client.producer().build().await.unwrap();
     let mut consumer = client.consumer().topic("t").build().await.unwrap();
@@ -144,7 +145,7 @@ async fn cut_connections_keep_every_record_once_and_in_order() {
 
 #[tokio::test]
 async fn restart_while_producing_keeps_every_record_once_and_in_order() {
-    let mut broker = TestBroker::start().await.unwrap();
+    let mut broker = restartable(&[]).await;
     let client = topic(&broker, 2).await;
     let producer = client.producer().batch_bytes(300).build().await.unwrap();
     let mut acks = Vec::new();
@@ -216,7 +217,7 @@ async fn topics_are_created_altered_and_deleted() {
 
 #[tokio::test]
 async fn record_counts_leave_out_control_records() {
-    let mut broker = TestBroker::start().await.unwrap();
+    let mut broker = restartable(&[]).await;
     let client = topic(&broker, 1).await;
     let producer = client.producer().build().await.unwrap();
     for number in 0..6 {

@@ -11,8 +11,8 @@ use crate::world::{PATIENCE, World, batch, free_address, soon, until};
 pub(crate) async fn places(brokers: i32, settings: &[(&str, &str)]) -> World {
     let mut world = World::places(brokers).await;
     for id in 1..=brokers {
-        world.set(id, "listen.client", &free_address().await);
-        world.set(id, "listen.kafka", &free_address().await);
+        world.set(id, "listen.client", &free_address());
+        world.set(id, "listen.kafka", &free_address());
         world.set(id, "cluster.internal_partitions", "2");
         for (key, value) in settings {
             world.set(id, key, value);

@@ -77,7 +77,7 @@ impl Secured {
             ("tls.client_ca", &ca),
             ("listen.local", &socket),
         ];
-        let broker = TestBroker::with_config(&settings).await.unwrap();
+        let broker = crate::support::restartable(&settings).await;
         let local = patient(format!("unix:{socket}")).connect().await.unwrap();
         local.admin().create_topic(NewTopic::new("orders").partitions(1)).await.unwrap();
         local.security().create_user("billing", &Secret::new(PASSWORD)).await.unwrap();

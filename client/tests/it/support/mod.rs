@@ -3,3 +3,12 @@
 pub(crate) mod fake_broker;
 pub(crate) mod fake_cluster;
 pub(crate) mod proxy;
+
+use flowstone_client::testkit::TestBroker;
+use flowstone_test_support::free_address;
+
+/// Starts a real broker on a reserved port, which no other test can take while the broker restarts.
+pub(crate) async fn restartable(settings: &[(&str, &str)]) -> TestBroker {
+    let address = free_address().to_string();
+    TestBroker::with_config(&[settings, &[("listen.client", &*address)]].concat()).await.unwrap()
+}

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -91,7 +91,7 @@ impl World {
     /// Prepares the data directory and address of one more broker, without starting it. The broker is not listed in
     /// `cluster.seeds`.
     pub async fn add_place(&mut self, id: i32) {
-        let peer = free_address().await;
+        let peer = free_address();
         let dir = self.new_folder();
         self.places
             .insert(id, BrokerSetup { dir, peer, sets: Vec::new(), release: feature_level::NEWEST.cast_signed() });
@@ -123,6 +123,8 @@ impl World {
         let seeds = self.seeds.join(",");
         let fixed = [
             ("node.id", id.to_string()),
+            // With port 0, a broker of another test could get the port of a killed one, which clients still call.
+            ("listen.client", flowstone_test_support::free_address().to_string()),
             ("listen.peer", place.peer.clone()),
             ("cluster.seeds", seeds),
             ("limits.broker_session_timeout", SESSION_TIMEOUT.to_owned()),
@@ -145,7 +147,7 @@ impl World {
             let listeners = loop {
                 match Listeners::bind(&config).await {
                     Ok(listeners) => break listeners,
-                    // The port was free a moment ago. An outgoing connection may use it for a short time.
+                    // The listeners of a killed broker are closed a moment later.
                     Err(_) if began.elapsed() < PATIENCE => tokio::time::sleep(Duration::from_millis(20)).await,
                     Err(error) => return Err(error),
                 }
@@ -299,17 +301,11 @@ impl World {
     }
 }
 
-/// Returns an unused local address. Where possible, each address gets its own loopback IP, so that no other listener or
-/// outgoing connection can take the port.
-pub async fn free_address() -> String {
-    static ASKED: AtomicU8 = AtomicU8::new(0);
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let own = Ipv4Addr::new(127, 1 + ASKED.fetch_add(1, Ordering::Relaxed) % 250, high, low);
-    let listener = match tokio::net::TcpListener::bind((own, 0)).await {
-        Ok(listener) => listener,
-        Err(_) => tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port"),
-    };
-    listener.local_addr().expect("an address").to_string()
+/// Reserves a local address. Each address has a loopback IP of its own, so that certificates can tell brokers apart.
+pub fn free_address() -> String {
+    let port = flowstone_test_support::free_address().port();
+    let [high, low] = port.to_be_bytes();
+    format!("127.1.{high}.{low}:{port}")
 }
 
 #[derive(Clone, Debug)]
