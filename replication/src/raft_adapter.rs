@@ -23,6 +23,7 @@ use std::cell::Ref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flowstone_protocol::{RaftIndex, ReplicaId, Term};
+use flowstone_random::Random;
 use flowstone_storage::checkpoint::CREATION_TERM;
 use flowstone_storage::{EntryBody, HardState, Log, StorageError};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -487,11 +488,8 @@ fn caught<T>(f: impl FnOnce() -> T) -> Result<T, Panicked> {
     })
 }
 
-/// Scrambles a number with the final step of SplitMix64, so that every bit of the input affects every bit of the
-/// output.
-pub(crate) fn mix(mut x: u64) -> u64 {
-    x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
+/// Scrambles a number, so that every bit of the input affects every bit of the output. Brokers of all releases must get
+/// the same result.
+pub(crate) fn mix(number: u64) -> u64 {
+    Random::from_seed(number).bits()
 }

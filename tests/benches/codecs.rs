@@ -8,22 +8,21 @@ use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use flowstone_protocol::compression::Compression;
+use flowstone_random::Random;
 
 fn lines(bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes + 128);
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
+    let mut random = Random::default();
     while out.len() < bytes {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
+        let bits = random.bits();
         let line = format!(
             "2026-07-{:02}T10:{:02}:{:02}Z INFO request id={:016x} path=/v1/orders/{} status=200 took_us={}\n",
-            state % 28 + 1,
-            state >> 8 & 31,
-            state >> 16 & 31,
-            state,
-            state >> 24 & 0xffff,
-            state >> 40 & 0xfff,
+            bits % 28 + 1,
+            bits >> 8 & 31,
+            bits >> 16 & 31,
+            bits,
+            bits >> 24 & 0xffff,
+            bits >> 40 & 0xfff,
         );
         out.extend_from_slice(line.as_bytes());
     }

@@ -14,6 +14,7 @@ use flowstone_protocol::batch::{BatchHeader, ValidationLimits, crc_of, validate_
 use flowstone_protocol::compression::Compression;
 use flowstone_protocol::record::{RecordBatchBuilder, records};
 use flowstone_protocol::{RaftIndex, Term, Timestamp, control};
+use flowstone_random::Random;
 
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 
@@ -22,13 +23,10 @@ const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 fn batch(codec: Compression, value_bytes: usize, batch_bytes: usize) -> (Bytes, u64) {
     let mut builder = RecordBatchBuilder::with_capacity(codec, batch_bytes + value_bytes);
     let mut value = vec![b'x'; value_bytes];
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
+    let mut random = Random::default();
     while builder.estimated_bytes() < batch_bytes {
         for byte in value.iter_mut().step_by(2) {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            *byte = state as u8;
+            *byte = random.bits() as u8;
         }
         builder.append(NOW, None, Some(&value), []).expect("below 2 GiB");
     }

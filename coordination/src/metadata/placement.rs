@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use flowstone_protocol::{BrokerId, DirectoryId, ReplicaId, TopicPartition};
+use flowstone_random::{Random, mix};
 
 use super::change::ReplicaLocation;
 use super::table::{BrokerEntry, MetadataTable, Topic};
@@ -24,22 +25,21 @@ pub struct PlannedMove {
     pub to: Vec<BrokerId>,
 }
 
-/// Seeded pseudo-random number generator (splitmix64), which keeps replica placement deterministic.
+/// Source of replica ids and of the choices among equal brokers. Its seed keeps replica placement deterministic.
 #[derive(Clone, Debug)]
-pub struct SeededRandom(u64);
+pub struct SeededRandom(Random);
 
 impl SeededRandom {
     pub fn from_seed(seed: u64) -> Self {
-        Self(seed)
+        Self(Random::from_seed(seed))
     }
 
     /// Returns the next pseudo-random number. It is never 0, so that it can serve as a replica id.
     pub(crate) fn next(&mut self) -> u64 {
         loop {
-            self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mixed = mix(self.0);
-            if mixed != 0 {
-                return mixed;
+            let bits = self.0.bits();
+            if bits != 0 {
+                return bits;
             }
         }
     }
@@ -47,12 +47,6 @@ impl SeededRandom {
     pub fn replica(&mut self) -> ReplicaId {
         ReplicaId::new(self.next())
     }
-}
-
-fn mix(mut bits: u64) -> u64 {
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
 }
 
 /// A broker that may get replicas, and its current load.

@@ -64,13 +64,13 @@ impl<M: Machine> Shard<M> {
                 && slot.closing.is_none()
                 && replica.log().config().compaction.is_some()
             {
-                self.compacting.seed = self.compacting.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                let seed = self.compacting.seeds.bits();
                 let now = (self.shared.clock)();
                 let (dirty, total) = replica.log().dirty_bytes();
                 self.compacting.dirty.0 += dirty;
                 self.compacting.dirty.1 += total;
                 replica.set_clock_doubted(self.timers.wall_clock.is_doubted());
-                let pass = replica.begin_compaction(self.compacting.memory_bytes, self.compacting.seed, now);
+                let pass = replica.begin_compaction(self.compacting.memory_bytes, seed, now);
                 if let Some(pass) = pass {
                     tracing::debug!(tp = %slot.spec.tp, dirty, total, "compaction started");
                     let key = self.key(index);

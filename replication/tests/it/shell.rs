@@ -62,27 +62,6 @@ pub fn ask<T>(send: impl FnOnce(Reply<T>)) -> oneshot::Receiver<T> {
     answer
 }
 
-/// SplitMix64, a small random number generator.
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
-    }
-
-    pub fn below(&mut self, end: u64) -> u64 {
-        self.next() % end
-    }
-
-    pub fn one_in(&mut self, of: u64) -> bool {
-        self.below(of) == 0
-    }
-}
-
 /// Creates the directory `dir` for a new replica with the id `replica`. `voters` are the voters of its Raft group.
 pub fn create(disk: &Arc<dyn Disk>, dir: &Path, replica: u64, voters: &[u64]) {
     let identity = ReplicaIdentity {

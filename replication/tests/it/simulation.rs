@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{ErrorCode, Offset, ReplicaId, Term, Timestamp};
+use flowstone_random::Random;
 use flowstone_replication::effects::{FlushOrder, HardStateNumber};
 use flowstone_replication::{
     Acks, CannotOpen, Effects, Ended, Event, FlushMode, LogConfig, Produced, ReadAnswer, ReadRequest, Replica,
@@ -23,7 +24,7 @@ use flowstone_storage::{CheckpointJob, Disk, HardState, HardStateFile, Log, Open
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::ledger::{Ledger, batch};
-use crate::shell::{Answer, Random, config, create, produce, reply};
+use crate::shell::{Answer, config, create, produce, reply};
 
 const REPLICA: ReplicaId = ReplicaId::new(1);
 const OPERATIONS: u64 = 600;
@@ -132,7 +133,7 @@ fn run(setup: Setup) -> Checked<Seen> {
     let disk = SimDisk::new(setup.seed);
     let mut world = World {
         setup,
-        random: Random(setup.seed ^ 0x5eed),
+        random: Random::from_seed(setup.seed ^ 0x5eed),
         dir: PathBuf::from("/data/replica"),
         hard_state_dir: PathBuf::from("/data/hard-state"),
         disk,

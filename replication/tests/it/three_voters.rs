@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{BatchHeader, Offset, ReplicaId, Term, Timestamp};
+use flowstone_random::Random;
 use flowstone_replication::{Acks, Event, LogConfig, PeerBody, PeerMessage, Produced, Role};
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{HardState, SimDisk};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::ledger::{Ledger, batch};
-use crate::shell::{Answer, Random, Shell, config, create, produce};
+use crate::shell::{Answer, Shell, config, create, produce};
 
 const VOTERS: [u64; 3] = [11, 22, 33];
 const STEPS: u64 = 6_000;
@@ -52,7 +53,7 @@ struct Group {
 
 fn open(disk: &SimDisk, dir: &Path, id: u64, hard_state: Option<HardState>, random: &mut Random) -> Shell<Ledger> {
     let mut config = config(id);
-    config.seed = random.next();
+    config.seed = random.bits();
     let log = LogConfig { segment_bytes: 1 << 20, zero_ahead_bytes: 4 << 10, ..LogConfig::default() };
     let mut shell = Shell::open(&disk.shared(), dir, log, hard_state, Ledger::default(), config)
         .unwrap_or_else(|error| panic!("replica {id} opens again: {error}"));
@@ -64,7 +65,7 @@ fn open(disk: &SimDisk, dir: &Path, id: u64, hard_state: Option<HardState>, rand
 
 impl Group {
     fn new(seed: u64) -> Self {
-        let mut random = Random(seed);
+        let mut random = Random::from_seed(seed);
         let nodes = VOTERS
             .iter()
             .map(|&id| {
@@ -222,7 +223,7 @@ fn open_again(node: &mut Node, random: &mut Random) -> flowstone_storage::Log {
     let hard_state = node.shell.hard_state;
     let replica = std::mem::replace(&mut node.shell, {
         // Takes the place of the replica while its log is open.
-        let disk = SimDisk::new(random.next());
+        let disk = SimDisk::new(random.bits());
         let dir = PathBuf::from("/elsewhere");
         create(&disk.shared(), &dir, node.id, &VOTERS);
         open(&disk, &dir, node.id, None, random)

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use flowstone_protocol::Timestamp;
+use flowstone_random::Random;
 
 use crate::disk::Disk;
 
@@ -53,18 +54,14 @@ impl Key {
 /// Source of the first keys of logs. They are random, because a copy of a log that is installed in its folder knows
 /// nothing of the keys before it. A producer that knew a key could also put a forged entry into a record.
 #[derive(Debug, Default)]
-pub(super) struct Keys(u64);
+pub(super) struct Keys(Random);
 
 impl Keys {
     pub(super) fn new(seed: u64) -> Self {
-        Self(seed)
+        Self(Random::from_seed(seed))
     }
 
-    /// Returns the next number of SplitMix64.
     pub(super) fn take(&mut self) -> Key {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        Key(mixed ^ (mixed >> 31))
+        Key(self.0.bits())
     }
 }

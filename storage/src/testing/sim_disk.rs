@@ -22,6 +22,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use flowstone_random::Random;
 
 use crate::disk::{DirLock, Disk, DiskFile, FileSystem, OpenMode};
 
@@ -274,30 +275,12 @@ impl File {
     }
 }
 
-/// SplitMix64, a small random number generator with the same results on every machine.
-#[derive(Debug)]
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, end: u64) -> u64 {
-        self.next() % end.max(1)
-    }
-}
-
 impl SimDisk {
     /// Creates an empty simulated disk. The seed determines its random behaviour.
     pub fn new(seed: u64) -> Self {
         Self {
             state: Arc::new(Mutex::new(DiskState {
-                random: Random(seed),
+                random: Random::from_seed(seed),
                 dirs: BTreeSet::new(),
                 new_dirs: BTreeSet::new(),
                 loses_dirs: false,

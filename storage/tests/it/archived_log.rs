@@ -7,13 +7,14 @@ use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{ClusterId, Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp};
+use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{
     ArchiveConfig, ArchivedObject, CatalogChange, CatalogCleaning, Disk, EntryBody, Log, LogConfig, LogEntry, LogStart,
     ObjectName, OpenError, Read, ReadBytes, RetentionConfig, SimDisk, StorageError,
 };
 
-use crate::source::{self, DIR, NOW, Random, identity, settle};
+use crate::source::{self, DIR, NOW, identity, settle};
 
 /// The key of each record, by offset.
 pub(crate) type Keys = BTreeMap<Offset, u8>;
@@ -54,7 +55,8 @@ impl ArchivedLog {
         Log::create(&sim.shared(), Path::new(DIR), identity(1), Bytes::from_static(b"members")).expect("a new log");
         let mut log = source::open(&sim.shared(), 1_000, RaftIndex::new(1));
         log.set_config(LogConfig { archive: Some(ArchiveConfig { local }), ..source::config(1_000) });
-        let mut new = Self { sim, log, written: Keys::new(), objects: BTreeMap::new(), random: Random(seed) };
+        let mut new =
+            Self { sim, log, written: Keys::new(), objects: BTreeMap::new(), random: Random::from_seed(seed) };
         new.elect();
         new
     }
@@ -127,7 +129,7 @@ impl ArchivedLog {
             index_position: bytes.len() as u64,
             records: data.iter().map(|header| header.data_records()).sum(),
             max_timestamp: data.iter().map(|header| header.max_timestamp).max().unwrap_or(Timestamp::NONE),
-            ..object(first.get(), end.get(), self.random.next().into())
+            ..object(first.get(), end.get(), self.random.bits().into())
         };
         self.objects.insert(object.name, bytes);
         assert!(self.change(&CatalogChange::Append { object, cleaning: self.log.catalog().cleaning() }));

@@ -17,13 +17,14 @@ use flowstone_protocol::{
     Compression, ControlType, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RaftIndex, Record,
     RecordBatchBuilder, Sequence, Term, Timestamp,
 };
+use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{
     AbortedTransaction, Compaction, CompactionConfig, CompactionLimits, EntryBody, Log, LogConfig, LogEntry, Lookup,
     Read, ReadBytes, RecordCount, Settled, SimDisk,
 };
 
-use crate::source::{self, DIR, Random, created};
+use crate::source::{self, DIR, created};
 
 const TOMBSTONES_KEPT: i64 = 5_000;
 
@@ -105,7 +106,7 @@ fn all_of(read: Read) -> Option<ReadBytes> {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let mut random = Random(seed);
+        let mut random = Random::from_seed(seed);
         source::choose_format(seed);
         let (sim, log) = created(7, 2_000);
         let memory_bytes = [48, 24 * 8, 24 * 40, 1 << 20][random.below(4) as usize];
@@ -197,7 +198,7 @@ impl Run {
         let count = 1 + self.random.below(6) as i64;
         for number in 0..count {
             let key = format!("key {}", self.random.below(25)).into_bytes();
-            let value = vec![self.random.next() as u8; self.random.below(120) as usize];
+            let value = vec![self.random.bits() as u8; self.random.below(120) as usize];
             let written = Written {
                 key: (!self.random.one_in(40)).then_some(key),
                 value: (!self.random.one_in(5)).then_some(value),
@@ -214,7 +215,7 @@ impl Run {
     }
 
     fn write_checkpoint(&mut self) {
-        let machine = Bytes::from(format!("machine {}", self.random.next()));
+        let machine = Bytes::from(format!("machine {}", self.random.bits()));
         let log = self.log();
         let applied = log.committed_index();
         let checkpoint = log.new_checkpoint(applied, Bytes::from_static(b"members"), machine.clone());
@@ -251,7 +252,7 @@ impl Run {
     /// crash.
     fn compact(&mut self) {
         let settled = self.settled();
-        let (seed, now) = (self.random.next(), Timestamp::new(self.now));
+        let (seed, now) = (self.random.bits(), Timestamp::new(self.now));
         let memory_bytes = self.memory_bytes;
         let limits = CompactionLimits { up_to: RaftIndex::new(u64::MAX), memory_bytes, seed, now };
         let clean_to = self.log().clean_to();

@@ -13,13 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_protocol::record::{Record, records};
 use flowstone_protocol::{Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp};
+use flowstone_random::Random;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
     Cleanness, CompactionConfig, CompactionLimits, DamagedRange, EntryBody, Install, Log, LogConfig, LogEntry,
     NoRepair, OffsetCopy, OpenError, OpenMode, Read, Settled, SimDisk, StorageError, checkpoint,
 };
 
-use crate::source::{self, DIR, NOW, Random, created, identity, settle};
+use crate::source::{self, DIR, NOW, created, identity, settle};
 
 type Records = BTreeMap<i64, (Vec<u8>, Option<Vec<u8>>)>;
 
@@ -41,7 +42,7 @@ fn write(log: &mut Log, random: &mut Random, batches: u64, all: &mut Records) {
             let mut builder = RecordBatchBuilder::new(Compression::Lz4);
             for number in 0..=random.below(4) as i64 {
                 let key = format!("key {}", random.below(30)).into_bytes();
-                let value = (!random.one_in(6)).then(|| vec![random.next() as u8; random.below(80) as usize]);
+                let value = (!random.one_in(6)).then(|| vec![random.bits() as u8; random.below(80) as usize]);
                 builder.append(NOW, Some(&key), value.as_deref(), []).expect("small");
                 all.insert(base + number, (key, value));
             }
@@ -117,7 +118,7 @@ fn view(records: &Records) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 fn compacted_source(seed: u64, all: &mut Records) -> (SimDisk, Log, Random) {
-    let mut random = Random(seed);
+    let mut random = Random::from_seed(seed);
     source::choose_format(seed);
     let (sim, mut log) = created(1, 3_000);
     log.set_config(config(Duration::from_secs(60)));
@@ -318,7 +319,7 @@ fn fast_and_slow(seed: u64, how: Slow) -> (SimDisk, Log, SimDisk, Log, Records) 
     }
     let (slow_sim, mut slow) = created(3, 3_000);
     slow.set_config(config(Duration::from_secs(60)));
-    let mut random = Random(seed);
+    let mut random = Random::from_seed(seed);
     write(&mut slow, &mut random, 60, &mut Records::new());
     source::checkpoint(&mut slow);
     if how == Slow::Half {
@@ -349,7 +350,7 @@ fn sources_before_and_after_tombstone_removal_are_not_combined() {
         let (disk, dir, settings) = (target.shared(), Path::new(DIR), config(Duration::from_secs(60)));
         let begun = Install::begin_by_offset(&disk, dir, identity(2), &bytes, slow.local_start(), settings.clone());
         let mut install = begun.expect("begun");
-        let (mut random, mut is_refused) = (Random(seed), false);
+        let (mut random, mut is_refused) = (Random::from_seed(seed), false);
         while let Some((from, to)) = install.wanted_offsets() {
             let source = if random.one_in(2) { &fast } else { &slow };
             let held = install.held_offsets().expect("by offset");
@@ -385,7 +386,7 @@ fn copied_tombstone_is_kept_until_a_pass_has_seen_it() {
         let mut all = Records::new();
         let (sim, log, _) = compacted_source(seed, &mut all);
         let (_slow_sim, mut slow) = created(3, 3_000);
-        write(&mut slow, &mut Random(seed), 120, &mut Records::new());
+        write(&mut slow, &mut Random::from_seed(seed), 120, &mut Records::new());
         let expected = view(&read_all(&mut slow));
         let (_, path) = log.newest_checkpoint_file();
         let bytes = checkpoint::read_file(&sim.shared(), &path).expect("a checkpoint");
@@ -566,7 +567,7 @@ fn power_failure_during_offset_copy_leaves_old_or_new_segments() {
 
 #[test]
 fn segments_above_checkpoint_or_not_yet_trimmed_are_not_replaced() {
-    let mut random = Random(3);
+    let mut random = Random::from_seed(3);
     let (sim, mut log) = created(3, 3_000);
     log.set_config(config(Duration::from_secs(60)));
     write(&mut log, &mut random, 40, &mut Records::new());
@@ -580,7 +581,7 @@ fn segments_above_checkpoint_or_not_yet_trimmed_are_not_replaced() {
     assert!(log.copy_all_to(rotten.segment, Offset::ZERO).is_ok());
     // Another replica has deleted its records up to some batch, and its segments end at other offsets.
     let (_other_sim, mut other) = created(4, 1_000);
-    let mut random = Random(3);
+    let mut random = Random::from_seed(3);
     write(&mut other, &mut random, 40, &mut Records::new());
     write(&mut other, &mut random, 40, &mut Records::new());
     let log_start = Offset::new(log.high_watermark().get() / 2);
@@ -594,7 +595,7 @@ fn segments_above_checkpoint_or_not_yet_trimmed_are_not_replaced() {
     // Files are deleted only if they are below the log start of a checkpoint.
     assert_eq!(log.copy_all_to(rotten.segment, start).err(), Some(NoRepair::NoCheckpoint));
     for log in [&mut log, &mut other] {
-        write(log, &mut Random(9), 3, &mut Records::new());
+        write(log, &mut Random::from_seed(9), 3, &mut Records::new());
         source::checkpoint(log);
     }
     let mut copy = log.copy_all_to(rotten.segment, start).expect("begun");
@@ -775,7 +776,7 @@ fn copy_with_more_batches_than_entries_is_refused() {
         let mut copied = Log::open(Arc::clone(&disk), dir, settings, RaftIndex::new(1), NOW).expect("opens");
         // Another replica, which was never compacted.
         let (_other_sim, mut other) = created(3, 3_000);
-        write(&mut other, &mut Random(seed), 120, &mut Records::new());
+        write(&mut other, &mut Random::from_seed(seed), 120, &mut Records::new());
         let rotten = rot(&target, &copied);
         let mut part = copied.copy_segment(rotten.segment).expect("begun");
         match give(&other, &mut part) {
@@ -815,7 +816,7 @@ fn cleaned_segments_are_durable_before_file_that_lists_them() {
         let mut all = Records::new();
         let (sim, mut log) = created(seed, 3_000);
         log.set_config(config(Duration::from_secs(60)));
-        write(&mut log, &mut Random(4), 60, &mut all);
+        write(&mut log, &mut Random::from_seed(4), 60, &mut all);
         source::checkpoint(&mut log);
         let (flushed, expected) = (log.flushed_index(), view(&read_all(&mut log)));
         // Lets the second flush of the directory fail, which follows the renaming of `compacted`.
@@ -836,7 +837,7 @@ fn segment_that_may_be_listed_on_disk_is_not_overwritten() {
         let mut all = Records::new();
         let (sim, mut log) = created(run, 3_000);
         log.set_config(config(Duration::from_secs(60)));
-        write(&mut log, &mut Random(4), 60, &mut all);
+        write(&mut log, &mut Random::from_seed(4), 60, &mut all);
         source::checkpoint(&mut log);
         let (flushed, expected) = (log.flushed_index(), view(&read_all(&mut log)));
         sim.fail(Operation::SyncDir, 1);
@@ -924,7 +925,7 @@ fn damaged_cleaned_segment_is_replaced_from_other_replica() {
     let expected = read_all(&mut log);
     // Another replica, which was never compacted.
     let mut records = Records::new();
-    let mut random = Random(11);
+    let mut random = Random::from_seed(11);
     let (_other_sim, mut other) = created(3, 3_000);
     write(&mut other, &mut random, 120, &mut records);
     assert_eq!(records, all);
@@ -956,7 +957,7 @@ fn power_failure_during_compaction_leaves_old_or_new_segments() {
         let mut all = Records::new();
         let (sim, mut log) = created(run, 3_000);
         log.set_config(config(Duration::from_secs(60)));
-        write(&mut log, &mut Random(4), 60, &mut all);
+        write(&mut log, &mut Random::from_seed(4), 60, &mut all);
         source::checkpoint(&mut log);
         let flushed = log.flushed_index();
         let expected = view(&read_all(&mut log));
@@ -989,12 +990,12 @@ fn unknown_control_batch_is_not_treated_as_damage() {
     let mut all = Records::new();
     let (sim, mut log) = created(1, 3_000);
     log.set_config(config(Duration::from_secs(60)));
-    write(&mut log, &mut Random(4), 20, &mut all);
+    write(&mut log, &mut Random::from_seed(4), 20, &mut all);
     let (index, term) = (log.last_index().next(), log.last_term());
     let payload = Bytes::from(vec![7; 20]);
     let body = EntryBody::Control { ctype: ControlType::ProducerExpiry, payload };
     log.append(&[LogEntry { index, term, body }], NOW).expect("appended");
-    write(&mut log, &mut Random(5), 60, &mut all);
+    write(&mut log, &mut Random::from_seed(5), 60, &mut all);
     source::checkpoint(&mut log);
     // Key of a control record: its length, version 0, and the type.
     let known = [8, 0, 0, 0, ControlType::ProducerExpiry.id() as u8];

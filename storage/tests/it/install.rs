@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_protocol::{ControlType, Offset, RaftIndex, Term};
+use flowstone_random::Random;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
     Disk, EntryBody, Install, Log, LogEntry, RealDisk, ReplicaIdentity, SimDisk, StorageError, checkpoint,
 };
 
-use crate::source::{self, DIR, NOW, Random, batches, config, created, filled, identity, open, range, trim};
+use crate::source::{self, DIR, NOW, batches, config, created, filled, identity, open, range, trim};
 
 /// Returns the inputs for a snapshot install: the checkpoint file, and the index and offset of the log's first entry.
 fn start(sim: &SimDisk, log: &Log) -> (Bytes, RaftIndex, Offset) {
@@ -107,7 +108,7 @@ fn copy_without_entries_is_empty_and_accepts_appends() {
     let mut copy = open(&disk, 2_000, RaftIndex::new(1));
     assert_eq!((copy.first_index(), copy.end_offset()), (applied.next(), end));
     assert_eq!(copy.last_term(), log.last_term());
-    source::append_some(&mut copy, &mut Random(8), 10);
+    source::append_some(&mut copy, &mut Random::from_seed(8), 10);
 }
 
 #[test]
@@ -359,10 +360,10 @@ struct Seen {
 /// Runs a snapshot install to completion. Uses random chunk sizes, and injects flushes, corrupt chunks and crashes at
 /// random.
 fn install_through_crashes(seed: u64, seen: &mut Seen) {
-    let mut random = Random(seed);
+    let mut random = Random::from_seed(seed);
     let segment_bytes = 500 + random.below(4_000);
     source::choose_format(seed);
-    let (source, mut log) = filled(1, segment_bytes, random.next(), 40 + random.below(60));
+    let (source, mut log) = filled(1, segment_bytes, random.bits(), 40 + random.below(60));
     if random.one_in(2) {
         let middle = log.entry_meta(RaftIndex::new(20)).expect("held").base_offset;
         trim(&mut log, middle);
@@ -378,7 +379,7 @@ fn install_through_crashes(seed: u64, seen: &mut Seen) {
         old.close().expect("closed");
         (sim, all)
     } else {
-        (SimDisk::new(random.next()), Vec::new())
+        (SimDisk::new(random.bits()), Vec::new())
     };
     let disk = target.shared();
     // The directories of the data directory itself are durable.

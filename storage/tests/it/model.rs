@@ -18,6 +18,7 @@ use flowstone_protocol::{
     Compression, ControlType, LeaderEpoch, Offset, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term,
     Timestamp, TopicId, TopicPartition,
 };
+use flowstone_random::Random;
 use flowstone_storage::feature_level::RECORDS_END;
 use flowstone_storage::sim_disk::{Crash, Operation, SimCounts};
 use flowstone_storage::{
@@ -56,31 +57,6 @@ pub(crate) struct Counts {
     pub(crate) fell_back: u64,
     pub(crate) spares_useless: u64,
     pub(crate) disk: SimCounts,
-}
-
-/// SplitMix64, a small random number generator with the same results on every machine.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, end: u64) -> u64 {
-        self.next() % end.max(1)
-    }
-
-    fn within(&mut self, from: u64, to: u64) -> u64 {
-        from + self.below(to - from + 1)
-    }
-
-    fn one_in(&mut self, count: u64) -> bool {
-        self.below(count) == 0
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -205,8 +181,8 @@ pub(crate) fn run(seed: u64, operations: u64) -> Counts {
 
 impl Run {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut random = Random(seed);
-        let disk = SimDisk::new(random.next());
+        let mut random = Random::from_seed(seed);
+        let disk = SimDisk::new(random.bits());
         let dir = PathBuf::from("/data/topics/5/3");
         disk.shared().create_dir_all(Path::new("/data/topics")).expect("a folder");
         disk.set_loses_dirs(true);
@@ -407,7 +383,7 @@ impl Run {
         let count = if self.random.one_in(5) { self.random.within(2, 20) } else { 1 };
         let mut records = Vec::new();
         let bytes = if self.random.one_in(15) { self.random.within(1_000, 30_000) } else { self.random.below(200) };
-        let value = vec![(self.random.next() & 0xff) as u8; (bytes / count) as usize];
+        let value = vec![(self.random.bits() & 0xff) as u8; (bytes / count) as usize];
         for number in 0..count as i64 {
             // Timestamps are not in order, since producers' clocks differ.
             let timestamp = self.now - 500 + self.random.below(1_000) as i64;
@@ -604,7 +580,7 @@ impl Run {
     fn begin_again(&mut self) {
         self.counts.disk = self.disk.counts();
         let counts = self.counts;
-        let seed = self.random.next();
+        let seed = self.random.bits();
         let mut fresh = Self::new(seed);
         fresh.counts = counts;
         fresh.disk_counts_before(counts.disk);

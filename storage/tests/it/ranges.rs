@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use flowstone_protocol::{Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term};
+use flowstone_random::Random;
 use flowstone_storage::{EntryBody, Log, LogEntry, ReadError, StorageError};
 
-use crate::source::{self, NOW, Random, append_some, batches, created, filled, range, settle, trim};
+use crate::source::{self, NOW, append_some, batches, created, filled, range, settle, trim};
 
 #[test]
 fn range_of_any_size_returns_stored_batches() {
@@ -144,9 +145,9 @@ fn control_batch_of_other_index_or_offset_is_refused() {
 #[test]
 fn ticket_fails_after_its_entries_were_replaced() {
     let (_sim, mut log) = created(1, 100_000);
-    append_some(&mut log, &mut Random(3), 10);
+    append_some(&mut log, &mut Random::from_seed(3), 10);
     settle(&mut log);
-    append_some(&mut log, &mut Random(4), 10);
+    append_some(&mut log, &mut Random::from_seed(4), 10);
     let (first, last) = (log.committed_index().next(), log.last_index());
     let ticket = |log: &Log| log.range(first, last, 1 << 20).expect("held");
     let (cut, replaced) = (ticket(&log), ticket(&log));
@@ -155,7 +156,7 @@ fn ticket_fails_after_its_entries_were_replaced() {
         Err(ReadError::Corrupt { .. }) => {}
         other => panic!("unexpected result after truncation: {other:?}"),
     }
-    append_some(&mut log, &mut Random(5), 40);
+    append_some(&mut log, &mut Random::from_seed(5), 40);
     match replaced.run() {
         Err(ReadError::Corrupt { .. }) => {}
         other => panic!("unexpected result after the entries were replaced: {other:?}"),
@@ -165,7 +166,7 @@ fn ticket_fails_after_its_entries_were_replaced() {
 #[test]
 fn ticket_fails_after_entry_got_other_term() {
     let (_sim, mut log) = created(1, 100_000);
-    append_some(&mut log, &mut Random(3), 10);
+    append_some(&mut log, &mut Random::from_seed(3), 10);
     settle(&mut log);
     let first = log.committed_index().next();
     let ahead = |log: &Log, terms| Term::new(log.last_term().get() + terms);

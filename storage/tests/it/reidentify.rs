@@ -5,10 +5,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 use flowstone_protocol::{RaftIndex, TopicId};
+use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{Checkpoint, Log, OpenError, ReplicaIdentity, SimDisk};
 
-use crate::source::{self, DIR, Random, append_some, batches, config, filled, identity, open, settle};
+use crate::source::{self, DIR, append_some, batches, config, filled, identity, open, settle};
 
 /// Creates a log with two checkpoints on disk, and closes it. Returns:
 ///
@@ -17,10 +18,10 @@ use crate::source::{self, DIR, Random, append_some, batches, config, filled, ide
 /// - all stored batches.
 fn survivor(seed: u64) -> (SimDisk, Checkpoint, Vec<Bytes>) {
     let (sim, mut log) = filled(1 + seed, 2_000, seed, 15);
-    append_some(&mut log, &mut Random(seed), 5);
+    append_some(&mut log, &mut Random::from_seed(seed), 5);
     settle(&mut log);
     source::checkpoint(&mut log);
-    append_some(&mut log, &mut Random(seed), 5);
+    append_some(&mut log, &mut Random::from_seed(seed), 5);
     settle(&mut log);
     let last = log.last_index();
     let checkpoint = log.new_checkpoint(last, Bytes::from_static(b"9 alone"), Bytes::from_static(b"machine"));

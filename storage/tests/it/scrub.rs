@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use flowstone_protocol::RaftIndex;
+use flowstone_random::Random;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
     DamagedRange, Log, LogConfig, NoRepair, Read, ReadError, ScrubPosition, Scrubbed, SimDisk, StorageError,
 };
 
-use crate::source::{self, DIR, Random, append_some, batches, created, filled, open, range, trim};
+use crate::source::{self, DIR, append_some, batches, created, filled, open, range, trim};
 
 /// Creates two replicas with the same log entries. Returns the first replica's disk, its log, and the second replica's
 /// log. The first log has many small segments; the second has a single segment.
@@ -118,7 +119,7 @@ fn scrub_round_reads_every_sealed_byte_once() {
 fn uncommitted_and_active_segments_are_not_scrubbed() {
     let (_sim, mut log) = created(1, 1_000);
     assert!(log.scrub_job(ScrubPosition::START, 1).is_none());
-    append_some(&mut log, &mut Random(1), 40);
+    append_some(&mut log, &mut Random::from_seed(1), 40);
     log.flush().expect("flushed");
     assert!(log.scrub_job(ScrubPosition::START, 1).is_none(), "nothing is committed");
     assert!(log.scrub_job_at(flowstone_protocol::Offset::ZERO).is_none());
@@ -363,7 +364,7 @@ fn damage_in_active_segment_is_repaired_after_sealing() {
     assert!(repair(&mut log, &peer, &run, 1 << 20).expect("repaired"));
     log.flush().expect("flushed");
     check_same(&mut log, &mut peer);
-    append_some(&mut log, &mut Random(5), 5);
+    append_some(&mut log, &mut Random::from_seed(5), 5);
 }
 
 #[test]
@@ -452,7 +453,7 @@ fn segment_deleted_during_repair_does_not_return() {
 #[test]
 fn segment_with_uncommitted_entries_is_not_repaired() {
     let (sim, mut log) = created(1, 1_000);
-    append_some(&mut log, &mut Random(1), 40);
+    append_some(&mut log, &mut Random::from_seed(1), 40);
     source::settle(&mut log);
     let last = log.last_index();
     let path = segments(&sim, ".log")[1].clone();
@@ -474,7 +475,7 @@ fn segment_with_uncommitted_entries_is_not_repaired() {
 fn crash_during_repair_leaves_old_or_new_file() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..120 {
-        let mut random = Random(seed);
+        let mut random = Random::from_seed(seed);
         let (sim, mut log, mut peer) = replicas(20 + seed % 7);
         let files = segments(&sim, ".log");
         let path = files[random.below(files.len() as u64 - 1) as usize].clone();

@@ -11,32 +11,12 @@ use flowstone_protocol::{
     Compression, ControlType, Offset, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term, Timestamp, TopicId,
     TopicPartition,
 };
+use flowstone_random::Random;
 use flowstone_storage::{Disk, EntryBody, Log, LogConfig, LogEntry, Range, ReadError, ReplicaIdentity, SimDisk};
 
 pub(crate) const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 /// Directory of the replica in these tests. Each simulated disk has only one replica.
 pub(crate) const DIR: &str = "/data/topics/5/3";
-
-/// SplitMix64, a small random number generator.
-pub(crate) struct Random(pub(crate) u64);
-
-impl Random {
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
-        self.next() % end.max(1)
-    }
-
-    pub(crate) fn one_in(&mut self, count: u64) -> bool {
-        self.below(count) == 0
-    }
-}
 
 thread_local! {
     static FORMAT: Cell<Option<ControlFormat>> = const { Cell::new(None) };
@@ -85,7 +65,7 @@ pub(crate) fn append_some(log: &mut Log, random: &mut Random, count: u64) {
             EntryBody::Control { ctype: ControlType::ProducerExpiry, payload: Bytes::from(vec![7; 20]) }
         } else {
             let mut builder = RecordBatchBuilder::new(Compression::None);
-            let value = vec![random.next() as u8; random.below(400) as usize];
+            let value = vec![random.bits() as u8; random.below(400) as usize];
             for _ in 0..=random.below(4) {
                 builder.append(NOW, None, Some(&value), []).expect("a small record");
             }
@@ -111,7 +91,7 @@ pub(crate) fn checkpoint(log: &mut Log) {
 /// Creates a log with `count` random entries, a checkpoint that covers them, and up to 9 further entries. All entries
 /// are flushed and committed.
 pub(crate) fn filled(replica: u64, segment_bytes: u64, seed: u64, count: u64) -> (SimDisk, Log) {
-    let mut random = Random(seed);
+    let mut random = Random::from_seed(seed);
     // All logs of a test use the format that was chosen for the first one.
     if FORMAT.get().is_none() {
         choose_format(seed);
@@ -139,7 +119,7 @@ pub(crate) fn batches(log: &mut Log, first: RaftIndex, last: RaftIndex) -> Vec<B
 /// Moves the log start to `offset` and deletes the segments below it.
 pub(crate) fn trim(log: &mut Log, offset: Offset) {
     log.set_log_start(offset);
-    append_some(log, &mut Random(1), 3);
+    append_some(log, &mut Random::from_seed(1), 3);
     settle(log);
     checkpoint(log);
     log.delete_segments_below_checkpoint().expect("deleted");

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use flowstone_client::Cursor;
+use flowstone_random::Random;
 
 use super::log::Log;
-use super::random::Random;
 use crate::engine::OwnedRecord;
 use crate::layout::{Layout, Purpose};
 
@@ -145,12 +145,12 @@ impl Cluster {
         if self.changelogs.is_empty() {
             return;
         }
-        let log = &mut self.logs[random.pick(&self.changelogs)];
+        let log = &mut self.logs[random.one_of(&self.changelogs)];
         if random.one_in(4) {
             return log.change_leader();
         }
-        let to = (log.extent().stable_end - random.pick(&[0, 0, 3, 20])).max(0);
-        log.compact(to, to - random.pick(&[0, 0, 0, 10]));
+        let to = (log.extent().stable_end - random.one_of(&[0, 0, 3, 20])).max(0);
+        log.compact(to, to - random.one_of(&[0, 0, 0, 10]));
     }
 
     pub(super) fn is_held(&self, lease: Lease) -> bool {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
-use super::random::Random;
+use flowstone_random::Random;
+
 use crate::error::Result;
 use crate::locked;
 use crate::store::{Entries, Store, Stores};
@@ -43,7 +44,7 @@ impl Disk {
     pub(super) fn lose_power(&self, random: &mut Random) {
         for keyspace in locked(&self.0).values() {
             let mut contents = locked(&keyspace.0);
-            let (unsynced, lost) = (std::mem::take(&mut contents.unsynced), random.pick(&[0, 1, 1, 2, 3, 9, 99]));
+            let (unsynced, lost) = (std::mem::take(&mut contents.unsynced), random.one_of(&[0, 1, 1, 2, 3, 9, 99]));
             for (key, value) in unsynced.into_iter().rev().take(lost).flatten() {
                 contents.set(key, value);
             }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_random::mix;
+
 use super::Fault;
 use super::cluster::Cluster;
 use super::program::{
     Program, Reminder, SERIAL_BITS, SOURCES, Step, accepts, key_of, late_topic, pair, results_topic, words,
 };
-use super::random::mix;
 use crate::engine::OwnedRecord;
 
 #[derive(Clone, Copy)]

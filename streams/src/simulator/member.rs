@@ -10,7 +10,6 @@ use std::task::{Context, Waker};
 use super::Fault;
 use super::cluster::{Cluster, Lease, LogId, MemberId};
 use super::disk::Disk;
-use super::random::Random;
 use crate::engine::{
     CacheBudget, Changelog, Extent, GroupPosition, InputStart, Ledger, OwnedRecord, Start, Task, Urgency, tag,
 };
@@ -20,6 +19,7 @@ use crate::plan::tasks_topic;
 use crate::store::Stores;
 
 use committing::Committing;
+use flowstone_random::Random;
 
 /// What surrounds the members.
 pub(super) struct Around {
@@ -40,12 +40,12 @@ impl Around {
     }
 
     /// Returns whether a fault happens that has one chance in `count`.
-    fn fails(&mut self, count: usize) -> bool {
+    fn fails(&mut self, count: u64) -> bool {
         !self.is_calm && self.random.one_in(count)
     }
 
     fn fetch_size(&mut self) -> i64 {
-        if self.is_calm { 1000 } else { self.random.pick(&[1, 3, 10, 1000, 1000]) }
+        if self.is_calm { 1000 } else { self.random.one_of(&[1, 3, 10, 1000, 1000]) }
     }
 }
 
@@ -127,7 +127,7 @@ impl Slot {
 
 impl Member {
     pub(super) fn new(id: MemberId, disk: Arc<Disk>, random: &mut Random) -> Self {
-        let (budget, bytes_max) = (random.pick(&[0, 2000, 1 << 20]), random.pick(&[300, 2000, 1 << 20, 1 << 20]));
+        let (budget, bytes_max) = (random.one_of(&[0, 2000, 1 << 20]), random.one_of(&[300, 2000, 1 << 20, 1 << 20]));
         let (slots, leases, positions) = Default::default();
         let budget = CacheBudget::new(budget);
         Self { id, disk, budget, bytes_max, slots, leases, positions, answer: None, committing: None }

@@ -16,7 +16,6 @@ mod judge;
 mod log;
 mod member;
 mod program;
-mod random;
 mod world;
 
 use std::ops::Range;

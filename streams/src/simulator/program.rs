@@ -4,10 +4,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flowstone_random::{Random, mix};
 use futures::channel::oneshot;
 use serde::{Deserialize, Serialize};
 
-use super::random::{Random, mix};
 use crate::{
     Aggregate, App, BoxError, Codec, Context, Pattern, Processor, Stream, Timestamp, Topic, Window, Within, locked,
 };
@@ -166,15 +166,15 @@ impl Processor for Reminder {
 
 impl Step {
     fn choose(random: &mut Random) -> Self {
-        let (span, grace) = (random.pick(&[1, 3, 5, 10, 20]) * GRID, random.pick(&[0, 0, 2, 5, 20]) * GRID);
+        let (span, grace) = (random.one_of(&[1, 3, 5, 10, 20]) * GRID, random.one_of(&[0, 0, 2, 5, 20]) * GRID);
         let [a, b, c] = [2, 2, 2].map(|count| random.one_in(count));
-        match random.below(20) {
+        match random.index(20) {
             0 => Self::Split,
             1..=4 => Self::Rekey,
             5 => Self::Shuffle,
-            6 | 7 => Self::Async { limit: random.pick(&[1, 2, 8]) },
+            6 | 7 => Self::Async { limit: random.one_of(&[1, 2, 8]) },
             8 => Self::Merge,
-            9..=11 => Self::Sliding { length: span * random.pick(&[1, 1, 2, 3]), every: span, grace },
+            9..=11 => Self::Sliding { length: span * random.one_of(&[1, 1, 2, 3]), every: span, grace },
             12 | 13 => Self::Session { gap: span, grace },
             14 | 15 => Self::Join { is_left: a, is_around: b, span, grace, rekeys_right: c },
             16 => Self::Detect { is_adjacent: [false, a && b, a && c], within: 3 * span, grace },
@@ -202,15 +202,15 @@ impl Step {
 
 impl Program {
     pub(super) fn choose(random: &mut Random) -> Self {
-        let steps = match random.below(16) {
+        let steps = match random.index(16) {
             0 => vec![Step::Tables],
             1 => vec![Step::Split, Step::Rekey, Step::Count { tells_changes: random.one_in(3) }],
-            _ => (0..random.between(2, 5)).fold(Vec::new(), |mut steps, _| {
+            _ => (0..random.within(2, 5)).fold(Vec::new(), |mut steps, _| {
                 steps.extend(Some(Step::choose(random)).filter(|step| step.can_follow(&steps)));
                 steps
             }),
         };
-        let (partitions, keys) = (random.pick(&[1, 2, 2, 3]), random.pick(&[1, 3, 6, 12]));
+        let (partitions, keys) = (random.one_of(&[1, 2, 2, 3]), random.one_of(&[1, 3, 6, 12]));
         Self { steps, partitions, keys, has_event_time: random.one_in(3), is_early: random.one_in(4) }
     }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flowstone_client::Partitioner;
+use flowstone_random::Random;
 
 use super::Fault;
 use super::cluster::Cluster;
 use super::judge::judge;
 use super::member::{Around, Member};
 use super::program::{Calls, DISORDER_MAX, GRID, Program, SERIAL_BITS, Step};
-use super::random::Random;
 use crate::engine::{OwnedRecord, Task, tag};
 use crate::layout::{Existing, Layout};
 use crate::locked;
@@ -36,15 +36,15 @@ struct World<'a> {
     last_serial: u64,
 }
 
-/// Runs a seed. Returns the last state of its source of chance, which depends on all that has happened.
+/// Runs a seed. Returns the next random number after the run, which depends on all that has happened.
 pub(super) fn run(seed: u64) -> Result<u64, Fault> {
-    let mut random = Random(seed);
+    let mut random = Random::from_seed(seed);
     let program = Program::choose(&mut random);
     let run = || {
         let mut world = World::new(&program, random)?;
         world.storm()?;
         world.calm()?;
-        world.verdict().map(|()| world.around.random.0)
+        world.verdict().map(|()| world.around.random.bits())
     };
     run().map_err(|fault| format!("{fault}\n{program:?}").into())
 }
@@ -60,9 +60,9 @@ impl<'a> World<'a> {
         for (topic, partitions) in sources.chain(layout.plan.topics_written().map(|topic| (topic, 1))) {
             cluster.create(topic, partitions);
         }
-        let members = (0..random.pick(&[1, 2, 2, 3])).map(|id| Member::new(id, Arc::default(), &mut random));
+        let members = (0..random.one_of(&[1, 2, 2, 3])).map(|id| Member::new(id, Arc::default(), &mut random));
         let members: Vec<_> = members.collect();
-        cluster.assignments.iter_mut().for_each(|assignment| assignment.target = random.below(members.len()));
+        cluster.assignments.iter_mut().for_each(|assignment| assignment.target = random.index(members.len()));
         let is_traced = std::env::var_os("STREAMS_TRACE").is_some();
         let around = Around { layout, cluster, random, now: BEGINNING, is_calm: false, is_traced };
         let (wakes_at, times) = (vec![0; members.len()], BTreeSet::new());
@@ -71,12 +71,13 @@ impl<'a> World<'a> {
 
     fn storm(&mut self) -> Result<(), Fault> {
         let random = &mut self.around.random;
-        let (turns, fault_every) = (random.pick(&[40, 80, 120]), random.pick(&[3, 6, 12]));
-        let (disorder, markers_late) = (random.pick(&[0, 500, DISORDER_MAX - GRID]), random.pick(&[4, 16, 64]));
-        let turn_time_max = random.pick(&[50, 200, 200]);
+        let (turns, fault_every) = (random.one_of(&[40, 80, 120]), random.one_of(&[3, 6, 12]));
+        let (disorder, markers_late) = (random.one_of(&[0, 500, DISORDER_MAX - GRID]), random.one_of(&[4, 16, 64]));
+        let turn_time_max = random.one_of(&[50, 200, 200]);
         for turn in 0..turns {
             let random = &mut self.around.random;
-            self.around.now += if random.one_in(60) { 2 * DISORDER_MAX } else { random.between(0, turn_time_max) };
+            self.around.now +=
+                if random.one_in(60) { 2 * DISORDER_MAX } else { random.within(0, turn_time_max) as i64 };
             if random.one_in(3) {
                 self.produce(disorder);
             }
@@ -101,13 +102,13 @@ impl<'a> World<'a> {
         let (program, Around { cluster, random, now, .. }) = (self.program, &mut self.around);
         let transaction = *self.producing.get_or_insert_with(|| cluster.begin());
         let needs_own_times = program.steps.iter().any(|step| matches!(step, Step::Detect { .. }));
-        for _ in 0..random.between(1, 3) {
-            let mut time = (*now - random.between(0, disorder)) / GRID * GRID;
+        for _ in 0..random.within(1, 3) {
+            let mut time = (*now - random.within(0, disorder as u64) as i64) / GRID * GRID;
             while needs_own_times && !self.times.insert(time) {
                 time += 1;
             }
             self.last_serial += 1;
-            let key = (random.below(program.keys as usize) as u32).to_be_bytes();
+            let key = (random.index(program.keys as usize) as u32).to_be_bytes();
             let value = (((time as u64) << SERIAL_BITS) | self.last_serial).to_be_bytes();
             let is_tombstone = matches!(program.steps[..], [Step::Tables]) && random.one_in(3);
             let record = OwnedRecord {
@@ -117,7 +118,7 @@ impl<'a> World<'a> {
                 ..OwnedRecord::default()
             };
             let partition = Partitioner::partition_for_key(&key, program.partitions);
-            cluster.send(transaction, cluster.log_of(random.pick(program.sources()), partition), record);
+            cluster.send(transaction, cluster.log_of(random.one_of(program.sources()), partition), record);
         }
         if !random.one_in(4) {
             cluster.end(transaction, !random.one_in(10));
@@ -127,9 +128,9 @@ impl<'a> World<'a> {
 
     fn fault(&mut self, turn: usize) {
         let Around { cluster, random, .. } = &mut self.around;
-        let [id, other] = [(); 2].map(|()| random.below(self.members.len()));
-        let number = random.below(cluster.assignments.len());
-        let what = match random.below(12) {
+        let [id, other] = [(); 2].map(|()| random.index(self.members.len()));
+        let number = random.index(cluster.assignments.len());
+        let what = match random.index(12) {
             0 | 1 => {
                 cluster.assignments[number].target = id;
                 "is to get tasks"
@@ -139,11 +140,11 @@ impl<'a> World<'a> {
                 "may become a standby"
             }
             4 => {
-                self.wakes_at[id] = turn + random.below(10);
+                self.wakes_at[id] = turn + random.index(10);
                 "sleeps"
             }
             5 | 6 => {
-                self.wakes_at[id] = turn + random.below(30);
+                self.wakes_at[id] = turn + random.index(30);
                 cluster.expel(id, other);
                 "sleeps past its session"
             }
@@ -153,7 +154,7 @@ impl<'a> World<'a> {
                     disk.lose_power(random);
                 }
                 self.members[id] = Member::new(id, disk, random);
-                self.wakes_at[id] = turn + random.pick(&[0, 0, 5, 20]);
+                self.wakes_at[id] = turn + random.one_of(&[0, 0, 5, 20]);
                 cluster.expel(id, other);
                 "dies"
             }

@@ -10,6 +10,7 @@ use crate::coordination::{
 };
 use flowstone_coordination::partition_machine::MachineView;
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, ReplicaId, Term, TopicPartition};
+use flowstone_random::{Random, mix};
 use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, ReplicaHandle, ReplicaSpec};
 use flowstone_replication::{Reconfigure, ShardsConfig, Start};
 use flowstone_storage::flush::Job;
@@ -27,7 +28,6 @@ use super::invariants::Seen;
 use super::machine::{Ears, Listener, SimMachine};
 use super::outbox::{Out, Outbox, SimTransport};
 use super::plan::Plan;
-use super::random::{Random, mix};
 use super::time::LocalClock;
 use super::transactions::Transacting;
 use super::workers::SimWorkers;
@@ -168,7 +168,7 @@ impl SimBroker {
             next_release: plan.feature_level,
             crashed: false,
             slow_flushes: None,
-            random: Random::new(seed, 100 + index as u64),
+            random: Random::for_purpose(seed, 100 + index as u64),
             index,
             seed,
         };
@@ -189,7 +189,7 @@ impl SimBroker {
         }
         self.rots = false;
         self.rotted_at = None;
-        self.disk = SimDisk::new(self.random.next());
+        self.disk = SimDisk::new(self.random.bits());
         self.disk.set_loses_dirs(true);
         self.disk.add_counts(counts);
     }

@@ -59,7 +59,7 @@ impl World {
             self.held[to].push(Event::Call { to, call });
             return;
         }
-        let seed = self.random.next();
+        let seed = self.random.bits();
         let replicas = self.plan.replicas as i32;
         let topic_of = |group: usize| {
             let tp = self.groups[group].tp;
@@ -138,7 +138,7 @@ impl World {
     pub(crate) fn control(&mut self, broker: usize) {
         let metadata = self.metadata();
         let tp = self.groups[metadata].tp;
-        let seed = self.random.next();
+        let seed = self.random.bits();
         let it = &mut self.brokers[broker];
         it.clock.set(self.now);
         let now = it.clock.now();

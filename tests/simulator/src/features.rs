@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use flowstone_random::Random;
 use flowstone_storage::feature_level;
 
 use crate::archive::ArchivePlan;
 use crate::index::IndexPlan;
 use crate::mirror::MirrorPlan;
 use crate::plan::{Fault, Plan};
-use crate::random::Random;
 use crate::world::World;
 
 /// Time in which each step of the ending must succeed.
@@ -17,7 +17,7 @@ const STEP_MAX: Duration = Duration::from_secs(30);
 impl Plan {
     /// Derives random settings from a seed, for a short run with mirrors, a key index, or both.
     pub fn with_features(seed: u64, has_mirror: bool, has_index: bool) -> Self {
-        let (mut plan, mut random) = (Self::plain(seed), Random::new(seed, 42));
+        let (mut plan, mut random) = (Self::plain(seed), Random::for_purpose(seed, 42));
         if has_mirror && random.one_in(2) {
             plan.coordinate();
             (plan.transactional_ids, plan.members) = (1, 1);
@@ -43,8 +43,8 @@ impl Plan {
             let more = plan.faults.len() / 3;
             plan.faults.extend((0..more).map(|_| Fault::OF_INDEX[random.index(Fault::OF_INDEX.len())]));
         }
-        plan.mirror = has_mirror.then(|| MirrorPlan::drawn(&mut Random::new(seed, 43)));
-        plan.index = has_index.then(|| IndexPlan::drawn(&mut Random::new(seed, 44)));
+        plan.mirror = has_mirror.then(|| MirrorPlan::drawn(&mut Random::for_purpose(seed, 43)));
+        plan.index = has_index.then(|| IndexPlan::drawn(&mut Random::for_purpose(seed, 44)));
         plan
     }
 }

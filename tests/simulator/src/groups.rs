@@ -253,7 +253,7 @@ impl World {
 
     /// Returns the location (broker, data directory and an unused replica id) for a new replica on this broker.
     fn new_place(&mut self, broker: usize) -> ReplicaLocation {
-        let replica = ReplicaId::new(self.random.next() | 1);
+        let replica = ReplicaId::new(self.random.bits() | 1);
         ReplicaLocation { broker, directory: self.brokers[broker].directory_id(), replica }
     }
 

@@ -17,11 +17,11 @@ mod producers;
 use std::time::Duration;
 
 use flowstone_keys::Settings;
+use flowstone_random::Random;
 
 pub(crate) use self::batches::{KeyLog, written};
 pub(crate) use self::indexes::Indexes;
 use crate::broker::HEADROOM_BYTES;
-use crate::random::Random;
 
 /// Settings of a run's indexed topic.
 #[derive(Debug, Clone)]

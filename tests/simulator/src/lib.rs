@@ -45,7 +45,6 @@ mod network;
 mod outbox;
 mod plan;
 mod process;
-mod random;
 mod scenario;
 mod scripted;
 mod tasks;

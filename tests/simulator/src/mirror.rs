@@ -23,11 +23,11 @@ use std::time::Duration;
 
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{Offset, TopicPartition};
+use flowstone_random::Random;
 
 pub(crate) use self::destination::Reports;
 use crate::coordination::MetadataView;
 use crate::groups::Kind;
-use crate::random::Random;
 use crate::world::World;
 
 const NAME: &str = "standby";

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_protocol::{ClusterId, TopicId, TopicPartition};
+use flowstone_random::Random;
 use flowstone_storage::{RetentionConfig, feature_level};
 
 use super::archive::ArchivePlan;
@@ -12,7 +13,6 @@ use super::groups::{Kind, RESTORED_IDS};
 use super::index::{Cleanup, IndexPlan};
 use super::mirror::MirrorPlan;
 use super::network::Weather;
-use super::random::Random;
 
 /// Kinds of faults that the simulator can cause. `docs/faults.md` describes how the cluster must react to each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -273,16 +273,16 @@ impl Plan {
     /// Derives random settings from a seed. About half of all seeds include transactions, and a quarter an archive.
     /// One in six has mirrors and a key index.
     pub fn drawn(seed: u64) -> Self {
-        if Random::new(seed, 40).one_in(6) {
+        if Random::for_purpose(seed, 40).one_in(6) {
             return Self::with_features(seed, true, true);
         }
-        if Random::new(seed, 9).one_in(4) { Self::archived(seed) } else { Self::unarchived(seed) }
+        if Random::for_purpose(seed, 9).one_in(4) { Self::archived(seed) } else { Self::unarchived(seed) }
     }
 
     /// Derives random settings from a seed, for a run without an archive.
     pub fn unarchived(seed: u64) -> Self {
         let mut plan = Self::plain(seed);
-        if Random::new(seed, 5).one_in(2) {
+        if Random::for_purpose(seed, 5).one_in(2) {
             plan.coordinate();
         }
         plan
@@ -290,7 +290,7 @@ impl Plan {
 
     /// Derives random simulator settings from a seed, for a run without coordinators and without a compacted topic.
     pub fn plain(seed: u64) -> Self {
-        let mut random = Random::new(seed, 1);
+        let mut random = Random::for_purpose(seed, 1);
         let brokers = [3, 3, 4, 4, 5][random.index(5)];
         let mut faults = Fault::ALL.to_vec();
         // Some runs have only a few kinds of faults, which test the reactions to these faults more thoroughly.
@@ -300,8 +300,8 @@ impl Plan {
                 faults.swap_remove(random.index(faults.len()));
             }
         }
-        let upgrades = Random::new(seed, 6).one_in(2);
-        let older_level = 1 + Random::new(seed, 7).below(2) as u32;
+        let upgrades = Random::for_purpose(seed, 6).one_in(2);
+        let older_level = 1 + Random::for_purpose(seed, 7).below(2) as u32;
         Self {
             seed,
             brokers,
@@ -318,7 +318,8 @@ impl Plan {
             clock_drift: random.one_in(3),
             checkpoint_entries: [10, 40, 150][random.index(3)],
             segment_bytes: [4 << 10, 16 << 10, 64 << 10][random.index(3)],
-            journal_bytes: [0, 16 << 10, 16 << 10, 64 << 10, 64 << 10, 256 << 10][Random::new(seed, 8).index(6)],
+            journal_bytes: [0, 16 << 10, 16 << 10, 64 << 10, 64 << 10, 256 << 10]
+                [Random::for_purpose(seed, 8).index(6)],
             relaxed: random.one_in(6),
             keeps_for: random.one_in(6).then_some(Duration::from_secs(4)),
             rests: random.one_in(2),
@@ -343,7 +344,7 @@ impl Plan {
         if self.transactional_ids > 0 {
             return;
         }
-        let mut random = Random::new(self.seed, 4);
+        let mut random = Random::for_purpose(self.seed, 4);
         self.transactional_ids = 1 + random.index(2);
         self.members = [0, 2, 3][random.index(3)];
         self.keyed = random.one_in(2);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use flowstone_archive::Env;
 use flowstone_coordination::transactions::pause::Pause;
 use flowstone_protocol::{Error, Timestamp, TopicPartition};
+use flowstone_random::Random;
 use flowstone_replication::{JobKind, ReplicaHandle, Reply, Workers};
 use futures::channel::oneshot;
 use futures::future::{self, BoxFuture};
@@ -18,7 +19,6 @@ use crate::coordination::{Answer, Command, MetadataView};
 use crate::machine::SimMachine;
 use crate::outbox::{Out, Outbox};
 use crate::plan::Plan;
-use crate::random::Random;
 use crate::time::LocalClock;
 use crate::transactions::nobody_there;
 use crate::workers::SimWorkers;
@@ -88,7 +88,7 @@ impl Process {
             workers: Arc::clone(&running.workers),
             clock: Arc::clone(&it.clock),
             began: it.clock.now(),
-            random: Mutex::new(Random::new(running.incarnation, purpose)),
+            random: Mutex::new(Random::for_purpose(running.incarnation, purpose)),
             view,
             pause: running.transacting.pause(),
             replicas: Mutex::new(running.replicas.clone()),
@@ -151,7 +151,7 @@ impl Env for Process {
 
     fn random(&self) -> u128 {
         let mut random = self.random.lock();
-        u128::from(random.next()) << 64 | u128::from(random.next())
+        u128::from(random.bits()) << 64 | u128::from(random.bits())
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {

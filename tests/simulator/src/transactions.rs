@@ -268,7 +268,7 @@ impl World {
 
     /// Returns a random producer id. Brokers choose new ids in the same way.
     fn fresh(&mut self) -> ProducerId {
-        ProducerId::new((self.random.next() >> 1) as i64)
+        ProducerId::new((self.random.bits() >> 1) as i64)
     }
 
     /// Handles a client's request to a coordinator that arrived at this broker. The broker may not be the coordinator.
@@ -518,7 +518,7 @@ impl World {
         let tp = self.groups[group].tp;
         let forgets = self.random.one_in(8);
         let mut fresh = self.random.clone();
-        self.random.next();
+        self.random.bits();
         let it = &mut self.brokers[broker];
         it.clock.set(self.now);
         let (now, wall) = (it.clock.now(), it.clock.wall());
@@ -537,7 +537,7 @@ impl World {
         if let Some((local, view, leads)) = led {
             epoch = Some(leads);
             if is_time && let Some(handle) = &local.handle {
-                let fresh = || ProducerId::new((fresh.next() >> 1) as i64);
+                let fresh = || ProducerId::new((fresh.bits() >> 1) as i64);
                 for command in TransactionUpkeep::due(&view, wall, forgets, fresh) {
                     handle.command(command, running.outbox.reply(|result| Out::Commanded { result }));
                 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_checker::{History, LogId};
 use flowstone_protocol::{ControlType, ErrorCode, Offset, RaftIndex, ReplicaId, Term, TopicPartition};
+use flowstone_random::{Random, mix};
 use flowstone_replication::{GroupMessage, JobKind, PeerBody, Role};
 use flowstone_storage::LogStart;
 use flowstone_storage::sim_disk::Crash;
@@ -37,7 +38,6 @@ use super::mirror::Mirroring;
 use super::network::{Network, Node};
 use super::outbox::{Answer, Out};
 use super::plan::Plan;
-use super::random::{Random, mix};
 use super::time::{LocalClock, RATE_ONE};
 use super::trace::Trace;
 use super::transactors::Fences;
@@ -126,14 +126,14 @@ impl World {
     /// Creates a cluster whose brokers have not started yet.
     pub fn new(plan: Plan) -> Self {
         let base = Instant::now();
-        let mut random = Random::new(plan.seed, 2);
+        let mut random = Random::for_purpose(plan.seed, 2);
         let brokers = (0..plan.brokers)
             .map(|index| {
                 let rate = if plan.clock_drift { RATE_ONE * (900 + random.below(201)) / 1_000 } else { RATE_ONE };
                 SimBroker::new(index, &plan, LocalClock::new(base, rate))
             })
             .collect();
-        let network = Network::new(Random::new(plan.seed, 3), plan.weather);
+        let network = Network::new(Random::for_purpose(plan.seed, 3), plan.weather);
         let mut world = Self {
             now: Duration::ZERO,
             queue: Queue::default(),

@@ -5,6 +5,7 @@ use super::read::read;
 use super::state::State;
 use super::write::write;
 use clap::ValueEnum;
+use flowstone_random::Random;
 
 const SAMPLE: &str = r#"[topics."orders.eu"]
 partitions = 3
@@ -118,19 +119,15 @@ fn harmful_difference_is_a_mistake_or_a_warning() {
 
 #[test]
 fn mutated_file_is_refused_or_survives_writing() {
-    let mut seed = 7_u64;
-    let mut below = |limit: usize| {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (seed >> 33) as usize % limit
-    };
+    let mut random = Random::from_seed(7);
     let mut accepted = 0;
     for _ in 0..2_000 {
         let mut bytes = SAMPLE.as_bytes().to_vec();
-        let (at, from) = (below(bytes.len()), below(bytes.len()));
-        match below(3) {
+        let (at, from) = (random.index(bytes.len()), random.index(bytes.len()));
+        match random.index(3) {
             0 => drop(bytes.remove(at)),
             1 => bytes.insert(at, SAMPLE.as_bytes()[from]),
-            _ => bytes[at] = below(256) as u8,
+            _ => bytes[at] = random.index(256) as u8,
         }
         let Ok(file) = read(&bytes) else { continue };
         // A cluster has only known settings, so the others need not be written.

@@ -10,6 +10,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::stdio::say;
 use flowstone_checker::{GroupId, Isolation, Kind, Mark, Offset, ReaderId, View};
 use flowstone_client::{Client, GroupConsumer, GroupEvent, Position, RecordBatch};
+use flowstone_random::Random;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -213,23 +214,13 @@ impl Group {
     }
 }
 
-/// A generator of pseudo-random numbers. The same start value always gives the same numbers.
-pub(super) struct Dice(pub(super) u64);
-
-impl Dice {
-    pub(super) fn below(&mut self, most: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % most.max(1)
-    }
-}
-
 /// Repeatedly joins the consumer group as a new member with a random lifetime, until `stop` is signalled. `number`
 /// gives each task that runs this function its own sequence of random numbers.
 async fn be_members(group: Arc<Group>, client: Client, number: u64, mut stop: Stop) {
-    let mut dice = Dice(group.bench.run.0 ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let mut random = Random::for_purpose(group.bench.run.0, number);
     while !*stop.borrow() {
-        let life = Duration::from_millis(1 + dice.below(LIFE_MAX.as_millis() as u64));
-        let leaves = dice.below(3) > 0;
+        let life = Duration::from_millis(1 + random.below(LIFE_MAX.as_millis() as u64));
+        let leaves = random.below(3) > 0;
         let joined = client
             .group(&group.name)
             .topic(&group.bench.topic)

@@ -7,6 +7,7 @@ use crate::failure::Outcome;
 use flowstone_checker::payload::NotAValue;
 use flowstone_checker::{Isolation, Kind, Mark, Observed, ObserverId, Offset, ReaderId, View};
 use flowstone_client::{Admin, Client, Consumer, ErrorCode, OffsetSpec, RecordBatch, StartAt};
+use flowstone_random::Random;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -163,12 +164,11 @@ async fn follow(bench: Arc<Workbench>, client: Client, isolation: Isolation, mut
 
 /// Repeatedly reads some records from a random offset within the range that the workload has written.
 async fn reread(bench: Arc<Workbench>, client: Client, mut stop: Stop) -> Outcome {
-    let mut random = bench.run.0;
+    let mut random = Random::from_seed(bench.run.0);
     let reading = async {
         let mut ends: Vec<i64> = bench.logs.iter().map(|log| log.base).collect();
         loop {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let part = (random >> 33) as i64;
+            let part = (random.bits() >> 1) as i64;
             let from = |log: &Log| log.base + part % (ends[log.partition as usize] - log.base + 1);
             let Ok(mut reading) = Reading::begin(&bench, &client, Isolation::ReadCommitted, from).await else {
                 tokio::time::sleep(PAUSE).await;

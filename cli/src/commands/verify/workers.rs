@@ -3,7 +3,7 @@
 //! record must be copied exactly once, even if workers or brokers crash.
 
 use super::ending::heal_and_read_all;
-use super::members::{Current, Dice, Group};
+use super::members::{Current, Group};
 use super::{Log, Stop, VerifyArgs, Workbench, reading, stopped, workbench};
 use crate::connect::connect;
 use crate::failure::Outcome;
@@ -16,6 +16,7 @@ use flowstone_client::{
     Ack, Client, ErrorKind, GroupConsumer, NewTopic, Record, RecordBatch, TopicDescription, Transaction,
     TransactionalProducer,
 };
+use flowstone_random::Random;
 use futures::FutureExt;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -155,7 +156,7 @@ impl Pipe {
 /// in transactions. After any error, the next worker continues from the consumer group's committed offsets.
 async fn be_workers(pipe: Arc<Pipe>, client: Client, number: usize, mut stop: Stop) {
     let id = format!("verify-{:016x}-{number}", pipe.out.run.0);
-    let mut dice = Dice(pipe.out.run.0 ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let mut random = Random::for_purpose(pipe.out.run.0, number as u64 + 1);
     let mut before: Option<SenderId> = None;
     while !*stop.borrow() {
         let begun = async {
@@ -180,7 +181,7 @@ async fn be_workers(pipe: Arc<Pipe>, client: Client, number: usize, mut stop: St
         before = Some(sender);
         let mut worker = Worker { pipe: &pipe, client: &client, id: &id, producer, consumer, sender, reader };
         let zombie = tokio::select! {
-            zombie = worker.work(&mut dice) => zombie,
+            zombie = worker.work(&mut random) => zombie,
             () = stopped(&mut stop) => false,
         };
         if zombie {
@@ -189,7 +190,7 @@ async fn be_workers(pipe: Arc<Pipe>, client: Client, number: usize, mut stop: St
             let Worker { producer, consumer, .. } = worker;
             // If leaving fails, the group removes the member after the session timeout.
             let _ = consumer.close(SESSION_TIMEOUT).await;
-            if dice.below(2) == 0 {
+            if random.below(2) == 0 {
                 let _ = producer.close(SESSION_TIMEOUT).await;
             }
         }
@@ -213,10 +214,10 @@ impl Worker<'_> {
     /// Copies batches from the input topic to the output topic. Stops when something fails, or after a random number of
     /// batches. Returns whether the caller should now test fencing on this worker's producer. That is decided at
     /// random, and is false after a failure.
-    async fn work(&mut self, dice: &mut Dice) -> bool {
+    async fn work(&mut self, random: &mut Random) -> bool {
         let mut events = self.consumer.events();
         let mut current = Current::default();
-        for _ in 0..1 + dice.below(LIFE_MAX) {
+        for _ in 0..1 + random.below(LIFE_MAX) {
             let batch = loop {
                 tokio::select! {
                     biased;
@@ -229,7 +230,7 @@ impl Worker<'_> {
             };
             current.note(&self.pipe.group, self.reader, &batch);
             // Abort some transactions on purpose, and copy the batch again.
-            while dice.below(10) == 0 {
+            while random.below(10) == 0 {
                 if !self.write_on(&batch, false).await {
                     return false;
                 }
@@ -238,7 +239,7 @@ impl Worker<'_> {
                 return false;
             }
         }
-        dice.below(2) == 0
+        random.below(2) == 0
     }
 
     /// Copies a batch to the output topic in one transaction. Tries to commit the transaction if `commit` is set, and

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use flowstone_random::Random;
 use flowstone_storage::Compaction;
 
 use crate::port::SlotKey;
@@ -17,7 +18,8 @@ pub(crate) struct Compacting {
     pub(crate) bytes_per_second: u64,
     pub(crate) memory_bytes: u64,
     pub(crate) every: Duration,
-    pub(crate) seed: u64,
+    /// Source of the seeds with which the passes hash their keys.
+    pub(crate) seeds: Random,
     /// Time at which the shard next runs a step of its compaction pass, or searches for a log to compact. `None` while
     /// a step is running, or if compaction is disabled.
     pub(crate) at: Option<Instant>,
@@ -41,7 +43,7 @@ impl Compacting {
             bytes_per_second: config.compaction_bytes_per_second,
             memory_bytes: config.compaction_memory_bytes,
             every: config.compaction_every,
-            seed: config.seed,
+            seeds: Random::from_seed(config.seed),
             at: (config.compaction_bytes_per_second > 0).then_some(first),
             round_began: first,
             slot: 0,

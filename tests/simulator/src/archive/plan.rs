@@ -6,11 +6,11 @@ use flowstone_archive::UploadSettings;
 use flowstone_archive::backup::Timing;
 use flowstone_archive::cache::CacheSettings;
 use flowstone_coordination::config::archive::{LOCAL_BYTES, LOCAL_MS};
+use flowstone_random::{Random, mix};
 use flowstone_storage::feature_level;
 
 use crate::groups::Kind;
 use crate::plan::{Fault, Plan};
-use crate::random::{Random, mix};
 
 /// The settings of a topic that may limit its local records.
 pub(super) const LOCAL_LIMITS: [&[(&str, &str)]; 4] =
@@ -55,7 +55,7 @@ pub struct ArchivePlan {
 impl ArchivePlan {
     /// Returns settings without faults and with long timeouts. Only a scenario starts backups and sweeps.
     pub fn calm() -> Self {
-        let (drawn, minute) = (Self::drawn(&mut Random::new(0, 22)), Duration::from_secs(60));
+        let (drawn, minute) = (Self::drawn(&mut Random::for_purpose(0, 22)), Duration::from_secs(60));
         Self {
             enabled_at: Duration::ZERO,
             backups_kept: Duration::ZERO,
@@ -140,7 +140,7 @@ impl ArchivePlan {
 impl Plan {
     /// Derives random settings from a seed, for a short run with an archive.
     pub fn archived(seed: u64) -> Self {
-        let (mut plan, mut random) = (Self::plain(seed), Random::new(seed, 22));
+        let (mut plan, mut random) = (Self::plain(seed), Random::for_purpose(seed, 22));
         plan.upgrades = random.one_in(6);
         plan.feature_level = if plan.upgrades { 1 } else { feature_level::NEWEST };
         // Most runs test one kind of data, so that they are short.
@@ -159,7 +159,7 @@ impl Plan {
         plan.segment_bytes = [1 << 10, 2 << 10, 6 << 10][random.index(3)];
         plan.keeps_for = plan.keeps_for.map(|_| Duration::from_secs(2));
         // A replica that has forgotten aborts offloads later, which could hide a mistake about tombstones.
-        let has_aborts = !Random::new(seed, 24).one_in(3);
+        let has_aborts = !Random::for_purpose(seed, 24).one_in(3);
         plan.archive = Some(ArchivePlan { has_aborts, ..ArchivePlan::drawn(&mut random) });
         // About half of the faults are those of the archive.
         let more = plan.faults.len();
@@ -169,7 +169,7 @@ impl Plan {
 
     /// Returns the settings of the cluster, of another size, into which this run restores a backup.
     pub(super) fn of_restored(&self) -> Self {
-        let mut random = Random::new(self.seed, 23);
+        let mut random = Random::for_purpose(self.seed, 23);
         let brokers = [1, 2, 2, 7 - self.brokers.min(4)][random.index(4)];
         let faults = [Fault::Kill, Fault::PowerOff, Fault::CrashSoon, Fault::CutLeader, Fault::StoreDown];
         let archive = |plan: &ArchivePlan| ArchivePlan { is_restored: true, extra_sweeps_within: None, ..plan.clone() };
@@ -189,7 +189,7 @@ impl Plan {
 
     /// Returns the settings with which the operator creates a topic.
     pub(crate) fn topic_settings(&self, kind: Kind) -> &'static [(&'static str, &'static str)] {
-        let mut random = Random::new(self.seed, 30 + kind as u64);
+        let mut random = Random::for_purpose(self.seed, 30 + kind as u64);
         if self.archive.as_ref().is_some_and(|plan| plan.has_local_limits) {
             LOCAL_LIMITS[random.index(LOCAL_LIMITS.len())]
         } else {

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_archive::{Listed, Request, Store, StoreError};
+use flowstone_random::Random;
 use futures::future;
 use parking_lot::Mutex;
 
 use crate::broker::broker_id;
 use crate::plan::Plan;
 use crate::process::{Process, Waiting};
-use crate::random::Random;
 use crate::world::World;
 
 /// The files of a store. Clones share them. As a [`Store`], it answers at once, and only the checks read from it.
@@ -101,7 +101,7 @@ impl SimStore {
             ever: Files::default(),
             down_until,
             slow_until,
-            random: Random::new(plan.seed, 20),
+            random: Random::for_purpose(plan.seed, 20),
         }
     }
 }

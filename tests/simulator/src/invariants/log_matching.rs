@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use flowstone_protocol::{BatchHeader, TopicPartition};
+use flowstone_random::mix;
 use flowstone_replication::{PeerBody, PeerMessage};
 use flowstone_storage::{EntryBody, LogEntry};
 
-use super::super::random::mix;
 use super::{Held, Invariant};
 
 #[derive(Debug, Default)]
