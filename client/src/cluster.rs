@@ -5,6 +5,7 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 use flowstone_protocol::unary::Unary;
 use futures::StreamExt;
@@ -21,7 +22,7 @@ use crate::key_links::KeyLinks;
 use crate::locked;
 use crate::metadata::{Snapshot, TopicInfo};
 use crate::recent_commits::RecentCommits;
-use crate::retry::{Backoff, BackoffPolicy};
+use crate::retry::{CONNECT_DELAYS, REQUEST_DELAYS, jittered};
 use crate::rounding::rounded;
 use crate::waiting::{WaitFor, Waits};
 
@@ -321,7 +322,7 @@ impl Cluster {
         retried: &mut bool,
     ) -> Result<AnyResponse> {
         let deadline = Instant::now() + self.request_timeout;
-        let mut backoff = Backoff::new(BackoffPolicy::REQUEST);
+        let mut backoff = Backoff::default();
         let mut first = first.cloned();
         let mut before: Option<Error> = None;
         let mut answer = self.waits.begin();
@@ -400,7 +401,7 @@ impl Cluster {
                     break;
                 }
             }
-            let wait = backoff.failed();
+            let wait = jittered(backoff.failed(REQUEST_DELAYS));
             let is_hopeless = is_refused && !self.waits_for_broker && !self.is_reached();
             if is_hopeless || Instant::now() + wait >= deadline {
                 let error = last.unwrap_or_else(|| Error::unreachable("no broker is known"));
@@ -502,7 +503,7 @@ impl MetadataChanges {
 /// Keeps the metadata cache up to date by streaming updates from a broker. The task holds only a weak reference to
 /// `cluster`. Dropping the cluster closes the channel `alive`, which ends the task.
 async fn watch_metadata(cluster: Weak<Cluster>, stale_topics: Arc<StaleTopics>, mut alive: watch::Receiver<Watched>) {
-    let mut backoff = Backoff::new(BackoffPolicy::CONNECT);
+    let mut backoff = Backoff::default();
     loop {
         let Some(strong) = cluster.upgrade() else { return };
         let Some(address) = strong.candidates(None).into_iter().next() else { return };
@@ -528,7 +529,7 @@ async fn watch_metadata(cluster: Weak<Cluster>, stale_topics: Arc<StaleTopics>, 
         strong.connections.failed(&address);
         tracing::debug!(%address, %failure, "metadata watch ended");
         let is_login_refused = failure.is_final() && failure.code() == ErrorCode::Unauthenticated;
-        let wait = if is_login_refused { REFUSED_WATCH_PAUSE } else { backoff.failed() };
+        let wait = if is_login_refused { REFUSED_WATCH_PAUSE } else { jittered(backoff.failed(CONNECT_DELAYS)) };
         strong.watched.send_if_modified(|watched| {
             match failure.is_refusal() {
                 true => watched.refused.insert(address),

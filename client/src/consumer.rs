@@ -19,6 +19,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_backoff::delay_after;
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -30,7 +31,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::metadata::TopicInfo;
 use crate::offsets::{LogPosition, OffsetSpec, list_offsets, list_offsets_for};
 use crate::quota_kind::QuotaKind;
-use crate::retry::BackoffPolicy;
+use crate::retry::{REQUEST_DELAYS, jittered};
 use crate::waiting::Waiting;
 
 pub use crate::offsets::Position;
@@ -722,7 +723,7 @@ impl Consumer {
         self.settings.cluster.refused(&partition.topic, partition.partition, &error);
         partition.trouble = Some(error);
         partition.failures = partition.failures.saturating_add(1);
-        let wait: Duration = BackoffPolicy::REQUEST.wait(partition.failures, rand::random::<f64>());
+        let wait: Duration = jittered(delay_after(partition.failures, REQUEST_DELAYS));
         partition.state = Fetching::Waiting(Instant::now() + wait);
         partition.session = partition.session.wrapping_add(1);
         self.dirty = true;
@@ -760,7 +761,7 @@ impl Consumer {
                 }
             }
             Err(error) if error.is_retriable() => {
-                let wait = BackoffPolicy::REQUEST.wait(1, rand::random::<f64>());
+                let wait = jittered(delay_after(1, REQUEST_DELAYS));
                 partition.state = Fetching::Waiting(Instant::now() + wait);
                 self.dirty = true;
             }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::CoordinatorKind;
 use flowstone_protocol::unary::Unary;
@@ -13,7 +14,7 @@ use crate::any_call::{AnyCall, AnyResponse};
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
-use crate::retry::{Backoff, BackoffPolicy};
+use crate::retry::{REQUEST_DELAYS, jittered};
 use crate::rounding::rounded;
 use crate::waiting::WaitFor;
 
@@ -92,7 +93,7 @@ impl Coordinator {
     /// Does the work of [`Coordinator::call_once`], for calls of every type.
     async fn call_any(&self, call: &AnyCall, retried: &mut bool) -> Result<AnyResponse> {
         let deadline = Instant::now() + self.cluster.request_timeout();
-        let mut backoff = Backoff::new(BackoffPolicy::REQUEST);
+        let mut backoff = Backoff::default();
         // If the coordinator hangs for this long, another broker may have taken over.
         let share = self.cluster.request_timeout() / 3;
         let mut waiting = self.cluster.waits().begin();
@@ -119,7 +120,7 @@ impl Coordinator {
                 return Err(error);
             }
             waiting.failed(self.awaited(&error), &error);
-            let wait = backoff.failed();
+            let wait = jittered(backoff.failed(REQUEST_DELAYS));
             if Instant::now() + wait >= deadline {
                 return Err(error);
             }
@@ -200,7 +201,7 @@ async fn ask_all(cluster: &Arc<Cluster>, kind: CoordinatorKind, call: &AnyCall) 
     };
     let deadline = Instant::now() + cluster.request_timeout();
     let share = cluster.request_timeout() / 3;
-    let mut backoff = Backoff::new(BackoffPolicy::REQUEST);
+    let mut backoff = Backoff::default();
     let mut asked: Vec<i32> = Vec::new();
     let mut answers = Vec::new();
     let mut waiting = cluster.waits().begin();
@@ -259,7 +260,7 @@ async fn ask_all(cluster: &Arc<Cluster>, kind: CoordinatorKind, call: &AnyCall) 
             failed = Some(error);
         }
         let Some(error) = failed else { return Ok(answers) };
-        let wait = backoff.failed();
+        let wait = jittered(backoff.failed(REQUEST_DELAYS));
         if Instant::now() + wait >= deadline {
             return Err(error);
         }

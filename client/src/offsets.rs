@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -10,7 +11,7 @@ use serde::Serialize;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
 use crate::metadata::TopicInfo;
-use crate::retry::{Backoff, BackoffPolicy};
+use crate::retry::{REQUEST_DELAYS, jittered};
 
 /// An offset in one partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -154,7 +155,7 @@ fn look_up<'a>(
     Box::pin(async move {
         let deadline = tokio::time::Instant::now() + cluster.request_timeout();
         let mut found: Vec<Option<OffsetInfo>> = vec![None; queries.len()];
-        let mut backoff = Backoff::new(BackoffPolicy::REQUEST);
+        let mut backoff = Backoff::default();
         // Topics that a broker did not know. Either they were deleted, or the broker's metadata is old.
         let mut doubted: HashSet<&str> = HashSet::new();
         loop {
@@ -220,7 +221,7 @@ fn look_up<'a>(
                 }
             }
             let Some(error) = retriable else { return Ok(found.into_iter().flatten().collect()) };
-            let wait = backoff.failed();
+            let wait = jittered(backoff.failed(REQUEST_DELAYS));
             if tokio::time::Instant::now() + wait >= deadline {
                 return Err(error);
             }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::CoordinatorKind;
 use futures::future::BoxFuture;
@@ -17,7 +18,7 @@ use crate::group::{Lease, Member, Part};
 use crate::locked;
 use crate::producer::{Ack, Identity, Producer, ProducerBuilder};
 use crate::record::Record;
-use crate::retry::{Backoff, BackoffPolicy, FOREVER};
+use crate::retry::{FOREVER, REQUEST_DELAYS, jittered};
 
 /// Settings of a transactional producer; made by
 /// [`ProducerBuilder::transactional_id`](crate::ProducerBuilder::transactional_id).
@@ -263,13 +264,13 @@ impl TransactionalProducer {
         mut body: impl AsyncFnMut(&Transaction<'_>) -> std::result::Result<T, BodyError>,
     ) -> Result<T> {
         let deadline = Instant::now() + self.retry_for;
-        let mut backoff = Backoff::new(BackoffPolicy::REQUEST);
+        let mut backoff = Backoff::default();
         loop {
             let transaction = loop {
                 match self.begin().await.map(drop) {
                     // No record was sent yet, so a retry is safe.
                     Err(error) if error.is_retriable() => {
-                        let wait = backoff.failed();
+                        let wait = jittered(backoff.failed(REQUEST_DELAYS));
                         if Instant::now() + wait >= deadline {
                             return Err(error);
                         }
@@ -294,7 +295,7 @@ impl TransactionalProducer {
                     (aborted_by(error), owned)
                 }
             };
-            let wait = backoff.failed();
+            let wait = jittered(backoff.failed(REQUEST_DELAYS));
             if error.kind() != ErrorKind::Abortable || !owned || Instant::now() + wait >= deadline {
                 return Err(error);
             }
@@ -623,10 +624,10 @@ impl<'a> Transaction<'a> {
                 ))
             })?;
         }
-        let mut backoff = Backoff::new(BackoffPolicy::REQUEST);
+        let mut backoff = Backoff::default();
         loop {
             let committed = self.commit_offsets_once(&group, member, &offsets).await;
-            let wait = backoff.failed();
+            let wait = jittered(backoff.failed(REQUEST_DELAYS));
             match committed {
                 // Retry after a temporary error. Also retry if the member's epoch is old: the member received more
                 // partitions and still owns the others.

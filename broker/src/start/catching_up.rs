@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_backoff::Backoff;
 use flowstone_broker_node::admin::describe::in_sync;
 use flowstone_broker_node::cluster::report::Reports;
 use flowstone_broker_node::node::Node;
@@ -32,7 +33,7 @@ pub(super) fn hold(node: Arc<Node>, readiness: Readiness) -> impl Future<Output 
         readiness.hold(CONCERN, "the leaders have not confirmed yet that this broker's replicas are in sync");
     }
     async move {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::default();
         while !behind.is_empty() {
             let began = Instant::now();
             behind = still_behind(&node, &behind).await;
@@ -40,8 +41,8 @@ pub(super) fn hold(node: Arc<Node>, readiness: Readiness) -> impl Future<Output 
             let topic = node.table.with(|table| table.topic(first.topic).map(|topic| topic.name.clone()));
             let example = format!("{}-{}", topic.unwrap_or_default(), first.partition);
             readiness.hold(CONCERN, format!("{} replica(s) are not in sync yet, such as {example}", behind.len()));
+            let pause = backoff.failed(PAUSE_MIN..=PAUSE_MAX);
             tokio::time::sleep(pause.max(began.elapsed() * PAUSE_PER_QUESTION)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
         readiness.release(CONCERN);
     }

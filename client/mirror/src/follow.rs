@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::{Error, ErrorCode, pb};
 
 use self::pairing::{own_output, source_of, take_mirror, take_source};
@@ -23,7 +24,7 @@ use crate::problems::{Lasts, some_of};
 use crate::requests::{Action, Destination, Listing, Outcome, PlannedTopic, Refusal, Request};
 use crate::settings::Mode;
 use crate::source::{self, Cluster, ErrorKind};
-use crate::time::{Backoff, Clock};
+use crate::time::Clock;
 use crate::topics::Topics;
 
 #[derive(Debug, Default)]
@@ -53,9 +54,9 @@ impl Follow {
             return;
         }
         if std::mem::take(&mut cx.is_outdated) {
-            self.hurry.fail(cx.now, &cx.settings);
+            self.hurry.failed_at(cx.now, cx.settings.delays());
         } else {
-            self.hurry.succeed();
+            self.hurry.succeeded();
         }
         (self.began, self.is_looking) = (Some(cx.now), true);
         cx.ask(Purpose::Look, Request::Topics { with_settings: true });

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::TopicPartition;
 
 use crate::appends::Appends;
@@ -15,7 +16,6 @@ use crate::partition::Need;
 use crate::problems::Lasts;
 use crate::requests::{Checked, Effect, LinkId, Request};
 use crate::source::{self, Broker, ErrorKind, Fetched, SourceError};
-use crate::time::Backoff;
 use crate::topics::{MirrorPartition, Topics, key};
 
 const LINKS_PER_BROKER: usize = 2;
@@ -178,10 +178,10 @@ impl Links {
         }
         link.partitions.sort_by_key(|tp| served.contains(tp));
         let took = cx.now - asked_at;
-        link.backoff.succeed();
+        link.backoff.succeeded();
         // A source that answers at once, without anything to copy, must not be asked in a tight loop.
         if served.is_empty() && took < running.wait / 2 {
-            link.backoff.fail(cx.now, &cx.settings);
+            link.backoff.failed_at(cx.now, cx.settings.delays());
         }
         if running.reserved_bytes > 0 {
             link.resize(cx, bytes, took);
@@ -250,7 +250,7 @@ impl Link {
                 partition.copy.distrust_source();
             }
         }
-        self.backoff.fail(cx.now, &cx.settings);
+        self.backoff.failed_at(cx.now, cx.settings.delays());
         self.shrink(cx);
         cx.is_outdated = true;
         cx.problem(Lasts::UntilRound, error.message.clone());

@@ -18,13 +18,13 @@ mod progress;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_backoff::Backoff;
 use flowstone_protocol::{LeaderEpoch, Offset, Timestamp};
 
 use crate::batches::{Rules, convert};
 use crate::settings::Settings;
 use crate::source::Fetched;
 use crate::stop::Stop;
-use crate::time::Backoff;
 
 /// Most unanswered appends of a partition. Further records wait at the source, and are fetched together.
 const APPENDS_MAX: usize = 64;
@@ -184,7 +184,7 @@ impl PartitionCopy {
     /// Handles an error that the source has given for this partition.
     pub(crate) fn read_failed(&mut self, now: Duration, settings: &Settings) {
         self.distrust_source();
-        self.backoff.fail(now, settings);
+        self.backoff.failed_at(now, settings.delays());
     }
 
     /// Handles the answer to [`Need::Fetch`], which was sent after `asked_at`. Returns the appends to send, in order.
@@ -209,7 +209,7 @@ impl PartitionCopy {
             self.began_at = asked_at;
         }
         if fetched.records.is_empty() && self.unanswered == 0 {
-            self.backoff.succeed();
+            self.backoff.succeeded();
         }
         self.source_start = self.source_start.max(fetched.log_start);
         (self.source_stable, self.source_end) = (fetched.last_stable, Some(fetched.high_watermark));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::{Error, Offset, TopicId, pb};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
@@ -13,7 +14,6 @@ use crate::problems::some_of;
 use crate::requests::{Outcome, Request};
 use crate::settings::Selection;
 use crate::snapshot::Snapshot;
-use crate::time::Backoff;
 use crate::topics::{Standing, Topics};
 
 /// What the source has of the selected topics. Partitions are written as `topic/0`.
@@ -159,7 +159,7 @@ impl Promotion {
             Ok(()) => self.phase = Phase::Verifying { names: std::mem::take(names), since: cx.now },
             Err(error) if error.is_retriable() && cx.now < *since + cx.settings.promote_patience => {
                 *is_asking = false;
-                backoff.fail(cx.now, &cx.settings);
+                backoff.failed_at(cx.now, cx.settings.delays());
             }
             Err(error) => cx.finish(Outcome::NotPromoted(format!(
                 "the destination has not confirmed the promotion ({}); the command can be repeated",

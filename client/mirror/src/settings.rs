@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,5 +113,10 @@ impl Settings {
     /// Returns the settings of a copier in a broker's process, which may have little memory.
     pub fn inside_broker() -> Self {
         Self { total_bytes_max: 4 << 20, ..Self::default() }
+    }
+
+    /// Returns the first and the longest wait after a failure.
+    pub(crate) fn delays(&self) -> RangeInclusive<Duration> {
+        self.tick..=self.backoff_max
     }
 }

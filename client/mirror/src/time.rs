@@ -1,11 +1,8 @@
-//! The destination's clock, and waits after failures. A `Duration` that stands for a moment counts from any fixed
-//! point, and never decreases.
+//! The destination's clock. A `Duration` that stands for a moment counts from any fixed point, and never decreases.
 
 use std::time::Duration;
 
 use flowstone_protocol::Timestamp;
-
-use crate::settings::Settings;
 
 /// The destination's clock, known from a response. The copier's own wall clock may be wrong, and is never used.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,28 +26,5 @@ impl Clock {
 
     fn shifted(&self, from: Duration, to: Duration) -> Timestamp {
         if to >= from { self.read.after(to - from) } else { self.read.before(from - to) }
-    }
-}
-
-/// A wait that doubles with each failure.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Backoff {
-    wait: Duration,
-    until: Duration,
-}
-
-impl Backoff {
-    pub(crate) fn fail(&mut self, now: Duration, settings: &Settings) {
-        self.wait = (self.wait * 2).max(settings.tick).min(settings.backoff_max);
-        self.until = now + self.wait;
-    }
-
-    /// Makes the next wait the shortest. A wait that has begun goes on.
-    pub(crate) fn succeed(&mut self) {
-        self.wait = Duration::ZERO;
-    }
-
-    pub(crate) fn is_over(&self, now: Duration) -> bool {
-        now >= self.until
     }
 }

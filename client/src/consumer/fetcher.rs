@@ -5,6 +5,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -14,7 +15,7 @@ use tokio::time::Sleep;
 use crate::address::ServerAddress;
 use crate::connection::ConnectionSettings;
 use crate::error::{Error, Result};
-use crate::retry::{Backoff, BackoffPolicy};
+use crate::retry::{CONNECT_DELAYS, jittered};
 use crate::wire::{self, Incoming, Outgoing};
 
 /// The fetch stream from one broker.
@@ -59,7 +60,7 @@ pub(crate) enum FetchEvent {
 
 impl BrokerStream {
     pub(crate) fn new(broker: i32, window_bytes: usize) -> Self {
-        let backoff = Backoff::new(BackoffPolicy::CONNECT);
+        let backoff = Backoff::default();
         Self { broker, state: StreamState::Idle, backoff, window_bytes, owed_bytes: 0, trouble: None }
     }
 
@@ -91,7 +92,8 @@ impl BrokerStream {
             return;
         }
         let Some(address) = address.cloned() else {
-            self.state = StreamState::Waiting(Box::pin(tokio::time::sleep(self.backoff.failed())));
+            self.state =
+                StreamState::Waiting(Box::pin(tokio::time::sleep(jittered(self.backoff.failed(CONNECT_DELAYS)))));
             return;
         };
         let settings = settings.clone();
@@ -160,7 +162,7 @@ impl BrokerStream {
 
     fn failed(&mut self, error: Error) -> FetchEvent {
         self.trouble = Some(error.clone());
-        self.state = StreamState::Waiting(Box::pin(tokio::time::sleep(self.backoff.failed())));
+        self.state = StreamState::Waiting(Box::pin(tokio::time::sleep(jittered(self.backoff.failed(CONNECT_DELAYS)))));
         FetchEvent::Down(error)
     }
 }

@@ -1,9 +1,11 @@
 //! Diagnoses why a consumer receives no records, so that the reason can be reported to the application.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use flowstone_backoff::delay_after;
 use futures::future::BoxFuture;
 
 use super::partition::{Fetching, Partition};
@@ -11,11 +13,10 @@ use super::{Consumer, Isolation};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::offsets::{OffsetInfo, OffsetSpec, list_offsets};
-use crate::retry::BackoffPolicy;
 use crate::waiting::WaitFor;
 
 /// Backoff between an idle consumer's checks for open transactions that block its partitions.
-const LOOKS: BackoffPolicy = BackoffPolicy { first: Duration::from_secs(1), most: Duration::from_secs(60) };
+const LOOKS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(60);
 /// Maximum number of partitions in one check for open transactions.
 const LOOK_PARTITIONS_MAX: usize = 100;
 
@@ -76,7 +77,7 @@ impl Consumer {
                     let read = self.partitions.iter().enumerate().filter(is_read).take(LOOK_PARTITIONS_MAX);
                     let asked = read.map(|(index, it)| (index, it.session, it.topic.clone(), it.partition)).collect();
                     self.transaction_look.looks = self.transaction_look.looks.saturating_add(1);
-                    let after = LOOKS.wait(self.transaction_look.looks, 0.0);
+                    let after = delay_after(self.transaction_look.looks, LOOKS);
                     let looking = look(self.settings.cluster.clone(), after, asked);
                     self.transaction_look.looking.insert(Box::pin(looking))
                 }

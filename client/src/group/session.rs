@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_backoff::{Backoff, delay_after};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use futures::future::BoxFuture;
@@ -21,7 +22,7 @@ use crate::group::life::Closing;
 use crate::group::membership::{Part, SessionStatus, Step};
 use crate::group::shared::{MemberState, SharedMember, StartLookup, StartOrigin};
 use crate::offsets::{LogPosition, OffsetSpec, list_offsets_for};
-use crate::retry::{Backoff, BackoffPolicy};
+use crate::retry::{CONNECT_DELAYS, REQUEST_DELAYS, jittered};
 use crate::waiting::{WaitFor, Waiting};
 
 /// Settings of a group member's background task, and the state that this task shares with the consumer.
@@ -91,7 +92,7 @@ fn can_stop_offline(state: &MemberState) -> bool {
 impl Session {
     /// Runs until the member leaves the group or the group removes it permanently.
     pub(crate) async fn run(&self) {
-        let mut backoff = Backoff::new(BackoffPolicy::CONNECT);
+        let mut backoff = Backoff::default();
         let mut lookups = Lookups::new();
         let mut waiting = self.coordinator.cluster().waits().later();
         loop {
@@ -120,7 +121,7 @@ impl Session {
             tracing::debug!(key = group, %error, "the group's session failed");
             waiting.failed(WaitFor::GroupCoordinator { group }, &error);
             tokio::select! {
-                () = tokio::time::sleep(backoff.failed()) => {}
+                () = tokio::time::sleep(jittered(backoff.failed(CONNECT_DELAYS))) => {}
                 () = self.without_stream(&mut lookups) => return self.end().await,
             }
         }
@@ -186,7 +187,7 @@ impl Session {
         self.shared.begin_close(Closing::Dropped);
         let (stream, outbound) =
             self.open(&address, client.max_decoding_message_size(settings.message_bytes_max)).await?;
-        let mut backoff = Backoff::new(BackoffPolicy::CONNECT);
+        let mut backoff = Backoff::default();
         match self.talk(&address, stream, outbound, &mut Lookups::new(), &mut backoff).await {
             Left::Closed | Left::Unconfirmed => Ok(()),
             Left::Over(error) | Left::Broken(error) => Err(error),
@@ -374,7 +375,7 @@ impl Session {
         let start_at = (self.start_at, self.isolation);
         async move {
             if failures > 0 {
-                tokio::time::sleep(BackoffPolicy::REQUEST.wait(failures, rand::random::<f64>())).await;
+                tokio::time::sleep(jittered(delay_after(failures, REQUEST_DELAYS))).await;
             }
             let (found, error) = find_starts(&coordinator, &shared, start_at, &wanted).await;
             LookupResult { wanted, failures, found, error, waiting }

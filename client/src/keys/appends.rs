@@ -1,8 +1,10 @@
 //! Conditional appends: their ids, their outcome after a lost answer, and the pauses after conflicts.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_backoff::delay_after;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::key_request::{Append, Call};
 use futures::future::BoxFuture;
@@ -13,13 +15,11 @@ use super::reads::newest;
 use super::version::{Condition, Version};
 use crate::consumer::ConsumerRecord;
 use crate::error::{Error, ErrorCode, Result};
-use crate::retry::BackoffPolicy;
 
 /// Name of the header in which the last record of an append has the append's id, as 32 hexadecimal digits.
 pub const APPEND_ID_HEADER: &str = "flowstone-append-id";
 /// Upper limits of the random pauses after conflicts.
-const CONFLICT_BACKOFF: BackoffPolicy =
-    BackoffPolicy { first: Duration::from_millis(4), most: Duration::from_millis(64) };
+const CONFLICT_DELAYS: RangeInclusive<Duration> = Duration::from_millis(4)..=Duration::from_millis(64);
 
 /// Returns the id of the append whose last event is `record`; `None` for other records.
 pub fn append_id(record: &ConsumerRecord) -> Option<[u8; 16]> {
@@ -109,7 +109,7 @@ pub(super) async fn pause_after_conflict(conflicts: u32, deadline: Instant, conf
 /// a round that begins at once has the same chance as the winner's next one. A round that begins at a random time
 /// mostly finds an append under way, and a writer that always paused could lose for ever.
 fn pause(conflicts: u32, chance: f64) -> Duration {
-    if conflicts % 2 == 1 { Duration::ZERO } else { CONFLICT_BACKOFF.wait(conflicts / 2, 0.0).mul_f64(chance) }
+    if conflicts % 2 == 1 { Duration::ZERO } else { delay_after(conflicts / 2, CONFLICT_DELAYS).mul_f64(chance) }
 }
 
 fn other_last_offset(expected: Option<i64>, found: Option<i64>) -> Error {

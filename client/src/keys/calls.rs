@@ -1,9 +1,11 @@
 //! Sends a request about a key to the leader of the key's partition, and again until it is answered.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_backoff::Backoff;
 use flowstone_protocol::murmur2::partition_for_key;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::key_request::Call;
@@ -13,14 +15,14 @@ use super::version::Version;
 use crate::address::ServerAddress;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
-use crate::retry::{Backoff, BackoffPolicy};
+use crate::retry::jittered;
 use crate::rounding::rounded;
 use crate::waiting::{WaitFor, Waiting};
 
 /// Interval at which a call without an answer checks whether its partition has another leader.
 const DOUBT_AFTER: Duration = Duration::from_millis(500);
 /// Pauses between attempts. The longest one is short, because callers wait for an election with their users.
-const BACKOFF: BackoffPolicy = BackoffPolicy { first: Duration::from_millis(5), most: Duration::from_millis(250) };
+const DELAYS: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_millis(250);
 
 /// The topic of a [`Keys`](super::Keys), and the time limit of its calls.
 #[derive(Clone, Debug)]
@@ -48,7 +50,7 @@ pub(super) async fn call(
 ) -> Result<Answer> {
     let Target { cluster, topic: name, timeout } = target;
     let deadline = Instant::now() + *timeout;
-    let mut backoff = Backoff::new(BACKOFF);
+    let mut backoff = Backoff::default();
     let mut waiting = cluster.waits().begin();
     let mut topic = cluster.topic(name).await?;
     let mut previous: Option<Error> = None;
@@ -79,7 +81,7 @@ pub(super) async fn call(
         }
         cluster.refused(name, partition, &error);
         waiting.failed(WaitFor::Leader { topic: name.to_string(), partition }, &error);
-        let pause = backoff.failed();
+        let pause = jittered(backoff.failed(DELAYS));
         // A broker waits for its index before it refuses. If the deadline cut that wait short, it would be unknown
         // whether an append is stored.
         let answer_takes = if error.code() == ErrorCode::IndexNotReady { began.elapsed() } else { Duration::ZERO };

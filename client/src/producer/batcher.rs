@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_backoff::delay_after;
 use flowstone_protocol::{
     BatchError, BatchHeader, Compression, HEADER_BYTES, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence,
     Timestamp, rewrite,
@@ -32,7 +33,7 @@ use crate::producer::ack::{Delivery, Outcome, SendNow};
 use crate::producer::pacer::Pacer;
 use crate::producer::window::{STUCK_AFTER, Ticket};
 use crate::record::Record;
-use crate::retry::BackoffPolicy;
+use crate::retry::{REQUEST_DELAYS, shortened};
 
 /// Amount of the producer's buffer that a partition with large batches reserves at a time. It covers several typical
 /// records, so the buffer's shared counter need not be updated for each record.
@@ -592,7 +593,7 @@ impl PartitionBatches {
 
     fn failed(&mut self, error: Error, now: Instant, chance: f64) {
         self.failures = self.failures.saturating_add(1);
-        self.retry_at = Some(now + BackoffPolicy::REQUEST.wait(self.failures, chance));
+        self.retry_at = Some(now + shortened(delay_after(self.failures, REQUEST_DELAYS), chance));
         self.last_error = Some(error);
     }
 

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
@@ -35,7 +36,7 @@ use crate::producer::outbox::{Outbound, ReportUnanswered, Unanswered};
 use crate::producer::pacer::Pacer;
 use crate::producer::partitioner::{Partitioner, StickyPartition};
 use crate::producer::timers::Timers;
-use crate::retry::{Backoff, BackoffPolicy};
+use crate::retry::{REQUEST_DELAYS, jittered};
 use crate::waiting::{WaitFor, Waiting};
 
 #[derive(Clone, Debug)]
@@ -675,7 +676,7 @@ fn abort_reason_for(error: &Error) -> Error {
 }
 
 async fn renew_producer_id(core: Arc<ProducerCore>, queue: Arc<PartitionQueue>) {
-    let mut backoff = Backoff::new(BackoffPolicy::REQUEST);
+    let mut backoff = Backoff::default();
     loop {
         match init_producer(&core.cluster).await {
             Ok(identity) => {
@@ -692,7 +693,7 @@ async fn renew_producer_id(core: Arc<ProducerCore>, queue: Arc<PartitionQueue>) 
             Err(error) => locked(&queue.state).batches.set_trouble(error),
         }
         tokio::select! {
-            () = tokio::time::sleep(backoff.failed()) => {}
+            () = tokio::time::sleep(jittered(backoff.failed(REQUEST_DELAYS))) => {}
             () = core.stopped() => return,
         }
     }

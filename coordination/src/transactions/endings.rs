@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::{LeaderEpoch, TopicPartition};
 
 use super::state::Decision;
@@ -36,8 +37,8 @@ pub struct Turn {
     pub ending: Ending,
     /// Partitions to which the transaction's commit or abort marker has yet to be written.
     pub left: BTreeSet<TopicPartition>,
-    /// Backoff before the next attempt to write the transaction's markers, if this attempt fails.
-    pause: Duration,
+    /// Failures of the earlier attempts to write the transaction's markers.
+    backoff: Backoff,
 }
 
 /// Queue of the decided transactions whose markers are being written. Kept only in memory.
@@ -84,7 +85,7 @@ impl Endings {
             return None;
         }
         self.working.insert(ending.clone());
-        Some(Turn { ending, left, pause: RETRY_MIN })
+        Some(Turn { ending, left, backoff: Backoff::default() })
     }
 
     /// Starts the next retry of writing a transaction's markers, if the retry's backoff has elapsed. The number of
@@ -115,12 +116,11 @@ impl Endings {
     }
 
     /// Ends an attempt that left some markers unwritten, and schedules a retry with backoff.
-    pub fn again(&mut self, turn: Turn, now: Instant) {
+    pub fn again(&mut self, mut turn: Turn, now: Instant) {
         self.ended(&turn.ending);
         if self.waiting_of.insert(turn.ending.clone()) {
-            let due = now + turn.pause;
-            let pause = (turn.pause * 2).min(RETRY_MAX);
-            self.waiting.insert((due, self.next), Turn { pause, ..turn });
+            let due = now + turn.backoff.failed(RETRY_MIN..=RETRY_MAX);
+            self.waiting.insert((due, self.next), turn);
             self.next += 1;
         }
     }

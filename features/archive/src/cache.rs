@@ -11,10 +11,12 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::Error;
 use flowstone_replication::ReadAnswer;
 use flowstone_storage::ArchivedObject;
@@ -32,7 +34,7 @@ use crate::read::{ReadFault, copy_batches, fill, read_index};
 use crate::store::{Store, StoreError};
 
 /// First and longest pause between the attempts of a load.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const PAUSES: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(2);
 /// Maximum number of blocks that lookups search at the same time. Each may decompress a batch.
 const SEARCHES_MAX: usize = 4;
 
@@ -146,7 +148,7 @@ impl Cache {
         let limit = self.settings.failing_max;
         let mut last = StoreError::Failed(format!("it has not answered for {limit:?}"));
         let attempts = async {
-            let (mut pause, mut is_confirming) = (PAUSES.0, false);
+            let (mut backoff, mut is_confirming) = (Backoff::default(), false);
             loop {
                 let result = match (&load.block, joined.take()) {
                     (Some(place), Some(joined)) => joined.block(place).await.map(Content::Block),
@@ -158,8 +160,7 @@ impl Cache {
                     Err(_) if !is_confirming => is_confirming = true,
                     result => return result,
                 }
-                self.env.sleep(pause).await;
-                pause = (pause * 2).min(PAUSES.1);
+                self.env.sleep(backoff.failed(PAUSES)).await;
             }
         };
         let result = timeout(&*self.env, limit, attempts).await;
@@ -183,7 +184,7 @@ impl Cache {
         match miss {
             // Nothing is ever sent: the end of the load drops the sender.
             Miss::Loading(mut ended) => Ok(Box::pin(async move { while ended.changed().await.is_ok() {} })),
-            Miss::QueueFull => Ok(self.env.sleep(PAUSES.1)),
+            Miss::QueueFull => Ok(self.env.sleep(*PAUSES.end())),
             Miss::Failed(fault) => Err(fault.to_error(object)),
         }
     }

@@ -1,10 +1,12 @@
 //! Reads the log into the table, up to the last stable offset, and notices when the index no longer fits the log.
 
+use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_archive::env::timeout;
+use flowstone_backoff::Backoff;
 use flowstone_protocol::{Error, ErrorCode, Offset};
 use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaStatus, Role};
 use flowstone_storage::Cleanness;
@@ -20,7 +22,7 @@ use crate::state::State;
 /// Time for which new batches gather while no call comes. Plain writes then cost one read for many batches.
 const GATHERING: Duration = Duration::from_millis(10);
 /// First and longest pause after a failed read.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+const PAUSES: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(1);
 /// Size of a read that needs no turn.
 const SMALL_READ_BYTES: usize = 64 << 10;
 /// Time between two attempts to copy another replica's runs.
@@ -51,7 +53,7 @@ impl<'a> Follower<'a> {
     pub(crate) async fn run(mut self) {
         let shared = self.shared;
         let (env, replica) = (&*shared.parts.env, &*shared.parts.replica);
-        let mut pause = PAUSES.0;
+        let mut backoff = Backoff::default();
         loop {
             let status = replica.status();
             let result = self.step(&status).await;
@@ -64,21 +66,21 @@ impl<'a> Follower<'a> {
                 tracing::warn!(dir = %shared.parts.replica_dir.display(), "the key index cannot advance: {problem}");
             }
             match result {
-                Ok(Next::Continue) => pause = PAUSES.0,
+                Ok(Next::Continue) => backoff.succeeded(),
                 Ok(Next::WaitForLog) => {
-                    pause = PAUSES.0;
+                    backoff.succeeded();
                     select(replica.progressed(status), pin!(shared.log_work.notified())).await;
                     if shared.asked.notified().now_or_never().is_none() {
                         timeout(env, GATHERING, shared.asked.notified()).await;
                     }
                 }
                 Err(_) => {
+                    let pause = backoff.failed(PAUSES);
                     if has_problem {
                         env.sleep(pause).await;
                     } else {
                         timeout(env, pause, replica.progressed(status)).await;
                     }
-                    pause = (pause * 2).min(PAUSES.1);
                 }
             }
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use flowstone_backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode, Offset, Term, TopicPartition};
 use flowstone_storage::{HardState, StorageError};
 
@@ -249,8 +250,8 @@ impl<M: Machine> Shard<M> {
         if self.now.saturating_duration_since(slot.running_since) > RECOVERED_AFTER {
             slot.ends = 0;
         }
-        let wait = REOPEN_AFTER_MIN.saturating_mul(1 << slot.ends.min(16)).min(REOPEN_AFTER_MAX);
         slot.ends += 1;
+        let wait = delay_after(slot.ends, REOPEN_AFTER_MIN..=REOPEN_AFTER_MAX);
         slot.state = State::Failed { machine, message, reopen_at: self.now + wait };
         self.timers.reopen.push(index);
         self.show(index);

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flowstone_backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_storage::{DamagedRange, NoRepair, OffsetCopy, StorageError};
 
@@ -315,7 +316,7 @@ impl<M: Machine> Shard<M> {
             tp = %slot.spec.tp, error, failures = repairing.failures,
             "damaged records could not be repaired; trying again"
         );
-        let pause = PAUSE_MIN.saturating_mul(1 << (repairing.failures - 1).min(10)).min(PAUSE_MAX);
+        let pause = delay_after(repairing.failures, PAUSE_MIN..=PAUSE_MAX);
         repairing.step = Step::Until(self.now + pause);
         if repairing.failures >= MENDING_FAILURES_MAX && matches!(slot.state, State::Mending { .. }) {
             self.lose(index);

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flowstone_backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode, RaftIndex};
 use flowstone_storage::{HardState, Install, KeptLog, LogEntry, ReplicaIdentity, StorageError, checkpoint};
 
@@ -628,7 +629,7 @@ impl<M: Machine> Shard<M> {
         pull.failures += 1;
         pull.turn += 1;
         tracing::debug!(%tp, %error, failures = pull.failures, "cannot fetch a range from another replica");
-        let pause = PAUSE_MIN.saturating_mul(1 << (pull.failures - 1).min(8)).min(PAUSE_MAX);
+        let pause = delay_after(pull.failures, PAUSE_MIN..=PAUSE_MAX);
         pull.step = Step::Until(self.now + pause);
         let is_trimmed = error.code == ErrorCode::OffsetOutOfRange;
         let is_refused = is_trimmed || error.code == ErrorCode::NotLeader;

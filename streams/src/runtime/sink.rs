@@ -5,6 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_client::{Client, GroupConsumer, Position, Producer, RecordBatch, RecordRef};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -37,8 +38,8 @@ pub(crate) fn sink_runner<K: Key, V: Value + Sync, S: Sink<K, V>>(
 ) -> SinkRunner {
     let name = name.to_owned();
     Box::new(move |client, plan, instance, stop| {
-        let (placed, retry_after) = (BTreeSet::new(), RETRY_FIRST);
-        let feeder = Feeder { client, plan, name: name.clone(), topic, sink, placed, retry_after, letters: None };
+        let (placed, backoff) = (BTreeSet::new(), Backoff::default());
+        let feeder = Feeder { client, plan, name: name.clone(), topic, sink, placed, backoff, letters: None };
         Box::pin(AssertUnwindSafe(feeder.run(instance, stop)).catch_unwind().map(move |ended| {
             ended.unwrap_or_else(|panic| {
                 Err(Error::new(ErrorKind::Step, format!("sink `{name}` panicked: {}", panic_message(&*panic))))
@@ -55,7 +56,7 @@ struct Feeder<K, V, S> {
     sink: S,
     /// Partitions in which the consumer is where the sink wants it.
     placed: BTreeSet<i32>,
-    retry_after: Duration,
+    backoff: Backoff,
     letters: Option<Producer>,
 }
 
@@ -134,9 +135,9 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
     async fn wait_after(&mut self, error: BoxError) {
         let causes: String =
             std::iter::successors(error.source(), |cause| cause.source()).map(|it| format!(": {it}")).collect();
-        tracing::warn!("sink `{}` has failed, and tries again in {:?}: {error}{causes}", self.name, self.retry_after);
-        tokio::time::sleep(self.retry_after).await;
-        self.retry_after = (self.retry_after * 2).min(RETRY_MAX);
+        let pause = self.backoff.failed(RETRY_FIRST..=RETRY_MAX);
+        tracing::warn!("sink `{}` has failed, and tries again in {pause:?}: {error}{causes}", self.name);
+        tokio::time::sleep(pause).await;
     }
 
     /// Passes a batch to the sink, up to its first failure. Returns the offset of the first record that is left.
@@ -165,7 +166,7 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
                 self.wait_after(error).await;
                 return Ok(first.offset());
             }
-            self.retry_after = RETRY_FIRST;
+            self.backoff.succeeded();
             if let Some((record, reason)) = bad {
                 self.reject(record, &reason).await?;
             }

@@ -21,6 +21,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use flowstone_backoff::Backoff;
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use flowstone_replication::GroupMessage;
@@ -82,7 +83,7 @@ enum End {
 pub(crate) async fn run(link: Arc<Link>, shared: Arc<NetworkState>) {
     let mut stop = shared.stop.subscribe();
     let mut book = shared.book.watch();
-    let mut backoff = shared.config.backoff_min;
+    let mut backoff = Backoff::default();
     loop {
         tokio::select! {
             () = poll_fn(|cx| link.queue.poll_work(cx)) => {}
@@ -100,8 +101,8 @@ pub(crate) async fn run(link: Arc<Link>, shared: Arc<NetworkState>) {
         // again.
         shared.counters.dropped(link.queue.clear());
         shared.unreachable(link.to);
-        let mut pause = backoff.mul_f64(rand::rng().random_range(0.5..1.0));
-        backoff = (backoff * 2).min(shared.config.backoff_max);
+        let delay = backoff.failed(shared.config.backoff_min..=shared.config.backoff_max);
+        let mut pause = delay.mul_f64(rand::rng().random_range(0.5..1.0));
         if let End::Refused(Error { code: ErrorCode::PermissionDenied, .. }) = end
             && link.is_address_reused(&shared).await
         {
@@ -120,7 +121,7 @@ pub(crate) async fn run(link: Arc<Link>, shared: Arc<NetworkState>) {
 impl Link {
     /// Opens a Raft stream to the other broker, and sends messages until the stream ends. Returns why it ended. Resets
     /// the reconnect delay `backoff` to its minimum once the other broker accepts the stream.
-    async fn session(&self, shared: &NetworkState, backoff: &mut Duration) -> End {
+    async fn session(&self, shared: &NetworkState, backoff: &mut Backoff) -> End {
         let mut stream = match self.open(shared).await {
             Ok(stream) => stream,
             Err(end) => return end,
@@ -128,7 +129,7 @@ impl Link {
         if let Err(end) = stream.until_accepted(shared).await {
             return end;
         }
-        *backoff = shared.config.backoff_min;
+        backoff.succeeded();
         self.log_open(&stream.address);
         self.connected.store(true, Ordering::Relaxed);
         self.set_lost(shared, false);

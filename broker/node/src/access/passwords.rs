@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::scram::Keys;
 use flowstone_security::{Secret, random};
@@ -119,10 +120,7 @@ impl Failures {
     /// failed logins, and doubles with each further failure up to 10 s.
     pub(super) fn delay(&self, address: Option<IpAddr>, user: &str, now: Instant) -> Duration {
         let count = self.counts.lock().get(&self.key(address, user)).map_or(0, |failures| failures.at(now));
-        match count.checked_sub(FREE_FAILURES) {
-            Some(doublings) => FIRST_DELAY.saturating_mul(2u32.saturating_pow(doublings)).min(MAX_DELAY),
-            None => Duration::ZERO,
-        }
+        delay_after(count.saturating_sub(FREE_FAILURES - 1), FIRST_DELAY..=MAX_DELAY)
     }
 
     /// Counts a failed login.

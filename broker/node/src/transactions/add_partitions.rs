@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flowstone_backoff::Backoff;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
 use flowstone_coordination::transactions::commands::{
@@ -57,7 +58,7 @@ type Numbered = Vec<(usize, Addition)>;
 /// - other retriable errors if no coordinator could be reached.
 pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Added {
     let began = Instant::now();
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::default();
     let mut hint = None;
     // Two brokers may each name the other one as the coordinator. So if the previous attempt already followed a hint,
     // the next hint is followed only after a pause.
@@ -84,8 +85,8 @@ pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Added {
             // If ending the transaction takes longer, one of its partitions is unreachable, and the normal pause
             // applies.
             let is_soon = is_ending && began.elapsed() < ENDING_SOON;
+            let pause = backoff.failed(RETRY_MIN..=RETRY_MAX);
             tokio::time::sleep(if is_soon { ENDING_RETRY } else { pause }).await;
-            pause = (pause * 2).min(RETRY_MAX);
         }
         was_hinted = hint.is_some();
     }

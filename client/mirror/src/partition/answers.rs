@@ -44,7 +44,7 @@ impl PartitionCopy {
             Some(error) if error.code != ErrorCode::UnexpectedOffset => {
                 if is_question || !refuses_batches(error.code) {
                     self.abandon();
-                    self.backoff.fail(now, settings);
+                    self.backoff.failed_at(now, settings.delays());
                     return Some(error);
                 }
                 self.stop(Stop::Refused { at: sent.expected, why: error.message });
@@ -54,7 +54,7 @@ impl PartitionCopy {
                 self.committed = self.committed.max(Some(end));
                 self.rival_seen_at.take_if(|seen_at| sent.at >= *seen_at + settings.rival_pause);
                 if !is_question {
-                    self.backoff.succeed();
+                    self.backoff.succeeded();
                 }
             }
             _ => self.found_end(now, sent.expected, end, LeaderEpoch::new(result.source_epoch)),

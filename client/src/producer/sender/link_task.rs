@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 
 use super::ProducerCore;
@@ -10,7 +11,7 @@ use crate::error::{Error, ErrorCode};
 use crate::producer::link::{Link, PartitionQueue};
 use crate::producer::outbox::Outbox;
 use crate::quota_kind::QuotaKind;
-use crate::retry::{Backoff, BackoffPolicy};
+use crate::retry::{CONNECT_DELAYS, jittered};
 use crate::{locked, wire};
 
 /// How long a producer that was dropped without `close` waits for a broker to finish reading its produce stream.
@@ -18,7 +19,7 @@ const LEAVE_MAX: Duration = Duration::from_secs(5);
 
 /// Keeps a stream to one broker open while there is something to send to that broker.
 pub(super) async fn run_link(core: Arc<ProducerCore>, link: Arc<Link>) {
-    let mut backoff = Backoff::new(BackoffPolicy::CONNECT);
+    let mut backoff = Backoff::default();
     loop {
         tokio::select! {
             () = link.needed.notified() => {}
@@ -73,7 +74,7 @@ pub(super) async fn run_link(core: Arc<ProducerCore>, link: Arc<Link>) {
                 }
             }
             tokio::select! {
-                () = tokio::time::sleep(backoff.failed()) => {}
+                () = tokio::time::sleep(jittered(backoff.failed(CONNECT_DELAYS))) => {}
                 () = core.stopped() => return,
             }
         }

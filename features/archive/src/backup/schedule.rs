@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_backoff::delay_after;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{ClusterId, Error, pb};
 use futures::future::join3;
@@ -169,7 +170,7 @@ fn next_backup(since: Duration, last: Option<Attempt>, interval: Duration, retry
         // Other elections tend to come with that of the controller.
         None => (since, retry),
         Some(Attempt { began, failures: 0 }) => (began, interval),
-        Some(Attempt { began, failures }) => (began, retry.saturating_mul(2_u32.saturating_pow(failures - 1))),
+        Some(Attempt { began, failures }) => (began, delay_after(failures, retry..=interval)),
     };
     from.saturating_add(wait.min(interval))
 }

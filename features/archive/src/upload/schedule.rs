@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_backoff::{Backoff, delay_after};
 use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp, TopicPartition};
 use flowstone_replication::ArchiveStatus;
 use flowstone_storage::Catalog;
@@ -29,21 +30,11 @@ const LISTED_MAX: usize = 10;
 /// Returns the archived partitions that the broker leads, each with its high watermark.
 pub(super) type Leaders<'a> = Box<dyn Fn() -> Vec<(ArchiveStatus, Offset, Leader)> + Send + 'a>;
 
-/// A delay that grows with each failure.
-#[derive(Clone, Copy, Debug, Default)]
-struct Backoff {
-    delay: Duration,
-    /// The [`Env::elapsed`](crate::Env::elapsed) time at which the delay ends.
-    until: Duration,
-}
-
-impl Backoff {
-    fn fail(&mut self, now: Duration, settings: &UploadSettings) {
-        // Requests that ran side by side count as one failure.
-        if now >= self.until {
-            self.delay = (self.delay * 2).max(settings.backoff_min).min(settings.backoff_max);
-            self.until = now + self.delay;
-        }
+/// Counts a failure at the [`Env::elapsed`](crate::Env::elapsed) time `now`, unless a delay is running. So requests
+/// that ran side by side count as one failure.
+fn back_off(backoff: &mut Backoff, now: Duration, settings: &UploadSettings) {
+    if backoff.is_over(now) {
+        backoff.failed_at(now, settings.backoff_min..=settings.backoff_max);
     }
 }
 
@@ -59,7 +50,7 @@ struct Task {
 impl Task {
     /// Returns true, and counts the task as busy, if it may be queued now.
     fn claim(&mut self, now: Duration) -> bool {
-        let is_free = !self.is_busy && now >= self.backoff.until;
+        let is_free = !self.is_busy && self.backoff.is_over(now);
         self.is_busy |= is_free;
         is_free
     }
@@ -72,12 +63,14 @@ impl Task {
             return *self = Self::default();
         };
         self.is_busy = false;
-        self.backoff.fail(uploader.env.elapsed(), &uploader.settings);
+        let settings = &uploader.settings;
+        back_off(&mut self.backoff, uploader.env.elapsed(), settings);
+        let delay = delay_after(self.backoff.failures(), settings.backoff_min..=settings.backoff_max);
         use ErrorCode::{LeaderNotReady, NoLeader, NotLeader, OffsetOutOfRange, Overloaded, ShuttingDown};
         // An election or retention has come between. That is a problem only if it goes on.
         let is_passing =
             matches!(error.code, NotLeader | NoLeader | LeaderNotReady | Overloaded | OffsetOutOfRange | ShuttingDown);
-        if is_passing && self.backoff.delay < uploader.settings.backoff_max {
+        if is_passing && delay < settings.backoff_max {
             return;
         }
         if self.error.is_none() {
@@ -199,10 +192,10 @@ impl Schedule {
 
     /// Starts as much of the queued work as may run.
     fn start(&mut self) {
-        if self.uploader.env.elapsed() < self.store.until {
+        if !self.store.is_over(self.uploader.env.elapsed()) {
             return;
         }
-        let at_once = if self.store.delay.is_zero() { TURNS_AT_ONCE } else { 1 };
+        let at_once = if self.store.failures() == 0 { TURNS_AT_ONCE } else { 1 };
         while self.running.len() < at_once + usize::from(self.is_pass_running)
             && let Some(tp) = self.turns.pop_front()
         {
@@ -231,7 +224,7 @@ impl Schedule {
                 entry.upload.end(tp, Some(&error), &self.uploader);
                 entry.looked = None;
                 if error.code == ErrorCode::StorageFailed {
-                    self.store.fail(now, &self.uploader.settings);
+                    back_off(&mut self.store, now, &self.uploader.settings);
                 }
             }
             Done::Turn(_, Ok(turn)) if turn.was_held_back => entry.upload.is_busy = false,

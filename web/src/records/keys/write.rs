@@ -1,8 +1,10 @@
 //! The routes that append to a key. A request is stored whole or not at all, and with an `Idempotency-Key` only once.
 
 use std::hash::Hasher;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use flowstone_backoff::Backoff;
 use flowstone_client::keys::{HistoryPage, append_id};
 use flowstone_client::security::Operation;
 use flowstone_client::{Condition, Error, ErrorCode, Event, Version};
@@ -24,8 +26,8 @@ use crate::route::Answer;
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The answer to an append reveals the key's state.
 const NEEDS: &[Operation] = &[Operation::Write, Operation::Read];
-/// Longest pause after another writer was faster.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Upper limits of the random pauses after another writer was faster.
+const PAUSES: RangeInclusive<Duration> = Duration::from_millis(2)..=Duration::from_millis(100);
 
 /// The records of one request, and its condition.
 struct Append {
@@ -126,7 +128,7 @@ impl Append {
     /// Appends on the version that it has read, until no other writer comes in between. So a copy of the request that
     /// runs at the same time is either found by the look, or is found by the broker after the conflict.
     async fn look_and_send(&self) -> Result<Version, Failure> {
-        let (mut from, mut is_all_certain, mut pause) = (0, true, Duration::from_millis(2));
+        let (mut from, mut is_all_certain, mut backoff) = (0, true, Backoff::default());
         loop {
             let version = match self.look(from).await? {
                 Seen::Stored(version) => return Ok(version),
@@ -140,8 +142,7 @@ impl Append {
                 Err(error) if error.code() == ErrorCode::KeyChanged => from = version.since(),
                 result => return result.map_err(refusal),
             }
-            sleep(pause.mul_f64(rand::random())).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            sleep(backoff.failed(PAUSES).mul_f64(rand::random())).await;
         }
     }
 
