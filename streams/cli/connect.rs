@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use flowstone_client::{Client, ErrorCode, Login, Secret, Tls};
 use flowstone_streams::admin::{Access, Exit, Failure, Outcome};
+use flowstone_units::duration::{self, BareNumber};
 
 use crate::output::say;
 
@@ -157,11 +158,9 @@ fn secret_in(what: &str, path: &Path) -> Outcome<Secret> {
 }
 
 pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let units = [("ms", 0.001), ("", 1.0), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("d", 86_400.0)];
-    let unit: Option<f64> = units.into_iter().find(|(name, _)| *name == unit).map(|(_, seconds)| seconds);
-    let seconds = number.parse::<f64>().ok().zip(unit).map(|(number, unit)| number * unit);
-    let span = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    // The number may have a sign, but must not be below 0.
+    let span = duration::parse(text.strip_prefix(['+', '-']).unwrap_or(text), BareNumber::Seconds).ok();
+    let span = span.filter(|span| span.is_zero() || !text.starts_with('-'));
     // The limit keeps a time plus the span from overflowing.
     span.filter(|span| span.as_secs() <= u64::from(u32::MAX))
         .ok_or_else(|| format!("`{text}` is not a span of time; write 500ms, 10s, 5m or 1h"))

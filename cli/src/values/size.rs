@@ -2,24 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-/// Parses a number of bytes, such as `1000`, `1.5MB`, `10MiB` or `10G`. `KB` is 1000 bytes; `K`, `Ki` and `KiB` are
-/// 1024.
+use flowstone_units::size::{self, SplitByte};
+
+/// Parses a number of bytes that fits into an `i64`, such as `1000`, `1.5MB`, `10MiB` or `10G`.
 pub(crate) fn parse(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        "k" | "ki" | "kib" => 1 << 10,
-        "m" | "mi" | "mib" => 1 << 20,
-        "g" | "gi" | "gib" => 1 << 30,
-        "t" | "ti" | "tib" => 1 << 40,
-        _ => return None,
-    };
-    let bytes = (number.parse::<f64>().ok()? * factor as f64).round();
-    (bytes < i64::MAX as f64).then_some(bytes as u64)
+    size::parse(text, SplitByte::Rounded).ok().filter(|bytes| i64::try_from(*bytes).is_ok())
 }
 
 /// Returns a parser for a flag whose value is a size in `range`.

@@ -1,6 +1,8 @@
 //! Parses and prints times and durations: RFC 3339, Unix milliseconds, `-1h`, `10s`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use flowstone_units::duration::{self, BareNumber};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -14,24 +16,14 @@ pub fn now_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
-/// Parses a duration with its unit, such as `250ms`, `10s`, `5m`, `1h` or `7d`. A number without a unit is in seconds.
+/// Parses a duration with its unit, such as `250ms`, `1.5h`, `1h30m` or `1w`. A number without a unit is in seconds.
 ///
 /// # Errors
 /// A text that describes the mistake, for a usage error.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("`{text}` is not a span of time; write 500ms, 10s, 5m, 1h or 7d");
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let number: f64 = text[..digits].parse().map_err(|_| invalid())?;
-    let unit = match &text[digits..] {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3_600.0,
-        "d" => 86_400.0,
-        _ => return Err(invalid()),
-    };
     // The limit ensures that a time plus a duration does not overflow.
-    Duration::try_from_secs_f64(number * unit).ok().filter(|span| *span <= SPAN_MAX).ok_or_else(invalid)
+    let span = duration::parse(text, BareNumber::Seconds).ok().filter(|span| *span <= SPAN_MAX);
+    span.ok_or_else(|| format!("`{text}` is not a span of time; write 500ms, 10s, 5m, 1h or 7d"))
 }
 
 /// Parses a point in time, such as the text after the `@` in `--from @-1h`. Accepts RFC 3339, milliseconds since 1970,
@@ -41,8 +33,12 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
 /// A text that describes the mistake, for a usage error.
 pub fn parse_moment(text: &str, now_ms: i64) -> Result<i64, String> {
     if let Some(span) = text.strip_prefix('-') {
-        let span = parse_span(span)?;
-        return Ok(now_ms.saturating_sub(i64::try_from(span.as_millis()).unwrap_or(i64::MAX)).max(0));
+        let ago = parse_span(span)?;
+        // A user who means a month would have `topic trim` delete all but the last minute.
+        if span.split('M').skip(1).any(|after| !after.starts_with(['s', 'S'])) {
+            return Err(format!("`M` in `{span}` is not a month; write minutes as 1m, and a month as 30d"));
+        }
+        return Ok(now_ms.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX)).max(0));
     }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         let number = text.parse().map_err(|_| format!("`{text}` is too large for milliseconds since 1970"))?;
@@ -127,6 +123,8 @@ mod tests {
             ("1704067200000", 1_704_067_200_000),
             ("-1h", now - 3_600_000),
             ("-1.5s", now - 1_500),
+            ("-1w", now - 604_800_000),
+            ("-1H30m5MS", now - 5_400_005),
         ] {
             assert_eq!(parse_moment(text, now), Ok(expected), "{text}");
         }
@@ -143,6 +141,8 @@ mod tests {
             "2024-01-01T00:00:00.Z",
             "2024-01-01T00:00:00+0100",
             "-1y",
+            "-1M",
+            "-1M2d",
             "-",
             "99999999999999999999",
         ] {
@@ -178,10 +178,18 @@ mod tests {
 
     #[test]
     fn durations_are_parsed_and_formatted() {
-        for (text, ms) in [("10", 10_000), ("250ms", 250), ("1.5s", 1_500), ("5m", 300_000), ("7d", 604_800_000)] {
+        for (text, ms) in [
+            ("10", 10_000),
+            ("250ms", 250),
+            ("1.5s", 1_500),
+            ("5m", 300_000),
+            ("7d", 604_800_000),
+            ("1w", 604_800_000),
+            ("1h30m", 5_400_000),
+        ] {
             assert_eq!(parse_span(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "s", "1w", "-1s", "1e99d", "1.2.3s", "ten"] {
+        for text in ["", "s", "1y", "36501d", "-1s", "1e99d", "1.2.3s", "ten"] {
             assert!(parse_span(text).is_err(), "{text}");
         }
         assert_eq!(span(12), "12ms");

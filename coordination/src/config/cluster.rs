@@ -277,6 +277,12 @@ mod tests {
     }
 
     #[test]
+    fn interval_is_stored_without_a_fraction() {
+        // Older releases parse the stored text, and know no fractions.
+        assert_eq!(canonical_value("backup.interval", "1.5h", &[]).as_deref(), Ok("90m"));
+    }
+
+    #[test]
     fn invalid_keys_and_values_are_refused() {
         assert_eq!(canonical_value("topic.retention.ms", "7d", &[]).as_deref(), Ok("604800000"));
         assert_eq!(

@@ -621,6 +621,8 @@ mod tests {
     #[test]
     fn values_with_units_become_plain_numbers() {
         assert_eq!(canonical_value("retention.ms", "7d").as_deref(), Ok("604800000"));
+        assert_eq!(canonical_value("retention.ms", "1.5h").as_deref(), Ok("5400000"));
+        assert_eq!(canonical_value("retention.bytes", "1.5GB").as_deref(), Ok("1500000000"));
         assert_eq!(canonical_value("segment.bytes", "64 MiB").as_deref(), Ok("67108864"));
         assert_eq!(canonical_value("compression.type", "none").as_deref(), Ok("uncompressed"));
     }
@@ -654,6 +656,9 @@ mod tests {
         check("colour", "red", "known are");
         check("retention.ms", "soon", "not a duration");
         check("retention.ms", "-2", "not a duration");
+        check("retention.ms", "1.5", "not a duration");
+        check("retention.ms", "0.5ms", "a fraction of a millisecond");
+        check("retention.bytes", "1.5", "not a whole number");
         check("max.message.bytes", "0", "above 0");
         check("max.message.bytes", "3 GiB", "at most");
         check("segment.bytes", "1", "between");

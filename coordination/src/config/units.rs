@@ -1,103 +1,37 @@
-//! Sizes and durations as people write them: `1 GiB`, `64KiB`, `7d`, `1h30m`, `250ms`.
+//! Sizes and durations in settings, and the error texts for their values and names.
 
 use std::time::Duration;
 
-const SIZE_UNITS: [(&str, u64); 18] = [
-    ("b", 1),
-    ("kb", 1_000),
-    ("mb", 1_000_000),
-    ("gb", 1_000_000_000),
-    ("tb", 1_000_000_000_000),
-    ("kib", 1 << 10),
-    ("mib", 1 << 20),
-    ("gib", 1 << 30),
-    ("tib", 1 << 40),
-    ("k", 1 << 10),
-    ("m", 1 << 20),
-    ("g", 1 << 30),
-    ("t", 1 << 40),
-    ("ki", 1 << 10),
-    ("mi", 1 << 20),
-    ("gi", 1 << 30),
-    ("ti", 1 << 40),
-    ("", 1),
-];
+pub use flowstone_units::duration::show as show_duration;
+use flowstone_units::duration::{self, BareNumber};
+pub use flowstone_units::size::show as show_bytes;
+use flowstone_units::size::{self, SplitByte};
 
-/// Names of the duration units, each with its length in milliseconds, longest first.
-const DURATION_UNITS: [(&str, u64); 6] =
-    [("w", 604_800_000), ("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-
-/// Parses a size in bytes, such as `"1 GiB"`, `"1048576"` or `"10G"`. `KB` stands for 1000 bytes. `KiB`, `Ki` and
-/// `K` stand for 1024, as in the options of Java, Docker and systemd.
+/// Parses a size in bytes, such as `"1 GiB"`, `"1048576"` or `"1.5G"`. A fraction needs a unit above the byte.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let (number, unit) = split_number(text)
-        .ok_or_else(|| format!("`{text}` is not a size; write a number with a unit, as in `64 KiB` or `1 GiB`"))?;
-    if unit.starts_with(['.', ',']) {
-        return Err(format!("`{text}` is not a whole number; use a smaller unit, as in `1536 MiB` for 1.5 GiB"));
-    }
-    let unit = unit.to_ascii_lowercase();
-    let factor = SIZE_UNITS
-        .iter()
-        .find(|(name, _)| *name == unit)
-        .map(|(_, factor)| *factor)
-        .ok_or_else(|| format!("`{unit}` is not a unit of size; use B, KB, MB, GB, TB, KiB, MiB, GiB or TiB"))?;
-    number.checked_mul(factor).ok_or_else(|| format!("`{text}` is too large"))
-}
-
-/// Parses a duration, such as `"7d"`, `"1h30m"`, `"250ms"` or `"0"`. Refuses a number without a unit, except 0.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let mut rest = text.trim();
-    if rest == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let complaint =
-        || format!("`{text}` is not a duration; write a number with a unit, as in `250ms`, `30s`, `10m`, `7d`");
-    if rest.is_empty() {
-        return Err(complaint());
-    }
-    let mut total_ms: u64 = 0;
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let number: u64 = rest[..digits].parse().map_err(|_| complaint())?;
-        rest = rest[digits..].trim_start();
-        let letters = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
-        let unit = rest[..letters].to_ascii_lowercase();
-        rest = rest[letters..].trim_start();
-        let factor = DURATION_UNITS.iter().find(|(name, _)| *name == unit).map(|(_, ms)| *ms).ok_or_else(complaint)?;
-        total_ms = number
-            .checked_mul(factor)
-            .and_then(|ms| total_ms.checked_add(ms))
-            .ok_or_else(|| format!("`{text}` is too long"))?;
-    }
-    Ok(Duration::from_millis(total_ms))
-}
-
-/// Formats a size in the shortest exact form: `64 KiB`, `1 GiB`, `1000`.
-pub fn show_bytes(bytes: u64) -> String {
-    for (name, factor) in [("TiB", 1u64 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)] {
-        if bytes >= factor && bytes.is_multiple_of(factor) {
-            return format!("{} {name}", bytes / factor);
+    size::parse(text, SplitByte::Refused).map_err(|mistake| match mistake {
+        size::Mistake::Malformed => {
+            format!("`{text}` is not a size; write a number with a unit, as in `64 KiB` or `1 GiB`")
         }
-    }
-    bytes.to_string()
+        size::Mistake::UnknownUnit(unit) => {
+            format!("`{unit}` is not a unit of size; use B, KB, MB, GB, TB, KiB, MiB, GiB or TiB")
+        }
+        size::Mistake::SplitByte => format!("`{text}` is not a whole number; use a larger unit, as in `1.5 GiB`"),
+        size::Mistake::TooLarge => format!("`{text}` is too large"),
+    })
 }
 
-/// Formats a duration in the shortest exact form with one unit: `7d`, `90m`, `250ms`.
-pub fn show_duration(duration: Duration) -> String {
-    let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    if ms == 0 {
-        return "0".to_owned();
+/// Parses a duration, such as `"7d"`, `"1h30m"`, `"1.5h"` or `"0"`. Refuses a number without a unit, except 0. Refuses
+/// a fraction of a millisecond, because settings are stored in whole ones.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    match duration::parse(text, BareNumber::Refused) {
+        Ok(parsed) if parsed.subsec_nanos().is_multiple_of(1_000_000) => Ok(parsed),
+        Ok(_) => Err(format!("`{text}` has a fraction of a millisecond; round it to whole milliseconds")),
+        Err(duration::Mistake::Malformed) => {
+            Err(format!("`{text}` is not a duration; write a number with a unit, as in `250ms`, `30s`, `10m`, `7d`"))
+        }
+        Err(duration::Mistake::TooLong) => Err(format!("`{text}` is too long")),
     }
-    let (name, factor) =
-        DURATION_UNITS.iter().skip(1).find(|(_, factor)| ms.is_multiple_of(*factor)).copied().unwrap_or(("ms", 1));
-    format!("{}{name}", ms / factor)
-}
-
-fn split_number(text: &str) -> Option<(u64, &str)> {
-    let text = text.trim();
-    let digits = text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'_').count();
-    let number = text[..digits].replace('_', "").parse().ok()?;
-    Some((number, text[digits..].trim()))
 }
 
 /// Returns the known name that is most similar to `unknown`, if it is similar enough to be a likely typing error.
@@ -139,7 +73,9 @@ mod tests {
         check("10G", Some(10 << 30));
         check("512Mi", Some(512 << 20));
         check("1_000", Some(1_000));
-        check("1.5 GiB", None);
+        check("1.5 GiB", Some(3 << 29));
+        check("1.5", None);
+        check("1,5 GiB", None);
         check("GiB", None);
         check("-1", None);
         check("1 parsec", None);
@@ -155,6 +91,9 @@ mod tests {
         check("1h30m", Some(5_400_000));
         check("250 ms", Some(250));
         check("0", Some(0));
+        check("1.5h", Some(5_400_000));
+        check("0.5ms", None);
+        check("1.5", None);
         check("5", None);
         check("", None);
         check("h", None);

@@ -41,6 +41,9 @@ async fn values_read_back_as_in_kafka_and_grpc_shows_what_takes_effect() {
         assert_eq!(settings(client, ORDERS, FROM_TOPIC).await, [format!("{key}={read}")]);
         assert_eq!(effective(&mut world, key).await, in_effect, "{key}={given}");
     }
+    for fraction in [("retention.ms", "1.5"), ("retention.ms", "1.5h"), ("retention.bytes", "1.5GB")] {
+        assert_eq!(replace(client, ORDERS, &[fraction]).await, Code::INVALID_CONFIG, "{fraction:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

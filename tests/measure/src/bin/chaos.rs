@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use flowstone_chaos::{FaultKind, Report, Settings, flowstone_binary, run};
+use flowstone_units::duration::{self, BareNumber};
 
 /// Run real brokers under kills, pauses, network cuts and damage, and check their guarantees
 #[derive(Debug, Parser)]
@@ -47,15 +48,7 @@ struct Args {
 }
 
 fn span(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let unit = match &text[digits..] {
-        "" | "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        _ => return Err("write 120s, 10m or 1h".to_owned()),
-    };
-    let number: u64 = text[..digits].parse().map_err(|_| "write 120s, 10m or 1h".to_owned())?;
-    Ok(Duration::from_secs(number * unit))
+    duration::parse(text, BareNumber::Seconds).map_err(|_| "write 120s, 10m or 1h".to_owned())
 }
 
 fn kind(text: &str) -> Result<FaultKind, String> {

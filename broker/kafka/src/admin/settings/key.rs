@@ -109,7 +109,12 @@ impl Key {
             }
             Effect::Cluster(name) => cluster::canonical_value(name, text, &[]).map_err(|error| error.message)?,
             Effect::Topic(key) => {
-                let value = printed.as_deref().unwrap_or(text.trim());
+                let value = match &printed {
+                    Ok(value) => value.as_str(),
+                    // Kafka's whole numbers may have a unit here, but no fraction.
+                    Err(reason) if text.contains('.') => return Err((*reason).to_owned()),
+                    Err(_) => text.trim(),
+                };
                 if let Some(nearest) = nearest_supported(key, value).filter(|_| is_text_stored) {
                     return Ok(Checked { effective: Some(nearest), keeps_text: true });
                 }

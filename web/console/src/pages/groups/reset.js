@@ -41,7 +41,7 @@ function position(where, amount, moment) {
     return `@${new Date(time).toISOString().replace('.000', '')}`;
   }
   if (where === 'ago') {
-    if (!/^\d/.test(amount)) throw new Error('Write a span of time, such as 30m, 1h or 2d.');
+    if (!/^\.?\d/.test(amount)) throw new Error('Write a span of time, such as 30m, 1h or 2d.');
     return `@-${amount.replaceAll(' ', '')}`;
   }
   if (!/^\d+$/.test(amount)) throw new Error('Write a whole number, without separators.');

@@ -1,10 +1,10 @@
 // Reads from the page's address which records to list.
 
+import { millisecondsOf } from '../../kit/units.js';
+
 /** @import { Page } from '../../kit/page.js' */
 
 /** @typedef {ReturnType<typeof selectionOf>} Selection Parameters of the API's read, which the address names alike. */
-
-const MILLISECONDS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
 /** @param {Page} page */
 export function selectionOf(page) {
@@ -40,8 +40,11 @@ export function partitionsOf(selection) {
  * @param {number} now
  */
 export function timeOf(position = '', now) {
-  const [, amount, unit] = /^@-([\d.]+)(ms|[smhd])?$/.exec(position) ?? [];
-  if (amount) return Math.round(now - Number(amount) * MILLISECONDS[/** @type {'s'} */ (unit ?? 's')]);
+  if (position.startsWith('@-')) {
+    // The API refuses `M` here, because it could be meant as a month.
+    const ago = /M(?![sS])/.test(position) ? NaN : millisecondsOf(position.slice(2));
+    return Number.isFinite(ago) ? Math.round(now - ago) : null;
+  }
   if (/^@\d+$/.test(position)) return Number(position.slice(1));
   const time = position.startsWith('@') ? Date.parse(position.slice(1)) : NaN;
   return Number.isNaN(time) ? null : time;

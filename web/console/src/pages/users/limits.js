@@ -1,6 +1,7 @@
 // Turns the form of a quota into its request and its commands.
 
 import { commandLine } from '../../kit/shell.js';
+import { bytesOf } from '../../kit/units.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @typedef {Exclude<keyof Schemas['Quota'], 'entity'>} Limit */
@@ -60,8 +61,6 @@ export function quotaCommands(entity, change) {
 
 /** Returns NaN if the text is no amount. @param {string} text @param {boolean} [isBytes] */
 function amountOf(text, isBytes) {
-  const [, digits, typed] = (isBytes ? /^(\d+(?:\.\d+)?) ?([a-z]*)(?:\/s)?$/i : /^(\d+)$/).exec(text) ?? [];
-  const factor = UNITS.find(([unit]) => unit.toLowerCase() === (typed || 'b').toLowerCase())?.[1] ?? NaN;
-  const amount = Math.round(Number(digits) * factor);
+  const amount = isBytes ? bytesOf(text.replace(/\/s$/i, '')) : Number(/^\d+$/.exec(text)?.[0]);
   return Number.isSafeInteger(amount) && amount > 0 ? amount : NaN;
 }
