@@ -135,19 +135,22 @@ impl Oidc {
     /// set in which the lookup failed. Does nothing if that set has since been replaced, or if another reload was recent.
     ///
     /// Returns when the last reload began, in milliseconds since 1970, or `None` if it failed.
-    async fn refresh_on_demand(&self, outdated: &Arc<KeySet>, now: Instant) -> Option<i64> {
-        let mut loads = Arc::clone(&self.loads).lock_owned().await;
-        if loads.next_demand.is_some_and(|next| now < next) || !Arc::ptr_eq(outdated, &self.keys.current.load()) {
-            return loads.succeeded_ms;
-        }
-        loads.next_demand = Some(now + RETRY_INTERVAL);
-        let keys = Arc::clone(&self.keys);
-        // The refresh is a task of its own, so that a client that disconnects does not cancel it for all others.
-        let refresh = tokio::spawn(async move {
-            keys.refresh(&mut loads).await;
-            loads.succeeded_ms
-        });
-        refresh.await.ok().flatten()
+    #[inline(never)]
+    fn refresh_on_demand<'a>(&'a self, outdated: &'a Arc<KeySet>, now: Instant) -> BoxFuture<'a, Option<i64>> {
+        Box::pin(async move {
+            let mut loads = Arc::clone(&self.loads).lock_owned().await;
+            if loads.next_demand.is_some_and(|next| now < next) || !Arc::ptr_eq(outdated, &self.keys.current.load()) {
+                return loads.succeeded_ms;
+            }
+            loads.next_demand = Some(now + RETRY_INTERVAL);
+            let keys = Arc::clone(&self.keys);
+            // The refresh is a task of its own, so that a client that disconnects does not cancel it for all others.
+            let refresh = tokio::spawn(async move {
+                keys.refresh(&mut loads).await;
+                loads.succeeded_ms
+            });
+            refresh.await.ok().flatten()
+        })
     }
 
     /// Reloads the identity provider's signing keys every hour, starting at once if none are loaded yet. Never returns.

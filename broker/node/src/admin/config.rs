@@ -25,14 +25,17 @@ pub async fn describe(
     Ok(pb::DescribeClusterConfigResponse { configs: node.table.with(|table| show(table.config())) })
 }
 
-pub async fn alter(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn alter<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     request: pb::AlterClusterConfigRequest,
-) -> Result<pb::AlterClusterConfigResponse, Error> {
-    // The controller would store given texts unchecked, so their keys are refused here as unknown.
-    keys(&request).filter(|key| given::is_key(key)).try_for_each(|key| check_key(key, &[]))?;
-    change(node, caller, request).await
+) -> BoxFuture<'a, Result<pb::AlterClusterConfigResponse, Error>> {
+    Box::pin(async move {
+        // The controller would store given texts unchecked, so their keys are refused here as unknown.
+        keys(&request).filter(|key| given::is_key(key)).try_for_each(|key| check_key(key, &[]))?;
+        change(node, caller, request).await
+    })
 }
 
 fn keys(request: &pb::AlterClusterConfigRequest) -> impl Iterator<Item = &String> {

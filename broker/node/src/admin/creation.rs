@@ -138,17 +138,20 @@ impl Created {
 
 /// Waits until this broker's metadata contains `topics`. Then waits until their partitions have leaders, but at most
 /// for `timeout`.
-pub async fn wait_for_leaders(node: &Node, topics: Vec<Created>, timeout: Duration) {
-    if topics.is_empty() {
-        return;
-    }
-    let deadline = tokio::time::Instant::now() + timeout.min(FOLLOW_UP_MAX);
-    node.control.caught_up_soon().await;
-    for Created { id, partitions } in topics {
-        if tokio::time::timeout_at(deadline, served(node, id, partitions)).await.is_err() {
+#[inline(never)]
+pub fn wait_for_leaders(node: &Node, topics: Vec<Created>, timeout: Duration) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        if topics.is_empty() {
             return;
         }
-    }
+        let deadline = tokio::time::Instant::now() + timeout.min(FOLLOW_UP_MAX);
+        node.control.caught_up_soon().await;
+        for Created { id, partitions } in topics {
+            if tokio::time::timeout_at(deadline, served(node, id, partitions)).await.is_err() {
+                return;
+            }
+        }
+    })
 }
 
 async fn decide(node: &Node, command: MetadataCommand) -> Result<pb::TopicDescription, Error> {

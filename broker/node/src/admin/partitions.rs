@@ -111,40 +111,44 @@ impl Runs<calls::CancelMove> for Node {
     }
 }
 
-pub async fn list_moves(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn list_moves<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     _request: pb::ListMovesRequest,
-) -> Result<pb::ListMovesResponse, Error> {
-    caller.check(Operation::Describe, Resource::Cluster)?;
-    // Waits for the newest metadata, because a move may have been started a moment ago through another broker.
-    drop(tokio::time::timeout(FOLLOW_UP_MAX, node.control.caught_up()).await);
-    // Copies the table, so that the loop over all partitions does not hold the table's lock, which every reader needs.
-    let table = node.table.with(MetadataTable::clone);
-    let candidates: Vec<(&Arc<Topic>, TopicPartition, &PartitionEntry)> =
-        table.entries().filter(|(_, _, entry)| entry.is_changing() || may_grow(entry)).collect();
-    if candidates.is_empty() {
-        return Ok(pb::ListMovesResponse { moves: Vec::new() });
-    }
-    let mut topics: Vec<_> = candidates.iter().map(|(_, tp, _)| tp.topic).collect();
-    topics.dedup();
-    let alive = table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
-    let reports = Reports::of(node, alive, &topics).await;
-    let leaders = reports.leaders();
-    let is_down = |broker: BrokerId| table.broker(broker).is_none_or(|known| known.fenced);
-    let moves = candidates.into_iter().filter_map(|(topic, tp, entry)| {
-        let leader = leaders.get(&tp).map(|(_, report)| *report);
-        let joining = match entry.is_changing() {
-            true => entry.joining().copied().collect(),
-            false => learning(entry, leader?),
-        };
-        if !entry.is_changing() && joining.is_empty() {
-            return None;
+) -> BoxFuture<'a, Result<pb::ListMovesResponse, Error>> {
+    Box::pin(async move {
+        caller.check(Operation::Describe, Resource::Cluster)?;
+        // Waits for the newest metadata, because a move may have been started a moment ago through another broker.
+        drop(tokio::time::timeout(FOLLOW_UP_MAX, node.control.caught_up()).await);
+        // Copies the table, so that the loop over all partitions does not hold the table's lock, which every reader
+        // needs.
+        let table = node.table.with(MetadataTable::clone);
+        let candidates: Vec<(&Arc<Topic>, TopicPartition, &PartitionEntry)> =
+            table.entries().filter(|(_, _, entry)| entry.is_changing() || may_grow(entry)).collect();
+        if candidates.is_empty() {
+            return Ok(pb::ListMovesResponse { moves: Vec::new() });
         }
-        let down = joining.iter().map(|place| place.broker).find(|broker| is_down(*broker));
-        Some(describe_move(&topic.name, tp, entry, &joining, down, leader, &reports))
-    });
-    Ok(pb::ListMovesResponse { moves: moves.collect() })
+        let mut topics: Vec<_> = candidates.iter().map(|(_, tp, _)| tp.topic).collect();
+        topics.dedup();
+        let alive = table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
+        let reports = Reports::of(node, alive, &topics).await;
+        let leaders = reports.leaders();
+        let is_down = |broker: BrokerId| table.broker(broker).is_none_or(|known| known.fenced);
+        let moves = candidates.into_iter().filter_map(|(topic, tp, entry)| {
+            let leader = leaders.get(&tp).map(|(_, report)| *report);
+            let joining = match entry.is_changing() {
+                true => entry.joining().copied().collect(),
+                false => learning(entry, leader?),
+            };
+            if !entry.is_changing() && joining.is_empty() {
+                return None;
+            }
+            let down = joining.iter().map(|place| place.broker).find(|broker| is_down(*broker));
+            Some(describe_move(&topic.name, tp, entry, &joining, down, leader, &reports))
+        });
+        Ok(pb::ListMovesResponse { moves: moves.collect() })
+    })
 }
 
 /// Returns whether an increase of the partition's replication factor may still be in progress. Can also return true
@@ -231,61 +235,64 @@ pub async fn transfer_leader(
 
 /// Asks the leader of a partition to transfer its leadership to the replica `to`, or to any other replica if `to` is
 /// `None`. Returns the new leader, as far as this broker knows.
-pub(super) async fn transfer(
+#[inline(never)]
+pub(super) fn transfer(
     node: &Node,
     tp: TopicPartition,
     to: Option<(BrokerId, ReplicaId)>,
-) -> Result<Option<BrokerId>, Error> {
-    let no_leader = || Error::new(ErrorCode::NoLeader, "the partition has no leader at the moment; try again");
-    let mut leader = node.leader(tp).by.ok_or_else(no_leader)?;
-    for _ in 0..HOPS_MAX {
-        if to.is_some_and(|(broker, _)| broker == leader) {
-            return Ok(Some(leader));
-        }
-        let replica = to.map(|(_, replica)| replica);
-        let handed = if leader == node.id {
-            match node.replicas.get(tp) {
-                Some(LocalReplica::Open(partition)) => {
-                    transfer_here(&partition.replica, replica).await.map_err(|error| node.explain(error, &partition))
+) -> BoxFuture<'_, Result<Option<BrokerId>, Error>> {
+    Box::pin(async move {
+        let no_leader = || Error::new(ErrorCode::NoLeader, "the partition has no leader at the moment; try again");
+        let mut leader = node.leader(tp).by.ok_or_else(no_leader)?;
+        for _ in 0..HOPS_MAX {
+            if to.is_some_and(|(broker, _)| broker == leader) {
+                return Ok(Some(leader));
+            }
+            let replica = to.map(|(_, replica)| replica);
+            let handed = if leader == node.id {
+                match node.replicas.get(tp) {
+                    Some(LocalReplica::Open(partition)) => transfer_here(&partition.replica, replica)
+                        .await
+                        .map_err(|error| node.explain(error, &partition)),
+                    _ => Err(no_leader()),
                 }
-                _ => Err(no_leader()),
-            }
-        } else {
-            let what = instruct_request::What::TransferLeaderTo(replica.map_or(0, ReplicaId::get));
-            let request = InstructRequest {
-                caller: None,
-                topic_id: tp.topic.to_bytes().to_vec().into(),
-                partition: tp.partition.get(),
-                what: Some(what),
-            };
-            node.control.peers.instruct(leader, request, TRANSFER_MAX).await.map(|_| ())
-        };
-        match handed {
-            Ok(()) => {
-                let before = leader;
-                let follow = async {
-                    let mut changes = node.table.changes();
-                    let mut replicas = node.replicas.changes();
-                    loop {
-                        if let Some(now) = node.leader(tp).by.filter(|now| *now != before) {
-                            return Some(now);
-                        }
-                        tokio::select! {
-                            changed = changes.changed() => changed.ok()?,
-                            changed = replicas.changed() => changed.ok()?,
-                        }
-                    }
+            } else {
+                let what = instruct_request::What::TransferLeaderTo(replica.map_or(0, ReplicaId::get));
+                let request = InstructRequest {
+                    caller: None,
+                    topic_id: tp.topic.to_bytes().to_vec().into(),
+                    partition: tp.partition.get(),
+                    what: Some(what),
                 };
-                let followed = tokio::time::timeout(FOLLOW_UP_MAX, follow).await.ok().flatten();
-                return Ok(followed.or(to.map(|(broker, _)| broker)));
+                node.control.peers.instruct(leader, request, TRANSFER_MAX).await.map(|_| ())
+            };
+            match handed {
+                Ok(()) => {
+                    let before = leader;
+                    let follow = async {
+                        let mut changes = node.table.changes();
+                        let mut replicas = node.replicas.changes();
+                        loop {
+                            if let Some(now) = node.leader(tp).by.filter(|now| *now != before) {
+                                return Some(now);
+                            }
+                            tokio::select! {
+                                changed = changes.changed() => changed.ok()?,
+                                changed = replicas.changed() => changed.ok()?,
+                            }
+                        }
+                    };
+                    let followed = tokio::time::timeout(FOLLOW_UP_MAX, follow).await.ok().flatten();
+                    return Ok(followed.or(to.map(|(broker, _)| broker)));
+                }
+                Err(Error { code: ErrorCode::NotLeader, leader_hint: Some((hint, _)), .. }) if hint != leader => {
+                    leader = hint
+                }
+                Err(error) => return Err(error),
             }
-            Err(Error { code: ErrorCode::NotLeader, leader_hint: Some((hint, _)), .. }) if hint != leader => {
-                leader = hint
-            }
-            Err(error) => return Err(error),
         }
-    }
-    Err(no_leader())
+        Err(no_leader())
+    })
 }
 
 pub async fn rebalance(

@@ -18,18 +18,21 @@ use crate::cluster::broker_calls::{self as calls, Runs, send};
 use crate::names::repeated;
 use crate::node::Node;
 
-pub async fn alter_principals(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn alter_principals<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     request: pb::AlterPrincipalsRequest,
-) -> Result<pb::AlterPrincipalsResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
-    for change in &request.changes {
-        caller.record_change(Operation::Alter, Resource::Cluster, describe_change(change));
-    }
-    node.control.run(node, caller, calls::AlterPrincipals(request)).await?;
-    spread_rules(node).await;
-    Ok(pb::AlterPrincipalsResponse { access: access(node) })
+) -> BoxFuture<'a, Result<pb::AlterPrincipalsResponse, Error>> {
+    Box::pin(async move {
+        caller.check(Operation::Alter, Resource::Cluster)?;
+        for change in &request.changes {
+            caller.record_change(Operation::Alter, Resource::Cluster, describe_change(change));
+        }
+        node.control.run(node, caller, calls::AlterPrincipals(request)).await?;
+        spread_rules(node).await;
+        Ok(pb::AlterPrincipalsResponse { access: access(node) })
+    })
 }
 
 impl Runs<calls::AlterPrincipals> for Node {
@@ -78,20 +81,23 @@ pub async fn list_principals(
     Ok(pb::ListPrincipalsResponse { principals: principals.collect() })
 }
 
-pub async fn alter_acls(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn alter_acls<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     request: pb::AlterAclsRequest,
-) -> Result<pb::AlterAclsResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
-    for (what, acls) in [("remove", &request.remove), ("add", &request.add)] {
-        for acl in acls.iter().filter_map(|acl| Acl::from_pb(acl).ok()) {
-            caller.record_change(Operation::Alter, Resource::Cluster, format!("{what} ACL: {acl}"));
+) -> BoxFuture<'a, Result<pb::AlterAclsResponse, Error>> {
+    Box::pin(async move {
+        caller.check(Operation::Alter, Resource::Cluster)?;
+        for (what, acls) in [("remove", &request.remove), ("add", &request.add)] {
+            for acl in acls.iter().filter_map(|acl| Acl::from_pb(acl).ok()) {
+                caller.record_change(Operation::Alter, Resource::Cluster, format!("{what} ACL: {acl}"));
+            }
         }
-    }
-    node.control.run(node, caller, calls::AlterAcls(request)).await?;
-    spread_rules(node).await;
-    Ok(pb::AlterAclsResponse { access: access(node) })
+        node.control.run(node, caller, calls::AlterAcls(request)).await?;
+        spread_rules(node).await;
+        Ok(pb::AlterAclsResponse { access: access(node) })
+    })
 }
 
 impl Runs<calls::AlterAcls> for Node {
@@ -113,25 +119,28 @@ pub async fn list_acls(
     Ok(pb::ListAclsResponse { acls: node.access.rules().acls().map(Acl::to_pb).collect() })
 }
 
-pub async fn alter_quotas(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn alter_quotas<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     request: pb::AlterQuotasRequest,
-) -> Result<pb::AlterQuotasResponse, Error> {
-    caller.check(Operation::AlterConfigs, Resource::Cluster)?;
-    if !request.validate_only {
-        for pb::Quota { entity, key, value } in &request.quotas {
-            let value = value.map_or("unlimited".to_owned(), |value| value.to_string());
-            caller.record_change(
-                Operation::AlterConfigs,
-                Resource::Cluster,
-                format!("{entity}: set quota {key} to {value}"),
-            );
+) -> BoxFuture<'a, Result<pb::AlterQuotasResponse, Error>> {
+    Box::pin(async move {
+        caller.check(Operation::AlterConfigs, Resource::Cluster)?;
+        if !request.validate_only {
+            for pb::Quota { entity, key, value } in &request.quotas {
+                let value = value.map_or("unlimited".to_owned(), |value| value.to_string());
+                caller.record_change(
+                    Operation::AlterConfigs,
+                    Resource::Cluster,
+                    format!("{entity}: set quota {key} to {value}"),
+                );
+            }
         }
-    }
-    node.control.run(node, caller, calls::AlterQuotas(request)).await?;
-    spread_rules(node).await;
-    Ok(pb::AlterQuotasResponse {})
+        node.control.run(node, caller, calls::AlterQuotas(request)).await?;
+        spread_rules(node).await;
+        Ok(pb::AlterQuotasResponse {})
+    })
 }
 
 impl Runs<calls::AlterQuotas> for Node {

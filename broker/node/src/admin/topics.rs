@@ -32,35 +32,38 @@ pub(super) const FOLLOW_UP_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of brokers that a `TrimPartition` request tries while it follows redirects to the partition's leader.
 const HOPS_MAX: usize = 3;
 
-pub async fn create(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn create<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     mut request: pb::CreateTopicRequest,
-) -> Result<pb::CreateTopicResponse, Error> {
-    well_named(&request.name)?;
-    caller.check_change(Operation::Create, Resource::Topic(&request.name), &request)?;
-    if looks_internal(&request.name) {
-        let message = format!(
-            "`{0}`: names like `__word` are reserved for the cluster's own topics; choose another name",
-            request.name
-        );
-        return Err(Error::new(ErrorCode::InternalTopic, message).with_topic(request.name));
-    }
-    refuse_given(&request.name, request.configs.iter().map(|entry| &entry.key))?;
-    let validate_only = request.validate_only;
-    // The new topic's id is chosen once, by the client or here. If the first response is lost and the request repeated,
-    // the controller recognises the request by this id.
-    if request.request_id.is_empty() {
-        request.request_id = fresh_id().to_bytes().to_vec().into();
-    } else if TopicId::from_slice(&request.request_id).is_none() {
-        return Err(Error::new(
-            ErrorCode::InvalidRequest,
-            format!("`request_id` has {} bytes; send 16, or leave it out", request.request_id.len()),
-        ));
-    }
-    let response = node.control.run(node, caller, calls::CreateTopic(request)).await?;
-    let topic = followed(node, response.topic, validate_only).await.map(|topic| visible(caller, topic));
-    Ok(pb::CreateTopicResponse { topic })
+) -> BoxFuture<'a, Result<pb::CreateTopicResponse, Error>> {
+    Box::pin(async move {
+        well_named(&request.name)?;
+        caller.check_change(Operation::Create, Resource::Topic(&request.name), &request)?;
+        if looks_internal(&request.name) {
+            let message = format!(
+                "`{0}`: names like `__word` are reserved for the cluster's own topics; choose another name",
+                request.name
+            );
+            return Err(Error::new(ErrorCode::InternalTopic, message).with_topic(request.name));
+        }
+        refuse_given(&request.name, request.configs.iter().map(|entry| &entry.key))?;
+        let validate_only = request.validate_only;
+        // The new topic's id is chosen once, by the client or here. If the first response is lost and the request
+        // repeated, the controller recognises the request by this id.
+        if request.request_id.is_empty() {
+            request.request_id = fresh_id().to_bytes().to_vec().into();
+        } else if TopicId::from_slice(&request.request_id).is_none() {
+            return Err(Error::new(
+                ErrorCode::InvalidRequest,
+                format!("`request_id` has {} bytes; send 16, or leave it out", request.request_id.len()),
+            ));
+        }
+        let response = node.control.run(node, caller, calls::CreateTopic(request)).await?;
+        let topic = followed(node, response.topic, validate_only).await.map(|topic| visible(caller, topic));
+        Ok(pb::CreateTopicResponse { topic })
+    })
 }
 
 /// Returns whether `name` looks like the name of an internal topic: it starts with `__` and contains no `.` or `-`.
@@ -125,26 +128,29 @@ pub(super) fn warn_of_two_replicas(topic: &str, replicas: usize) {
     }
 }
 
-pub async fn alter(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn alter<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     request: pb::AlterTopicRequest,
-) -> Result<pb::AlterTopicResponse, Error> {
-    well_named(&request.name)?;
-    if request.partitions != 0 {
-        caller.check_change(Operation::Alter, Resource::Topic(&request.name), &request)?;
-    }
-    if !request.set.is_empty() || !request.unset.is_empty() {
-        caller.check_change(Operation::AlterConfigs, Resource::Topic(&request.name), &request)?;
-    }
-    if request.partitions == 0 && request.set.is_empty() && request.unset.is_empty() {
-        caller.check(Operation::Describe, Resource::Topic(&request.name))?;
-    }
-    refuse_given(&request.name, request.set.iter().map(|entry| &entry.key).chain(&request.unset))?;
-    let validate_only = request.validate_only;
-    let response = node.control.run(node, caller, calls::AlterTopic(request)).await?;
-    let topic = followed(node, response.topic, validate_only).await.map(|topic| visible(caller, topic));
-    Ok(pb::AlterTopicResponse { topic })
+) -> BoxFuture<'a, Result<pb::AlterTopicResponse, Error>> {
+    Box::pin(async move {
+        well_named(&request.name)?;
+        if request.partitions != 0 {
+            caller.check_change(Operation::Alter, Resource::Topic(&request.name), &request)?;
+        }
+        if !request.set.is_empty() || !request.unset.is_empty() {
+            caller.check_change(Operation::AlterConfigs, Resource::Topic(&request.name), &request)?;
+        }
+        if request.partitions == 0 && request.set.is_empty() && request.unset.is_empty() {
+            caller.check(Operation::Describe, Resource::Topic(&request.name))?;
+        }
+        refuse_given(&request.name, request.set.iter().map(|entry| &entry.key).chain(&request.unset))?;
+        let validate_only = request.validate_only;
+        let response = node.control.run(node, caller, calls::AlterTopic(request)).await?;
+        let topic = followed(node, response.topic, validate_only).await.map(|topic| visible(caller, topic));
+        Ok(pb::AlterTopicResponse { topic })
+    })
 }
 
 impl Runs<calls::AlterTopic> for Node {
@@ -237,17 +243,20 @@ pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
     }
 }
 
-pub async fn delete(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn delete<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     request: pb::DeleteTopicRequest,
-) -> Result<pb::DeleteTopicResponse, Error> {
-    well_named(&request.name)?;
-    caller.check_change(Operation::Delete, Resource::Topic(&request.name), &request)?;
-    let response = node.control.run(node, caller, calls::DeleteTopic(request)).await?;
-    // Waits briefly, so that the client's next call to this broker no longer finds the topic.
-    node.control.caught_up_soon().await;
-    Ok(response)
+) -> BoxFuture<'a, Result<pb::DeleteTopicResponse, Error>> {
+    Box::pin(async move {
+        well_named(&request.name)?;
+        caller.check_change(Operation::Delete, Resource::Topic(&request.name), &request)?;
+        let response = node.control.run(node, caller, calls::DeleteTopic(request)).await?;
+        // Waits briefly, so that the client's next call to this broker no longer finds the topic.
+        node.control.caught_up_soon().await;
+        Ok(response)
+    })
 }
 
 impl Runs<calls::DeleteTopic> for Node {
@@ -310,32 +319,35 @@ fn visible(caller: &Caller, mut topic: pb::TopicDescription) -> pb::TopicDescrip
     topic
 }
 
-pub async fn trim(
-    node: &Node,
-    caller: &Caller,
+#[inline(never)]
+pub fn trim<'a>(
+    node: &'a Node,
+    caller: &'a Caller,
     request: pb::TrimPartitionRequest,
-) -> Result<pb::TrimPartitionResponse, Error> {
-    well_named(&request.topic)?;
-    caller.check_change(Operation::Delete, Resource::Topic(&request.topic), &request)?;
-    let topic = named(node, &request.topic).await?;
-    let tp = TopicPartition { topic: topic.id, partition: PartitionId::new(request.partition) };
-    let mut to = node.leader(tp).by.filter(|leader| *leader != node.id);
-    let call = calls::TrimPartition(request);
-    for _ in 0..HOPS_MAX {
-        let trimmed = match to {
-            None => node.run(caller, call.clone()).await,
-            Some(leader) => send_for(caller, &node.control.peers, leader, &call, FORWARD_MAX).await,
-        };
-        match trimmed {
-            Err(Error { code: ErrorCode::NotLeader, leader_hint: Some((leader, _)), .. }) => {
-                to = (leader != node.id).then_some(leader);
+) -> BoxFuture<'a, Result<pb::TrimPartitionResponse, Error>> {
+    Box::pin(async move {
+        well_named(&request.topic)?;
+        caller.check_change(Operation::Delete, Resource::Topic(&request.topic), &request)?;
+        let topic = named(node, &request.topic).await?;
+        let tp = TopicPartition { topic: topic.id, partition: PartitionId::new(request.partition) };
+        let mut to = node.leader(tp).by.filter(|leader| *leader != node.id);
+        let call = calls::TrimPartition(request);
+        for _ in 0..HOPS_MAX {
+            let trimmed = match to {
+                None => node.run(caller, call.clone()).await,
+                Some(leader) => send_for(caller, &node.control.peers, leader, &call, FORWARD_MAX).await,
+            };
+            match trimmed {
+                Err(Error { code: ErrorCode::NotLeader, leader_hint: Some((leader, _)), .. }) => {
+                    to = (leader != node.id).then_some(leader);
+                }
+                trimmed => return trimmed,
             }
-            trimmed => return trimmed,
         }
-    }
-    Err(Error::new(ErrorCode::NoLeader, "the partition's leader changes too often; try again")
-        .with_topic(topic.name.as_str())
-        .with_partition(tp.partition))
+        Err(Error::new(ErrorCode::NoLeader, "the partition's leader changes too often; try again")
+            .with_topic(topic.name.as_str())
+            .with_partition(tp.partition))
+    })
 }
 
 impl Runs<calls::TrimPartition> for Node {

@@ -171,20 +171,23 @@ impl ControllerClient {
     ///
     /// # Errors
     /// Fails if the request to the controller for its committed position fails.
-    pub async fn caught_up(&self) -> Result<(), Error> {
-        let ask = |to| -> BoxFuture<'_, Result<MetadataPosition, Error>> {
-            Box::pin(async move {
-                if to == self.me {
-                    return self.committed().await;
-                }
-                send(&self.peers, to, &MetadataEnd(()), ANSWER_MAX).await
-            })
-        };
-        let MetadataPosition { recovery, end } = self.at_controller(MetadataEnd::AGAIN, ask).await?;
-        // `changes` also announces entries that change nothing, such as the first one of a term.
-        let is_there = || self.table.with(MetadataTable::recovery) >= recovery;
-        drop(self.table.changes().wait_for(|applied| is_there() && *applied >= end).await);
-        Ok(())
+    #[inline(never)]
+    pub fn caught_up(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let ask = |to| -> BoxFuture<'_, Result<MetadataPosition, Error>> {
+                Box::pin(async move {
+                    if to == self.me {
+                        return self.committed().await;
+                    }
+                    send(&self.peers, to, &MetadataEnd(()), ANSWER_MAX).await
+                })
+            };
+            let MetadataPosition { recovery, end } = self.at_controller(MetadataEnd::AGAIN, ask).await?;
+            // `changes` also announces entries that change nothing, such as the first one of a term.
+            let is_there = || self.table.with(MetadataTable::recovery) >= recovery;
+            drop(self.table.changes().wait_for(|applied| is_there() && *applied >= end).await);
+            Ok(())
+        })
     }
 
     /// Waits until the local metadata has caught up with the controller, for at most [`LOOK_UP_MAX`]. Used before

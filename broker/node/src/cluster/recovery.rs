@@ -24,7 +24,7 @@ use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC
 use flowstone_protocol::peer::{HelloRequest, HelloResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, pb};
 use flowstone_replication::{Health, Role};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
 use super::broker_calls::{RecoverMetadata, send};
@@ -50,18 +50,21 @@ fn refused(text: String) -> Error {
 ///
 /// # Errors
 /// Fails if the recovery is not necessary or not possible. The error message says what to do.
-pub async fn handle_request(
-    control: &Arc<ControllerClient>,
-    caller: &Caller,
+#[inline(never)]
+pub fn handle_request<'a>(
+    control: &'a Arc<ControllerClient>,
+    caller: &'a Caller,
     request: pb::RecoverPartitionRequest,
-) -> Result<pb::RecoverPartitionResponse, Error> {
-    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
-    let survivor = BrokerId::new(request.from_broker_id);
-    if survivor == control.me {
-        return recover(control, request).await;
-    }
-    check_no_controller(control)?;
-    send(&control.peers, survivor, &RecoverMetadata(request), FORWARD_MAX).await
+) -> BoxFuture<'a, Result<pb::RecoverPartitionResponse, Error>> {
+    Box::pin(async move {
+        caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
+        let survivor = BrokerId::new(request.from_broker_id);
+        if survivor == control.me {
+            return recover(control, request).await;
+        }
+        check_no_controller(control)?;
+        send(&control.peers, survivor, &RecoverMetadata(request), FORWARD_MAX).await
+    })
 }
 
 /// Force-recovers the metadata log from the replica on this broker. The recovery continues even if the caller stops

@@ -8,6 +8,7 @@ use flowstone_protocol::peer::{MemberReport, ReplicaReport, ReportRequest, Repor
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::error::names_full_disk;
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
 use crate::node::Node;
@@ -30,34 +31,37 @@ const FAILED: &str = "failed";
 const AT_ONCE: usize = 64;
 
 /// Returns the status of this broker's replicas of `topics`, or of all its replicas if `topics` is empty.
-pub(crate) async fn of_this_broker(node: &Node, topics: &[TopicId]) -> ReportResponse {
-    let wanted: HashSet<TopicId> = topics.iter().copied().collect();
-    let slots = node.replicas.all().into_iter().filter(|(tp, _)| wanted.is_empty() || wanted.contains(&tp.topic));
-    let replicas = stream::iter(slots)
-        .map(|(tp, slot)| async move {
-            match slot {
-                LocalReplica::Open(partition) => Some(of_replica(&partition).await),
-                LocalReplica::Failed(error) | LocalReplica::Refused(error) => Some(ReplicaReport {
-                    topic_id: tp.topic.to_bytes().to_vec().into(),
-                    partition: tp.partition.get(),
-                    role: FAILED.to_owned(),
-                    error: Some(error.to_detail()),
-                    ..ReplicaReport::default()
-                }),
-                LocalReplica::Opening => None,
-            }
-        })
-        .buffer_unordered(AT_ONCE)
-        .filter_map(std::future::ready)
-        .collect()
-        .await;
-    ReportResponse {
-        replicas,
-        disk_free_bytes: node.disk_space.free_bytes(),
-        disk_total_bytes: node.disk_space.total_bytes(),
-        is_outdated: node.control.book.generations().is_outdated(),
-        diverged_replicas: if topics.is_empty() { SetAside::count(&node.config.node.data_dir).diverged } else { 0 },
-    }
+#[inline(never)]
+pub(crate) fn of_this_broker<'a>(node: &'a Node, topics: &'a [TopicId]) -> BoxFuture<'a, ReportResponse> {
+    Box::pin(async move {
+        let wanted: HashSet<TopicId> = topics.iter().copied().collect();
+        let slots = node.replicas.all().into_iter().filter(|(tp, _)| wanted.is_empty() || wanted.contains(&tp.topic));
+        let replicas = stream::iter(slots)
+            .map(|(tp, slot)| async move {
+                match slot {
+                    LocalReplica::Open(partition) => Some(of_replica(&partition).await),
+                    LocalReplica::Failed(error) | LocalReplica::Refused(error) => Some(ReplicaReport {
+                        topic_id: tp.topic.to_bytes().to_vec().into(),
+                        partition: tp.partition.get(),
+                        role: FAILED.to_owned(),
+                        error: Some(error.to_detail()),
+                        ..ReplicaReport::default()
+                    }),
+                    LocalReplica::Opening => None,
+                }
+            })
+            .buffer_unordered(AT_ONCE)
+            .filter_map(std::future::ready)
+            .collect()
+            .await;
+        ReportResponse {
+            replicas,
+            disk_free_bytes: node.disk_space.free_bytes(),
+            disk_total_bytes: node.disk_space.total_bytes(),
+            is_outdated: node.control.book.generations().is_outdated(),
+            diverged_replicas: if topics.is_empty() { SetAside::count(&node.config.node.data_dir).diverged } else { 0 },
+        }
+    })
 }
 
 async fn of_replica(partition: &OpenPartition) -> ReplicaReport {

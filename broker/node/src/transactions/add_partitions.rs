@@ -20,7 +20,7 @@ use flowstone_protocol::peer::{AddToTransactionRequest, AddToTransactionResponse
 use flowstone_protocol::{
     BrokerId, Error, ErrorCode, ProducerEpoch, ProducerId, TopicPartition, TransactionNumber, pb,
 };
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 
 use crate::coordinator_routing::{confirmed, coordinator, coordinator_broker, submit};
 use crate::node::Node;
@@ -140,18 +140,23 @@ async fn send(node: Arc<Node>, broker: BrokerId) {
     }
 }
 
-async fn add_there(node: &Node, broker: BrokerId, additions: Vec<Addition>) -> Vec<Added> {
-    let count = additions.len();
-    let request = AddToTransactionRequest { caller: None, additions: additions.iter().map(to_message).collect() };
-    match node.control.peers.add_to_transaction(broker, request, CALL_MAX).await {
-        Ok(AddToTransactionResponse { results, numbers }) if results.len() == count => {
-            // Brokers of feature level 1 send no numbers.
-            let numbers = numbers.into_iter().map(TransactionNumber::new).chain(std::iter::repeat(None));
-            results.iter().zip(numbers).map(|(detail, number)| result(detail).map(|()| number)).collect()
+#[inline(never)]
+fn add_there(node: &Node, broker: BrokerId, additions: Vec<Addition>) -> BoxFuture<'_, Vec<Added>> {
+    Box::pin(async move {
+        let count = additions.len();
+        let request = AddToTransactionRequest { caller: None, additions: additions.iter().map(to_message).collect() };
+        match node.control.peers.add_to_transaction(broker, request, CALL_MAX).await {
+            Ok(AddToTransactionResponse { results, numbers }) if results.len() == count => {
+                // Brokers of feature level 1 send no numbers.
+                let numbers = numbers.into_iter().map(TransactionNumber::new).chain(std::iter::repeat(None));
+                results.iter().zip(numbers).map(|(detail, number)| result(detail).map(|()| number)).collect()
+            }
+            Ok(_) => {
+                vec![Err(Error::new(ErrorCode::Internal, "unexpected reply from the transaction coordinator")); count]
+            }
+            Err(error) => vec![Err(error); count],
         }
-        Ok(_) => vec![Err(Error::new(ErrorCode::Internal, "unexpected reply from the transaction coordinator")); count],
-        Err(error) => vec![Err(error); count],
-    }
+    })
 }
 
 /// Converts an `ErrorDetail` from another broker to a `Result`; code 0 means success.

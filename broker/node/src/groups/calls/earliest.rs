@@ -11,7 +11,7 @@ use flowstone_coordination::groups::commands::NewOffset;
 use flowstone_coordination::groups::state::CommittedOffset;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, Offset, TopicPartition, pb};
 use flowstone_replication::OffsetQuery;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 
 use crate::access::Caller;
 use crate::cluster::broker_calls::{ListOffsets, send};
@@ -92,15 +92,25 @@ async fn start_here(node: &Node, caller: &Caller, tp: TopicPartition) -> Option<
     look_up(node, &partition, OffsetQuery::Start, false).await.ok().map(|found| found.offset)
 }
 
-async fn starts_at(node: &Node, leader: BrokerId, partitions: Vec<TopicPartition>) -> Vec<(TopicPartition, Offset)> {
-    let mut starts = Vec::new();
-    for partitions in partitions.chunks(QUERIES_PER_CALL) {
-        let request = pb::ListOffsetsRequest { queries: partitions.iter().map(query).collect(), ..Default::default() };
-        let Ok(response) = send(&node.control.peers, leader, &ListOffsets(request), ANSWER_MAX).await else { break };
-        let answers = partitions.iter().zip(response.answers).filter(|(_, answer)| answer.error.is_none());
-        starts.extend(answers.map(|(tp, answer)| (*tp, Offset::new(answer.offset))));
-    }
-    starts
+#[inline(never)]
+fn starts_at(
+    node: &Node,
+    leader: BrokerId,
+    partitions: Vec<TopicPartition>,
+) -> BoxFuture<'_, Vec<(TopicPartition, Offset)>> {
+    Box::pin(async move {
+        let mut starts = Vec::new();
+        for partitions in partitions.chunks(QUERIES_PER_CALL) {
+            let request =
+                pb::ListOffsetsRequest { queries: partitions.iter().map(query).collect(), ..Default::default() };
+            let Ok(response) = send(&node.control.peers, leader, &ListOffsets(request), ANSWER_MAX).await else {
+                break;
+            };
+            let answers = partitions.iter().zip(response.answers).filter(|(_, answer)| answer.error.is_none());
+            starts.extend(answers.map(|(tp, answer)| (*tp, Offset::new(answer.offset))));
+        }
+        starts
+    })
 }
 
 fn query(tp: &TopicPartition) -> pb::OffsetQuery {
