@@ -7,6 +7,7 @@ pub(crate) mod shell;
 pub(crate) mod status;
 pub(crate) mod stdio;
 pub(crate) mod template;
+mod yaml;
 
 use crate::failure::{Failure, Outcome};
 use clap::ValueEnum;
@@ -39,15 +40,19 @@ pub(crate) trait Shown: Serialize {
 
 /// Prints a value to stdout in this format.
 pub(crate) fn print(format: Format, shown: &impl Shown) -> Outcome {
+    let json = || serde_json::to_string_pretty(shown).map_err(|error| Failure::failed(format!("json: {error}")));
     let text = match format {
         Format::Table => shown.table(false),
         Format::Wide => shown.table(true),
-        Format::Json => {
-            serde_json::to_string_pretty(shown).map_err(|error| Failure::failed(format!("json: {error}")))?
-        }
-        Format::Yaml => serde_saphyr::to_string(shown).map_err(|error| Failure::failed(format!("yaml: {error}")))?,
+        Format::Json => json()?,
+        Format::Yaml => yaml::from_json(&json()?).map_err(|error| Failure::failed(format!("yaml: {error}")))?,
         Format::Name => shown.name(),
     };
+    print_text(&text)
+}
+
+/// Prints `text` with one line end, or nothing if it is empty.
+fn print_text(text: &str) -> Outcome {
     status::clear();
     let mut out = io::stdout().lock();
     let text = text.trim_end_matches('\n');
@@ -259,7 +264,10 @@ mod tests {
         assert_eq!(list.table(true), "NAME  PARTITIONS  ID\na     12          x\nlong  1           y\n");
         assert_eq!(list.name(), "a\nlong");
         assert_eq!(serde_json::to_string(&list).expect("json").chars().next(), Some('['));
-        assert_eq!(serde_saphyr::to_string(&List(Vec::<Topic>::new())).expect("yaml").trim(), "[]");
+        assert_eq!(
+            yaml::from_json(&serde_json::to_string(&List(Vec::<Topic>::new())).expect("json")).expect("yaml").trim(),
+            "[]"
+        );
         assert_eq!(List(Vec::<Topic>::new()).table(false), "NAME  PARTITIONS\n");
     }
 
