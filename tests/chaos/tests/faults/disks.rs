@@ -4,6 +4,7 @@ use crate::{all_is_well, three};
 use flowstone_chaos::{
     Cluster, HANG, Setup, SmallDisk, Workload, active_segments, flip_byte, forget_tail, sealed_segments,
 };
+use flowstone_random::Random;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -253,11 +254,8 @@ fn copy_stopped_by_full_disk_continues_when_space_is_free() {
     cluster.broker(3).set_data_dir(&disk.folder().join("data"));
     cluster.start_all().expect("three brokers form a cluster");
     // Digits of random numbers cannot be compressed.
-    let mut number = 1_u64;
-    let mut next = || {
-        number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        format!("{number:016x}")
-    };
+    let mut random = Random::from_seed(1);
+    let mut next = || format!("{:016x}", random.bits());
     let text: String = (0..40_000).map(|_| (0..64).map(|_| next()).collect::<String>() + "\n").collect();
     write(&cluster, &text);
     // After a clean stop, there is a checkpoint at the end of the log. So the whole log is copied as files, and no
