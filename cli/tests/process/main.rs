@@ -14,5 +14,6 @@ mod packaging;
 mod profiles;
 mod records;
 mod running;
+mod spellings;
 mod terminal;
 mod waiting;
