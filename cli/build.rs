@@ -1,5 +1,5 @@
 //! Build script that finds the Git commit hash for `flowstone --version`. Without a Git repository, that command prints
-//! "unknown" instead.
+//! "unknown" instead. It also passes the level of optimization on, for `flowstone dev`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -32,6 +32,7 @@ fn read_head(repository: &Path) -> Option<String> {
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-env=FLOWSTONE_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
     let repository = repository();
     let commit = repository.as_deref().and_then(|repository| ask_git().or_else(|| read_head(repository)));
     let commit = commit.as_deref().and_then(|commit| commit.get(..12)).unwrap_or("unknown");

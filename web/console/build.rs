@@ -1,4 +1,4 @@
-//! Lists the files of `src/` for `lib.rs` to embed. A debug build embeds none.
+//! Lists the files of `src/` for `lib.rs` to embed. The profile `dev` embeds none.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -17,7 +17,7 @@ fn files_below(folder: &Path) -> io::Result<Vec<PathBuf>> {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     let list = Path::new(&env::var("OUT_DIR")?).join("embedded.rs");
-    if env::var("PROFILE")? == "debug" {
+    if env::var("PROFILE")? == "debug" && env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
         return Ok(fs::write(list, "None")?);
     }
     println!("cargo::rerun-if-changed=src");

@@ -21,6 +21,8 @@ fn dev_prints_address_and_working_commands() {
     command.args(["dev", "--port", "0"]).env_remove("FLOWSTONE_SERVER");
     let mut dev = Running::spawn(command);
     let greeting = greeting(&mut dev);
+    let is_trial = greeting.lines().any(|line| line.contains("only for trying") && line.contains("`cargo install"));
+    assert_eq!(is_trial, cfg!(debug_assertions), "only a build that is not optimized says so: {greeting}");
     let data = greeting.lines().find_map(|line| line.trim().strip_prefix("data ")).expect("a folder");
     let data = data.trim().split(' ').next().expect("a folder");
     assert!(std::fs::exists(data).expect("a path"));

@@ -10,6 +10,8 @@ use std::time::Instant;
 
 /// Address to which clients connect if none is given.
 const DEFAULT_SERVER: &str = "127.0.0.1:7070";
+const NOT_OPTIMIZED: &str =
+    "This build is slow, and only for trying. For real work, run `cargo install --locked --path .` in its sources.\n";
 
 /// Addresses of a broker that is ready.
 #[derive(Debug, Serialize)]
@@ -170,8 +172,9 @@ impl Shown for Ready<'_> {
              \n  {binary} consume greetings -e{server}\n\
              \nOr with a Kafka client:\n\
              \n  kcat {kcat} -C -t greetings -e\n\
-             \n{last}\n",
+             \n{trial}{last}\n",
             took = self.took_ms,
+            trial = if env!("FLOWSTONE_OPT_LEVEL") == "0" { NOT_OPTIMIZED } else { "" },
             archive = self.archive.as_ref().map(|path| format!("\n  archive     {path}")).unwrap_or_default(),
             consoles = self.brokers.iter().map(|broker| broker.console.as_str()).collect::<Vec<_>>().join("  "),
             clients = self.server,

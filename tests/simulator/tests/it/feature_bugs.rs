@@ -6,7 +6,7 @@ use flowstone_simulator::{Cleanup, Fault, IndexPlan, MirrorPlan, Plan, Promotion
 use flowstone_storage::injected_bugs::{Bug, inject};
 
 use self::Search::{Scenario, Seeds};
-use crate::{features, panics};
+use crate::{features, known_seeds, panics};
 
 /// How a bug is found.
 #[derive(Clone, Copy, Debug)]
@@ -138,17 +138,17 @@ fn compact(plan: &mut Plan, faults: &[Fault]) {
         (Cleanup::Compact { tombstones_kept: Duration::from_millis(100) }, Duration::ZERO);
 }
 
-/// Returns how many runs it takes to find `bug`, and the error.
+/// Returns a seed that finds `bug`, and the error.
 fn find(bug: Bug, what: &str, search: Search) -> Option<(u64, String)> {
     let (seeds, change) = match search {
         Seeds(seeds, change) => (seeds, change),
-        Scenario(scenario) => return scenario().filter(|found| found.contains(what)).map(|found| (1, found)),
+        Scenario(scenario) => return scenario().filter(|found| found.contains(what)).map(|found| (0, found)),
     };
     let has_mirror = Bug::OF_MIRRORS.contains(&bug);
-    (0..seeds).find_map(|seed| {
+    known_seeds::search(&format!("{bug:?}"), seeds, |seed| {
         let mut plan = Plan::with_features(seed, has_mirror, !has_mirror || bug == Bug::CopyPastMissedTombstones);
         change(&mut plan);
-        Some((seed + 1, World::new(plan).run().broken.filter(|found| found.contains(what))?))
+        World::new(plan).run().broken.filter(|found| found.contains(what))
     })
 }
 
@@ -159,7 +159,7 @@ fn expect_found(bugs: &[Bug]) {
         inject(Some(bug));
         let found = find(bug, what, search);
         inject(None);
-        eprintln!("{bug:?}: {:?}", found.as_ref().map(|(runs, found)| (runs, found.lines().next())));
+        eprintln!("{bug:?}: {:?}", found.as_ref().map(|(seed, found)| (seed, found.lines().next())));
         found.is_none()
     };
     let missed: Vec<_> = bugs.iter().filter(is_missed).collect();

@@ -9,7 +9,7 @@ use flowstone_checker::Kind;
 use flowstone_simulator::{Fault, Plan, World, take_panic};
 use flowstone_storage::injected_bugs::{Bug, inject};
 
-use crate::{archive, journal_model, panics};
+use crate::{archive, journal_model, known_seeds, panics};
 
 /// One row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum number of seeds
 /// to try. Each maximum is about ten times the number of seeds that it currently takes to find the bug. The margin is
@@ -135,15 +135,15 @@ fn every_injected_bug_is_found() {
                 while let Some(&(bug, what, seeds)) = FOUND_WITHIN.get(next.fetch_add(1, Ordering::Relaxed)) {
                     inject(Some(bug));
                     let mut first = None;
-                    let found = (0..seeds).find_map(|seed| {
+                    let found = known_seeds::search(&format!("{bug:?}"), seeds, |seed| {
                         let found = broken(bug, seed)?;
                         first.get_or_insert_with(|| found.clone());
-                        found.contains(what).then_some((seed + 1, found))
+                        found.contains(what).then_some(found)
                     });
                     inject(None);
                     match found {
-                        Some((seeds, found)) => {
-                            eprintln!("{bug:?}: {seeds} seeds: {}", found.lines().next().unwrap_or_default())
+                        Some((seed, found)) => {
+                            eprintln!("{bug:?}: seed {seed}: {}", found.lines().next().unwrap_or_default())
                         }
                         None => missed.lock().unwrap().push((bug, what, seeds, first)),
                     }
@@ -175,13 +175,16 @@ fn every_broken_rule_of_the_archive_is_found() {
     let is_found = |(bugs, what, search): &&(&[Bug], &str, Search)| {
         inject(bugs.iter().copied());
         let found = match *search {
-            Search::Scenario(scenario) => scenario().map(|found| (1, found)),
-            Search::Seeds(seeds) => (1..=seeds).zip(archived_plans(bugs[0])).find_map(|(count, plan)| {
-                Some((count, World::new(plan).run().broken.filter(|found| found.contains(what))?))
-            }),
+            Search::Scenario(scenario) => scenario().map(|found| (0, found)),
+            Search::Seeds(seeds) => {
+                let plans: Vec<Plan> = archived_plans(bugs[0]).take(seeds as usize).collect();
+                known_seeds::search(&format!("{:?}", bugs[0]), seeds, |number| {
+                    World::new(plans[number as usize].clone()).run().broken.filter(|found| found.contains(what))
+                })
+            }
         };
         inject(None);
-        eprintln!("{bugs:?}: {:?}", found.as_ref().map(|(runs, found)| (runs, found.lines().next())));
+        eprintln!("{bugs:?}: {:?}", found.as_ref().map(|(seed, found)| (seed, found.lines().next())));
         found.is_some_and(|(_, found)| found.contains(what))
     };
     let missed: Vec<_> = OF_ARCHIVE.iter().filter(|row| !is_found(row)).collect();
@@ -194,12 +197,13 @@ fn every_broken_rule_of_the_journal_is_found() {
     let _recording = panics::record();
     let find = |bug: &Bug| {
         inject(Some(*bug));
-        let found = (0..5_000).find(|&seed| catch_unwind(|| journal_model::run(seed)).is_err());
+        let found = known_seeds::search(&format!("{bug:?}"), 5_000, |seed| {
+            catch_unwind(|| journal_model::run(seed)).is_err().then(|| take_panic().unwrap_or_default())
+        });
         inject(None);
-        let what = take_panic().unwrap_or_default();
-        eprintln!("{bug:?}: {:?} seeds: {}", found.map(|seed| seed + 1), what.lines().last().unwrap_or_default());
+        eprintln!("{bug:?}: {:?}", found.as_ref().map(|(seed, what)| (seed, what.lines().last())));
         // The seed must fail because of the bug.
-        found.inspect(|&seed| _ = journal_model::run(seed))
+        found.inspect(|&(seed, _)| _ = journal_model::run(seed))
     };
     let missed: Vec<_> = Bug::OF_JOURNAL.into_iter().filter(|bug| find(bug).is_none()).collect();
     assert!(missed.is_empty(), "not found: {missed:?}");

@@ -16,6 +16,8 @@ mod injected_bugs;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 #[path = "../../../../storage/tests/it/journal_model.rs"]
 mod journal_model;
+#[cfg(any(debug_assertions, feature = "injected_bugs"))]
+mod known_seeds;
 mod panics;
 mod scenarios;
 mod simulator;

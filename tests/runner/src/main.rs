@@ -1,0 +1,64 @@
+//! `cargo test-all [NAME...]`: builds all tests and runs them side by side, each in a process of its own. With names,
+//! it runs only the tests whose program or name contains one of them.
+//!
+//! `cargo test` runs one program after another, with one test per core, and most of our tests wait. cargo-nextest would
+//! do this job too, but takes longer to install than it saves in a first run.
+
+#![forbid(unsafe_code)]
+#![allow(clippy::print_stdout, reason = "the report is this program's output")]
+
+mod pace;
+mod report;
+mod running;
+mod suite;
+
+use std::collections::VecDeque;
+use std::process::ExitCode;
+use std::time::Duration;
+use std::{env, io, thread};
+
+use pace::{Pace, Usage};
+use report::Report;
+use running::Running;
+use suite::Suite;
+
+/// Time between two looks at the running tests.
+const POLL: Duration = Duration::from_millis(3);
+
+fn main() -> ExitCode {
+    let names: Vec<String> = env::args().skip(1).collect();
+    if names.iter().any(|name| name.starts_with('-')) {
+        eprintln!("usage: cargo test-all [NAME...]\nFor options, such as `--nocapture`, use `cargo t`.");
+        return ExitCode::from(2);
+    }
+    match Suite::build(&names).and_then(run) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs all tests of `suite`. Returns whether they have passed.
+fn run(suite: Suite) -> io::Result<bool> {
+    let mut report = Report::new(&suite);
+    let mut waiting = VecDeque::from(suite.tests);
+    let mut pace = Pace::new(thread::available_parallelism().map_or(1, usize::from));
+    let mut usage = Usage::new();
+    let mut running: Vec<Running> = Vec::new();
+    while !(waiting.is_empty() && running.is_empty()) {
+        if let Some(free) = usage.free_share() {
+            pace.adjust(free, running.len());
+        }
+        while let Some(test) = waiting.pop_front_if(|next| pace.admits(next, running.iter().map(Running::test))) {
+            running.push(Running::start(test, &suite.folder)?);
+        }
+        thread::sleep(POLL);
+        for ended in running.extract_if(.., Running::has_ended) {
+            report.add(ended.outcome()?);
+        }
+    }
+    report.finish(&suite.folder)
+}
