@@ -104,7 +104,8 @@ pub(crate) async fn list(
                 Vec::new()
             }
         };
-        // A test of the archive leaves an empty folder behind.
+        // Skips a folder without backups and without a cluster's id file. `enable::probe` leaves such a folder behind
+        // when it checks that a broker can write to the archive.
         if backups.is_empty() && matches!(store.get(&names::id(cluster)).await, Err(StoreError::NotFound(_))) {
             continue;
         }

@@ -34,8 +34,8 @@ pub(crate) struct Follow {
     is_looking: bool,
     listing: Option<source::Result<Listing>>,
     destination: Option<Result<Destination, Error>>,
-    /// Limits the looks that come before their time.
-    hurry: Backoff,
+    /// Delay between early looks, which begin before `follow_interval` is over because a listing seems outdated.
+    early_looks: Backoff,
     changes: BTreeSet<Change>,
     /// The creations that are being tried without effect.
     trial: Option<Vec<PlannedTopic>>,
@@ -48,15 +48,19 @@ pub(crate) struct Follow {
 }
 
 impl Follow {
+    /// Begins a look if `follow_interval` is over, or earlier if a listing seems outdated.
     pub(crate) fn poll(&mut self, cx: &mut Context) {
         let is_due = self.began.is_none_or(|began| cx.now >= began + cx.settings.follow_interval);
-        if self.is_looking || self.trial.is_some() || !(is_due || (cx.is_outdated && self.hurry.is_over(cx.now))) {
+        let is_needed_early = cx.is_outdated && self.early_looks.is_over(cx.now);
+        let is_busy = self.is_looking || self.trial.is_some();
+        if is_busy || !(is_due || is_needed_early) {
             return;
         }
+        // The delay grows while the listings keep seeming outdated, so that a lasting fault causes few requests.
         if std::mem::take(&mut cx.is_outdated) {
-            self.hurry.failed_at(cx.now, cx.settings.delays());
+            self.early_looks.failed_at(cx.now, cx.settings.delays());
         } else {
-            self.hurry.succeeded();
+            self.early_looks.succeeded();
         }
         (self.began, self.is_looking) = (Some(cx.now), true);
         cx.ask(Purpose::Look, Request::Topics { with_settings: true });

@@ -223,21 +223,34 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// Adds a read to the table. The log was as clean as `log`, and had the last stable offset `stable`.
-fn add(shared: &Shared, state: &mut State, digest: &Digest, log: Cleanness, stable: Offset) {
-    let before = state.span();
+/// Adds the entries of one read to the table, and records in its [`Span`] what compaction may have removed.
+///
+/// ```text
+///  indexed.to                digest.holes_to    digest.to          last_stable
+///  ----|------ this read, with holes ---|-----------|---- not read yet ----|
+/// ```
+///
+/// A hole is an offset without a record. `log` says how far the log was compacted at the time of the read, and
+/// `last_stable` is its last stable offset at that time.
+fn add(shared: &Shared, state: &mut State, digest: &Digest, log: Cleanness, last_stable: Offset) {
+    let indexed = state.span();
     let Digest { to, last_epoch: epoch, misplaced, partitions, .. } = *digest;
-    let mut span = Span { to, epoch, misplaced, partitions, ..before.after() };
+    let mut span = Span { to, epoch, misplaced, partitions, ..indexed.after() };
     if let Some(holes_to) = digest.holes_to {
-        // `clean_to` rises only at the end of a pass, so it does not bound the records that have caused these holes.
-        span.sound_from = stable;
-        if state.topic.is_compacted || log.clean_to > before.to {
+        // A newer record of the same key may have caused a hole, so the index must read that record before it answers.
+        // It can be anywhere below `last_stable`: `log.clean_to` rises only at the end of a pass of compaction.
+        span.sound_from = last_stable;
+        let may_lack_records = state.topic.is_compacted || log.clean_to > indexed.to;
+        if may_lack_records {
             span.thinned_to = holes_to;
         }
-        if log.dropped_to > before.to {
+        let may_lack_tombstones = log.dropped_to > indexed.to;
+        if may_lack_tombstones {
             span.dropped_to = log.dropped_to.min(digest.to);
         }
-        if span.dropped_to > before.clean_to && !is_injected(Bug::KeepIndexPastTombstones) {
+        // The index may still have an entry that one of the missing tombstones has deleted.
+        let may_keep_deleted_key = span.dropped_to > indexed.clean_to;
+        if may_keep_deleted_key && !is_injected(Bug::KeepIndexPastTombstones) {
             return shared.rebuild(state, 0, "compaction may have removed tombstones that the index had not read");
         }
     }
@@ -247,7 +260,7 @@ fn add(shared: &Shared, state: &mut State, digest: &Digest, log: Cleanness, stab
     let was_empty = state.table.begun_at.is_none();
     state.table.add(&digest.entries, span, digest.log_bytes, shared.parts.env.elapsed());
     state.cleanness = log;
-    state.has_caught_up |= digest.to >= stable;
+    state.has_caught_up |= digest.to >= last_stable;
     if was_empty || state.table.log_bytes >= shared.parts.settings.table_log_bytes {
         shared.has_work.notify_one();
     }

@@ -137,10 +137,10 @@ impl Writers {
         Self(times.collect())
     }
 
-    /// Takes a writer's time, and returns the earliest of all.
+    /// Records the time that one writing partition has reached. Returns the earliest time of all writing partitions.
     pub(super) fn take(&mut self, mark: &Mark) -> i64 {
         if let Some(times) = self.0.get_mut(&mark.input) {
-            // The source has grown, and the writer has noticed it first.
+            // Partitions may have been added to the writer's input topic, which this task has not noticed yet.
             times.resize(times.len().max(mark.partitions), NO_TIME);
             times[mark.partition] = times[mark.partition].max(mark.time);
         }

@@ -13,7 +13,7 @@ use crate::plan::{Delivery, Plan, tasks_topic};
 type Sent<T> = flowstone_client::Result<T>;
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Commits in a row that a quota may slow beyond their timeout.
+/// The app stops with an error once this many commits in a row have failed while a quota was pausing the client.
 const THROTTLED_MAX: u32 = 3;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
