@@ -82,10 +82,13 @@ mod tests {
     use crate::testing::{MemoryStore, TestEnv};
 
     #[test]
-    fn file_that_could_not_be_read_is_not_written() {
+    fn file_too_large_to_read_is_not_written() {
         let env = TestEnv::new();
-        let store = TimedStore::new(MemoryStore::new(&env), env.clone(), Duration::from_secs(1));
+        let inner = MemoryStore::new(&env);
+        let store = TimedStore::new(inner.clone(), env.clone(), Duration::from_secs(1));
         let parts = vec![Bytes::from(vec![0; 1 << 20]); 1_025];
         assert!(env.run(store.put("a/hold", parts)).is_err_and(|error| error.to_string().contains("can be read")));
+        assert_eq!(inner.count("put"), 0);
+        assert!(inner.files.lock().is_empty());
     }
 }
