@@ -2,6 +2,7 @@
 
 mod ask;
 mod cluster_config;
+pub(crate) mod fields;
 mod groups;
 mod history;
 mod operations;
@@ -16,12 +17,13 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use crate::address::ServerAddress;
-use crate::archive::{TopicOrigin, if_not_empty};
+use crate::archive::TopicOrigin;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
 use crate::mirror::MirrorOrigin;
 use crate::offsets::{known_partition, list_offsets};
 
+use self::fields::{if_not_empty, uuid};
 pub use crate::offsets::{OffsetInfo, OffsetSpec};
 pub use ask::BrokerAnswer;
 pub use cluster_config::AlterClusterConfig;
@@ -641,10 +643,6 @@ impl TopicSummary {
 fn has_config(topic: &TopicDescription, wanted: &pb::ConfigEntry) -> bool {
     let known = topic.configs.iter().find(|config| config.key == wanted.key);
     known.is_some_and(|config| config.source == ConfigSource::Topic && config.value == wanted.value)
-}
-
-pub(crate) fn uuid(bytes: &[u8]) -> String {
-    flowstone_protocol::TopicId::from_slice(bytes).map(|id| id.to_string()).unwrap_or_default()
 }
 
 fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> {

@@ -121,15 +121,6 @@ fn present<T>(part: Option<T>, what: &str) -> Result<T> {
     part.ok_or_else(|| Error::new(ErrorCode::Internal, format!("the broker answered without {what}; report this")))
 }
 
-pub(crate) fn if_not_empty(text: String) -> Option<String> {
-    (!text.is_empty()).then_some(text)
-}
-
-/// Converts a time in which 0 stands for never.
-pub(crate) fn if_ever(time_ms: i64) -> Option<i64> {
-    (time_ms != 0).then_some(time_ms)
-}
-
 fn converted<P, T>(list: Vec<P>, from_pb: fn(P) -> T) -> Vec<T> {
     list.into_iter().map(from_pb).collect()
 }

@@ -161,7 +161,7 @@ impl Client {
     /// # Errors
     /// As [`partition_count`](Self::partition_count).
     pub async fn topic_id(&self, topic: &str) -> Result<String> {
-        Ok(crate::admin::uuid(&self.cluster.topic(topic).await?.id))
+        Ok(crate::admin::fields::uuid(&self.cluster.topic(topic).await?.id))
     }
 
     /// Returns for how long, in total, quotas have paused the producers of this client.

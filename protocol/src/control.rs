@@ -24,7 +24,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::batch::{Attributes, BatchError, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, verify_crc};
+use crate::batch::error::BatchError;
+use crate::batch::header::{Attributes, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, verify_crc};
 use crate::compression::Compression;
 use crate::ids::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term, Timestamp, TransactionNumber,

@@ -5,9 +5,10 @@
 use bytes::Bytes;
 use prost::Message;
 
+use crate::batch::header::{ATTRIBUTES_AT, CRC_AT};
 use crate::batch::{
-    ATTRIBUTES_AT, BatchHeader, CRC_AT, HEADER_BYTES, LOG_OVERHEAD, MAGIC, ValidationLimits, crc_of, split_batches,
-    validate_produced, verify_crc,
+    BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, ValidationLimits, crc_of, split_batches, validate_produced,
+    verify_crc,
 };
 use crate::compression::Compression;
 use crate::control::{decode_control, encode_control};

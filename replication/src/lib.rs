@@ -62,11 +62,11 @@ pub use membership::{Membership, MembershipChange, MembershipError};
 pub use metrics::{FLUSH_BUCKETS, ShardMetrics};
 pub use peer::{GroupHeartbeat, GroupHeartbeatAnswer, HeartbeatEntry, PeerBody, PeerMessage};
 pub use poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
-pub use replica::{CannotOpen, Replica, ReplicaConfig, SoftState};
+pub use replica::{CannotOpen, Replica, ReplicaConfig};
 pub use reply::{Permit, Reply};
 pub use request::{
     Acks, BatchKeys, FlushMode, FoundOffset, GroupStatus, Health, MemberStatus, OffsetQuery, Produce, Produced,
-    ReadAnswer, ReadRequest, Reconfigure, ReplicaSpec, ReplicaStatus, Role, SoftStates, Start, TrimTo,
+    ReadAnswer, ReadRequest, Reconfigure, ReplicaSpec, ReplicaStatus, Role, SoftState, SoftStates, Start, TrimTo,
 };
 pub use shard::config::{Clock, ShardsConfig, StartError, system_clock};
 pub use shards::{ManualShards, Shards};

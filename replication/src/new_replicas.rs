@@ -7,11 +7,10 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use flowstone_storage::{Disk, FileSystem, Log};
+use flowstone_storage::{DataDir, Disk, FileSystem, Log};
 
 use crate::opening::OpenJob;
 use crate::port::{Message, Port, SlotKey};
-use crate::shard::ShardContext;
 use crate::state_machine::Machine;
 use crate::workers::{JobKind, Workers};
 
@@ -49,12 +48,12 @@ pub(crate) struct NewReplicas<M: Machine> {
 }
 
 impl<M: Machine> NewReplicas<M> {
-    pub(crate) fn new(shared: &ShardContext) -> Arc<Self> {
+    pub(crate) fn new(data_dir: &DataDir, group_min: usize, workers: &Arc<dyn Workers>) -> Arc<Self> {
         Arc::new(Self {
-            disk: Arc::clone(shared.data_dir.disk()),
-            topics_dir: shared.data_dir.topics_dir(),
-            group_min: shared.config.created_together_min,
-            workers: Arc::downgrade(&shared.workers),
+            disk: Arc::clone(data_dir.disk()),
+            topics_dir: data_dir.topics_dir(),
+            group_min,
+            workers: Arc::downgrade(workers),
             waiting: Mutex::default(),
         })
     }

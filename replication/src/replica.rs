@@ -44,7 +44,6 @@ use raft::eraftpb::Entry;
 pub(crate) use self::committed::apply_to_log;
 pub use self::config::{CannotOpen, ReplicaConfig};
 pub(crate) use self::state::SLOW_FLUSH_TICKS;
-pub use self::state::SoftState;
 use self::state::{
     ArchiveWaits, Backlog, Checkpoints, HardStates, Leadership, LeadershipTransfer, Linearizable, LinearizableReads,
     LogFlushes, Members, ReadableRecords, RecentKeys, RollbackGuard, Truncation, UnflushedReadies, UnflushedReady,

@@ -12,7 +12,6 @@ use flowstone_storage::{ArchivedRead, Checkpoint, Cleanness, LogConfig, ReadByte
 
 use crate::archive::ArchiveStatus;
 use crate::membership::Membership;
-use crate::replica::SoftState;
 use crate::reply::{Permit, Reply};
 
 /// When a produce request is answered.
@@ -355,6 +354,16 @@ impl ReplicaStatus {
     pub fn leader_epoch(&self) -> LeaderEpoch {
         LeaderEpoch::from_term(self.term).unwrap_or(LeaderEpoch::NONE)
     }
+}
+
+/// What a replica knew when it ran, beyond the state that Raft needs after a restart. It may be stored late or not at
+/// all: it only serves to report lost records.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SoftState {
+    /// Index up to which the replica's log was committed.
+    pub committed: RaftIndex,
+    /// Highest term of which the replica knew the leader, and that leader.
+    pub leader: Option<(Term, ReplicaId)>,
 }
 
 /// Soft states of one shard's replicas, without the replicas that have no peers.

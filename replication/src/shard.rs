@@ -170,7 +170,7 @@ impl<M: Machine> Shard<M> {
             timers: Timers::new(&shared.config),
             disk: Arc::clone(shared.data_dir.disk()),
             hard_state_dir: shared.data_dir.hard_state_dir(),
-            new_replicas: NewReplicas::new(&shared),
+            new_replicas: NewReplicas::new(&shared.data_dir, shared.config.created_together_min, &shared.workers),
             shared,
             port,
             now,

@@ -1,4 +1,4 @@
-//! One request as its handler sees it, and answers in JSON.
+//! One request as its handler sees it.
 
 use std::error::Error as _;
 use std::fmt::Display;
@@ -8,23 +8,25 @@ use std::sync::Arc;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use flowstone_client::{Client, ErrorCode};
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, StatusCode, header};
 use http_body_util::LengthLimitError;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::Limits;
 use crate::clients::{Clients, Connected};
 use crate::failure::Failure;
 use crate::query::Query;
-use crate::route::Names;
+use crate::records::state::State;
 use crate::visitor::{Sharing, Visitor};
-use crate::{Limits, records};
+
+/// The placeholders of a route's path, each with the decoded text that the request has there.
+pub(crate) type Names = Vec<(&'static str, String)>;
 
 /// What all requests to one broker share.
 pub(crate) struct Shared {
     pub(crate) limits: Limits,
     pub(crate) clients: Clients,
-    pub(crate) records: records::State,
+    pub(crate) records: State,
 }
 
 /// A request whose route was found, and whose parameters are all known to that route.
@@ -112,19 +114,4 @@ pub(crate) fn object_text(body: &[u8]) -> Result<&[u8], Failure> {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(Failure::invalid("the body is in UTF-16; send it in UTF-8")),
         _ => Err(Failure::invalid("the body is not a JSON object; it must begin with `{`")),
     }
-}
-
-/// Creates a response whose body is `value` as JSON, with a line end.
-pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body> {
-    let mut text = serde_json::to_vec(value).expect("the API's types have only texts as keys");
-    text.push(b'\n');
-    response(status, "application/json", text.into())
-}
-
-/// Creates a response with a body of this media type.
-pub(crate) fn response(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
-    response
 }

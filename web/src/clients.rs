@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use flowstone_client::{Client, Error};
+use flowstone_client::{Client, Error, Producer};
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use crate::records;
 use crate::visitor::{Sharing, Visitor};
 
 /// Maximum number of kept clients. A further one replaces the least recently used, which closes when its last request
@@ -16,10 +16,14 @@ use crate::visitor::{Sharing, Visitor};
 const CLIENTS_MAX: usize = 256;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
+/// The producer of all requests that share a client. It is built for the first of them.
+#[derive(Default)]
+pub(crate) struct SharedProducer(pub(crate) OnceCell<Producer>);
+
 /// A client that acts as one visitor, and the producer that belongs to it.
 pub(crate) struct Connected {
     pub(crate) client: Client,
-    pub(crate) producer: records::SharedProducer,
+    pub(crate) producer: SharedProducer,
 }
 
 /// Clients by [`Visitor::client_key`].

@@ -5,7 +5,7 @@ use flowstone_client::{Error, ErrorCode, ErrorKind};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use serde_json::{Map, Value, json};
 
-use crate::call::json;
+use crate::response::json;
 
 /// Why a request has failed.
 #[derive(Clone, Debug)]

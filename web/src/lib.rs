@@ -16,6 +16,7 @@ mod failure;
 mod pages;
 mod query;
 mod records;
+mod response;
 mod route;
 mod visitor;
 
@@ -56,7 +57,7 @@ pub struct Web {
 impl Web {
     /// Creates the API. It starts no task and opens no connection before the first request.
     pub fn new(limits: Limits) -> Self {
-        let shared = Shared { limits, clients: Clients::default(), records: records::State::new(&limits) };
+        let shared = Shared { limits, clients: Clients::default(), records: records::state::State::new(&limits) };
         Self { routes: Self::routes().into(), shared: Arc::new(shared) }
     }
 

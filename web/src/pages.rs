@@ -7,7 +7,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, header};
 
 use crate::API;
-use crate::call::response;
+use crate::response::response;
 use crate::route::{Answer, not_found, wrong_method};
 
 /// Path of the contract below [`API`].

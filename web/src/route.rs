@@ -6,14 +6,12 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use percent_encoding::percent_decode_str;
 
-use crate::call::Call;
+use crate::call::{Call, Names};
 use crate::failure::Failure;
 use crate::query::Query;
 
 /// What a handler returns.
 pub(crate) type Answer = Result<Response<Body>, Failure>;
-/// The placeholders of a route's path, each with the decoded text that the request has there.
-pub(crate) type Names = Vec<(&'static str, String)>;
 
 /// Stands in a path for a name that the parameter `name` gives. Browsers and proxies rewrite `..` and `%2F` in a path.
 pub(crate) const NAMED_IN_QUERY: &str = "-";

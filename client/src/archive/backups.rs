@@ -4,7 +4,8 @@ use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use super::{Archive, Hold, converted, if_not_empty, present, request_id};
+use super::{Archive, Hold, converted, present, request_id};
+use crate::admin::fields::if_not_empty;
 use crate::error::Result;
 
 /// A state of the whole cluster, from which it can be restored.

@@ -4,7 +4,8 @@ use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use super::{Archive, ArchivedCluster, converted, if_ever, if_not_empty, present, request_id};
+use super::{Archive, ArchivedCluster, converted, present, request_id};
+use crate::admin::fields::{if_ever, if_not_empty};
 use crate::error::Result;
 
 /// Keeps the objects of a backup, because a restored cluster or topic reads them.

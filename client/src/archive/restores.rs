@@ -4,8 +4,8 @@ use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use super::{Archive, Backup, converted, if_not_empty, present, request_id};
-use crate::admin::uuid;
+use super::{Archive, Backup, converted, present, request_id};
+use crate::admin::fields::{if_not_empty, uuid};
 use crate::error::Result;
 
 /// Request to restore a topic; by default under its own name, from this cluster's newest backup that has it.

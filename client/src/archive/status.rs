@@ -4,7 +4,8 @@ use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use super::{Archive, Backup, Progress, converted, if_ever, if_not_empty, present, request_id};
+use super::{Archive, Backup, Progress, converted, present, request_id};
+use crate::admin::fields::{if_ever, if_not_empty};
 use crate::error::Result;
 
 /// State of a cluster's archive and backups. Times are milliseconds since 1970.

@@ -8,7 +8,7 @@ use flowstone_protocol::record::{headers_at, records};
 use flowstone_protocol::{BatchHeader, pb};
 
 use crate::error::{Error, ErrorCode};
-use crate::group::Member;
+use crate::group::member::Member;
 
 /// Size of decoded records at which decoding pauses. A small response can hold many batches that each decompress to a
 /// large size.

@@ -3,8 +3,7 @@
 use flowstone_protocol::pb;
 use serde::Serialize;
 
-use crate::admin::uuid;
-use crate::archive::{if_ever, if_not_empty};
+use crate::admin::fields::{if_ever, if_not_empty, uuid};
 
 /// The mirror topics that carry one name. The figures cover those that are not promoted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

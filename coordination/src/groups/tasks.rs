@@ -10,6 +10,7 @@
 //!
 //! With unchanged reports, the result is stable: applied to its own result, the assignor changes nothing.
 
+mod copying;
 mod member;
 mod owners;
 mod standbys;

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::batch::{Attributes, BatchError, BatchHeader, CRC_AT, HEADER_BYTES, LOG_OVERHEAD, MAGIC, crc_of};
+use crate::batch::error::BatchError;
+use crate::batch::header::{Attributes, BatchHeader, CRC_AT, HEADER_BYTES, LOG_OVERHEAD, MAGIC, crc_of};
 use crate::compression::Compression;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use crate::varint::{push_varint, varint_bytes};

@@ -11,7 +11,8 @@ use bytes::Bytes;
 
 use super::parser::{Slice, Source, SourceError, varint, varlong};
 use super::{RecordView, records, seal};
-use crate::batch::{Attributes, BatchError, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, TimestampType};
+use crate::batch::error::BatchError;
+use crate::batch::header::{Attributes, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, TimestampType};
 use crate::compression::Compression;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use crate::varint::{push_varint, varint_bytes};
@@ -175,7 +176,7 @@ pub fn empty_batch(base_offset: Offset, next_offset: Offset, epoch: LeaderEpoch)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::verify_crc;
+    use crate::batch::header::verify_crc;
     use crate::record::{Record, RecordBatchBuilder};
 
     const MAX: usize = 1 << 20;

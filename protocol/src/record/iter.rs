@@ -3,8 +3,10 @@
 use bytes::Bytes;
 
 use super::Record;
-use super::parser::{Parts, Slice, Source, Span, header, more_records};
-use crate::batch::{BatchError, BatchHeader, HEADER_BYTES, TimestampType};
+use super::parser::{Slice, Source, header, more_records};
+use super::parts::{Parts, Span};
+use crate::batch::error::BatchError;
+use crate::batch::header::{BatchHeader, HEADER_BYTES, TimestampType};
 use crate::compression::Compression;
 use crate::ids::{Offset, Timestamp};
 

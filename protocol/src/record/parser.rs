@@ -2,9 +2,12 @@
 
 use std::io::Read;
 
+use super::parts::{Parts, Span};
 use super::rules::RecordRules;
 use super::{RecordError, shortcut};
-use crate::batch::{BatchError, BatchHeader, ValidationLimits};
+use crate::batch::error::BatchError;
+use crate::batch::header::BatchHeader;
+use crate::batch::limits::ValidationLimits;
 use crate::compression::{Compression, CompressionError};
 use crate::ids::Timestamp;
 use crate::varint::unzigzag;
@@ -14,23 +17,6 @@ use crate::varint::unzigzag;
 const RECORD_HEADER_BYTES_MIN: usize = 2;
 /// Size in bytes of the buffer used to validate records while they are decompressed.
 const WALK_WINDOW_BYTES: usize = 32 * 1024;
-
-/// Positions of one record's parts within the batch's decompressed records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Parts {
-    pub(super) timestamp_delta: i64,
-    pub(super) offset_delta: i32,
-    pub(super) key: Option<Span>,
-    pub(super) value: Option<Span>,
-    pub(super) header_count: usize,
-    pub(super) headers_at: usize,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
-    pub(super) at: usize,
-    pub(super) bytes: usize,
-}
 
 /// A forward reader of record bytes, from memory or from a decompressing stream.
 pub(super) trait Source: Sized {

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::records;
-use crate::batch::{BatchError, ValidationLimits};
+use crate::batch::error::BatchError;
+use crate::batch::limits::ValidationLimits;
 use crate::ids::Timestamp;
 
 /// The part of [`ValidationLimits`] that applies to each record.

@@ -2,7 +2,7 @@
 //!
 //! It reports no errors. Every other record is left to [`parts`](super::parser::parts), which does.
 
-use super::parser::{Parts, Span};
+use super::parts::{Parts, Span};
 use crate::varint::unzigzag;
 
 /// Reads the record at the position `at`. Returns its parts and the position of the next record.
@@ -73,7 +73,7 @@ mod tests {
     use super::super::RecordBatchBuilder;
     use super::super::parser::{Slice, parts};
     use super::*;
-    use crate::batch::HEADER_BYTES;
+    use crate::batch::header::HEADER_BYTES;
     use crate::{Compression, Timestamp};
 
     /// Returns whether the shortcut reads the record at the start of `bytes`. Panics if its result differs.

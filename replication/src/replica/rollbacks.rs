@@ -13,9 +13,10 @@
 use flowstone_protocol::{RaftIndex, Term};
 
 use super::Replica;
-use super::state::{LogEnd, SoftState};
+use super::state::LogEnd;
 use crate::effects::{Effects, Ended};
 use crate::peer::{PeerBody, PeerMessage};
+use crate::request::SoftState;
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use flowstone_protocol::{ReplicaId, Timestamp};
 use flowstone_storage::{DataDirError, JournalConfig, OpenError};
 
-use crate::replica::SoftState;
+use crate::request::SoftState;
 
 /// Function that returns the wall-clock time, which a leader uses for timestamps and retention.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;

@@ -8,7 +8,8 @@ use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
-use super::material::{Identity, Roots, provider};
+use super::material::Identity;
+use super::trust::{Roots, provider};
 use super::verifier::{ClientVerifier, ServerVerifier};
 
 /// The ALPN name of HTTP/2, which gRPC needs.

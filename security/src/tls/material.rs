@@ -1,47 +1,20 @@
-//! Loads and checks the certificate that a broker or client presents, and the CAs that it trusts.
+//! Loads and checks the certificate that a broker or client presents.
 
 use std::fmt;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::crypto::CryptoProvider;
+use rustls::InconsistentKeys;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{InconsistentKeys, RootCertStore};
 
+use super::error::TlsError;
 use super::explain::explain_own;
 use super::parsed::Parsed;
+use super::trust::{Roots, provider};
 use super::verifier::{ClientVerifier, verify_server_chain};
 use crate::pem;
-
-/// Returns the rustls `CryptoProvider`. It is always passed explicitly, because rustls panics if it has to pick a
-/// default in a program that links two providers.
-///
-/// A client offers AES-128 first, because AES-256 takes 14 rounds instead of 10. A server follows its client's order.
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
-        provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-        Arc::new(provider)
-    });
-    PROVIDER.clone()
-}
-
-/// Error in loading a certificate, key or CA file. The message does not name the file; callers put "cannot use PATH: "
-/// in front of it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TlsError {
-    /// The file with the certificate that this broker or client presents is unusable.
-    #[error("{0}")]
-    Certificate(String),
-    /// The file with the private key is unusable, or does not match the certificate.
-    #[error("{0}")]
-    Key(String),
-    /// The file with the CAs is unusable, or the system has no CAs.
-    #[error("{0}")]
-    Ca(String),
-}
 
 /// The certificate that a broker or client presents, with its intermediate certificates and its private key.
 #[derive(Clone)]
@@ -128,49 +101,6 @@ impl Identity {
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Identity").finish_non_exhaustive()
-    }
-}
-
-/// The CAs that are trusted. There is at least one.
-#[derive(Debug, Clone)]
-pub struct Roots {
-    pub(super) store: Arc<RootCertStore>,
-    /// The certificates in `store` that come from a CA file, and not from the operating system.
-    pub(super) configured: Arc<[CertificateDer<'static>]>,
-}
-
-impl Roots {
-    /// Loads all certificates in the contents of a PEM file.
-    pub fn from_pem(file: &[u8]) -> Result<Roots, TlsError> {
-        let mut store = RootCertStore::empty();
-        let configured = pem::certificates(file).map_err(TlsError::Ca)?;
-        for (index, certificate) in configured.iter().cloned().enumerate() {
-            store.add(certificate).map_err(|_| {
-                TlsError::Ca(format!("certificate number {} in the file is damaged; copy it again", index + 1))
-            })?;
-        }
-        Ok(Roots { store: Arc::new(store), configured: configured.into() })
-    }
-
-    /// Reads the CAs of the operating system from its files, or from `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-    pub fn system() -> Result<Roots, TlsError> {
-        let found = rustls_native_certs::load_native_certs();
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(found.certs);
-        if store.is_empty() {
-            let cause = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
-            return Err(TlsError::Ca(format!(
-                "this system has no trusted CAs{cause}; install the package `ca-certificates`, or name a CA file"
-            )));
-        }
-        Ok(Roots { store: Arc::new(store), configured: Arc::default() })
-    }
-
-    /// Returns the union of these trusted CAs and those in `other`.
-    pub fn with(&self, other: &Roots) -> Roots {
-        let mut store = RootCertStore::clone(&self.store);
-        store.roots.extend(other.store.roots.iter().filter(|root| !self.store.roots.contains(root)).cloned());
-        Roots { store: Arc::new(store), configured: [&self.configured[..], &other.configured[..]].concat().into() }
     }
 }
 

@@ -4,6 +4,7 @@
 //! the certificates again.
 
 mod config;
+mod error;
 mod exceptions;
 mod explain;
 mod material;
@@ -12,10 +13,13 @@ mod openssl_tests;
 mod parsed;
 #[cfg(all(test, feature = "server"))]
 mod tests;
+mod trust;
 mod verifier;
 
 pub use config::{ALPN_H2, ALPN_HTTP1, ClientCertificates, client_config, peer_config, server_config, server_name};
+pub use error::TlsError;
 pub use explain::explain;
-pub use material::{Identity, Roots, TlsError};
+pub use material::Identity;
+pub use trust::Roots;
 #[cfg(feature = "server")]
 pub(crate) use {parsed::Parsed, verifier::is_host};

@@ -9,8 +9,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, SupportedProtocolVersion};
 
-use super::material::provider;
 use super::tests::{assert_fails, handshake};
+use super::trust::provider;
 use super::verifier::ServerVerifier;
 use super::*;
 use crate::authority::Validity;

@@ -120,7 +120,7 @@ fn client_gets_aes_128_unless_it_prefers_another_cipher() {
 #[test]
 fn server_accepts_tls_1_2_without_alpn() {
     let ca = new_ca();
-    let client = ClientConfig::builder_with_provider(material::provider())
+    let client = ClientConfig::builder_with_provider(trust::provider())
         .with_protocol_versions(&[&rustls::version::TLS12])
         .unwrap()
         .with_root_certificates(roots(&ca).store)

@@ -12,8 +12,8 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::exceptions::{self, Side};
-use super::material::{Roots, provider};
 use super::parsed::Parsed;
+use super::trust::{Roots, provider};
 
 /// Verifies servers.
 #[derive(Debug)]

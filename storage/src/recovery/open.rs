@@ -32,8 +32,7 @@ use crate::recovery::{
     Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd,
     decide_checkpoint, decide_log_start, decide_no_segments, decide_segment, first_needed, keeps_spare, trusted_slots,
 };
-use crate::repair::incoming;
-use crate::repair::install::PROGRESS_NAME;
+use crate::repair::incoming::{self, PROGRESS_NAME};
 use crate::segment::batch_index::{
     BLOCK_BYTES, BLOCK_SLOTS, Slot, blocks_of, decode_block, valid_prefix, write_blocks,
 };

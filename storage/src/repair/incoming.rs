@@ -10,6 +10,9 @@ use crate::data_dir::layout::KEYS_DIR_NAME;
 use crate::disk::Disk;
 use crate::error::StorageError;
 
+/// Name of the file with the progress of a snapshot install.
+pub(crate) const PROGRESS_NAME: &str = "incoming";
+
 /// Suffix of the directory that receives a snapshot transfer.
 pub(crate) const INCOMING_SUFFIX: &str = ".incoming";
 

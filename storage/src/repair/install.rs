@@ -35,11 +35,9 @@ use crate::log::epochs::Epochs;
 use crate::log::{Log, LogConfig, LogEntry};
 use crate::recovery::Answered;
 use crate::recovery::open::FoundFiles;
-use crate::repair::incoming::{incoming_dir, remove_dir, swap_in};
+use crate::repair::incoming::{PROGRESS_NAME, incoming_dir, remove_dir, swap_in};
 use crate::repair::scrub::is_unreadable;
 
-/// Name of the file with the progress of a snapshot install.
-pub(crate) const PROGRESS_NAME: &str = "incoming";
 const PROGRESS_MAGIC: [u8; 8] = *b"FLOWINCO";
 /// Newest format version of the progress file of a snapshot install.
 pub const INSTALL_FORMAT_VERSION: u32 = 2;

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use flowstone_client::Cursor;
 use flowstone_random::Random;
 
-use super::log::Log;
+use super::log::{Log, TransactionId};
 use crate::engine::OwnedRecord;
 use crate::layout::{Layout, Purpose};
 
 /// Index in [`Cluster::logs`].
 pub(super) type LogId = usize;
-pub(super) type TransactionId = usize;
 pub(super) type MemberId = usize;
 
 /// A member's right to the tasks of one number.

@@ -5,8 +5,9 @@ use std::rc::Rc;
 
 use flowstone_client::Cursor;
 
-use super::cluster::TransactionId;
 use crate::engine::{Extent, Fetch, OwnedRecord};
+
+pub(super) type TransactionId = usize;
 
 struct Entry {
     record: OwnedRecord,

@@ -2,20 +2,15 @@
 //! the complete history are detected in `judge.rs`.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::time::Duration;
 
 use flowstone_protocol::{Offset, PartitionId};
 
 use crate::anomaly::{Anomaly, Findings, Kind};
+use crate::ids::{LogId, ValueId};
 use crate::marks::{Asked, GroupId, Mark, Marks, ObserverId, View};
 use crate::offsets::{OffsetMap, Ranges};
-use crate::pipeline::{Consumed, Derived};
 use crate::transactions::{Progress, TransactionEnd, TransactionId};
-
-/// Identifies a partition in a [`History`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct LogId(pub(crate) u32);
 
 /// Identifies a producer in a [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -24,29 +19,6 @@ pub struct SenderId(pub(crate) u32);
 /// Identifies a consumer in a [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ReaderId(pub(crate) u32);
-
-/// Identifies a test value (the payload of one record) in a [`History`]. Values are numbered from 0 in the order in
-/// which they are sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ValueId(u64);
-
-impl ValueId {
-    /// Creates the id of a test value from its sequence number. Values are numbered from 0 in send order.
-    pub const fn new(number: u64) -> Self {
-        ValueId(number)
-    }
-
-    /// Returns the sequence number of the test value. Values are numbered from 0 in send order.
-    pub const fn get(self) -> u64 {
-        self.0
-    }
-}
-
-impl fmt::Display for ValueId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
 
 /// Delivery guarantees that the checker expects for a producer's records, such as idempotence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,6 +164,24 @@ pub(crate) struct Session {
 pub(crate) struct Reader {
     pub(crate) isolation: Isolation,
     pub(crate) sessions: HashMap<LogId, Session>,
+}
+
+/// A range of input offsets that a consume-transform-produce pipeline claims to have processed. Each of these offsets
+/// must have contributed to an output value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Consumed {
+    pub(crate) source: LogId,
+    pub(crate) from: i64,
+    pub(crate) to: i64,
+}
+
+/// An output value that was computed from the offsets `from..to` of the log `source`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Derived {
+    pub(crate) value: ValueId,
+    pub(crate) source: LogId,
+    pub(crate) from: i64,
+    pub(crate) to: i64,
 }
 
 /// Everything that clients observed, in the order in which it happened. The documentation of the crate has an example.

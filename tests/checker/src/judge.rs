@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use crate::anomaly::{Findings, Kind, Verdict};
-use crate::history::{History, Isolation, Log, LogId, Outcome, Send, SenderId, ValueId};
+use crate::history::{History, Isolation, Log, Outcome, Send, SenderId};
+use crate::ids::{LogId, ValueId};
 use crate::offsets::Ranges;
 use crate::transactions::{Progress, TransactionEnd};
 

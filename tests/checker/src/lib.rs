@@ -40,6 +40,7 @@
 
 mod anomaly;
 mod history;
+mod ids;
 mod judge;
 mod marks;
 mod offsets;
@@ -50,6 +51,7 @@ mod transactions;
 pub use flowstone_protocol::{Offset, PartitionId};
 
 pub use anomaly::{Anomaly, Kind, Verdict};
-pub use history::{History, Isolation, LogId, Observed, ReaderId, SenderId, SenderKind, ValueId};
+pub use history::{History, Isolation, Observed, ReaderId, SenderId, SenderKind};
+pub use ids::{LogId, ValueId};
 pub use marks::{Asked, GroupId, Mark, ObserverId, View};
 pub use transactions::{TransactionEnd, TransactionId, TransactionWrite, TransactionWrites};

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::history::LogId;
+use crate::ids::LogId;
 
 /// Identifies a consumer group whose committed offsets are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::ValueId;
+use crate::ids::ValueId;
 
 /// Number of offsets in one page of an [`OffsetMap`].
 const PAGE: usize = 512;

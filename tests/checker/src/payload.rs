@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::history::ValueId;
+use crate::ids::ValueId;
 
 /// Prefix of every record payload that the checker generates.
 const MAGIC: &str = "flowstone-checker";

@@ -2,26 +2,9 @@
 //! one output value.
 
 use crate::anomaly::Kind;
-use crate::history::{History, LogId, ValueId};
+use crate::history::{Consumed, Derived, History};
+use crate::ids::{LogId, ValueId};
 use flowstone_protocol::Offset;
-
-/// An output value that was computed from the offsets `from..to` of the log `source`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Derived {
-    pub(crate) value: ValueId,
-    pub(crate) source: LogId,
-    from: i64,
-    pub(crate) to: i64,
-}
-
-/// A range of input offsets that a consume-transform-produce pipeline claims to have processed. Each of these offsets
-/// must have contributed to an output value.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Consumed {
-    source: LogId,
-    from: i64,
-    to: i64,
-}
 
 impl History {
     /// Records that a pipeline computed `value` from the offsets `from..to` of `source`. If `ReadCommitted` consumers

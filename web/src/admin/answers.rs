@@ -5,7 +5,7 @@ use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::call::json;
+use crate::response::json;
 use crate::route::Answer;
 
 pub(super) fn ok(value: &impl Serialize) -> Answer {

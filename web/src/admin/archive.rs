@@ -12,8 +12,9 @@ use serde_json::json;
 
 use super::answers::ok;
 use super::asking::{given, read};
-use crate::call::{Call, json};
+use crate::call::Call;
 use crate::failure::Failure;
+use crate::response::json;
 use crate::route::Answer;
 
 /// A name or an id that is not empty. gRPC's calls take an empty one for a default, such as this cluster.

@@ -12,7 +12,8 @@ use serde_json::json;
 
 use super::answers::{Setting, Totals, ok, settings};
 use super::asking::{given, read};
-use crate::call::{Call, json};
+use crate::call::Call;
+use crate::response::json;
 use crate::route::Answer;
 
 #[derive(Deserialize)]

@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 use super::answers::{done, ok};
 use super::asking::{given, not_empty, read};
 use super::list::{Listed, Listing};
-use crate::call::{Call, json};
+use crate::call::Call;
 use crate::failure::Failure;
+use crate::response::json;
 use crate::route::Answer;
 
 #[derive(Serialize)]

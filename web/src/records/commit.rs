@@ -9,8 +9,9 @@ use serde_json::json;
 use super::cursor::Cursor;
 use super::topic::{Topic, check_within};
 use crate::admin::naming_members;
-use crate::call::{Call, json};
+use crate::call::Call;
 use crate::failure::Failure;
+use crate::response::json;
 use crate::route::Answer;
 
 #[derive(Deserialize)]

@@ -14,8 +14,9 @@ use super::range::readable_end;
 use super::slots::Counted;
 use super::tasks::Runner;
 use super::topic::{Topic, check_within};
-use crate::call::{Call, response};
+use crate::call::Call;
 use crate::failure::Failure;
+use crate::response::response;
 use crate::route::Answer;
 
 pub(super) const PARAMETERS: &[&str] = &["partition", "offset", "isolation"];

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep_until};
 use super::reading::{Reading, Taken};
 use super::slots::Slot;
 use super::tasks::{CHUNK_BYTES, Chunks, Runner};
-use crate::call::response;
 use crate::failure::Failure;
+use crate::response::response;
 
 /// Shortest time between two events of records that are not full. A record after a longer pause is sent at once.
 const RECORDS_INTERVAL: Duration = Duration::from_millis(20);

@@ -12,8 +12,8 @@ use super::reading::{Reading, Taken};
 use super::scan::Form;
 use super::slots::Slot;
 use super::tasks::{CHUNK_BYTES, Chunks, Runner};
-use crate::call::response;
 use crate::failure::Failure;
+use crate::response::response;
 
 /// Longest time for which found records wait for more.
 const CHUNK_TIME: Duration = Duration::from_secs(1);

@@ -30,36 +30,14 @@ mod reading;
 mod request;
 mod scan;
 mod slots;
+pub(crate) mod state;
 mod tasks;
 mod topic;
 mod windows;
 
 use http::Method;
 
-pub(crate) use self::produce::SharedProducer;
-use self::slots::Slots;
-use self::tasks::SearchThreads;
-use crate::Limits;
 use crate::route::Route;
-
-/// What all reads on one broker share.
-pub(crate) struct State {
-    streams: Slots,
-    searches: Slots,
-    memory: Slots,
-    search_threads: SearchThreads,
-}
-
-impl State {
-    pub(crate) fn new(limits: &Limits) -> Self {
-        Self {
-            streams: Slots::new("reads (limits.http_streams)", limits.streams),
-            searches: Slots::new("searches (limits.http_searches)", limits.searches),
-            memory: memory::budget(),
-            search_threads: SearchThreads::default(),
-        }
-    }
-}
 
 pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![

@@ -8,8 +8,9 @@ use serde_json::json;
 
 use super::request::{items, partitions};
 use super::topic::{Topic, read_failure};
-use crate::call::{Call, json};
+use crate::call::Call;
 use crate::failure::Failure;
+use crate::response::json;
 use crate::route::Answer;
 
 const POSITIONS_MAX: usize = 200;

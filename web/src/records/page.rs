@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use super::reading::{Reading, Reason, Taken};
 use super::slots::{Counted, Slot};
 use super::tasks::Runner;
-use crate::call::response;
 use crate::failure::Failure;
+use crate::response::response;
 use crate::route::Answer;
 
 const PAGE_BYTES_MAX: usize = 8 << 20;

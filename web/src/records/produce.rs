@@ -11,12 +11,12 @@ use flowstone_notation::record_json::{self, Parsed};
 use http::{HeaderName, StatusCode, header};
 use serde::Serialize;
 use serde_json::json;
-use tokio::sync::OnceCell;
 
 use super::request::{RECORDS_MAX, items};
-use crate::call::{Call, json, object_text};
+use crate::call::{Call, object_text};
 use crate::clients::Connected;
 use crate::failure::Failure;
+use crate::response::json;
 use crate::route::Answer;
 use crate::visitor::Sharing;
 
@@ -27,10 +27,6 @@ const BUFFER_BYTES_MIN: usize = 64 << 20;
 const PARSED_IN_PLACE_BYTES_MAX: usize = 256 << 10;
 const COPIED_HEADERS_MAX: usize = 64;
 const LINES_TYPES: [&str; 3] = ["application/x-ndjson", "application/jsonl", "application/x-jsonlines"];
-
-/// The producer of all requests that share a client. It is built for the first of them.
-#[derive(Default)]
-pub(crate) struct SharedProducer(OnceCell<Producer>);
 
 #[derive(Serialize)]
 struct Stored {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use bytestring::ByteString;
+use flowstone_client::internal::TlsFiles;
 use flowstone_kafka::messages::{ApiVersion, ApiVersionsRequest};
 use flowstone_kafka::{ApiKey, ErrorCode, Frame, Request, decode_response, encode_request, frame_length};
 use flowstone_security::tls;
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::answers::{ErrorKind, Result, SourceError};
-use super::settings::SourceSettings;
 
 const CLIENT_ID: ByteString = ByteString::from_static("flowstone-mirror");
 
@@ -74,16 +74,16 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Connects, and asks for the broker's versions.
-    pub(super) async fn open(settings: &SourceSettings, address: &Arc<str>) -> Result<Self> {
+    pub(super) async fn open(tls_files: Option<&Arc<TlsFiles>>, address: &Arc<str>) -> Result<Self> {
         let silence_max = SILENCE_MAX;
-        let stream = timeout(silence_max, dial(settings, address)).await;
+        let stream = timeout(silence_max, dial(tls_files, address)).await;
         let stream = stream.map_err(|_| silent(address, silence_max))??;
         let offered = vec![ApiVersion { api_key: ApiKey::ApiVersions.key(), min_version: 0, max_version: 0 }];
         let mut connection =
             Self { address: address.clone(), stream, silence_max, offered, correlation_id: 0, is_broken: false };
         let answer = connection.call(&ApiVersionsRequest::default()).await.map_err(|error| match error.kind {
             ErrorKind::Unreachable | ErrorKind::Damaged => {
-                let or_tls = if settings.tls.is_none() { ", and whether it needs TLS" } else { "" };
+                let or_tls = if tls_files.is_none() { ", and whether it needs TLS" } else { "" };
                 let kind = if error.kind == ErrorKind::Damaged { ErrorKind::Unsupported } else { error.kind };
                 SourceError::new(kind, format!("{error}; check that this port serves Kafka's protocol{or_tls}"))
             }
@@ -182,11 +182,11 @@ impl fmt::Debug for Connection {
     }
 }
 
-async fn dial(settings: &SourceSettings, address: &str) -> Result<Box<dyn Stream>> {
+async fn dial(tls_files: Option<&Arc<TlsFiles>>, address: &str) -> Result<Box<dyn Stream>> {
     let unreachable = |error| SourceError::at(ErrorKind::Unreachable, address, format!("cannot be reached: {error}"));
     let socket = TcpStream::connect(address).await.map_err(unreachable)?;
     socket.set_nodelay(true).map_err(unreachable)?;
-    let Some(files) = settings.tls.clone() else { return Ok(Box::new(socket)) };
+    let Some(files) = tls_files.cloned() else { return Ok(Box::new(socket)) };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = tls::server_name(host).map_err(|why| SourceError::new(ErrorKind::Denied, why))?;
     let config = blocking(move || files.config(&[])).await?;

@@ -37,7 +37,7 @@ impl Link {
                 let (connection, renew_at) = logged_in(settings, address, login).await?;
                 (connection, renew_at.map(|at| (login.clone(), at)))
             }
-            None => (Connection::open(settings, address).await?, None),
+            None => (Connection::open(settings.tls.as_ref(), address).await?, None),
         };
         let no_topics = MetadataRequest { allow_auto_topic_creation: false, ..MetadataRequest::default() };
         let answer = connection.call(&no_topics).await.map_err(|error| match error.kind {
@@ -91,7 +91,7 @@ async fn logged_in(
 ) -> Result<(Connection, Option<Instant>)> {
     let mut refusal = None;
     for password in login.passwords().await? {
-        let mut connection = Connection::open(settings, address).await?;
+        let mut connection = Connection::open(settings.tls.as_ref(), address).await?;
         match login.log_in(&mut connection, &password).await {
             Ok(renew_at) => return Ok((connection, renew_at)),
             Err(error) if error.kind == ErrorKind::Denied => refusal = refusal.or(Some(error)),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use flowstone_protocol::{Error, ErrorCode};
 
 use crate::groups::assignment::{Candidate, WantedTopic};
-use crate::groups::state::Member;
 
 /// A member is ready for a task if its copy lacks fewer records than this. A member reports exactly this number for a
 /// copy that it does not keep current.
@@ -70,19 +69,6 @@ pub struct Copies {
     /// Tasks that move to the member once it is ready.
     pub(super) warming: BTreeSet<i32>,
     pub(super) standbys: BTreeSet<i32>,
-}
-
-impl Copies {
-    /// Returns the sorted tasks that `member` must copy. They include the tasks that it waits for, so that its
-    /// copy stays current until the previous owner has released them.
-    pub fn standby_tasks(&self, member: &Member) -> Vec<i32> {
-        let mut tasks = &self.warming | &self.standbys;
-        tasks.extend(member.target.iter().map(|tp| tp.partition.get()));
-        for tp in member.held() {
-            tasks.remove(&tp.partition.get());
-        }
-        tasks.into_iter().collect()
-    }
 }
 
 /// A member's state in the coordinator's memory.

@@ -2,18 +2,10 @@
 
 use flowstone_protocol::{RaftIndex, ReplicaId, Term};
 
+use crate::request::SoftState;
+
 /// Term and index of the last entry of a log. Ordered as Raft orders the logs of candidates.
 pub(crate) type LogEnd = (Term, RaftIndex);
-
-/// What a replica knew when it ran, beyond the state that Raft needs after a restart. It may be stored late or not at
-/// all: it only serves to report lost records.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct SoftState {
-    /// Index up to which the replica's log was committed.
-    pub committed: RaftIndex,
-    /// Highest term of which the replica knew the leader, and that leader.
-    pub leader: Option<(Term, ReplicaId)>,
-}
 
 /// Facts that a replica compares with the messages of other replicas.
 #[derive(Debug, Default)]

@@ -9,7 +9,8 @@ use crate::engine::{Commit, Destination, OwnedRecord, Urgency};
 use crate::layout::TaskId;
 use crate::plan::tasks_topic;
 use crate::simulator::Fault;
-use crate::simulator::cluster::{Lease, LogId, TransactionId};
+use crate::simulator::cluster::{Lease, LogId};
+use crate::simulator::log::TransactionId;
 use crate::store::Entries;
 
 pub(super) struct Committing {

@@ -15,11 +15,12 @@ use serde_json::json;
 use super::Target;
 use super::condition::{is_known_to_reader, tag};
 use crate::admin::read;
-use crate::call::{Call, response};
+use crate::call::Call;
 use crate::failure::Failure;
 use crate::records::memory::Memory;
 use crate::records::request::{RECORDS_MAX, shown};
 use crate::records::slots::{Counted, Slot};
+use crate::response::response;
 use crate::route::Answer;
 
 pub(super) async fn newest(call: Call) -> Answer {

@@ -18,9 +18,10 @@ use super::Target;
 use super::condition::{Wanted, single, tag};
 use super::read::unknown_key;
 use crate::admin::read;
-use crate::call::{Call, json};
+use crate::call::Call;
 use crate::failure::Failure;
 use crate::records::produce::{DELIVERY_TIMEOUT, records_in};
+use crate::response::json;
 use crate::route::Answer;
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");

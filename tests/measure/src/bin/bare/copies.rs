@@ -13,11 +13,8 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::producer::{self, DECISIONS, Flushed, Sent, Waits};
+use crate::producer::{self, DECISIONS, FILES, Flushed, Sent, Waits};
 use crate::{CHUNK_BYTES, zeroed};
-
-/// Number of files of each copy. They stand for partitions.
-pub(crate) const FILES: usize = 8;
 
 /// Sends `chunks` blocks to a leader, which forwards them to `count - 1` followers. All store them in `folder`.
 /// Returns the time until all copies were flushed, and what the producer has measured.

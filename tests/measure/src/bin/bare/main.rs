@@ -149,7 +149,7 @@ fn run(command: Command) -> Result<(), Failure> {
                 Waits { window: window_mib.map(usize::from), commit_every: commit_every_ms.map(Duration::from_millis) };
             let (took, sent) = copies::store(&folder.0, mib, count, !options.no_flush, waits)?;
             let how = format!("{count} copies, flushed in the background");
-            let files = copies::FILES as u64 * u64::from(count);
+            let files = producer::FILES as u64 * u64::from(count);
             print_rate(mib, files, took, Some(&sent), &how, &options);
         }
         Command::Pingpong { round_trips, size, options } => {

@@ -6,7 +6,9 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use crate::CHUNK_BYTES;
-use crate::copies::FILES;
+
+/// Number of files of each copy. They stand for partitions.
+pub(crate) const FILES: usize = 8;
 
 /// Number of the file that stores the decisions to commit. It comes after the files of the blocks.
 pub(crate) const DECISIONS: usize = FILES;

@@ -1,0 +1,25 @@
+//! [`State`]: the limits and threads that all reads share.
+
+use super::memory;
+use super::slots::Slots;
+use super::tasks::SearchThreads;
+use crate::Limits;
+
+/// What all reads on one broker share.
+pub(crate) struct State {
+    pub(super) streams: Slots,
+    pub(super) searches: Slots,
+    pub(super) memory: Slots,
+    pub(super) search_threads: SearchThreads,
+}
+
+impl State {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            streams: Slots::new("reads (limits.http_streams)", limits.streams),
+            searches: Slots::new("searches (limits.http_searches)", limits.searches),
+            memory: memory::budget(),
+            search_threads: SearchThreads::default(),
+        }
+    }
+}
