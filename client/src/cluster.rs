@@ -1,6 +1,10 @@
 //! State shared by a client's producers, consumers and admin API: the metadata cache and one connection per broker for
 //! small requests. Calls made through this module fail over from broker to broker.
 
+pub(crate) mod coordinator;
+pub(crate) mod metadata;
+mod recent_commits;
+
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -14,16 +18,16 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use self::metadata::{Snapshot, TopicInfo};
+use self::recent_commits::RecentCommits;
 use crate::address::{Addressing, ServerAddress};
-use crate::any_call::{AnyAttempt, AnyCall, AnyResponse};
+use crate::connection::any_call::{AnyAttempt, AnyCall, AnyResponse};
 use crate::connection::{BrokerChannel, ConnectionSettings, ControlConnections};
+use crate::error::rounding::rounded;
 use crate::error::{Error, ErrorCode, Result};
 use crate::key_links::KeyLinks;
 use crate::locked;
-use crate::metadata::{Snapshot, TopicInfo};
-use crate::recent_commits::RecentCommits;
 use crate::retry::{CONNECT_DELAYS, REQUEST_DELAYS, jittered};
-use crate::rounding::rounded;
 use crate::waiting::{WaitFor, Waits};
 
 /// What a call does about a broker that is connected but slow. Pings find a broker that hangs in both cases.

@@ -5,12 +5,14 @@
 //! flow-control window of its connection. If a producer shared that connection, its acknowledgements would be delayed.
 
 mod access;
+pub(crate) mod any_call;
 mod channel;
 mod connector;
 mod handshake;
 mod relay;
 mod replay;
 mod socket;
+pub(crate) mod wire;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -21,8 +23,8 @@ use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::pb::log_client::LogClient;
 use tonic::transport::Endpoint;
 
+use self::any_call::{AnyAttempt, AnyCall};
 use crate::address::ServerAddress;
-use crate::any_call::{AnyAttempt, AnyCall};
 use crate::error::{Error, ErrorCode, Result};
 
 pub(crate) use access::Access;

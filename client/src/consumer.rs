@@ -27,8 +27,8 @@ use futures::{FutureExt, Stream};
 use tokio::time::Sleep;
 
 use crate::cluster::MetadataChanges;
+use crate::cluster::metadata::TopicInfo;
 use crate::error::{Error, ErrorCode, Result};
-use crate::metadata::TopicInfo;
 use crate::offsets::{LogPosition, OffsetSpec, list_offsets, list_offsets_for};
 use crate::quota_kind::QuotaKind;
 use crate::retry::{REQUEST_DELAYS, jittered};

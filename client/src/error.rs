@@ -1,12 +1,15 @@
 //! The error type of this crate.
 
+pub(crate) mod code;
+pub(crate) mod rounding;
+
 use std::fmt;
 use std::sync::Arc;
 
 use flowstone_protocol::PartitionId;
 use flowstone_protocol::pb;
 
-pub use crate::code::{ErrorCode, ErrorKind};
+pub use self::code::{ErrorCode, ErrorKind};
 
 /// The error that every call of this crate returns. Cheap to clone: all records of a failed batch share one error.
 ///

@@ -8,11 +8,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::address::ServerAddress;
 use crate::connection::ConnectionSettings;
+use crate::connection::wire::{self, Outgoing};
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::quota_kind::QuotaKind;
 use crate::waiting::Waits;
-use crate::wire::{self, Outgoing};
 
 /// The streams of one client. Dropping this ends them.
 #[derive(Debug, Default)]

@@ -83,29 +83,23 @@
 
 mod address;
 pub mod admin;
-mod any_call;
 pub mod archive;
 mod client;
 mod cluster;
-mod code;
 mod compression;
 mod connection;
 pub mod consumer;
-mod coordinator;
 pub mod error;
 pub mod group;
 mod key_links;
 pub mod keys;
 mod login;
-mod metadata;
 pub mod mirror;
 mod offsets;
 pub mod producer;
 mod quota_kind;
-mod recent_commits;
 mod record;
 mod retry;
-mod rounding;
 mod secret;
 pub mod security;
 #[cfg(feature = "testkit")]
@@ -113,7 +107,6 @@ pub mod testkit;
 mod tls;
 pub mod transaction;
 mod waiting;
-mod wire;
 
 pub use admin::{
     Admin, AlterClusterConfig, AlterTopic, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerStart, BrokerState,
@@ -125,12 +118,12 @@ pub use admin::{
 };
 pub use archive::Archive;
 pub use client::{Client, ClientBuilder};
-pub use code::UnknownErrorCode;
 pub use compression::{Compression, UnknownCompression};
 pub use consumer::{
     Consumer, ConsumerBuilder, ConsumerRecord, Cursor, Fetched, Isolation, OnOutOfRange, Position, Reader, RecordBatch,
     RecordRef, Records, StartAt, StopAt,
 };
+pub use error::code::UnknownErrorCode;
 pub use error::{Error, ErrorCode, ErrorKind, Result};
 pub use group::{
     Assignor, GroupBuilder, GroupConsumer, GroupEvent, GroupEvents, Lease, LeaseHolder, LeaseState, Revocation,

@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
+use crate::cluster::metadata::TopicInfo;
 use crate::error::{Error, ErrorCode, Result};
-use crate::metadata::TopicInfo;
 use crate::retry::{REQUEST_DELAYS, jittered};
 
 /// An offset in one partition of a topic.

@@ -11,8 +11,8 @@ use flowstone_protocol::pb::CoordinatorKind;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+use crate::cluster::coordinator::Coordinator;
 use crate::consumer::{Cursor, RecordBatch};
-use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::group::member::Member;
 use crate::group::{Lease, Part};

@@ -10,8 +10,8 @@ use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{BatchHeader, BrokerId, Error, ErrorCode, Marker, Offset, ReplicaId, TopicPartition, Writers};
 
 use crate::effects::Event;
-use crate::inbox::Refused;
 use crate::membership::MembershipChange;
+use crate::port::inbox::Refused;
 use crate::port::{Message, Port, SlotKey};
 use crate::reply::{Permit, Reply};
 use crate::request::{

@@ -18,6 +18,8 @@
 //! other replicas, the lost one must be replaced. If the group has one voter, that replica is quarantined: it stays
 //! offline until an operator intervenes.
 
+mod restored;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -30,10 +32,10 @@ use flowstone_storage::{
     StorageError,
 };
 
+use self::restored::{RECOVERED_TERMS, first_checkpoint};
 use crate::membership::Membership;
 use crate::replica::{CannotOpen, Replica, ReplicaConfig, apply_to_log};
 use crate::request::{FlushMode, ReplicaSpec, Start};
-use crate::restored::{RECOVERED_TERMS, first_checkpoint};
 use crate::state_machine::{Machine, MachineBody, MachineEntry};
 
 /// Name of the file that reveals an unclean shutdown. It holds the operating system's boot id while a broker runs, and

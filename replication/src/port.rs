@@ -1,6 +1,8 @@
 //! [`Port`]: the inbox and memory budget of a shard (a thread that runs replicas), and the messages that a shard
 //! accepts.
 
+pub(crate) mod inbox;
+
 use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, mpsc};
@@ -13,8 +15,8 @@ use flowstone_storage::{
     OffsetRange, ReadError, Repair, RepairDone, Scrubbed, StorageError,
 };
 
+use self::inbox::Inbox;
 use crate::effects::{Counted, Event, Fetched};
-use crate::inbox::Inbox;
 use crate::metrics::Counters;
 use crate::opening::Opened;
 use crate::reply::{ByteBudget, Reply};

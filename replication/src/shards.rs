@@ -12,15 +12,15 @@ use tokio::sync::{oneshot, watch};
 
 use crate::handle::ReplicaHandle;
 use crate::hard_state_writer::HardStateWriter;
-use crate::inbox::Refused;
-use crate::journal_queue::JournalQueue;
 use crate::metrics::ShardMetrics;
 use crate::opening::{mark_running, mark_stopped};
+use crate::port::inbox::Refused;
 use crate::port::{Message, OpenedSlot, Port};
 use crate::replica::Replica;
 use crate::reply::Reply;
 use crate::request::{ReplicaSpec, SoftStates};
 use crate::shard::config::{Clock, ShardsConfig, StartError};
+use crate::shard::journal_queue::JournalQueue;
 use crate::shard::state::quiescence::HeartbeatSessions;
 use crate::shard::{Shard, ShardContext};
 use crate::state_machine::Machine;

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{Admin, BrokerDescription, ClusterDescription, PartitionRecovery};
 use crate::address::ServerAddress;
-use crate::any_call::AnyCall;
+use crate::connection::any_call::AnyCall;
 use crate::error::{Error, Result};
 
 /// Answer of the broker at the address given to [`Admin::ask_broker`].

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::Admin;
-use crate::coordinator::Coordinator;
+use crate::cluster::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, Result};
 use crate::offsets::{Position, check_range, known_partition};
 

@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use serde::Serialize;
 
 use super::{Admin, TopicDescription, description};
-use crate::any_call::AnyCall;
+use crate::connection::any_call::AnyCall;
 use crate::error::{Error, ErrorCode, Result};
 
 /// Time that each broker gets to answer, unless the client's request timeout is shorter.

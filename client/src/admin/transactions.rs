@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::Admin;
 use super::groups::{MemberPartition, partitions};
 use super::survey::{Gathered, answers_of};
-use crate::coordinator::{Coordinator, ask_all_coordinators};
+use crate::cluster::coordinator::{Coordinator, ask_all_coordinators};
 use crate::error::{ErrorCode, Result};
 
 /// State of the latest transaction of a transactional id.

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 
 use super::connector::Transport;
 use crate::address::ServerAddress;
-use crate::any_call::AnyCall;
+use crate::connection::any_call::AnyCall;
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 

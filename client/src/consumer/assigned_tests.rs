@@ -8,7 +8,7 @@ use futures::FutureExt;
 
 use super::Consumer;
 use crate::admin::NewTopic;
-use crate::metadata::TopicInfo;
+use crate::cluster::metadata::TopicInfo;
 use crate::record::Record;
 use crate::testkit::TestBroker;
 

@@ -12,9 +12,9 @@ use super::partition::Partition;
 use super::settings::{ConsumerBuilder, Isolation, StartAt, StopAt};
 use crate::admin::{Admin, TransactionState};
 use crate::cluster::Cluster;
+use crate::cluster::metadata::TopicInfo;
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
-use crate::metadata::TopicInfo;
 use crate::offsets::{OffsetSpec, known_partition, list_offsets_for};
 
 /// Pause between two questions to a coordinator whether a transaction's markers are written.

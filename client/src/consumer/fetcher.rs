@@ -14,9 +14,9 @@ use tokio::time::Sleep;
 
 use crate::address::ServerAddress;
 use crate::connection::ConnectionSettings;
+use crate::connection::wire::{self, Incoming, Outgoing};
 use crate::error::{Error, Result};
 use crate::retry::{CONNECT_DELAYS, jittered};
-use crate::wire::{self, Incoming, Outgoing};
 
 /// The fetch stream from one broker.
 pub(crate) struct BrokerStream {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use crate::cluster::metadata::{Snapshot, TopicInfo};
 use crate::error::Error;
-use crate::metadata::{Snapshot, TopicInfo};
 
 /// State of one partition that a consumer reads.
 #[derive(Debug)]

@@ -14,8 +14,8 @@ use super::membership::Membership;
 use super::session::Session;
 use super::shared::SharedMember;
 use crate::cluster::Cluster;
+use crate::cluster::coordinator::Coordinator;
 use crate::consumer::{Consumer, ConsumerBuilder, Isolation, OnOutOfRange, StartAt};
-use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, Result};
 use crate::retry::FOREVER;
 

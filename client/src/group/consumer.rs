@@ -16,8 +16,8 @@ use super::member::Member;
 use super::membership::Part;
 use super::shared::{self, Change, MemberState, SharedMember};
 use crate::admin::Admin;
+use crate::cluster::coordinator::Coordinator;
 use crate::consumer::{Consumer, ConsumerRecord, RecordBatch};
-use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, Result};
 use crate::offsets::{LogPosition, Position, check_range};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::membership::Part;
 use super::shared::SharedMember;
-use crate::coordinator::Coordinator;
+use crate::cluster::coordinator::Coordinator;
 
 /// The group member that received a batch. A transaction needs it to commit the batch's offsets.
 #[derive(Clone, Debug)]

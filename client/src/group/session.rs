@@ -14,9 +14,9 @@ use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::mpsc;
 
 use crate::address::ServerAddress;
+use crate::cluster::coordinator::Coordinator;
 use crate::connection::BrokerChannel;
 use crate::consumer::{Isolation, StartAt};
-use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, Result};
 use crate::group::life::Closing;
 use crate::group::membership::{Part, SessionStatus, Step};
@@ -63,7 +63,7 @@ type Lookups = FuturesUnordered<BoxFuture<'static, LookupResult>>;
 /// Position at which a group member starts to read a partition, and where that position came from.
 struct Start {
     part: Part,
-    topic: Arc<crate::metadata::TopicInfo>,
+    topic: Arc<crate::cluster::metadata::TopicInfo>,
     place: LogPosition,
     beginning: StartOrigin,
 }
@@ -467,7 +467,8 @@ async fn find_starts(
     let mut starts = Vec::new();
     let mut unknown = Vec::new();
     for (part, name, _) in wanted.iter().filter(|(part, ..)| !refused.contains(part)) {
-        let is_it = |topic: &crate::metadata::TopicInfo| topic.id == part.0 && part.1 < topic.partition_count();
+        let is_it =
+            |topic: &crate::cluster::metadata::TopicInfo| topic.id == part.0 && part.1 < topic.partition_count();
         let topic = match cluster.topic(name).await {
             Ok(topic) if !is_it(&topic) => cluster.ask_for_topic(name).await,
             topic => topic,

@@ -32,7 +32,7 @@ use crate::offsets::LogPosition;
 pub(crate) enum Change {
     /// The consumer must start reading a partition of `topic`. The field `place` holds the offset to start at, and its
     /// leader epoch.
-    Begin { topic: Arc<crate::metadata::TopicInfo>, place: LogPosition },
+    Begin { topic: Arc<crate::cluster::metadata::TopicInfo>, place: LogPosition },
     /// Stop reading this partition.
     End,
 }
@@ -470,7 +470,7 @@ impl MemberState {
     /// item of `starts` is (lookup request, topic metadata, start position, origin of that position).
     pub(crate) fn begin(
         &mut self,
-        starts: impl IntoIterator<Item = (StartLookup, Arc<crate::metadata::TopicInfo>, LogPosition, StartOrigin)>,
+        starts: impl IntoIterator<Item = (StartLookup, Arc<crate::cluster::metadata::TopicInfo>, LogPosition, StartOrigin)>,
     ) {
         let mut begun = Vec::new();
         for ((part, _, serial), topic, place, beginning) in starts {
@@ -903,7 +903,7 @@ mod tests {
             let wanted = std::mem::take(&mut state.to_begin);
             let named =
                 pb::TopicMetadata { name: "t".to_owned(), topic_id: Bytes::from_static(T), ..Default::default() };
-            let topic = Arc::new(crate::metadata::TopicInfo::from_pb(&named));
+            let topic = Arc::new(crate::cluster::metadata::TopicInfo::from_pb(&named));
             state.begin(wanted.into_iter().map(|wanted| (wanted, topic.clone(), place(0), StartOrigin::Committed)));
             state.take_changes();
         }

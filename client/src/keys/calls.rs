@@ -14,9 +14,9 @@ use tokio::time::{Instant, timeout_at};
 use super::version::Version;
 use crate::address::ServerAddress;
 use crate::cluster::Cluster;
+use crate::error::rounding::rounded;
 use crate::error::{Error, ErrorCode, Result};
 use crate::retry::jittered;
-use crate::rounding::rounded;
 use crate::waiting::{WaitFor, Waiting};
 
 /// Interval at which a call without an answer checks whether its partition has another leader.

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::calls::Target;
 use crate::address::ServerAddress;
-use crate::any_call::AnyCall;
+use crate::connection::any_call::AnyCall;
 use crate::error::{Error, ErrorCode, Result};
 
 /// The index of one replica.

@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 
 use super::Mirrors;
 use crate::address::ServerAddress;
+use crate::connection::wire::{self, Incoming, Outgoing};
 use crate::error::{Error, Result};
-use crate::wire::{self, Incoming, Outgoing};
 
 /// Number of the field `batches` in an `AppendCopiedRequest`.
 const BATCHES_FIELD: u32 = 6;

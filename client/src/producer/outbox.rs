@@ -10,11 +10,11 @@ use flowstone_protocol::pb;
 use futures::Stream;
 use tokio::sync::mpsc;
 
+use crate::connection::wire::Outgoing;
 use crate::error::Error;
 use crate::locked;
 use crate::producer::ack::Outcome;
 use crate::producer::batcher::Batch;
-use crate::wire::Outgoing;
 
 /// Field number of `ProduceRequest.batch`. It is the last field of the message.
 const BATCH_TAG: u32 = 5;

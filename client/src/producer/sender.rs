@@ -26,9 +26,9 @@ use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::append::Attempt;
 use crate::cluster::Cluster;
+use crate::cluster::metadata::TopicInfo;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::locked;
-use crate::metadata::TopicInfo;
 use crate::producer::ack::{Outcome, SendNow};
 use crate::producer::batcher::{Batch, BatchSettings, Ended, Identity, Next, PartitionBatches};
 use crate::producer::link::{Link, PartitionQueue, QueueState};

@@ -8,9 +8,9 @@ use flowstone_storage::{FlushDone, FlushJob};
 
 use super::Shard;
 use crate::effects::Event;
-use crate::journal_queue::Flushes;
 use crate::port::{Message, SlotKey};
 use crate::replica::SLOW_FLUSH_TICKS;
+use crate::shard::journal_queue::Flushes;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 

@@ -1,5 +1,10 @@
 //! A simulated broker. It runs the real broker's shards (the event loops that drive replicas) on a simulated disk.
 
+pub(crate) mod host;
+pub(crate) mod outbox;
+pub(crate) mod process;
+mod workers;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,17 +25,17 @@ use flowstone_storage::{
     feature_level,
 };
 
+use self::host::Hosting;
+use self::outbox::{Out, Outbox, SimTransport};
+use self::workers::SimWorkers;
 use super::archive::Archiver;
 use super::group_coordinators::Grouping;
 use super::groups::{Group, Kind, ReplicaLocation};
-use super::host::Hosting;
 use super::invariants::Seen;
 use super::machine::{Ears, Listener, SimMachine};
-use super::outbox::{Out, Outbox, SimTransport};
 use super::plan::Plan;
 use super::time::LocalClock;
 use super::transactions::Transacting;
-use super::workers::SimWorkers;
 
 /// Path of the data directory on the simulated disk.
 const DATA_DIR: &str = "/data";

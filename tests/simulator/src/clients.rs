@@ -1,6 +1,11 @@
 //! Simulated producers, readers and other clients. Their requests and results are recorded in a history, which is
 //! checked for anomalies at the end of a run.
 
+pub(crate) mod callers;
+pub(crate) mod keyed;
+pub(crate) mod members;
+pub(crate) mod transactors;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -19,15 +24,15 @@ use flowstone_replication::{Acks, OffsetQuery, Permit, ReadAnswer, ReadRequest, 
 use flowstone_storage::ReadError;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
+use self::keyed::{KeyedReader, KeyedWriter};
+use self::members::Member;
+use self::transactors::{Aborted, Transactor};
 use super::broker::broker_id;
 use super::groups::Kind;
-use super::keyed::{KeyedReader, KeyedWriter};
-use super::members::Member;
 use super::network::Node;
-use super::outbox::{Answer, Out};
 use super::transactions::Ask;
-use super::transactors::{Aborted, Transactor};
 use super::world::{Event, World};
+use crate::broker::outbox::{Answer, Out};
 
 /// Time for which a client waits for an answer.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(2_500);

@@ -11,8 +11,8 @@ use super::broker::broker_id;
 use super::groups::{Kind, ReplicaLocation};
 use super::machine::Listener;
 use super::network::Node;
-use super::outbox::Out;
 use super::world::{Event, World};
+use crate::broker::outbox::Out;
 
 /// Time without a heartbeat after which the controller fences a broker.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(2_500);

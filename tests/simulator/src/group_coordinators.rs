@@ -9,10 +9,10 @@ use flowstone_protocol::{Error, Offset, ProducerEpoch, ProducerId, Term, TopicPa
 
 use super::broker::{View, broker_id};
 use super::groups::Kind;
-use super::members::GROUP;
-use super::outbox::{Answer, Commanded, Out};
 use super::transactions::{ADD_MAX, Ask, Errand, Purpose, nobody_there};
 use super::world::World;
+use crate::broker::outbox::{Answer, Commanded, Out};
+use crate::clients::members::GROUP;
 
 /// State of a simulated broker as group coordinator: the term in which it became the coordinator, and the coordinator's
 /// in-memory state. `None` if the broker is not the coordinator.

@@ -14,8 +14,8 @@ use super::broker::{broker_id, broker_index};
 use super::controller::Call;
 use super::machine::Listener;
 use super::network::Node;
-use super::outbox::Out;
 use super::world::{Event, World};
+use crate::broker::outbox::Out;
 
 /// Kind of a topic in the simulated cluster. Each run has at most one topic of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -25,7 +25,6 @@
 
 mod archive;
 mod broker;
-mod callers;
 mod clients;
 mod controller;
 mod coordination;
@@ -34,26 +33,19 @@ mod faults;
 mod features;
 mod group_coordinators;
 mod groups;
-mod host;
 mod index;
 mod invariants;
-mod keyed;
 mod machine;
-mod members;
 mod mirror;
 mod network;
-mod outbox;
 mod plan;
-mod process;
 mod scenario;
 mod scripted;
 mod tasks;
 mod time;
 mod trace;
 mod transactions;
-mod transactors;
 mod transcript;
-mod workers;
 mod world;
 
 use std::ops::Range;

@@ -18,10 +18,10 @@ use flowstone_replication::{Acks, Reply};
 use super::clients::{Client, Request};
 use super::group_coordinators::Committing;
 use super::groups::Kind;
-use super::outbox::Answer;
 use super::scenario::SOON;
 use super::transactions::Ask;
 use super::world::World;
+use crate::broker::outbox::Answer;
 
 /// Id and epoch of a transactional producer.
 pub type Owner = (ProducerId, ProducerEpoch);

@@ -24,8 +24,8 @@ use super::clients::Request;
 use super::group_coordinators::Committing;
 use super::groups::Kind;
 use super::network::Node;
-use super::outbox::{Answer, Commanded, Out};
 use super::world::{Event, World};
+use crate::broker::outbox::{Answer, Commanded, Out};
 
 /// Timeout of a call from one broker to another.
 const CALL_MAX: Duration = Duration::from_millis(1_500);

@@ -1,5 +1,7 @@
 //! Network side of snapshot transfers: fetches checkpoints and log ranges from other brokers, and serves them.
-//! [`super::pull_limits`] has the limits.
+//! `limits` has the limits.
+
+pub(super) mod limits;
 
 use std::sync::Arc;
 use std::time::Duration;

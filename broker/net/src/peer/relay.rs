@@ -6,6 +6,8 @@
 //!
 //! Neither end looks at the bytes. When one pipe closes, or the stream breaks, the other pipe closes too.
 
+pub(super) mod lanes;
+
 use std::future::{pending, ready};
 
 use bytes::{BufMut, BytesMut};

@@ -18,9 +18,9 @@ use super::config::PeerConfig;
 use super::counters::Counters;
 use super::identity::PeerIdentity;
 use super::link::Link;
-use super::pull_limits::{ReceiveLimits, ServeLimits};
+use super::pull::limits::{ReceiveLimits, ServeLimits};
 use super::reach::Refusals;
-use super::relay_lanes::RelayLanes;
+use super::relay::lanes::RelayLanes;
 use super::stream_kind::StreamKind;
 use crate::sockets::connections::ConnectionCalls;
 

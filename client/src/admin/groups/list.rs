@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::{CommittedOffset, GroupState, committed, state};
 use crate::admin::Admin;
 use crate::admin::survey::{Gathered, missing};
-use crate::coordinator::ask_all_coordinators;
+use crate::cluster::coordinator::ask_all_coordinators;
 use crate::error::Result;
 
 /// A consumer group in the result of [`Admin::list_groups`].

@@ -7,12 +7,13 @@ use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 
 use super::ProducerCore;
+use crate::connection::wire;
 use crate::error::{Error, ErrorCode};
+use crate::locked;
 use crate::producer::link::{Link, PartitionQueue};
 use crate::producer::outbox::Outbox;
 use crate::quota_kind::QuotaKind;
 use crate::retry::{CONNECT_DELAYS, jittered};
-use crate::{locked, wire};
 
 /// How long a producer that was dropped without `close` waits for a broker to finish reading its produce stream.
 const LEAVE_MAX: Duration = Duration::from_secs(5);

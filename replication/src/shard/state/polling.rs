@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
+use crate::shard::poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
 
 /// Maximum time for which a shard polls before it sleeps.
 pub(crate) const POLL_MAX: Duration = Duration::from_micros(250);
@@ -39,7 +39,7 @@ impl Polling {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::poll_backoff::SKIPS_MAX;
+    use crate::shard::poll_backoff::SKIPS_MAX;
 
     /// Returns how often the shard polls during `writes` small writes.
     fn polls(polling: &mut Polling, writes: u32, has_found: bool) -> u32 {

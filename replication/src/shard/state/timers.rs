@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::shard::config::ShardsConfig;
-use crate::wall_clock::WallClock;
+use crate::shard::wall_clock::WallClock;
 
 /// Number of subsets into which a shard divides its replicas for checking log retention. It checks one subset at a
 /// time, to spread the work.

@@ -14,9 +14,9 @@ use flowstone_protocol::{Error, PartitionId, ReplicaId, TopicPartition};
 use flowstone_replication::{ReadAnswer, Start};
 
 use crate::broker::Local;
+use crate::broker::outbox::{Answer, Out};
+use crate::broker::process::Process;
 use crate::clients::{PATIENCE, READ_BYTES};
-use crate::outbox::{Answer, Out};
-use crate::process::Process;
 use crate::tasks::Tasks;
 use crate::world::World;
 

@@ -16,11 +16,11 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::archiver::Services;
+use crate::broker::process::{Process, Waiting, reply_to};
 use crate::broker::{broker_id, broker_index};
 use crate::coordination::{Answer, Command, METADATA};
 use crate::groups::Kind;
 use crate::network::Node;
-use crate::process::{Process, Waiting, reply_to};
 use crate::transactions::nobody_there;
 use crate::world::World;
 

@@ -12,10 +12,10 @@ use flowstone_storage::Checkpoint;
 
 use super::archiver::Services;
 use super::store::Files;
+use crate::broker::process::reply_to;
 use crate::clients::READ_BYTES;
+use crate::clients::transactors::Aborted;
 use crate::coordination::LogMachine;
-use crate::process::reply_to;
-use crate::transactors::Aborted;
 
 /// The batches of a partition from the offset `start` to the offset `end`.
 #[derive(Debug, Default)]

@@ -19,9 +19,9 @@ use super::judge::Restored;
 use super::needed::at_once;
 use super::operator::cluster_settings;
 use super::store::Files;
+use crate::broker::process::reply_to;
+use crate::clients::members::GROUP;
 use crate::groups::Kind;
-use crate::members::GROUP;
-use crate::process::reply_to;
 use crate::time::moment_of_wall;
 use crate::world::{Event, World};
 

@@ -9,10 +9,10 @@ use flowstone_protocol::record::records;
 use flowstone_protocol::{Offset, Record, TopicPartition};
 
 use super::contents::Records;
+use crate::clients::keyed::parse_written;
+use crate::clients::members::GROUP;
 use crate::groups::Kind;
 use crate::invariants::Held;
-use crate::keyed::parse_written;
-use crate::members::GROUP;
 use crate::time::moment_of_wall;
 use crate::world::World;
 

@@ -12,8 +12,8 @@ use futures::future;
 use parking_lot::Mutex;
 
 use crate::broker::broker_id;
+use crate::broker::process::{Process, Waiting};
 use crate::plan::Plan;
-use crate::process::{Process, Waiting};
 use crate::world::World;
 
 /// The files of a store. Clones share them. As a [`Store`], it answers at once, and only the checks read from it.

@@ -5,9 +5,9 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Acks, Permit, Reply};
 
+use crate::broker::outbox::Out;
+use crate::clients::keyed::ABORTED_KEY;
 use crate::groups::Kind;
-use crate::keyed::ABORTED_KEY;
-use crate::outbox::Out;
 use crate::world::World;
 
 /// Writes transactions to the compacted topic, one after another, and aborts each of them.

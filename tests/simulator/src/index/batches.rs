@@ -6,8 +6,8 @@ use bytes::Bytes;
 use flowstone_keys::{APPEND_ID_HEADER, Version};
 use flowstone_protocol::{BatchHeader, Error, Offset, Record, RecordBatchBuilder, Timestamp};
 
+use crate::clients::keyed::parse_written;
 use crate::groups::Kind;
-use crate::keyed::parse_written;
 use crate::transcript::Fate;
 use crate::world::World;
 

@@ -9,10 +9,10 @@ use flowstone_replication::Permit;
 use futures::future::{BoxFuture, join_all};
 
 use super::batches::Conditional;
-use crate::callers::{Caller, To};
+use crate::broker::host::Host;
+use crate::broker::process::reply_to;
+use crate::clients::callers::{Caller, To};
 use crate::groups::Kind;
-use crate::host::Host;
-use crate::process::reply_to;
 use crate::transactions::may_pass;
 use crate::world::World;
 

@@ -17,13 +17,13 @@ use flowstone_storage::Disk;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use crate::broker::process::Process;
 use crate::broker::{broker_id, broker_index};
 use crate::counts::Counts;
 use crate::groups::Kind;
 use crate::machine::SimMachine;
 use crate::network::Node;
 use crate::plan::{Fault, Plan};
-use crate::process::Process;
 use crate::transactions::nobody_there;
 use crate::world::World;
 

@@ -12,10 +12,10 @@ use flowstone_replication::{Acks, BatchKeys, Permit, Produce, TrimTo};
 
 use super::clients::has_turn;
 use super::{Cleanup, IndexPlan};
-use crate::callers::{Caller, To};
+use crate::broker::host::Host;
+use crate::broker::process::reply_to;
+use crate::clients::callers::{Caller, To};
 use crate::groups::Kind;
-use crate::host::Host;
-use crate::process::reply_to;
 use crate::transactions::nobody_there;
 use crate::world::World;
 

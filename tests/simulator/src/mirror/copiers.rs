@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 
 use super::source::Links;
 use super::{NAME, PAIRS, PREFIX, destination, source};
-use crate::callers::Caller;
+use crate::clients::callers::Caller;
 use crate::world::World;
 
 const TICK_MS: u64 = 100;

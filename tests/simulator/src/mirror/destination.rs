@@ -18,11 +18,11 @@ use flowstone_protocol::{
 use flowstone_replication::{Copied, Permit, Reply, TrimTo, WritersAnswer};
 
 use super::NAME;
-use crate::callers::{Caller, To};
+use crate::broker::host::Host;
+use crate::broker::process::reply_to;
+use crate::clients::callers::{Caller, To};
 use crate::coordination::{Command, METADATA};
 use crate::groups::Kind;
-use crate::host::Host;
-use crate::process::reply_to;
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
 

@@ -9,13 +9,13 @@ use flowstone_replication::ReadRequest;
 
 use super::operator::{OWN_OFFSET, promote, write};
 use super::{COPIED_GROUP, Promotion};
-use crate::callers::{Caller, To};
+use crate::broker::host::Host;
+use crate::broker::process::reply_to;
+use crate::clients::callers::{Caller, To};
+use crate::clients::members::GROUP;
+use crate::clients::transactors::Aborted;
 use crate::groups::Kind;
-use crate::host::Host;
 use crate::invariants::Held;
-use crate::members::GROUP;
-use crate::process::reply_to;
-use crate::transactors::Aborted;
 use crate::world::World;
 
 /// What a `read_committed` reader gets from a partition.

@@ -14,11 +14,11 @@ use flowstone_protocol::{
 use flowstone_replication::{Acks, Permit};
 
 use super::{COPIED_GROUP, MirrorPlan, Promotion, copiers, destination};
-use crate::callers::{Caller, To};
+use crate::broker::host::Host;
+use crate::broker::process::reply_to;
+use crate::clients::callers::{Caller, To};
 use crate::coordination::Command;
 use crate::groups::Kind;
-use crate::host::Host;
-use crate::process::reply_to;
 use crate::world::World;
 
 /// The offset that the group commits at the destination. No copier has it.

@@ -8,9 +8,9 @@ use flowstone_protocol::{Offset, Timestamp, TopicPartition, pb};
 
 use super::COPIED_GROUP;
 use super::destination::topic_id;
+use crate::clients::members::GROUP;
 use crate::groups::Kind;
 use crate::invariants::Held;
-use crate::members::GROUP;
 use crate::time::moment_of_wall;
 use crate::world::World;
 

@@ -16,13 +16,13 @@ use flowstone_replication::{FoundOffset, OffsetQuery, ReadRequest, ReplicaStatus
 use futures::future::{join_all, select_all};
 
 use super::PAIRS;
+use crate::broker::host::Host;
+use crate::broker::process::reply_to;
 use crate::broker::{View, broker_id, broker_index};
-use crate::callers::{Caller, To};
+use crate::clients::callers::{Caller, To};
+use crate::clients::members::GROUP;
 use crate::groups::Kind;
-use crate::host::Host;
-use crate::members::GROUP;
 use crate::plan::Plan;
-use crate::process::reply_to;
 use crate::transactions::nobody_there;
 
 const CLUSTER: &str = "source";

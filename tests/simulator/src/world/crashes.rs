@@ -8,9 +8,9 @@ use flowstone_storage::sim_disk::Crash;
 use super::World;
 use super::queue::Event;
 use crate::broker::broker_id;
+use crate::broker::outbox::Answer;
 use crate::machine::Listener;
 use crate::network::Node;
-use crate::outbox::Answer;
 
 impl World {
     pub(super) fn start(&mut self, broker: usize) {

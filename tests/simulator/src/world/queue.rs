@@ -9,10 +9,10 @@ use flowstone_protocol::{Error, ReplicaId};
 use flowstone_replication::{GroupMessage, PullAnswer, PullRequest};
 
 use super::World;
+use crate::broker::outbox::Answer;
 use crate::clients::Request;
 use crate::controller::{Call, LostReplica};
 use crate::faults::Undo;
-use crate::outbox::Answer;
 use crate::transactions::Errand;
 
 /// An event in the simulation, which happens at its scheduled time.

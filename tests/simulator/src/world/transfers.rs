@@ -8,8 +8,8 @@ use flowstone_replication::{PullAnswer, PullRequest, PullWhat, Reply};
 use super::World;
 use super::queue::Event;
 use crate::broker::broker_id;
+use crate::broker::outbox::Out;
 use crate::network::Node;
-use crate::outbox::Out;
 
 /// Timeout of a replica's request for a checkpoint or a log range from another replica.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);

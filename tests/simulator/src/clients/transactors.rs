@@ -15,11 +15,11 @@ use flowstone_protocol::{
 };
 use flowstone_replication::ReadAnswer;
 
-use super::clients::{Client, Operation, Request};
-use super::groups::Kind;
-use super::outbox::Answer;
-use super::transactions::{Ask, ends_epoch, may_pass};
-use super::world::{Event, World};
+use crate::broker::outbox::Answer;
+use crate::clients::{Client, Operation, Request};
+use crate::groups::Kind;
+use crate::transactions::{Ask, ends_epoch, may_pass};
+use crate::world::{Event, World};
 
 /// Special value of the field `Operation::sequence`. It marks the operation as a request to the transaction
 /// coordinator. For a write, the field instead holds the write's index within its transaction.

@@ -13,11 +13,11 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Acks, ReadAnswer, ReadRequest};
 
-use super::clients::{Client, Operation, READ_BYTES, Request};
-use super::groups::Kind;
-use super::outbox::Answer;
-use super::transactors::Aborted;
-use super::world::World;
+use crate::broker::outbox::Answer;
+use crate::clients::transactors::Aborted;
+use crate::clients::{Client, Operation, READ_BYTES, Request};
+use crate::groups::Kind;
+use crate::world::World;
 
 /// The key that aborted transactions write. No other writer uses it.
 pub(crate) const ABORTED_KEY: u64 = 999_999;

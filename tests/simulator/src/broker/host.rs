@@ -8,9 +8,9 @@ use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest};
 use flowstone_storage::ReadError;
 
+use crate::broker::process::{Process, reply_to};
 use crate::index::Indexes;
 use crate::mirror::Reports;
-use crate::process::{Process, reply_to};
 use crate::tasks::Tasks;
 use crate::world::World;
 

@@ -15,12 +15,12 @@ use flowstone_protocol::{
 };
 use flowstone_replication::ReadRequest;
 
-use super::clients::{Client, Operation, READ_BYTES, Request};
-use super::group_coordinators::Committing;
-use super::groups::Kind;
-use super::outbox::Answer;
-use super::transactions::{Ask, ends_epoch, may_pass};
-use super::world::World;
+use crate::broker::outbox::Answer;
+use crate::clients::{Client, Operation, READ_BYTES, Request};
+use crate::group_coordinators::Committing;
+use crate::groups::Kind;
+use crate::transactions::{Ask, ends_epoch, may_pass};
+use crate::world::World;
 
 /// Name of the consumer group that all simulated members join. No other group in the simulation has members.
 pub(crate) const GROUP: &str = "group";

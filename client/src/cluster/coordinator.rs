@@ -10,12 +10,12 @@ use flowstone_protocol::unary::Unary;
 use tokio::time::Instant;
 
 use crate::address::ServerAddress;
-use crate::any_call::{AnyCall, AnyResponse};
 use crate::cluster::Cluster;
+use crate::connection::any_call::{AnyCall, AnyResponse};
+use crate::error::rounding::rounded;
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::retry::{REQUEST_DELAYS, jittered};
-use crate::rounding::rounded;
 use crate::waiting::WaitFor;
 
 /// The coordinator of one consumer group or transactional id.

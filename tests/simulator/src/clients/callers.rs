@@ -11,7 +11,7 @@ use futures::channel::oneshot;
 use futures::future::{self, LocalBoxFuture};
 use parking_lot::Mutex;
 
-use crate::host::Host;
+use crate::broker::host::Host;
 use crate::network::Node;
 use crate::tasks::Tasks;
 use crate::transactions::nobody_there;

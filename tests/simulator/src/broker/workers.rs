@@ -6,7 +6,7 @@ use std::time::Instant;
 use flowstone_replication::{JobKind, Workers};
 use flowstone_storage::flush::Job;
 
-use super::time::LocalClock;
+use crate::time::LocalClock;
 
 /// Queues a broker's background jobs for the simulator to run. It replaces the worker threads of a real broker.
 pub(crate) struct SimWorkers {

@@ -15,13 +15,13 @@ use futures::future::{self, BoxFuture};
 use parking_lot::Mutex;
 
 use crate::broker::Local;
+use crate::broker::outbox::{Out, Outbox};
+use crate::broker::workers::SimWorkers;
 use crate::coordination::{Answer, Command, MetadataView};
 use crate::machine::SimMachine;
-use crate::outbox::{Out, Outbox};
 use crate::plan::Plan;
 use crate::time::LocalClock;
 use crate::transactions::nobody_there;
-use crate::workers::SimWorkers;
 use crate::world::World;
 
 /// One broker process, as its tasks see it. It is their [`Env`], their store and their cluster.

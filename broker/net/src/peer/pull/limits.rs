@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::config::PeerConfig;
+use crate::peer::config::PeerConfig;
 
 /// Burst allowance of the rate limit: unused bandwidth accumulates for at most this long.
 const BURST: Duration = Duration::from_millis(100);
@@ -14,11 +14,11 @@ const BURST: Duration = Duration::from_millis(100);
 /// Limits of the snapshot transfers that this broker receives.
 #[derive(Debug)]
 pub(crate) struct ReceiveLimits {
-    pub(super) turns: Semaphore,
+    pub(in crate::peer) turns: Semaphore,
     /// Limits the total number of running and queued snapshot transfer requests.
-    pub(super) admitted: Semaphore,
-    pub(super) rate: Rate,
-    pub(super) timeout: Duration,
+    pub(in crate::peer) admitted: Semaphore,
+    pub(in crate::peer) rate: Rate,
+    pub(in crate::peer) timeout: Duration,
 }
 
 impl ReceiveLimits {
@@ -35,7 +35,7 @@ impl ReceiveLimits {
 /// Limits of the snapshot transfers that this broker serves to others.
 #[derive(Debug)]
 pub(crate) struct ServeLimits {
-    pub(super) turns: Semaphore,
+    pub(in crate::peer) turns: Semaphore,
 }
 
 impl ServeLimits {
@@ -46,7 +46,7 @@ impl ServeLimits {
 
 /// Rate limiter for the bytes that this broker fetches in snapshot transfers.
 #[derive(Debug)]
-pub(super) struct Rate {
+pub(in crate::peer) struct Rate {
     /// Maximum number of bytes per second. 0 means that there is no limit.
     bytes_per_second: u64,
     /// Earliest time at which the rate limit allows the next snapshot transfer request. The lock is held only to read
@@ -60,7 +60,7 @@ impl Rate {
     }
 
     /// Charges `bytes` to the rate limit, and returns the earliest time at which they may be fetched.
-    pub(super) fn take(&self, bytes: usize, now: Instant) -> Instant {
+    pub(in crate::peer) fn take(&self, bytes: usize, now: Instant) -> Instant {
         if self.bytes_per_second == 0 {
             return now;
         }
@@ -72,7 +72,7 @@ impl Rate {
     }
 
     /// Adjusts the rate limiter after a request that was charged `taken` bytes but transferred `actual` bytes.
-    pub(super) fn correct(&self, taken: usize, actual: usize) {
+    pub(in crate::peer) fn correct(&self, taken: usize, actual: usize) {
         let mut next = self.next.lock();
         let Some(at) = *next else { return };
         *next = Some(if actual >= taken {

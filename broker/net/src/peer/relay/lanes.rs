@@ -7,8 +7,8 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::channels::Lane;
-use super::config::{RELAY_CONNECTIONS_MAX, STREAMS_PER_CONNECTION};
+use crate::peer::channels::Lane;
+use crate::peer::config::{RELAY_CONNECTIONS_MAX, STREAMS_PER_CONNECTION};
 
 /// Counts the relays on each connection to another broker.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(crate) struct RelayLanes {
 
 impl RelayLanes {
     /// Takes a stream of the first connection to `to` that has one free.
-    pub(super) fn take(&self, to: BrokerId) -> Result<(Lane, OwnedSemaphorePermit), Error> {
+    pub(in crate::peer) fn take(&self, to: BrokerId) -> Result<(Lane, OwnedSemaphorePermit), Error> {
         let (mut free, streams) = (self.free.lock(), STREAMS_PER_CONNECTION as usize);
         let taken = (0..RELAY_CONNECTIONS_MAX).map(Lane::Relays).find_map(|lane| {
             let free = free.entry((to, lane)).or_insert_with(|| Arc::new(Semaphore::new(streams)));
