@@ -12,7 +12,6 @@ mod groups;
 mod history;
 mod http;
 mod idempotence;
-mod imports;
 mod log_end;
 mod metadata_log;
 mod records;

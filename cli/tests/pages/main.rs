@@ -1,8 +1,9 @@
 //! Checks the documentation against the project: links are valid, files and names exist, and commands can be parsed.
-//! These tests do not use the network.
+//! Also checks that source files do not import each other in a circle. These tests do not use the network.
 
 mod commands;
 mod help;
+mod imports;
 mod links;
 mod messages;
 mod names;
