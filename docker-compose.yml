@@ -5,8 +5,14 @@
 # The console and the HTTP API are at http://localhost:7073, and at the ports 7173 and 7273.
 # Kafka clients connect to localhost:9092 from the host, and to flowstone-1:19092 from other containers.
 #
-# What configures a broker is its environment, FLOWSTONE_SECTION__KEY. Clients are told the addresses under which the
-# host reaches the brokers; for clients in containers, let FLOWSTONE_ADVERTISE__CLIENT name the service instead.
+# What configures a broker is its environment, FLOWSTONE_SECTION__KEY.
+#
+# Flowstone's own clients are told the addresses under which the host reaches the brokers: localhost:7070, 7170 and 7270.
+# These work in the brokers' containers too, as in `docker compose exec flowstone-1 flowstone consume greetings`:
+#   1. Each service has the alias `localhost`, and an empty /etc/hosts. So that name resolves to all three containers.
+#   2. A client tries each address, and only one broker listens on each of the ports.
+# A container of yours needs only the empty /etc/hosts. If all your clients are in containers, let
+# FLOWSTONE_ADVERTISE__CLIENT name the service instead.
 #
 # These brokers have no TLS and no logins (`security.insecure`), so their ports are published to this machine alone. Before
 # you publish them further, follow "Turning security on in a running cluster" in docs/security.md.
@@ -17,6 +23,9 @@ x-broker: &broker
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 15s
+  networks:
+    default:
+      aliases: [localhost]
   healthcheck:
     test: ["CMD", "flowstone", "broker", "--config", "/etc/flowstone/broker.toml", "--check-health"]
     interval: 5s
@@ -41,6 +50,7 @@ services:
       FLOWSTONE_ADVERTISE__PEER: "flowstone-1:7071"
       FLOWSTONE_CLUSTER__SEEDS: "flowstone-1:7071,flowstone-2:7071,flowstone-3:7071"
       FLOWSTONE_SECURITY__INSECURE: "true"
+      FLOWSTONE_SERVER: "localhost:7070,localhost:7170,localhost:7270"
     ports:
       - "127.0.0.1:7070:7070"
       - "127.0.0.1:9092:9092"
@@ -48,6 +58,7 @@ services:
       - "127.0.0.1:7073:7073"
     volumes:
       - data-1:/var/lib/flowstone
+      - /dev/null:/etc/hosts:ro
 
   flowstone-2:
     <<: *broker
@@ -64,6 +75,7 @@ services:
       FLOWSTONE_ADVERTISE__PEER: "flowstone-2:7071"
       FLOWSTONE_CLUSTER__SEEDS: "flowstone-1:7071,flowstone-2:7071,flowstone-3:7071"
       FLOWSTONE_SECURITY__INSECURE: "true"
+      FLOWSTONE_SERVER: "localhost:7070,localhost:7170,localhost:7270"
     ports:
       - "127.0.0.1:7170:7170"
       - "127.0.0.1:9192:9192"
@@ -71,6 +83,7 @@ services:
       - "127.0.0.1:7173:7073"
     volumes:
       - data-2:/var/lib/flowstone
+      - /dev/null:/etc/hosts:ro
 
   flowstone-3:
     <<: *broker
@@ -87,6 +100,7 @@ services:
       FLOWSTONE_ADVERTISE__PEER: "flowstone-3:7071"
       FLOWSTONE_CLUSTER__SEEDS: "flowstone-1:7071,flowstone-2:7071,flowstone-3:7071"
       FLOWSTONE_SECURITY__INSECURE: "true"
+      FLOWSTONE_SERVER: "localhost:7070,localhost:7170,localhost:7270"
     ports:
       - "127.0.0.1:7270:7270"
       - "127.0.0.1:9292:9292"
@@ -94,6 +108,7 @@ services:
       - "127.0.0.1:7273:7073"
     volumes:
       - data-3:/var/lib/flowstone
+      - /dev/null:/etc/hosts:ro
 
 volumes:
   data-1:
