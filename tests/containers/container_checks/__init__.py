@@ -1,0 +1,1 @@
+"""Checks of the container image, the Compose file and their manual."""
