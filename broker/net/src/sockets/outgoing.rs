@@ -82,14 +82,17 @@ async fn start_tls(socket: Box<dyn Socket>, url: &Uri, roots: &Roots) -> Result<
     })?))
 }
 
-/// Sends one request to the server `url`. Returns the response, and the task that transfers its body until it is dropped.
+/// A response, and the task that transfers its body until it is dropped.
+pub type Received = (Response<Incoming>, JoinSet<()>);
+
+/// Sends one request to the server `url`.
 #[inline(never)]
 pub fn send(
     socket: Box<dyn Socket>,
     url: &Uri,
     request: http::request::Builder,
     body: Bytes,
-) -> BoxFuture<'_, Result<(Response<Incoming>, JoinSet<()>), String>> {
+) -> BoxFuture<'_, Result<Received, String>> {
     Box::pin(async move {
         let request = request.header(USER_AGENT, "flowstone").body(Full::new(body));
         let request = request.map_err(|error| failed(url, &error))?;
