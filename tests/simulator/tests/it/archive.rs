@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flowstone_simulator::{ArchivePlan, Plan, World, seeds};
+use flowstone_simulator::{ArchivePlan, Plan, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The partition of the main topic, and that of the compacted one.
@@ -133,7 +133,7 @@ pub(crate) fn deposed_leader_is_asked_for_its_cut() -> Option<String> {
 /// The manifest of a deposed controller arrives after its successor has taken a backup.
 pub(crate) fn manifest_comes_late() -> Option<String> {
     // The random parts of the two backups' names decide their order if their numbers are equal.
-    seeds(5).find_map(|seed| {
+    (0..5).find_map(|seed| {
         let mut world = cluster(|plan, _| plan.seed = seed);
         let (metadata, deposed) = (world.metadata(), world.wait_for_leader(world.metadata()));
         world.stall_if(move |request| request.starts_with(&format!("{deposed} put")) && request.ends_with("/manifest"));
@@ -160,7 +160,7 @@ pub(crate) fn upload_ends_during_a_sweep() -> Option<String> {
 /// A consumer group goes on committing offsets between the steps of a backup.
 pub(crate) fn offsets_are_committed_during_a_backup() -> Option<String> {
     // The member may happen to pause.
-    seeds(5).find_map(|seed| {
+    (0..5).find_map(|seed| {
         let mut world = cluster(|plan, _| (plan.seed, plan.members) = (seed, 1));
         let groups = world.metadata() - 1;
         let (coordinator, leader) = led_by_other_than_controller(&mut world, groups);
@@ -177,7 +177,7 @@ pub(crate) fn offsets_are_committed_during_a_backup() -> Option<String> {
 /// the start of the log, which has older records of the deleted keys.
 pub(crate) fn replica_is_cleaner_than_the_archive() -> Option<String> {
     // The seed decides the topic's local limit, and which replicas are read.
-    seeds(10).find_map(|seed| {
+    (0..10).find_map(|seed| {
         let mut world = start(|plan, archive| {
             (plan.seed, plan.keyed) = (seed + 3, true);
             (archive.enabled_at, archive.has_local_limits, archive.has_aborts) = (9 * SECOND / 2, true, false);
@@ -216,7 +216,7 @@ pub(crate) fn writes_go_on_during_a_backup() -> Option<String> {
 /// A leader stops in the middle of its tail, at each of several points. Another leader then compacts the log with
 /// records above the cut, and the first one leads again.
 pub(crate) fn tail_outlasts_its_term() -> Option<String> {
-    seeds(10).find_map(|polls| {
+    (0..10).find_map(|polls| {
         let mut world = cluster(|plan, _| plan.keyed = true);
         let (first, second) = led_by_other_than_controller(&mut world, KEYED);
         wait_for_tail(&mut world);
