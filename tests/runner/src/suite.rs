@@ -64,7 +64,7 @@ impl Suite {
             return Err(io::Error::other(format!("no test's program or name contains one of {names:?}")));
         }
         tests.sort_by_key(|test| test.runs_alone);
-        let folder = flowstone.with_file_name("test-all");
+        let folder = flowstone.with_file_name("test-results");
         fs::create_dir_all(&folder)?;
         Ok(Self { tests, ignored, folder })
     }
