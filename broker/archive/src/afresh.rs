@@ -3,13 +3,17 @@
 //! It gets a new number, so the old archive is not taken for it if that comes back. The catalogs stay: the controller's
 //! check finds their objects missing, and the replicas upload them again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_archive::names;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand};
 use flowstone_protocol::{Error, ErrorCode, TopicPartition, pb};
+use flowstone_storage::Catalog;
 use prost::Message;
+use tokio::time::{Instant, timeout_at};
 
 use crate::enable::{call_all, enable, probe_all, remove_id, unusable, write_id};
 use crate::jobs::Reporter;
@@ -17,6 +21,8 @@ use crate::{Archive, decode, marker};
 
 /// Name of the call that asks a broker which records its disk has.
 pub(crate) const LOCAL_RECORDS: &str = "LocalRecords";
+/// Time in which a broker compares its catalogs with the store. The other partitions' objects count as absent.
+const COMPARE_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Message)]
 struct LocalRecords {
@@ -36,6 +42,18 @@ struct Replica {
     local_start: i64,
     #[prost(int64, tag = "5")]
     high_watermark: i64,
+    /// Set by a leader that has compared its catalog with the present store.
+    #[prost(message, optional, tag = "6")]
+    absent: Option<Absent>,
+}
+
+/// The offsets of the objects that the store lacks, as sorted ranges. Both lists have the same length.
+#[derive(Message)]
+struct Absent {
+    #[prost(int64, repeated, tag = "1")]
+    firsts: Vec<i64>,
+    #[prost(int64, repeated, tag = "2")]
+    ends: Vec<i64>,
 }
 
 /// Answers `EnableArchive` on the controller.
@@ -86,8 +104,9 @@ async fn start(
             true => "a directory that is only not mounted looks like an emptied one",
             false => "some records exist only in the old archive",
         };
-        let text =
-            format!("nothing was changed, because {why}; if the old archive is gone for good, confirm with `--yes`");
+        let text = format!(
+            "nothing was changed, because {why}; if the old archive is gone for good, confirm with `--yes`, or over HTTP with `confirmed`"
+        );
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
     let id = write_id(archive, &mut unsure).await?;
@@ -102,21 +121,58 @@ async fn start(
 }
 
 /// Answers the call [`LOCAL_RECORDS`].
-pub(crate) fn local_records(archive: &Archive) -> Bytes {
-    let replicas = archive.node.replicas.open().into_iter().filter_map(|partition| {
+pub(crate) async fn local_records(archive: &Archive) -> Bytes {
+    let (mut replicas, until) = (Vec::new(), Instant::now() + COMPARE_MAX);
+    let mut listing = Listing::default();
+    for partition in archive.node.replicas.open() {
         let status = partition.replica.status();
-        Some(Replica {
+        let Some(local_start) = status.archive.as_ref().map(|it| it.local_start) else { continue };
+        let mut absent = None;
+        if status.log_start < local_start && status.is_ready() {
+            let compare = async { listing.absent(archive, &partition.replica.archive_state().await?.catalog).await };
+            absent = timeout_at(until, compare).await.ok().and_then(Result::ok);
+        }
+        replicas.push(Replica {
             topic_id: partition.tp.topic.to_bytes().to_vec(),
             partition: partition.tp.partition.get(),
             log_start: status.log_start.get(),
-            local_start: status.archive?.local_start.get(),
+            local_start: local_start.get(),
             high_watermark: status.high_watermark.get(),
-        })
-    });
-    LocalRecords { replicas: replicas.collect() }.encode_to_vec().into()
+            absent,
+        });
+    }
+    LocalRecords { replicas }.encode_to_vec().into()
 }
 
-/// Returns the records that no broker's disk has.
+/// What the present store has. It may lack only its file `id`, or have copies of the old archive's objects.
+#[derive(Default)]
+struct Listing {
+    prefixes: BTreeSet<String>,
+    sizes: BTreeMap<String, u64>,
+}
+
+impl Listing {
+    async fn absent(&mut self, archive: &Archive, catalog: &Catalog) -> Result<Absent, Error> {
+        let mut absent = Absent::default();
+        for object in catalog.objects() {
+            let prefix = format!("{}{}/", names::objects(object.name.cluster), object.name.tp.topic);
+            if !self.prefixes.contains(&prefix) {
+                self.sizes.extend(archive.store()?.list(&prefix).await?.into_iter().map(|file| (file.key, file.bytes)));
+                self.prefixes.insert(prefix);
+            }
+            if self.sizes.get(&names::object(&object.name)) == Some(&object.bytes) {
+                continue;
+            }
+            if absent.ends.pop_if(|end| *end == object.first().get()).is_none() {
+                absent.firsts.push(object.first().get());
+            }
+            absent.ends.push(object.end.get());
+        }
+        Ok(absent)
+    }
+}
+
+/// Returns the records that no broker's disk has, unless the present store is known to have them.
 async fn only_in_archive(archive: &Archive) -> Result<Vec<pb::RecordsAtRisk>, Error> {
     let mut replicas: BTreeMap<Option<TopicPartition>, Vec<Replica>> = BTreeMap::new();
     for (_, answer) in call_all(archive, LOCAL_RECORDS, Bytes::new()).await? {
@@ -129,12 +185,12 @@ async fn only_in_archive(archive: &Archive) -> Result<Vec<pb::RecordsAtRisk>, Er
     }
     Ok(archive.node.table.with(|table| {
         let archived = table.entries().filter(|(topic, ..)| table.is_archived(topic));
-        let ranges = archived.filter_map(|(topic, tp, _)| {
-            let (first_offset, end_offset) = match replicas.get(&Some(tp)) {
-                Some(replicas) => on_no_disk(replicas)?,
-                None => topic.had_local_limit.then_some((-1, -1))?,
+        let ranges = archived.flat_map(|(topic, tp, _)| {
+            let ranges = match replicas.get(&Some(tp)) {
+                Some(replicas) => nowhere(replicas),
+                None => Vec::from_iter(topic.had_local_limit.then_some((-1, -1))),
             };
-            Some(pb::RecordsAtRisk {
+            ranges.into_iter().map(move |(first_offset, end_offset)| pb::RecordsAtRisk {
                 topic: topic.name.clone(),
                 partition: tp.partition.get(),
                 first_offset,
@@ -143,6 +199,14 @@ async fn only_in_archive(archive: &Archive) -> Result<Vec<pb::RecordsAtRisk>, Er
         });
         ranges.collect()
     }))
+}
+
+/// Returns the ranges of offsets that are neither on the disks of a partition's `replicas` nor in the present store.
+fn nowhere(replicas: &[Replica]) -> Vec<(i64, i64)> {
+    let Some((first, end)) = on_no_disk(replicas) else { return Vec::new() };
+    let Some(absent) = replicas.iter().find_map(|it| it.absent.as_ref()) else { return vec![(first, end)] };
+    let ranges = absent.firsts.iter().zip(&absent.ends).map(|(from, to)| (first.max(*from), end.min(*to)));
+    ranges.filter(|(first, end)| first < end).collect()
 }
 
 /// Returns the first offset that none of a partition's `replicas` has on its disk, and the end of those offsets.

@@ -10,7 +10,7 @@ use flowstone_archive::backup::{self, Summary, TimedStore, Timing};
 use flowstone_archive::restore::parse_cluster;
 use flowstone_archive::{Env, Store, StoreError, Uploads, names};
 use flowstone_broker_node::node::Node;
-use flowstone_protocol::{Error, ErrorCode, pb};
+use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp, pb};
 use futures::future::BoxFuture;
 
 use self::gauges::Gauges;
@@ -67,7 +67,7 @@ pub(crate) fn status(archive: &Archive, shown: &mut pb::ArchiveStatus) {
     shown.backup_error = status.backup_error.unwrap_or_default();
     shown.swept_at_ms = status.swept_at.map_or(0, |at| at.get());
     shown.sweep_error = status.sweep_error.unwrap_or_default();
-    shown.objects_missing = status.losses.objects;
+    shown.objects_missing = status.objects_missing;
     shown.at_risk = archive.node.table.with(|table| gauges::at_risk(&status.losses, table));
     shown.backups_damaged = status.losses.damaged_backups;
     shown.is_in_doubt = status.losses.doubted_through.is_some();
@@ -111,11 +111,13 @@ pub(crate) async fn list(
     let (asked, clusters) = (parse_cluster(&request.cluster_id, own)?, backup::clusters(&store).await?);
     if asked != own && !clusters.contains(&asked) {
         let text = format!("the archive has no cluster {asked}; `flowstone cluster restore` lists its clusters");
-        return Err(Error::new(ErrorCode::InvalidRequest, text));
+        return Err(Error::new(ErrorCode::UnknownBackup, text));
     }
     let mut response = pb::ListBackupsResponse { cluster_id: asked.to_string(), ..Default::default() };
     for cluster in clusters {
-        let mut backups = match backup::list(&store, cluster).await {
+        let listed =
+            if cluster == own { backup::list_own(&store, own).await } else { backup::list(&store, cluster).await };
+        let mut backups = match listed {
             Ok(backups) => backups,
             Err(error) if error.is_retriable() => return Err(error),
             Err(error) => {
@@ -129,11 +131,16 @@ pub(crate) async fn list(
             continue;
         }
         if cluster == own {
-            archive.backups.0.mark(&mut backups).await;
+            archive.backups.0.mark_all(&mut backups).await;
+        } else if let Some(oldest) = adopted_from(&archive, cluster) {
+            backups.retain(|it| !it.lacks_manifest() || it.at >= oldest);
         }
         response.clusters.push(backup::describe_cluster(cluster, &backups));
         if cluster == asked {
             response.backups = backups.iter().map(Summary::to_pb).collect();
+            if cluster != own {
+                response.unreadable.extend(backup::unfinished(&store, cluster).await?);
+            }
             for (_, hold) in backup::holds(&store, cluster).await? {
                 match hold {
                     Ok(hold) => response.holds.push(hold.to_pb()),
@@ -143,6 +150,14 @@ pub(crate) async fn list(
         }
     }
     Ok(response)
+}
+
+/// Returns the time before which this cluster's sweeps delete the backups of `cluster`, if it has adopted that.
+fn adopted_from(archive: &Archive, cluster: ClusterId) -> Option<Timestamp> {
+    archive.node.table.with(|table| {
+        let is_adopted = table.archive().adopted().any(|(adopted, _)| adopted == cluster);
+        is_adopted.then(|| archive.env.now().before(table.config().backup_retention()))
+    })
 }
 
 pub(crate) async fn verify(

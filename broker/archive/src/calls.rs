@@ -204,7 +204,7 @@ impl FeatureCalls for Archive {
     fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
         match method {
             enable::PROBE => Some(Box::pin(enable::probe(self, request))),
-            afresh::LOCAL_RECORDS => Some(Box::pin(async move { Ok(afresh::local_records(&self)) })),
+            afresh::LOCAL_RECORDS => Some(Box::pin(async move { Ok(afresh::local_records(&self).await) })),
             status::OF_BROKER => Some(Box::pin(async move { Ok(status::of_broker(&self).encode_to_vec().into()) })),
             status::OF_CLUSTER => Some(Box::pin(async move {
                 self.check_controller()?;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flowstone_archive::restore::{Controller, Cuts, Restorer, group_command, parse_cluster};
 use flowstone_archive::{Env, Store};
 use flowstone_broker_node::admin::creation::{Created, wait_for_leaders};
+use flowstone_broker_node::admin::topics::refuse_internal_look;
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::groups::calls::offsets;
 use flowstone_broker_node::partitions::restored::{BackupRecovery, RestoredStarts};
@@ -14,7 +15,7 @@ use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::wanted_replica::RestoredVoter;
-use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicPartition, pb};
+use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicName, TopicPartition, pb};
 use flowstone_replication::Start;
 use futures::future::BoxFuture;
 
@@ -122,6 +123,10 @@ pub(crate) async fn restore_topic(
     request: pb::RestoreTopicRequest,
     progress: Reporter,
 ) -> Result<pb::RestoreTopicResponse, Error> {
+    // A topic that has such a name already may keep it. The restorer refuses a malformed one, without repeating it.
+    if request.new_name != request.topic && TopicName::new(request.new_name.as_str()).is_ok() {
+        refuse_internal_look(&request.new_name)?;
+    }
     let restorer = restorer(&archive)?;
     let mut restore = restorer.topic(&request, &*progress).await?;
     if let Some(id) = TopicId::from_slice(&request.request_id).filter(|_| !request.validate_only) {

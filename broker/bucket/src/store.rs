@@ -161,6 +161,9 @@ fn explain(verb: Verb, key: &str, error: &object_store::Error) -> StoreError {
         (Verb::Get, Some(refusal)) if refusal.status == StatusCode::RANGE_NOT_SATISFIABLE => {
             StoreError::TooShort(key.to_owned())
         }
+        (Verb::Get, Some(refusal)) if refusal.cause == Cause::StorageClass => {
+            StoreError::Cold(failed(verb, key, &refusal).to_string())
+        }
         // Azure reports this inside a successful answer.
         (Verb::Delete, _) if matches!(error, object_store::Error::NotFound { .. }) => {
             StoreError::NotFound(key.to_owned())

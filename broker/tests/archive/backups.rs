@@ -132,7 +132,7 @@ async fn backup_adds_only_new_records_and_verify_names_what_is_damaged() {
     assert!(verify(&world, first.number, false).await.expect("checked").faults[0].what.contains("missing"));
     fs::remove_file(archive.path().join(loaded.manifest.parts[0].key())).expect("removed");
     assert!(verify(&world, first.number, false).await.expect("checked").faults[0].object.ends_with("/broker-1"));
-    assert_eq!(verify(&world, 999, false).await.expect_err("unknown").code, ErrorCode::InvalidRequest);
+    assert_eq!(verify(&world, 999, false).await.expect_err("unknown").code, ErrorCode::UnknownBackup);
 
     // A backup without its manifest is not offered, and the status says why.
     store.strike(Fault::Fail, "/manifest put");
@@ -149,7 +149,9 @@ async fn backup_adds_only_new_records_and_verify_names_what_is_damaged() {
     let all: Vec<_> = listed.backups.iter().map(unmarked).collect();
     assert!([&first, &idle, &second].iter().all(|backup| all.contains(backup)), "{listed:?}");
     assert_eq!((listed.backups.len(), listed.clusters.len()), (archive.files("/manifest").len(), 1));
-    for unknown in ["../x", "00000000-0000-0000-0000-000000000009"] {
-        assert_eq!(list(unknown).await.expect_err("no such cluster").code, ErrorCode::InvalidRequest);
+    for (unknown, code) in
+        [("../x", ErrorCode::InvalidRequest), ("00000000-0000-0000-0000-000000000009", ErrorCode::UnknownBackup)]
+    {
+        assert_eq!(list(unknown).await.expect_err("no such cluster").code, code);
     }
 }

@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use flowstone_client::archive::{Archive, VerifyBackup};
+use flowstone_client::archive::{Archive, RestoreCluster, RestoreTopic, VerifyBackup};
 use flowstone_protocol::{ErrorCode, TopicId, pb};
 use flowstone_test_worlds::single::get;
 
 use crate::support::{
-    Fault, FaultyStore, TIERED, TestArchive, backup, calls, client, configure, create, enable, offloaded, status,
+    Fault, FaultyStore, TIERED, TestArchive, backup, calls, client, cluster_id, configure, create, enable, offloaded,
+    status,
 };
 use crate::world::{World, until};
 
@@ -36,6 +37,15 @@ async fn status_with(world: &World, what: &str, holds: impl Fn(&pb::ArchiveStatu
 
 async fn is_in_order(world: &World) -> pb::ArchiveStatus {
     status_with(world, "no problem", |it| it.problems.is_empty() && it.newest_complete.is_some()).await
+}
+
+/// Waits until partitions need no lost object, and the only problem is that of older backups.
+async fn only_backups_are_damaged(world: &World) -> pb::ArchiveStatus {
+    status_with(world, "only damaged backups", |it| {
+        let is_named = matches!(&it.problems[..], [problem] if problem.remedy.contains("names the damaged backups"));
+        is_named && it.at_risk.is_empty() && it.newest_complete.is_some()
+    })
+    .await
 }
 
 async fn metrics(world: &World) -> String {
@@ -80,6 +90,8 @@ async fn damage_is_remembered_across_a_restart_and_its_repair_mends_the_older_ba
     assert!(shown.newest_complete.is_none_or(|it| it.number < old));
     let series = r#"flowstone_archive_offsets_at_risk{topic="orders",partition="0",offsets="0-0"} 1"#;
     assert!(metrics(&world).await.contains(series));
+    let plain = admin(&world).await.verify_backup(VerifyBackup::new()).await.expect("checked");
+    assert_eq!(plain.faults_total, 1, "known damage is read again");
     let created = admin(&world).await.create_backup().await.expect("taken");
     assert!(created.partial.is_some_and(|why| why.contains("lost its object with orders/0")));
 
@@ -150,9 +162,9 @@ async fn sweep_finds_lost_files_and_a_follower_uploads_what_the_leader_cannot() 
     configure(&world, &[("archive.sweep_interval", "1s")]).await;
     let are_back = || objects.iter().all(|(bytes, path)| fs::read(path).is_ok_and(|read| read == *bytes));
     until("the objects", async || are_back().then_some(()).ok_or(format!("{:?}", store.requests("/objects/")))).await;
-    status_with(&world, "one damaged backup", |it| (it.objects_missing, it.backups_damaged) == (0, 1)).await;
+    status_with(&world, "one damaged backup", |it| (it.objects_missing, it.backups_damaged) == (1, 1)).await;
     assert!(partial(&world, old).await.is_some_and(|why| why.contains("/metadata")));
-    assert!(is_in_order(&world).await.checked_at_ms > 0);
+    assert!(only_backups_are_damaged(&world).await.checked_at_ms > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,7 +190,85 @@ async fn reader_finds_a_loss_that_ends_when_the_file_is_back_or_its_records_are_
     assert_eq!(faults(&world).await, 1);
     client(&world).await.admin().trim("clicks", 0, 1).await.expect("trimmed");
     backup(&world).await;
-    assert!(is_in_order(&world).await.backups_damaged > 0 && partial(&world, old).await.is_some());
+    assert!(only_backups_are_damaged(&world).await.backups_damaged > 0 && partial(&world, old).await.is_some());
+    let metrics = metrics(&world).await;
+    assert!(metrics.contains("flowstone_archive_offsets_at_risk 0\n"), "{metrics}");
+    assert!(!metrics.contains("flowstone_archive_objects_missing 0\n"), "an older backup needs the object");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_without_its_manifest_is_damaged_and_keeps_its_files_until_that_is_back() {
+    let archive = TestArchive::new();
+    let (mut world, _) = archive.enabled(1).await;
+    let topic = create(&world, "gone", 1, &[]).await.expect("created");
+    world.produce(&topic, 0, "first").await;
+    let older = backup(&world).await.number;
+    world.produce(&topic, 0, "second").await;
+    let (last, old_id) = (backup(&world).await.number, cluster_id(&world));
+    world.any().delete("gone").await.expect("deleted");
+    world.stop(1).await;
+    // A regular backup may have followed.
+    let manifests = archive.files("/manifest").into_iter();
+    let manifests = manifests.skip_while(|it| !it.to_string_lossy().contains(&format!("/{last:010}-")));
+    let lost: Vec<_> = manifests.map(|it| (fs::read(&it).expect("read"), it)).collect();
+    lost.iter().for_each(|(_, path)| fs::remove_file(path).expect("removed"));
+
+    let (other, _) = archive.fresh(1).await;
+    let (new, request) = (admin(&other).await, RestoreCluster::new(&old_id).validate_only(true));
+    let refused = new.restore_cluster(request.clone()).await.expect_err("refused").to_string();
+    assert!(refused.contains("/manifest") && refused.contains("`--skip-lost`"), "{refused}");
+    let planned = new.restore_cluster(request.clone().skip_lost(true)).await.expect("planned");
+    assert!((older..last).contains(&planned.backup.number));
+    assert!(planned.warnings.iter().any(|it| it.contains(&format!("backup {last} cannot be read"))), "{planned:?}");
+    // Below feature level 4, no copy shows that the backup was finished.
+    let copies = archive.path().join(&old_id).join("backups/copies");
+    fs::rename(&copies, archive.path().join("aside")).expect("renamed");
+    let planned = new.restore_cluster(request).await.expect("planned");
+    assert!(planned.warnings.iter().any(|it| it.contains("has no manifest")), "{planned:?}");
+    fs::rename(archive.path().join("aside"), &copies).expect("renamed");
+
+    world.start(1).await;
+    let shown = status_with(&world, "the damage", |it| it.backups_damaged > 0 && !it.problems.is_empty()).await;
+    assert!(shown.newest_complete.is_none_or(|it| it.number != last));
+    assert!(partial(&world, last).await.is_some_and(|why| why.contains("lost its manifest")));
+    let verified = admin(&world).await.verify_backup(VerifyBackup::new().backup(last)).await.expect("checked");
+    assert!(verified.faults[0].object.ends_with("/manifest"), "{verified:?}");
+    configure(&world, &[("archive.sweep_interval", "1s")]).await;
+    let mut swept_at = 0;
+    for _ in 0..3 {
+        swept_at = status_with(&world, "a sweep", |it| it.swept_at_ms > swept_at).await.swept_at_ms;
+    }
+    assert_eq!(only_backups_are_damaged(&world).await.sweep_error, "");
+    admin(&world).await.restore_topic(RestoreTopic::new("gone")).await.expect_err("an older backup has less");
+
+    lost.iter().for_each(|(bytes, path)| fs::write(path, bytes).expect("put back"));
+    assert_eq!(is_in_order(&world).await.backups_damaged, 0);
+    assert_eq!(partial(&world, last).await, None);
+    let restored = admin(&world).await.restore_topic(RestoreTopic::new("gone").read(true)).await.expect("restored");
+    assert_eq!(restored.topics[0].records, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn object_in_a_cold_storage_class_counts_as_lost_until_it_is_brought_back() {
+    let archive = TestArchive::new();
+    let (world, store) = archive.enabled(1).await;
+    world.produce(&create(&world, "clicks", 1, &TIERED).await.expect("created"), 0, "first").await;
+    offloaded(&world, "clicks", 0, 1).await;
+    backup(&world).await;
+    let cold = archive.files("/00000000000000000000-");
+    // A tail and the catalog's object may both begin at offset 0.
+    store.strike(Fault::Cold, "/0/00000000000000000000-");
+    let admin = admin(&world).await;
+    let verified = admin.verify_backup(VerifyBackup::new().read(true)).await.expect("checked");
+    assert!(verified.faults[0].what.contains("storage class"), "{verified:?}");
+    assert!(admin.create_backup().await.expect("taken").partial.is_some_and(|why| why.contains("clicks/0")));
+    let request = RestoreTopic::new("clicks").new_name("rest").read(true).skip_lost(true).validate_only(true);
+    assert_eq!(admin.restore_topic(request).await.expect("planned").topics[0].lost.len(), 1);
+
+    store.heal();
+    assert_eq!(faults(&world).await, 0);
+    is_in_order(&world).await;
+    assert_eq!(archive.files("/00000000000000000000-"), cold);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -222,6 +312,11 @@ async fn new_archive_is_started_only_with_a_confirmation_and_gets_what_the_disks
     offloaded(&world, "clicks", 0, 1).await;
     backup(&world).await;
     assert!(!admin(&world).await.start_afresh(true).await.expect("tested").is_afresh, "nothing is lost");
+    let id = old.path().join(cluster_id(&world)).join("id");
+    fs::rename(&id, id.with_extension("aside")).expect("renamed");
+    let planned = admin(&world).await.plan_start_afresh().await.expect("planned");
+    assert!(planned.is_afresh && planned.only_in_old.is_empty(), "the objects are still there: {planned:?}");
+    fs::rename(id.with_extension("aside"), &id).expect("renamed");
     restart_with(&mut world, 1, &new).await;
     assert!(enable(&world).await.expect_err("another archive").message.contains("--afresh"));
     let planned = admin(&world).await.plan_start_afresh().await.expect("planned");
@@ -236,10 +331,11 @@ async fn new_archive_is_started_only_with_a_confirmation_and_gets_what_the_disks
     admin(&world).await.start_afresh(true).await.expect("started");
     let first = admin(&world).await.create_backup().await.expect("taken");
     assert!(first.partial.is_some_and(|why| why.contains("clicks/0")));
+    assert!(metrics(&world).await.contains("flowstone_backup_age_seconds inf\n"), "no backup is complete");
     world.any().delete("clicks").await.expect("deleted");
     backup(&world).await;
     assert_eq!(faults(&world).await, 0);
-    is_in_order(&world).await;
+    only_backups_are_damaged(&world).await;
     restart_with(&mut world, 1, &old).await;
     assert!(enable(&world).await.expect_err("given up").message.contains("another archive's"));
 }

@@ -97,7 +97,8 @@ async fn sweeps_delete_orphans_and_the_objects_of_deleted_and_unarchived_topics(
     only(&archive, "/objects/", &left).await;
     world.any().delete("kept").await.expect("deleted");
     only(&archive, "/objects/", &[notes]).await;
-    assert!(archive.files("/backups/").len() <= 6, "the files of expired backups are deleted too");
+    assert!(archive.files("/backups/0").len() <= 6, "the files of expired backups are deleted too");
+    assert!(archive.files("/backups/copies/").len() <= 2, "and so are the copies of their manifests");
     assert_eq!(status(&world).await.problems, []);
 }
 

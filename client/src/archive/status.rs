@@ -40,9 +40,9 @@ pub struct ArchiveStatus {
     pub pending_bytes: u64,
     /// Size of the partitions' objects, on the brokers that have answered. Older backups keep further objects.
     pub stored_bytes: u64,
-    /// Objects that a partition or the newest backup needs, and that are known to be missing or damaged.
+    /// Objects and files that a partition or a kept backup needs, and that are known to be missing or damaged.
     pub objects_missing: u64,
-    /// The records of those objects; at most 1 000 ranges.
+    /// The records of those that a partition or the newest backup needs; at most 1 000 ranges.
     pub at_risk: Vec<RecordsAtRisk>,
     /// Number of kept backups that are known to lack an object or a file.
     pub backups_damaged: u32,
@@ -81,7 +81,7 @@ pub struct FreshArchive {
     /// Whether the archive is started afresh. If not, it was in order or not enabled, and the call did what
     /// [`Archive::enable`] does.
     pub is_afresh: bool,
-    /// The records that no broker's disk has. Both offsets are -1 for a partition without a running replica.
+    /// The records that neither a broker's disk nor the new archive has. Both offsets are -1 for a partition without a running replica.
     pub only_in_old: Vec<RecordsAtRisk>,
     /// Whether the start must be confirmed: there are such records, or the archive is a directory.
     pub needs_confirmation: bool,

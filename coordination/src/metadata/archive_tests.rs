@@ -225,3 +225,22 @@ fn losses_change_only_from_their_known_state_and_a_new_archive_is_doubted() {
     assert_eq!(**cluster.table().archive().losses(), Losses { doubted_through: Some(0), ..losses });
     assert_survives_checkpoint(&cluster);
 }
+
+#[test]
+fn move_keeps_the_old_replica_while_the_archive_has_lost_records_of_its_partition() {
+    use super::losses::{AtRisk, Losses};
+
+    let mut cluster = enabled();
+    cluster.create_on("orders", &[&[1], &[1]]);
+    let (tp, mut losses) = (cluster.topic("orders").entries().next().expect("a partition").0, Losses::default());
+    losses.add_at_risk([AtRisk { tp, first: 0.into(), end: 9.into(), objects: 1 }]);
+    for partition in [0, 1] {
+        cluster.move_to("orders", partition, &[2]).expect("begun");
+    }
+    let losses = Arc::new(losses);
+    for (old, new, waiting) in [(Arc::default(), Arc::clone(&losses), vec![tp]), (losses, Arc::default(), vec![])] {
+        cluster.run(MetadataCommand::Archive(ArchiveCommand::SetLosses { old, new })).expect("stored");
+        cluster.finish_moves();
+        assert_eq!(cluster.table().changing().map(|(tp, _)| tp).collect::<Vec<_>>(), waiting);
+    }
+}

@@ -33,7 +33,7 @@ pub use archive::ArchiveCommand;
 pub use brokers::{feature_level_due, maybe_copy};
 pub use copied_access::{check_access_copy, may_copy_access};
 pub use mirrors::{MirrorCommand, check_mirror_level, copy_target, has_repairs_level};
-pub use partitions::can_replace;
+pub use partitions::{can_replace, waits_for_archive};
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, automatic_replicas, default_replicas};
 pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic, RestoredWriters};
 

@@ -74,11 +74,19 @@ impl Losses {
         });
     }
 
+    /// Returns whether `tp` has records at risk, or may be among the partitions that are not listed.
+    pub fn may_concern(&self, tp: TopicPartition) -> bool {
+        self.has_unlisted() || self.at_risk.iter().any(|range| range.tp == tp)
+    }
+
+    fn has_unlisted(&self) -> bool {
+        self.at_risk.iter().map(|range| range.objects).sum::<u64>() < self.objects
+    }
+
     /// Returns the records that replicas must not leave to the archive.
     pub fn kept_local(&self) -> KeptLocal {
-        let listed: u64 = self.at_risk.iter().map(|range| range.objects).sum();
         KeptLocal {
-            is_all: self.doubted_through.is_some() || listed < self.objects,
+            is_all: self.doubted_through.is_some() || self.has_unlisted(),
             // The last range of each partition replaces the earlier ones.
             ends: self.at_risk.iter().map(|range| (range.tp, range.end)).collect(),
         }

@@ -13,7 +13,7 @@ use flowstone_protocol::{BrokerId, TopicPartition};
 
 use super::balance;
 use super::change::PartitionEntry;
-use super::commands::{MetadataCommand, MovePartition, REPLICATION_FACTOR_DEFAULT, can_replace};
+use super::commands::{MetadataCommand, MovePartition, REPLICATION_FACTOR_DEFAULT, can_replace, waits_for_archive};
 use super::placement::SeededRandom;
 use super::table::{MetadataTable, ReplicaLocation};
 use crate::internal_topics::{AUDIT_TOPIC, InternalTopic};
@@ -31,13 +31,14 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
         .map(|(tp, place)| MetadataCommand::ReplaceReplica { tp, replica: place.replica, seed: draws.next() })
         .collect();
     // Stalled changes do not count towards the limit, because they may wait for long: the new replica's broker is down,
-    // or there is no live replica to copy from.
+    // there is no live replica to copy from, or the archive has lost some of the records.
     let is_up = |place: &ReplicaLocation| table.broker(place.broker).is_some_and(|broker| !broker.fenced);
     let is_copied = |entry: &PartitionEntry| {
         let joins = |place: &ReplicaLocation| entry.joining().any(|joining| joining.replica == place.replica);
         entry.joining().all(is_up) && entry.places().any(|place| !joins(place) && is_up(place))
     };
-    let copied = table.changing().filter(|(_, entry)| is_copied(entry)).count();
+    let copied =
+        table.changing().filter(|(tp, entry)| is_copied(entry) && !waits_for_archive(table, *tp, entry)).count();
     let mut moves_left = moves_max.saturating_sub(copied + due.len());
     for broker in table.brokers().filter(|broker| broker.draining && table.load(broker.id).replicas > 0) {
         if moves_left == 0 {

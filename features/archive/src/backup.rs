@@ -5,6 +5,7 @@
 //!   <cluster>/backups/<number>-<random>/metadata      topics, users, ACLs and settings
 //!                                       broker-<id>   the cuts and group offsets of the partitions that a broker led
 //!                                       manifest      written last: the file of each partition, and the earlier backups
+//!   <cluster>/backups/copies/<number>-<random>        a copy of the newest manifest, which shows that it was written
 //!   <cluster>/holds/<number>-<random>                 keeps a backup's objects for a restored cluster or topic
 //! ```
 //!
@@ -15,13 +16,14 @@ mod adoption;
 pub(crate) mod broker_file;
 pub(crate) mod calls;
 mod capture;
-mod cluster;
+pub(crate) mod cluster;
 mod compose;
 pub(crate) mod controller;
 pub(crate) mod expiry;
 #[cfg(test)]
 pub(crate) mod format_tests;
 pub(crate) mod hold;
+pub(crate) mod index;
 pub(crate) mod keys;
 pub(crate) mod manifest;
 mod participant;
@@ -37,8 +39,9 @@ pub use broker_file::{BrokerFile, GroupOffsets, SavedCut};
 pub use cluster::{Cluster, Led, Report, Timing};
 pub use controller::Status;
 pub use hold::{HoldFile, delete_hold, delete_hold_in, holds, read_hold, write_hold};
+pub use index::{clusters, list, list_own, unfinished};
 pub use manifest::{Manifest, Part, Summary};
-pub use reading::{Loaded, check_kept, clusters, cuts_of, list, load, manifest};
+pub use reading::{Loaded, check_kept, cuts_of, load, manifest};
 pub use schedule::Backups;
 pub use timed_store::TimedStore;
 pub use verify::{Verified, verify, verify_backup};

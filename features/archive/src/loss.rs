@@ -3,6 +3,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `known` | reads and stores the losses in the metadata |
 //! | `watch` | the findings of the latest check, and which backups they make partial |
 //! | `contents` | reads what a backup needs |
 //! | `check` | compares the kept backups with the store |
@@ -11,15 +12,15 @@
 mod calls;
 mod check;
 pub(crate) mod contents;
+pub(crate) mod known;
 pub(crate) mod watch;
 
 pub(crate) use self::calls::{answer, repair, report_regularly};
 pub(crate) use self::check::check;
 use crate::backup::controller::Controller;
-pub(crate) use crate::backup::controller::losses;
 use crate::backup::manifest::Summary;
 
 /// Says in each of `backups` whether it needs a lost file.
 pub(crate) fn mark<'a>(controller: &Controller, backups: impl IntoIterator<Item = &'a mut Summary>) {
-    controller.watch.mark(&losses(controller), backups);
+    controller.watch.mark(&controller.losses.get(), backups);
 }

@@ -17,7 +17,7 @@ pub enum ReadFault {
     /// The store works, and does not have the object.
     #[error("it is missing")]
     Missing,
-    /// The object's bytes are not those that were written. The text says which.
+    /// The object's bytes are not those that were written, or are in a cold storage class. The text says which.
     #[error("{0}")]
     Damaged(String),
     /// The request has failed, and may succeed later.
@@ -55,6 +55,7 @@ impl From<StoreError> for ReadFault {
         match error {
             StoreError::NotFound(_) => Self::Missing,
             StoreError::TooShort(_) => Self::Damaged("it is shorter than it was written".to_owned()),
+            StoreError::Cold(why) => Self::Damaged(why),
             StoreError::Failed(_) => Self::Store(error),
         }
     }

@@ -60,6 +60,9 @@ pub enum StoreError {
     /// The file with this key ends before the requested range does.
     #[error("the archive's file {0} is shorter than it was written")]
     TooShort(String),
+    /// The file exists, and cannot be read until an operator brings it back from a cold storage class. The text says so.
+    #[error("{0}")]
+    Cold(String),
     /// Any other failure, which may pass. The text says what failed and why.
     #[error("{0}")]
     Failed(String),
@@ -68,7 +71,7 @@ pub enum StoreError {
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
         let code = match error {
-            StoreError::NotFound(_) | StoreError::TooShort(_) => ErrorCode::CorruptLog,
+            StoreError::NotFound(_) | StoreError::TooShort(_) | StoreError::Cold(_) => ErrorCode::CorruptLog,
             StoreError::Failed(_) => ErrorCode::StorageFailed,
         };
         Self::new(code, error.to_string())

@@ -26,7 +26,8 @@ use self::named::Named;
 use self::prefix::Prefix;
 use crate::backup::controller::{Controller, Purpose, Taken};
 use crate::backup::hold::delete_hold_in;
-use crate::backup::reading::clusters;
+use crate::backup::index::clusters;
+use crate::backup::keys;
 use crate::env::blocking;
 use crate::names;
 use crate::store::deletions::Deletions;
@@ -66,7 +67,7 @@ impl Sweeper {
         let named = read_named(controller, &prefixes, &taken, before).await.map_err(unreadable)?;
         let judged = Judged::new(&taken);
         let garbage = judged.garbage(&listing, &named);
-        self.has_found_all = before > 0 && named.is_listed(&listing) && prefixes[0].has_metadata();
+        self.has_found_all = before > 0 && named.is_listed(&listing) && prefixes[0].has_files();
         let is_due = |name: &&ObjectName| self.garbage.contains(name) || is_injected(Bug::SweepAtOnce);
         let due: Vec<ObjectName> = garbage.iter().filter(is_due).copied().collect();
         self.garbage = garbage;
@@ -145,6 +146,13 @@ async fn read_named(controller: &Controller, prefixes: &[Prefix], taken: &Taken,
     for prefix in prefixes {
         named.files.extend(prefix.holds.iter().flat_map(|hold| hold.manifest.files()));
         named.noted.extend(&prefix.held);
+        named.files.extend(prefix.kept.first().copied().map(keys::copy));
+        for (key, is_of_broker) in prefix.files_of_vanished() {
+            if is_of_broker {
+                named.add_if_readable(store, env, key).await?;
+            }
+            named.files.insert(key.to_owned());
+        }
     }
     Ok(named)
 }
@@ -163,7 +171,7 @@ fn unreadable(error: Error) -> Error {
 /// Removes the rest of an adopted cluster that has no objects left: first this cluster's holds, and in the next sweep,
 /// which deletes the files that they kept, the file `id`.
 async fn close(controller: &Controller, prefix: &Prefix, taken: &Taken) -> Result<(), Error> {
-    if !prefix.kept.is_empty() || !prefix.undeleted.is_empty() {
+    if !prefix.kept.is_empty() || prefix.vanished.is_some() || !prefix.undeleted.is_empty() {
         return Ok(());
     }
     for hold in prefix.holds.iter().filter(|hold| is_covered(hold, taken)) {

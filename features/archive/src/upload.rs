@@ -7,12 +7,13 @@
 //! - Its name is noted from before its put until the proposal is sent, and a backup lists the noted names.
 //!
 //! Reading order: `due` (what is to be done), `schedule` (which partition is next), `append`, `cut`, `compaction`,
-//! `repair`.
+//! `erasure`, `repair`.
 
 mod append;
 mod compaction;
 mod cut;
 mod due;
+mod erasure;
 mod leader;
 mod partition;
 mod repair;

@@ -39,6 +39,13 @@ impl From<Name> for String {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct FreshStart {
+    #[serde(default)]
+    confirmed: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Adoption {
     cluster: Name,
 }
@@ -106,6 +113,12 @@ pub(super) async fn enable(call: Call) -> Answer {
     call.has_no_body().await?;
     let (archive, dry_run) = (archive(&call)?, call.is_dry_run()?);
     changed(&if dry_run { archive.plan_enable().await } else { archive.enable().await }?, dry_run)
+}
+
+pub(super) async fn start_afresh(call: Call) -> Answer {
+    let (archive, dry_run) = (archive(&call)?, call.is_dry_run()?);
+    let FreshStart { confirmed } = call.json().await?;
+    changed(&if dry_run { archive.plan_start_afresh().await } else { archive.start_afresh(confirmed).await }?, dry_run)
 }
 
 pub(super) async fn adopt(call: Call) -> Answer {

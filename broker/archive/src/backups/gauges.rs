@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use flowstone_archive::Env;
-use flowstone_archive::backup::Backups;
+use flowstone_archive::backup::{Backups, Status};
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::losses::Losses;
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -29,23 +29,38 @@ pub(super) struct Gauges {
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Some(status) = self.backups.upgrade().map(|backups| backups.status()) else { return Ok(()) };
-        // A controller that knows no complete backup reports for how long it has known none.
-        let from = status.newest_complete.map(|backup| backup.at).or(status.since);
-        let age = from.map_or(0, |from| self.env.now().get().saturating_sub(from.get()).max(0) / 1_000);
+        self.encode_age(&mut encoder, &status)?;
         let missed = status.newest.map_or(0, |backup| backup.missing.into());
-        let (lost, damaged) = (status.losses.objects.cast_signed(), status.losses.damaged_backups.into());
-        for (name, help, unit, value) in [
-            ("backup_age", "Age of the newest complete backup", Some(&Unit::Seconds), age),
-            ("backup_partitions_missing", "Partitions that missed the newest backup", None, missed),
-            ("archive_objects_missing", "Needed objects that are known to be missing or damaged", None, lost),
-            ("archive_backups_damaged", "Kept backups that are known to lack a file", None, damaged),
+        let (lost, damaged) = (status.objects_missing.cast_signed(), status.losses.damaged_backups.into());
+        for (name, help, value) in [
+            ("backup_partitions_missing", "Partitions that missed the newest backup", missed),
+            ("archive_objects_missing", "Needed objects that are known to be missing or damaged", lost),
+            ("archive_backups_damaged", "Kept backups that are known to lack a file", damaged),
         ] {
             let gauge = ConstGauge::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, unit, gauge.metric_type())?)?;
+            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
         encode_at_risk(&mut encoder, &self.table.with(|table| at_risk(&status.losses, table)))?;
         let (swept, help) = (ConstCounter::new(status.swept_bytes), "Size of the objects that sweeps have deleted");
         swept.encode(encoder.encode_descriptor("archive_swept", help, Some(&Unit::Bytes), swept.metric_type())?)
+    }
+}
+
+impl Gauges {
+    fn encode_age(&self, encoder: &mut DescriptorEncoder<'_>, status: &Status) -> fmt::Result {
+        let help = "Age of the newest complete backup";
+        let metric = encoder.encode_descriptor("backup_age", help, Some(&Unit::Seconds), MetricType::Gauge)?;
+        let from = match &status.newest_complete {
+            Some(backup) => Some(backup.at),
+            // There is no recovery point, and an alert on the age must fire.
+            None if !status.losses.is_empty() => {
+                return ConstGauge::new(f64::INFINITY).encode(metric);
+            }
+            // The time for which this controller knows of no complete backup.
+            None => status.oldest_at.into_iter().chain(status.since).min(),
+        };
+        let age = from.map_or(0, |from| self.env.now().get().saturating_sub(from.get()).max(0) / 1_000);
+        ConstGauge::new(age).encode(metric)
     }
 }
 

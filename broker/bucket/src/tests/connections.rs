@@ -18,7 +18,6 @@ async fn only_a_missing_key_counts_as_a_missing_file_and_no_lasting_refusal_is_r
         ("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_owned(), "archive.endpoint"),
         (refusal("403 Forbidden", "SignatureDoesNotMatch"), "403 Forbidden: SignatureDoesNotMatch: No; check the keys"),
         (refusal("301 Moved Permanently", "PermanentRedirect"), "archive.region"),
-        (refusal("403 Forbidden", "InvalidObjectState"), "storage class"),
         (refusal("507 Insufficient Storage", "XMinioStorageFull"), "more space"),
         (refusal("301 Moved\r\nx-amz-bucket-region: eu-west-1", "PermanentRedirect"), "in the region eu-west-1"),
     ] {
@@ -31,6 +30,15 @@ async fn only_a_missing_key_counts_as_a_missing_file_and_no_lasting_refusal_is_r
         assert_fails(bucket.put("a", vec![Bytes::from("b")]).await, cause);
         assert_eq!(server.requests.lock().len(), 5);
     }
+    let server = Server::start(&refusal("403 Forbidden", "InvalidObjectState"), None).await;
+    let bucket = open(&server.config("s3://b"), &KEYS, PATIENCE);
+    for read in [bucket.get("a").await, bucket.get_range("a", 0..1).await] {
+        assert!(matches!(&read, Err(StoreError::Cold(why)) if why.contains("storage class") && !why.contains("hush")));
+    }
+    assert_fails(bucket.delete("a").await, "storage class");
+    assert_fails(bucket.list("a/").await, "storage class");
+    assert_fails(bucket.put("a", vec![Bytes::from("b")]).await, "storage class");
+    assert_eq!(server.requests.lock().len(), 5);
     let server = Server::start(&refusal("404 Not Found", "NoSuchKey"), None).await;
     let bucket = open(&server.config("s3://b"), &KEYS, PATIENCE);
     assert_eq!(bucket.get("a").await, Err(StoreError::NotFound("a".into())));

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_archive::Store;
-use flowstone_archive::store::retries::{ATTEMPTS_MAX, CREDIT_MAX};
+use flowstone_archive::store::retries::ATTEMPTS_MAX;
 
 use super::scripted::{CLOSE, HELLO, PATIENCE, Server, open, refusal};
 use super::{KEYS, assert_fails};
@@ -62,7 +62,7 @@ async fn outage_is_reported_with_its_cause_and_gets_a_limited_number_of_retries(
     for _ in 1..100 {
         assert_fails(bucket.delete("a").await, "SlowDown");
     }
-    assert_eq!(server.requests.lock().len(), 100 + CREDIT_MAX as usize);
+    assert_eq!(server.requests.lock().len(), 99 + ATTEMPTS_MAX as usize);
 }
 
 #[tokio::test]

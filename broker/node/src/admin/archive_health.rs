@@ -17,6 +17,10 @@ const OVERDUE_ATTEMPTS: u64 = 5;
 /// Maximum number of ranges of offsets that a problem names.
 const RANGES_MAX: usize = 10;
 const NO_BROKER: i32 = -1;
+/// The remedy for files that only backups need.
+const DAMAGED_BACKUPS: &str = "`flowstone backup list` names the damaged backups, and `flowstone backup verify NUMBER` \
+                               their files; stop whatever deletes them, and put them back if you may need those backups; \
+                               otherwise take a new one with `flowstone backup create`, and let them expire";
 
 /// Supplies the archive's part of the cluster's health. The crate that runs the archive implements it.
 pub trait ArchiveWatch: Debug + Send + Sync {
@@ -33,6 +37,9 @@ pub fn problems(status: &pb::ArchiveStatus) -> Vec<pb::ArchiveProblem> {
     }
     let mut found = Vec::new();
     found.extend((status.objects_missing > 0).then(|| lost_records(status)));
+    if status.objects_missing == 0 && status.backups_damaged > 0 {
+        found.push(problem(format!("{} backup(s) lack a file", status.backups_damaged), DAMAGED_BACKUPS));
+    }
     found.extend(failing_brokers(&status.brokers));
     // If no broker can use the archive, the errors of backups and sweeps would only repeat that cause.
     let answering = || status.brokers.iter().filter(|broker| !broker.is_silent);
@@ -75,6 +82,9 @@ fn problem(what: String, remedy: &str) -> pb::ArchiveProblem {
 /// Returns the problem that names the records whose objects are lost.
 fn lost_records(status: &pb::ArchiveStatus) -> pb::ArchiveProblem {
     let mut what = format!("the archive lacks {} object(s) that partitions or backups need", status.objects_missing);
+    if status.at_risk.is_empty() {
+        return problem(what, DAMAGED_BACKUPS);
+    }
     for (at, range) in status.at_risk.iter().take(RANGES_MAX).enumerate() {
         let pb::RecordsAtRisk { topic, partition, first_offset, end_offset } = range;
         let before = if at == 0 { ", with" } else { "," };
@@ -89,7 +99,8 @@ fn lost_records(status: &pb::ArchiveStatus) -> pb::ArchiveProblem {
     };
     let remedy = format!(
         "{uploads}; stop whatever deletes objects, such as a lifecycle rule of the bucket; put back those that `flowstone \
-         backup verify` names, or give their records up with `flowstone topic trim`"
+         backup verify` names, or give their records up with `flowstone topic trim`; moves of these partitions wait \
+         until then"
     );
     problem(what, &remedy)
 }

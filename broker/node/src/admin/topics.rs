@@ -41,13 +41,7 @@ pub fn create<'a>(
     Box::pin(async move {
         well_named(&request.name)?;
         caller.check_change(Operation::Create, Resource::Topic(&request.name), &request)?;
-        if looks_internal(&request.name) {
-            let message = format!(
-                "`{0}`: names like `__word` are reserved for the cluster's own topics; choose another name",
-                request.name
-            );
-            return Err(Error::new(ErrorCode::InternalTopic, message).with_topic(request.name));
-        }
+        refuse_internal_look(&request.name)?;
         refuse_given(&request.name, request.configs.iter().map(|entry| &entry.key))?;
         let validate_only = request.validate_only;
         // The new topic's id is chosen once, by the client or here. If the first response is lost and the request
@@ -66,11 +60,16 @@ pub fn create<'a>(
     })
 }
 
-/// Returns whether `name` looks like the name of an internal topic: it starts with `__` and contains no `.` or `-`.
+/// Refuses a `name` that looks like the name of an internal topic: it starts with `__` and contains no `.` or `-`.
 /// Existing clients expect the broker to refuse such names for new topics. Names like `__debezium-heartbeat.orders` are
 /// allowed, because tools use them.
-fn looks_internal(name: &str) -> bool {
-    name.starts_with("__") && !name.contains(['.', '-'])
+pub fn refuse_internal_look(name: &str) -> Result<(), Error> {
+    if !name.starts_with("__") || name.contains(['.', '-']) {
+        return Ok(());
+    }
+    let message =
+        format!("`{name}`: names like `__word` are reserved for the cluster's own topics; choose another name");
+    Err(Error::new(ErrorCode::InternalTopic, message).with_topic(name))
 }
 
 /// Refuses the keys of given texts (see [`given`]) as unknown. The controller would store them unchecked.

@@ -28,6 +28,7 @@ async fn smaller_cluster_gets_records_offsets_users_and_settings() {
     let (mut old, _) = archive.enabled(3).await;
     let (old_id, before) = (cluster_id(&old), client(&old).await);
     configure(&old, &[("topic.min.insync.replicas", "2"), ("default.replication.factor", "3")]).await;
+    configure(&old, &[("cluster.name", "prod")]).await;
     create(&old, "orders", 2, &[("segment.ms", "1h")]).await.expect("created");
     create(&old, "scratch", 1, &[("remote.storage.enable", "false")]).await.expect("created");
     send(&before, "orders", &["a", "b"]).await;
@@ -67,6 +68,7 @@ async fn smaller_cluster_gets_records_offsets_users_and_settings() {
         assert!(done.warnings.iter().any(|it| it.contains(warning)), "{warning}: {:?}", done.warnings);
     }
 
+    assert_eq!(root.admin().describe_cluster().await.expect("described").cluster_name, None);
     let ann = logged_in(&new, "ann", "the password of ann").await.expect("restored");
     assert_eq!(values(&ann, "orders").await, ["a", "b", "c"]);
     assert_refused(ann.admin().describe_topic("scratch").await, ErrorCode::PermissionDenied, &[]);
@@ -105,7 +107,7 @@ async fn restore_that_cannot_succeed_is_refused_before_any_change() {
     let request = RestoreCluster::new(&old_id);
     let invalid = ErrorCode::InvalidRequest;
     assert_refused(restore(&new, RestoreCluster::new("../x")).await, invalid, &["not the id of a cluster"]);
-    assert_refused(restore(&new, request.clone().backup(99)).await, invalid, &["no backup 99"]);
+    assert_refused(restore(&new, request.clone().backup(99)).await, ErrorCode::UnknownBackup, &["no backup 99"]);
     create(&new, "mine", 1, &[]).await.expect("created");
     assert_refused(restore(&new, request.clone()).await, invalid, &["`mine`", "without topics"]);
     new.any().delete("mine").await.expect("deleted");

@@ -51,7 +51,7 @@ async fn deleted_topic_is_found_behind_a_new_one_of_its_name_and_brings_its_grou
     assert_eq!(offsets(&client, "billing").await, [("old".to_owned(), 1)]);
 
     let at = |time| RestoreTopic::new("orders").new_name("early").at(time);
-    assert_refused(restore_topic(at(0)).await, ErrorCode::InvalidRequest, &["no backup from that time"]);
+    assert_refused(restore_topic(at(0)).await, ErrorCode::UnknownBackup, &["no backup from that time"]);
     assert_refused(restore_topic(at(early.at_ms).backup(last)).await, ErrorCode::InvalidRequest, &["not both"]);
     assert_eq!(restore_topic(at(early.at_ms)).await.expect("restored").backup.number, early.number);
     assert_eq!(values(&client, "early").await, ["a"]);

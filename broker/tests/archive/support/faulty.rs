@@ -14,6 +14,8 @@ use tokio::sync::watch;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     Fail,
+    /// The file is in a storage class that cannot be read at once.
+    Cold,
     /// The request waits until the store is healed, and then runs.
     Hang,
     /// The request runs, and its answer waits until the store is healed.
@@ -65,6 +67,9 @@ impl FaultyStore {
             drop(faults.wait_for(|now| !suffers(now, Fault::Hang)).await);
             if suffers(&faults.borrow(), Fault::Fail) {
                 return Err(StoreError::Failed(format!("the test has failed `{line}`")));
+            }
+            if suffers(&faults.borrow(), Fault::Cold) {
+                return Err(StoreError::Cold("it is in a cold storage class".to_owned()));
             }
             let answer = request().await;
             drop(faults.wait_for(|now| !suffers(now, Fault::HoldAnswer)).await);

@@ -4,7 +4,7 @@ use super::showing;
 use crate::command_line::args::Common;
 use crate::failure::Outcome;
 use crate::output::stdio::{confirm, say, would_ask};
-use crate::output::{self, Shown};
+use crate::output::{self, Shown, counted};
 use flowstone_client::Client;
 use flowstone_client::archive::{FreshArchive, RecordsAtRisk};
 
@@ -18,12 +18,21 @@ pub(super) async fn run(client: &Client, dry_run: bool, yes: bool, common: &Comm
         say(format_args!("warning: only the old archive has {}", describe(records)));
     }
     match planned.only_in_old.is_empty() {
-        true => say(format_args!("the brokers' disks have all records; only the old archive has the earlier backups")),
+        true => say(format_args!("the brokers' disks or {} have all records of the present topics", planned.url)),
         false => say(format_args!(
-            "those records cannot be read, and no backup is complete, until you copy their objects to {} or give them up \
-             with `flowstone topic trim`",
+            "those records cannot be read, and no backup is complete, until you copy their objects to {}; or give up \
+             what `flowstone archive status` names afterwards, with `flowstone topic trim`",
             planned.url
         )),
+    }
+    match showing(client, "the list of backups").list_backups(None).await?.backups.len() {
+        0 => say(format_args!(
+            "warning: only the old archive has the earlier backups, and with them all topics that were deleted within \
+             `backup.retention`; none of those can be restored any more"
+        )),
+        count => {
+            say(format_args!("{} has {} of this cluster, which stay", planned.url, counted(count as u64, "backup")))
+        }
     }
     if dry_run {
         say(format_args!("dry run: {} would be started afresh", planned.url));

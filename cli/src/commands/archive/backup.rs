@@ -209,6 +209,14 @@ async fn verify(client: &Client, args: VerifyArgs, common: &Common) -> Outcome {
     let found = showing(client, "the check").verify_backup(which).await?;
     output::print(common.output, &found)?;
     let number = found.backup.number;
+    if found.faults_total > 0 && found.faults.iter().all(|fault| fault.topic.is_none()) {
+        return Err(Failure::failed(format!(
+            "backup {number} is not intact: the archive lacks or has damaged {} of the backup itself; put that back from a \
+             copy or from the bucket's earlier versions, or take a new backup with `flowstone backup create`; a restore \
+             with `--skip-lost` saves what is left",
+            counted(found.faults_total, "file")
+        )));
+    }
     if found.faults_total > 0 {
         return Err(Failure::failed(format!(
             "backup {number} is not intact: it needs {} that the archive lacks or has damaged; brokers upload what their \

@@ -6,6 +6,7 @@ use crate::running::{FLOWSTONE, flowstone};
 use crate::terminal::on_a_terminal;
 use flowstone_test_support::free_address;
 use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 /// Returns the settings of a broker in `folder`. All such brokers have the same archive.
@@ -95,7 +96,8 @@ fn earlier_state_of_a_topic_is_restored_beside_it() {
 
     broker.run(&["topic", "restore", "orders"]).fails(1, &["topic orders exists", "--as NAME"]);
     broker.run(&["topic", "restore", "order", "--as", "x"]).fails(3, &["order"]);
-    broker.run(&["topic", "restore", "orders", "--as", "x", "--backup", "99"]).fails(1, &["99"]);
+    broker.run(&["topic", "restore", "orders", "--as", "x", "--backup", "99"]).fails(3, &["99"]);
+    broker.run(&["topic", "restore", "orders", "--as", "__x"]).fails(5, &["reserved"]);
     let restore = ["topic", "restore", "orders", "--backup", &number, "--as", "before"];
     let planned = broker.run(&[&restore[..], &["--dry-run", "-o", "json"]].concat()).json();
     assert_eq!((&planned["topics"][0]["records"], &planned["hold"]), (&json!(2), &Value::Null));
@@ -125,7 +127,9 @@ fn deleted_topic_is_listed_and_restored_with_its_groups_and_without_its_lost_off
     assert!(listed.lines().nth(1).is_some_and(|row| row.starts_with(&last) && row.contains("deleted")), "{listed}");
     let shorter = ["cluster", "config", "set", "backup.retention=0s", "--dry-run"];
     broker.run(&shorter).fails(0, &["backups would be deleted", "deleted topic orders could no longer be restored"]);
-    broker.run(&["topic", "restore", "orders", "--at", "-1h"]).fails(1, &["no backup from that time"]);
+    broker.run(&["topic", "restore", "orders", "--at", "-1h"]).fails(3, &["no backup from that time"]);
+    broker.run(&["backup", "verify", "999"]).fails(3, &["no backup 999"]);
+    broker.run(&["backup", "release", "nothing", "--yes"]).fails(3, &["no hold"]);
 
     first.iter().for_each(|object| std::fs::remove_file(object).expect("removed"));
     broker.run(&["topic", "restore", "orders"]).fails(1, &["offsets 0 to 1", "`--skip-lost`"]);
@@ -190,7 +194,7 @@ fn drill_restores_a_second_cluster_and_its_hold_is_released() {
 #[test]
 fn damaged_and_missing_objects_are_named() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let (broker, _) = backed_up(folder.path());
+    let (broker, number) = backed_up(folder.path());
     let id = status(&broker)["cluster_id"].as_str().expect("text").to_owned();
     let [object] = &files(&folder.path().join("archive").join(id).join("objects"))[..] else { panic!("one object") };
     let (path, name) = (object.to_str().expect("text"), object.file_name().and_then(|it| it.to_str()).expect("text"));
@@ -212,6 +216,13 @@ fn damaged_and_missing_objects_are_named() {
 
     std::fs::remove_file(object).expect("removed");
     broker.run(&["backup", "verify"]).fails(1, &["is not intact"]);
+
+    until("the second repair", || object.exists());
+    let metadata = files(&folder.path().join("archive")).into_iter().filter(|file| file.ends_with("metadata"));
+    metadata.for_each(|file| std::fs::remove_file(file).expect("removed"));
+    let said = broker.run(&["backup", "verify", &number]).fails(1, &["1 file of the backup itself"]);
+    assert!(!said.contains("topic trim"), "{said}");
+    broker.run(&["archive", "status"]).fails(1, &["the archive needs attention"]);
 }
 
 #[test]
@@ -225,7 +236,12 @@ fn lost_archive_fails_the_status_but_not_the_health() {
     broker.run(&["archive", "status"]).fails(1, &["the archive needs attention"]);
     let health = broker.run(&["cluster", "health"]).text();
     assert!(health.contains(archive.to_str().expect("text")), "{health}");
-    broker.run(&["backup", "list", "--timeout", "2s"]).fails(1, &["waiting for the cluster's storage"]);
+    // The notice comes after a second, and a call ends up to a second before its timeout. So each has its own command.
+    broker.run(&["backup", "list", "--timeout", "2s"]).fails(1, &["does not exist"]);
+    let mut waiting = broker.begin(&["backup", "list", "--timeout", "60s"]);
+    let mut said = BufReader::new(waiting.child.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
+    assert!(said.any(|line| line.contains("waiting for the cluster's storage")));
+    drop(waiting);
     assert!(broker.run(&["doctor"]).text().contains("flowstone archive status"));
 }
 

@@ -152,7 +152,7 @@ pub(super) fn progress(table: &MetadataTable, progress: &MoveProgress) -> Decide
     // The topic may have been deleted meanwhile.
     let Some(entry) = table.partition(progress.tp) else { return nothing };
     let is_of_this_change = super::super::change::ids(entry.replicas()) == progress.wanted;
-    let may_remove = progress.may_remove && is_of_this_change;
+    let may_remove = progress.may_remove && is_of_this_change && !waits_for_archive(table, progress.tp, entry);
     let Some(next) = Assignment::progressed(entry, may_remove, &progress.removed) else { return nothing };
     let mut records = vec![show_reassigned(progress.tp, &next)];
     if progress.tp == METADATA_PARTITION {
@@ -167,6 +167,14 @@ pub(super) fn progress(table: &MetadataTable, progress: &MoveProgress) -> Decide
         }
     }
     (records, MetadataReply::Done)
+}
+
+/// Returns whether a move must keep its old replicas, because one may have the last copy of a lost object. A new replica
+/// does not copy archived records.
+pub fn waits_for_archive(table: &MetadataTable, tp: TopicPartition, entry: &PartitionEntry) -> bool {
+    table.archive().losses().may_concern(tp)
+        && table.topic(tp.topic).is_some_and(|topic| table.is_archived(topic))
+        && entry.leaving().iter().any(|place| !is_gone(table, entry, place))
 }
 
 pub(super) fn leaders_changed(table: &MetadataTable, broker: BrokerId, leaders: &[Leadership]) -> Decided {

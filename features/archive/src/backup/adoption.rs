@@ -6,9 +6,10 @@ use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp, pb};
 
 use super::controller::{Controller, Purpose};
 use super::hold::{self, HoldFile, holds};
+use super::index::{Found, Index, clusters, list};
 use super::keys;
 use super::manifest::Summary;
-use super::reading::{clusters, find_manifests, list, read_index, read_manifest};
+use super::reading::read_manifest;
 use crate::names;
 use crate::sweep::named::Named;
 
@@ -38,6 +39,10 @@ fn refused(text: impl Into<String>) -> Error {
     Error::new(ErrorCode::InvalidRequest, text.into())
 }
 
+fn missing(text: String) -> Error {
+    Error::new(ErrorCode::UnknownBackup, text)
+}
+
 pub(super) async fn adopt(
     controller: &Controller,
     cluster: ClusterId,
@@ -45,7 +50,7 @@ pub(super) async fn adopt(
 ) -> Result<pb::AdoptClusterResponse, Error> {
     let (own, store) = (controller.check()?, controller.store());
     if !clusters(store).await?.contains(&cluster) {
-        return Err(refused(format!(
+        return Err(missing(format!(
             "the archive has no cluster {cluster}; `flowstone cluster restore` lists its clusters"
         )));
     }
@@ -54,8 +59,8 @@ pub(super) async fn adopt(
     let others = others.filter(|hold| hold.holder != own).map(|hold| hold.to_pb()).collect();
 
     let turn = controller.turn().await;
-    let manifests = find_manifests(store, cluster).await?;
-    let backups = read_index(store, &manifests).await?.backups;
+    let found = Found::list(store, cluster).await?;
+    let (manifests, backups) = (found.finished(), Index::of(store, &found).await?.backups);
     let latest = if cluster == own {
         match controller.stranger(&manifests) {
             Some(id) => match read_manifest(store, id).await {
@@ -120,7 +125,12 @@ async fn check_restored(controller: &Controller, own: ClusterId, cluster: Cluste
 /// Stops sweeping the adopted clusters that have made a backup since their adoption.
 async fn disown_running(controller: &Controller) -> Result<(), Error> {
     for (cluster, through) in controller.with_table(|table| table.archive().adopted().collect::<Vec<_>>()) {
-        if find_manifests(controller.store(), cluster).await?.first().is_some_and(|newest| newest.number > through) {
+        if Found::list(controller.store(), cluster)
+            .await?
+            .finished()
+            .first()
+            .is_some_and(|newest| newest.number > through)
+        {
             controller.command(ArchiveCommand::Disown { cluster }).await?;
         }
     }
@@ -132,7 +142,7 @@ pub(super) async fn release(
     request: &pb::ReleaseHoldRequest,
 ) -> Result<pb::ReleaseHoldResponse, Error> {
     let (own, store, name) = (controller.check()?, controller.store(), request.hold.trim());
-    let unknown = || refused(format!("the archive has no hold {name:?}; `flowstone backup holds` shows the holds"));
+    let unknown = || missing(format!("the archive has no hold {name:?}; `flowstone backup holds` shows the holds"));
     let (number, random) = keys::parse_name(name).ok_or_else(unknown)?;
     let (mut copies, mut hold) = (Vec::new(), None);
     for cluster in clusters(store).await? {

@@ -8,7 +8,7 @@ use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply}
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::MachineView;
 use flowstone_coordination::transactions::pause::Pause;
-use flowstone_protocol::{BrokerId, Error, Offset, ReplicaId, Term, TopicPartition, pb};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, ReplicaId, Term, TopicPartition, pb};
 use futures::future::BoxFuture;
 
 use crate::Leader;
@@ -43,6 +43,10 @@ pub trait Cluster: Send + Sync {
     /// Delivers `request` to [`Backups::answer`](super::Backups::answer) on another broker. The request may be lost,
     /// delayed or repeated. The caller stops waiting after `limit`.
     fn call(&self, to: BrokerId, request: Bytes, limit: Duration) -> BoxFuture<'_, Result<Bytes, Error>>;
+}
+
+pub(crate) fn deposed() -> Error {
+    Error::new(ErrorCode::NotLeader, "the controller has changed; try again")
 }
 
 /// A partition that this broker leads.

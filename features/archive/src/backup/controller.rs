@@ -1,5 +1,4 @@
 //! Takes one backup on the controller: gives it a number, has the brokers write their files, and writes the manifest.
-//! Also reads and stores the known losses, which each backup is judged by.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,15 +17,15 @@ use parking_lot::Mutex;
 
 use super::broker_file::encode_metadata;
 use super::capture::{Answers, Round};
-use super::cluster::{Cluster, Report, Timing, report};
+use super::cluster::{Cluster, Report, Timing, deposed, report};
 use super::compose::{compose, wanted};
+use super::index::{Found, Index};
 use super::manifest::{Manifest, Summary};
 use super::participant::Participant;
-use super::reading::{find_manifests, read_index};
 use super::save::Saver;
 use super::{expiry, keys};
 use crate::env::{Env, blocking, timeout};
-use crate::loss::contents::Contents;
+use crate::loss::known::KnownLosses;
 use crate::loss::watch::Watch;
 use crate::store::{Store, StoreError};
 
@@ -49,6 +48,10 @@ pub struct Status {
     pub sweep_error: Option<String>,
     /// What the archive is known to have lost.
     pub losses: Arc<Losses>,
+    /// Number of the lost objects and files that partitions or any kept backup need, without vanished manifests.
+    pub objects_missing: u64,
+    /// Time of the oldest kept backup.
+    pub oldest_at: Option<Timestamp>,
     /// When a sweep or a check last compared all kept backups with the store.
     pub checked_at: Option<Timestamp>,
     /// Why the latest check has failed.
@@ -113,13 +116,15 @@ pub(crate) struct Controller {
     pub(crate) is_shared: AtomicBool,
     /// The kept backups, newest first, as their index was last read or written.
     pub(crate) kept: Mutex<Vec<Summary>>,
+    pub(crate) losses: KnownLosses,
     pub(crate) watch: Watch,
 }
 
 impl Controller {
     pub(super) fn new(saver: Saver) -> Self {
         let (turn, status, attempt, is_shared, kept, watch) = Default::default();
-        Self { here: Participant::new(saver), turn, status, attempt, is_shared, kept, watch }
+        let losses = KnownLosses::new(Arc::clone(&saver.cluster), Arc::clone(&saver.env), saver.timing.call);
+        Self { here: Participant::new(saver), turn, status, attempt, is_shared, kept, losses, watch }
     }
 
     pub(crate) fn cluster(&self) -> &dyn Cluster {
@@ -196,8 +201,8 @@ impl Controller {
 
     async fn try_take(&self, purpose: Purpose<'_>, progress: &Report) -> Result<Taken, Error> {
         let (store, env, timing) = (self.store(), self.env(), self.here.saver.timing);
-        let (id, manifests) = self.begin().await?;
-        let index = read_index(store, &manifests).await?;
+        let (id, found) = self.begin().await?;
+        let (index, manifests) = (Index::of(store, &found).await?, found.finished());
         self.show(index.backups.iter());
         let inherited = index.newest.as_ref().and_then(|it| it.shared_from);
         let inherited = inherited.filter(|_| !matches!(purpose, Purpose::Adoption));
@@ -224,7 +229,7 @@ impl Controller {
         let has_strays = self.drop_strays(id, &mut answers).await?;
         // An archive without any backup may be an emptied one, or another place with a copy of the file `id`.
         if has_strays || (manifests.is_empty() && id.number > 1) {
-            doubt(self, if has_strays { id.number } else { id.number - 1 }).await?;
+            self.losses.doubt(if has_strays { id.number } else { id.number - 1 }).await?;
         }
         self.confirm(id, Some(term)).await?;
         if table.archive().is_restoring() {
@@ -253,15 +258,22 @@ impl Controller {
         let (frozen, aging) = backups.into_iter().partition(|it| Some(it.id.number) < shared_from);
         let earlier = [expiry::kept(&summary, aging, retention, timing.recent), frozen].concat();
         let mut manifest = Manifest { summary, parts: composed.parts, earlier, shared_from };
-        judge_new(self, &mut manifest).await;
+        self.watch.judge_new(store, &self.losses.get(), &mut manifest).await;
         // Never repeated: the first put could arrive after a sweep has deleted the second.
-        store.put(&manifest.key(), vec![manifest.encode()]).await?;
+        let file = manifest.encode();
+        store.put(&manifest.key(), vec![file.clone()]).await?;
         if is_late {
             write_metadata().await?;
         }
         let files = answers.saved.keys().map(|broker| keys::broker(id, *broker)).collect();
         let taken = Taken { manifest, table, files, confirmed: composed.confirmed, missing: composed.missing, term };
         self.confirm_newest(&taken).await?;
+        // Until the next backup lists this one, only the copy tells a lost manifest from a failed attempt.
+        if taken.table.feature_level() >= feature_level::ARCHIVE_LOSSES.cast_signed()
+            && let Err(error) = store.put(&keys::copy(id), vec![file]).await
+        {
+            tracing::warn!(number = id.number, %error, "cannot write the copy of a backup's manifest");
+        }
         Ok(taken)
     }
 
@@ -288,8 +300,8 @@ impl Controller {
         Ok(has_strays)
     }
 
-    /// Commits the number of a new backup. Then lists the backups with a manifest, newest first, which are all older.
-    async fn begin(&self) -> Result<(BackupId, Vec<BackupId>), Error> {
+    /// Commits the number of a new backup. Then lists the backups, which are all older.
+    async fn begin(&self) -> Result<(BackupId, Found), Error> {
         let cluster = self.check()?;
         let mut above = 0;
         // A copy of this cluster may have used the number. The second try is above all that the first has listed.
@@ -303,10 +315,10 @@ impl Controller {
                     other => return Err(Error::new(ErrorCode::Internal, format!("unexpected reply: {other:?}"))),
                 }
             };
-            let manifests = find_manifests(self.store(), cluster).await?;
-            match manifests.first() {
+            let found = Found::list(self.store(), cluster).await?;
+            match found.finished().first() {
                 Some(newest) if newest.number >= id.number => above = newest.number,
-                _ => return Ok((id, manifests)),
+                _ => return Ok((id, found)),
             }
         }
         Err(deposed())
@@ -362,55 +374,4 @@ impl Controller {
         self.status.lock().newest = kept.first().cloned();
         *self.kept.lock() = kept;
     }
-}
-
-pub(crate) fn deposed() -> Error {
-    Error::new(ErrorCode::NotLeader, "the controller has changed; try again")
-}
-
-fn stores_losses(table: &MetadataTable) -> bool {
-    table.feature_level() >= feature_level::ARCHIVE_LOSSES.cast_signed()
-}
-
-/// Returns the known losses. Below the feature level that stores them, only this process knows them.
-pub(crate) fn losses(controller: &Controller) -> Arc<Losses> {
-    let stored = controller.with_table(|table| stores_losses(table).then(|| Arc::clone(table.archive().losses())));
-    stored.unwrap_or_else(|| Arc::clone(&controller.watch.unstored.lock()))
-}
-
-/// Replaces the known losses `old` by `new`, and returns these.
-pub(crate) async fn remember(controller: &Controller, old: Arc<Losses>, new: Losses) -> Result<Arc<Losses>, Error> {
-    let new = Arc::new(new);
-    if !controller.with_table(stores_losses) {
-        *controller.watch.unstored.lock() = Arc::clone(&new);
-    } else if new != old {
-        controller.command(ArchiveCommand::SetLosses { old, new: Arc::clone(&new) }).await?;
-    }
-    Ok(new)
-}
-
-/// Treats all objects as lost until a backup with a number above `through` has been checked.
-async fn doubt(controller: &Controller, through: u64) -> Result<(), Error> {
-    controller.cluster().confirm_store().await?;
-    let old = losses(controller);
-    let new = Losses { doubted_through: old.doubted_through.max(Some(through)), ..Losses::clone(&old) };
-    remember(controller, old, new).await.map(drop)
-}
-
-/// Finds out whether a backup whose manifest is about to be written needs a lost file, and marks it and the earlier
-/// ones. So a cluster that reads the manifest after a disaster knows as much. The caller has the turn.
-async fn judge_new(controller: &Controller, manifest: &mut Manifest) {
-    let known = losses(controller);
-    if !known.is_empty()
-        && known.doubted_through.is_none()
-        && !controller.watch.is_outdated(&known, &[])
-        && let Ok(contents) = Contents::of_manifest(controller.store(), manifest).await
-    {
-        controller.watch.add_backup(&contents);
-    }
-    // An unchecked mark on the earlier backups would let the newest complete one expire.
-    if !controller.watch.is_outdated(&known, &[]) && known.doubted_through.is_none() {
-        controller.watch.mark(&known, &mut manifest.earlier);
-    }
-    controller.watch.mark(&known, [&mut manifest.summary]);
 }

@@ -4,9 +4,13 @@ use flowstone_coordination::metadata::archive::{BackupId, HoldId};
 use flowstone_protocol::{BrokerId, ClusterId};
 
 use crate::names;
-use crate::store::Listed;
 
-const MANIFEST: &str = "manifest";
+pub(crate) const MANIFEST: &str = "manifest";
+pub(crate) const METADATA: &str = "metadata";
+/// The folder with the copies of manifests. [`parse_file`] also gives it as the name of such a file.
+pub(crate) const COPIES: &str = "copies";
+/// The beginning of the names of brokers' files.
+pub(crate) const BROKER: &str = "broker-";
 
 /// Returns the name of a backup's folder, or of a hold.
 pub(crate) fn name(number: u64, random: u64) -> String {
@@ -22,11 +26,16 @@ pub(crate) fn manifest(backup: BackupId) -> String {
 }
 
 pub(crate) fn metadata(backup: BackupId) -> String {
-    file(backup, "metadata")
+    file(backup, METADATA)
+}
+
+/// Returns the key of the manifest's copy. It is outside the backup's folder, so that it outlasts the loss of that.
+pub(crate) fn copy(backup: BackupId) -> String {
+    format!("{}{COPIES}/{}", names::backups(backup.cluster), name(backup.number, backup.random))
 }
 
 pub(crate) fn broker(backup: BackupId, broker: BrokerId) -> String {
-    file(backup, &format!("broker-{broker}"))
+    file(backup, &format!("{BROKER}{broker}"))
 }
 
 /// Returns the key of a hold's copy in the prefix of `cluster`.
@@ -44,14 +53,7 @@ pub(crate) fn parse_name(text: &str) -> Option<(u64, u64)> {
 /// Returns the backup to which the file `key` of `cluster` belongs, and the file's name.
 pub(crate) fn parse_file(cluster: ClusterId, key: &str) -> Option<(BackupId, &str)> {
     let (folder, file) = key.strip_prefix(&names::backups(cluster))?.split_once('/')?;
-    let (number, random) = parse_name(folder)?;
+    let (name, file) = if folder == COPIES { (file, COPIES) } else { (folder, file) };
+    let (number, random) = parse_name(name)?;
     Some((BackupId { cluster, number, random }, file))
-}
-
-/// Returns the backups that have a manifest among `files`, newest first.
-pub(crate) fn manifests(cluster: ClusterId, files: &[Listed]) -> Vec<BackupId> {
-    let parsed = files.iter().filter_map(|file| parse_file(cluster, &file.key));
-    let mut backups: Vec<BackupId> = parsed.filter(|(_, file)| *file == MANIFEST).map(|(id, _)| id).collect();
-    backups.sort_unstable_by(|a, b| b.cmp(a));
-    backups
 }

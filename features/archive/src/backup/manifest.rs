@@ -14,6 +14,11 @@ use super::wire::{self, BackupMessage, Malformed};
 const MAGIC: [u8; 8] = *b"FLOWBKUP";
 /// The [`Summary::partial`] of a backup of which nothing but the name is known.
 pub(super) const DAMAGED: &str = "its manifest is damaged";
+/// The beginnings of [marks](Summary::set_mark). Manifests have them, so they must not change.
+pub(crate) const LOST: &str = "the archive has lost ";
+pub(crate) const UNCHECKED: &str = "the archive may have lost files, and has not been checked since";
+/// The mark of a kept backup without a manifest.
+pub(super) const VANISHED: &str = "the archive has lost its manifest";
 
 /// What a list of backups shows of one backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +52,29 @@ impl Summary {
     /// Returns whether every partition took part, and every transaction is whole or absent.
     pub fn is_complete(&self) -> bool {
         self.partial.is_empty()
+    }
+
+    /// Returns whether the backup was finished and has not expired, but its manifest is gone.
+    pub fn lacks_manifest(&self) -> bool {
+        self.partial.ends_with(VANISHED)
+    }
+
+    pub(crate) fn is_marked(&self) -> bool {
+        self.unmarked() != self.partial
+    }
+
+    /// Replaces the *mark*: the end of [`Self::partial`] that says what the archive has lost of the backup.
+    pub(crate) fn set_mark(&mut self, mark: Option<&str>) {
+        self.partial = match (self.unmarked(), mark) {
+            (reason, None) => reason.to_owned(),
+            ("", Some(mark)) => mark.to_owned(),
+            (reason, Some(mark)) => format!("{reason}; {mark}"),
+        };
+    }
+
+    fn unmarked(&self) -> &str {
+        let at = self.partial.find(LOST).or_else(|| self.partial.find(UNCHECKED));
+        at.map_or(&self.partial, |at| self.partial[..at].trim_end_matches("; "))
     }
 
     /// Converts the summary for the public API.

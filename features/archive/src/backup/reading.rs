@@ -1,4 +1,4 @@
-//! Finds and loads backups. All that is needed is the store, so this works for the backups of any cluster.
+//! Loads backups. All that is needed is the store, so this works for the backups of any cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use flowstone_storage::ArchivedObject;
 
 use super::broker_file::{BrokerFile, GroupOffsets, SavedCut, decode_metadata};
 use super::hold::{HoldFile, Omissions, holds};
-use super::manifest::{DAMAGED, Manifest, Part, Summary};
+use super::index::list_own;
+use super::manifest::{Manifest, Part, Summary};
 use super::{keys, wire};
 use crate::names;
 use crate::store::{Store, StoreError};
@@ -56,37 +57,25 @@ impl HoldFile {
     }
 }
 
-/// Returns the clusters that have a folder in the archive, sorted by id.
-pub async fn clusters(store: &dyn Store) -> Result<Vec<ClusterId>, Error> {
-    let mut clusters: Vec<ClusterId> = store.folders("").await?.iter().filter_map(|name| name.parse().ok()).collect();
-    clusters.sort_unstable();
-    Ok(clusters)
-}
-
-/// Returns the backups of a cluster, newest first.
-pub async fn list(store: &dyn Store, cluster: ClusterId) -> Result<Vec<Summary>, Error> {
-    Ok(read_index(store, &find_manifests(store, cluster).await?).await?.backups)
-}
-
 /// Reads the manifest of the backup with the number `number`, or of the newest backup.
 ///
 /// # Errors
-/// `INVALID_REQUEST` if there is no such backup; `UNSUPPORTED` if a newer release wrote it; `CORRUPT_LOG` if the
-/// manifest is damaged.
+/// `UNKNOWN_BACKUP` if there is no such backup; `UNSUPPORTED` if a newer release wrote it; `CORRUPT_LOG` if the
+/// manifest is missing or damaged.
 pub async fn manifest(store: &dyn Store, cluster: ClusterId, number: Option<u64>) -> Result<Manifest, Error> {
     read_manifest(store, find(store, cluster, number).await?.id).await
 }
 
 /// Returns the backup with the number `number`, or the newest one.
 pub(super) async fn find(store: &dyn Store, cluster: ClusterId, number: Option<u64>) -> Result<Summary, Error> {
-    let backups = list(store, cluster).await?;
+    let backups = list_own(store, cluster).await?;
     let Some(found) = backups.into_iter().find(|it| number.is_none_or(|number| it.id.number == number)) else {
         let which = number.map_or_else(String::new, |number| format!(" {number}"));
         let text = format!(
             "the archive has no backup{which} of cluster {cluster}; see `flowstone backup list --cluster {cluster}`, \
              and `flowstone cluster restore` for the clusters"
         );
-        return Err(Error::new(ErrorCode::InvalidRequest, text));
+        return Err(Error::new(ErrorCode::UnknownBackup, text));
     };
     Ok(found)
 }
@@ -156,76 +145,15 @@ pub async fn cuts_of(store: &dyn Store, backup: BackupId) -> Result<BTreeMap<Top
 /// manifest before it reads the holds, so every sweep that could delete the backup's objects then sees the hold.
 ///
 /// # Errors
-/// `INVALID_REQUEST` if the backup has expired.
+/// `UNKNOWN_BACKUP` if the backup has expired.
 pub async fn check_kept(store: &dyn Store, manifest: &Manifest) -> Result<(), Error> {
     match store.get_range(&manifest.key(), 0..1).await {
         Ok(_) => Ok(()),
         Err(StoreError::NotFound(_)) => {
             let text = format!("backup {} has just expired; choose a newer one", manifest.summary.id.number);
-            Err(Error::new(ErrorCode::InvalidRequest, text))
+            Err(Error::new(ErrorCode::UnknownBackup, text))
         }
         Err(error) => Err(error.into()),
-    }
-}
-
-/// The backups of a cluster.
-#[derive(Debug, Default)]
-pub(crate) struct Index {
-    /// The newest manifest that can be read.
-    pub(crate) newest: Option<Manifest>,
-    /// Newest first.
-    pub(crate) backups: Vec<Summary>,
-}
-
-/// Returns the backups of `cluster` that have a manifest, newest first. It need not have a folder.
-pub(crate) async fn find_manifests(store: &dyn Store, cluster: ClusterId) -> Result<Vec<BackupId>, Error> {
-    match store.list(&names::backups(cluster)).await {
-        Ok(files) => Ok(keys::manifests(cluster, &files)),
-        Err(error) if clusters(store).await?.contains(&cluster) => Err(error.into()),
-        Err(_) => Ok(Vec::new()),
-    }
-}
-
-/// Reads the index from the newest of `manifests`, which are sorted newest first. If that manifest is damaged, the next
-/// one serves. The damaged backup stays in the index, so that sweeps do not take its objects for garbage.
-pub(crate) async fn read_index(store: &dyn Store, manifests: &[BackupId]) -> Result<Index, Error> {
-    let mut backups = Vec::new();
-    for id in manifests {
-        let key = keys::manifest(*id);
-        let file = match store.get(&key).await {
-            Ok(file) => file,
-            // A sweep has deleted it since the listing, so there is a newer one.
-            Err(error) => return Err(Error::new(ErrorCode::StorageFailed, format!("{error}; try again"))),
-        };
-        match Manifest::decode(&key, &file) {
-            Ok(newest) => {
-                let like = &newest.summary;
-                backups.iter_mut().for_each(|it: &mut Summary| (it.at, it.clock) = (like.at, like.clock));
-                let exists = |it: &&Summary| manifests.binary_search_by(|id| it.id.cmp(id)).is_ok();
-                backups.extend(newest.index().filter(exists).cloned());
-                return Ok(Index { newest: Some(newest), backups });
-            }
-            Err(error) if error.code == ErrorCode::CorruptLog => backups.push(unreadable(*id)),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(Index { newest: None, backups })
-}
-
-fn unreadable(id: BackupId) -> Summary {
-    Summary {
-        id,
-        at: Timestamp::new(0),
-        clock: Default::default(),
-        interval: Default::default(),
-        partial: DAMAGED.to_owned(),
-        topics: 0,
-        partitions: 0,
-        // Nothing may rely on this backup having every partition.
-        missing: 1,
-        bytes: 0,
-        by_hand: false,
-        topic_deleted: None,
     }
 }
 

@@ -85,7 +85,7 @@ impl Backups {
         let mut summary = self.controller.take(&turn, Purpose::ByHand, progress).await?.manifest.summary;
         drop(turn);
         // The operator may have put files back, or have given records up. The status has the error of a failed check.
-        if self.controller.watch.is_open(&loss::losses(&self.controller)) {
+        if self.controller.watch.is_open(&self.controller.losses.get()) {
             report(progress, "checking the archive's losses", 0, 0);
             drop(self.check(Vec::new()).await);
         }
@@ -105,9 +105,10 @@ impl Backups {
         progress: &Report,
     ) -> Result<pb::VerifyBackupResponse, Error> {
         let (store, env) = (self.controller.store(), self.controller.env());
-        let (mut verified, damaged) = verify_backup(store, env, (cluster, number), read, progress).await?;
+        let known = self.controller.losses.get();
+        let (mut verified, damaged) = verify_backup(store, env, (cluster, number), (read, &known), progress).await?;
         let Ok(own) = self.controller.check() else { return Ok(verified) };
-        if verified.faults_total > 0 || !loss::losses(&self.controller).is_empty() {
+        if verified.faults_total > 0 || !self.controller.losses.get().is_empty() {
             report(progress, "checking the archive's losses", 0, 0);
             // The status has the error, and the check is tried again.
             drop(self.check(damaged).await);
@@ -133,9 +134,18 @@ impl Backups {
         self.controller.watch.check_soon();
     }
 
+    /// Says in each backup whether it needs a lost file. `backups` are all that the archive lists of this cluster.
+    pub async fn mark_all(&self, backups: &mut [Summary]) {
+        // Without the copy of its manifest, the newest backup can vanish from the index.
+        if self.controller.kept.lock().first().map(|it| it.id) > backups.first().map(|it| it.id) {
+            drop(self.check(Vec::new()).await);
+        }
+        self.mark(backups).await;
+    }
+
     /// Makes those of this cluster's `backups` partial that need a lost file, and those complete again that are mended.
-    pub async fn mark(&self, backups: &mut [Summary]) {
-        if self.controller.watch.is_outdated(&loss::losses(&self.controller), backups) {
+    async fn mark(&self, backups: &mut [Summary]) {
+        if self.controller.watch.is_outdated(&self.controller.losses.get(), backups) {
             // If this fails, no backup is called complete.
             drop(self.check(Vec::new()).await);
         }
@@ -146,7 +156,7 @@ impl Backups {
     pub async fn sweep(&self) -> Result<(), Error> {
         let mut sweeper = self.sweeper.lock().await;
         let swept = sweeper.sweep(&self.controller).await;
-        if sweeper.has_found_all && loss::losses(&self.controller).is_empty() {
+        if sweeper.has_found_all && self.controller.losses.get().is_empty() {
             self.controller.status.lock().checked_at = Some(self.controller.env().now());
         } else {
             self.check_soon();
@@ -179,7 +189,10 @@ impl Backups {
             let mut kept = self.controller.kept.lock().clone();
             loss::mark(&self.controller, &mut kept);
             status.newest_complete = kept.iter().find(|it| it.is_complete()).cloned();
-            (status.newest, status.losses) = (kept.into_iter().next(), loss::losses(&self.controller));
+            status.oldest_at = kept.iter().map(|it| it.at).filter(|at| at.get() > 0).min();
+            (status.newest, status.losses) = (kept.into_iter().next(), self.controller.losses.get());
+            let found = self.controller.watch.findings.lock().as_ref().map_or(0, |findings| findings.missing);
+            status.objects_missing = found.max(status.losses.objects);
         }
         Status { sweep_error: stopped.map(|error| error.message).or(status.sweep_error), ..status }
     }
@@ -230,14 +243,14 @@ impl Backups {
         let (mut again, mut has_failed) = (Backoff::default(), false);
         loop {
             self.tick(&mut since).await;
-            let losses = loss::losses(controller);
+            let losses = controller.losses.get();
             let is_new = controller.watch.is_due() || controller.watch.is_outdated(&losses, &controller.kept.lock());
             let is_again = (has_failed || losses.objects > 0) && again.is_over(controller.env().elapsed());
             if is_again || (is_new && !has_failed) {
                 has_failed = self.check(Vec::new()).await.is_err();
                 let (retry, interval) =
                     (controller.timing().retry, controller.with_table(|it| it.config().backup_interval()));
-                if has_failed || loss::losses(controller).objects > 0 {
+                if has_failed || controller.losses.get().objects > 0 {
                     again.failed_at(controller.env().elapsed(), retry..=interval.max(retry));
                 } else {
                     again.succeeded();

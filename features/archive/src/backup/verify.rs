@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_coordination::metadata::archive::BackupId;
-use flowstone_coordination::metadata::losses::LISTED_MAX;
+use flowstone_coordination::metadata::losses::{LISTED_MAX, Losses};
 use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicId, TopicPartition, pb};
-use flowstone_storage::ArchivedObject;
+use flowstone_storage::{ArchivedObject, ObjectName};
 use futures::{StreamExt, stream};
 
 use super::cluster::{Report, report};
+use super::index::clusters;
 use super::keys;
-use super::reading::{Loaded, clusters, find, load, read_manifest, read_metadata, read_part};
+use super::reading::{Loaded, find, load, read_manifest, read_metadata, read_part};
 use crate::env::{Env, blocking};
 use crate::names;
 use crate::object::Index;
@@ -38,7 +39,8 @@ pub struct Verified {
 }
 
 /// Checks the files and objects of a cluster's backup with the number `number`, or of its newest backup. Without all
-/// files, the objects are not checked. Also returns [`Verified::damaged`].
+/// files, the objects are not checked. Even without `read`, it reads the suspects in `known` and in the backup's own
+/// metadata. Also returns [`Verified::damaged`].
 ///
 /// # Errors
 /// If there is no such backup, or the store fails. What is missing or damaged is in the result.
@@ -46,14 +48,18 @@ pub async fn verify_backup(
     store: &dyn Store,
     env: &dyn Env,
     (cluster, number): (ClusterId, Option<u64>),
-    read: bool,
+    (read, known): (bool, &Losses),
     progress: &Report,
 ) -> Result<(pb::VerifyBackupResponse, Vec<ArchivedObject>), Error> {
     let mut summary = find(store, cluster, number).await?;
     report(progress, "reading the backup", 0, 0);
     let loaded = async { load(store, read_manifest(store, summary.id).await?).await };
     let Verified { objects, bytes, faults_total, faults, damaged } = match loaded.await {
-        Ok(loaded) => verify(store, env, &loaded, None, read, progress).await?,
+        Ok(loaded) => {
+            let suspects = known.suspects.iter().chain(&loaded.table.archive().losses().suspects);
+            let suspects = suspects.map(|it| it.object.name).collect();
+            verify_with(store, env, (&loaded, None), (read, &suspects), progress).await?
+        }
         Err(error) if error.code == ErrorCode::CorruptLog => {
             let faults = faulty_files(store, summary.id).await;
             if faults.is_empty() {
@@ -101,6 +107,17 @@ pub async fn verify(
     read: bool,
     progress: &Report,
 ) -> Result<Verified, Error> {
+    verify_with(store, env, (loaded, topic), (read, &BTreeSet::new()), progress).await
+}
+
+/// Does what [`verify`] does, and reads the `suspects` in any case.
+async fn verify_with(
+    store: &dyn Store,
+    env: &dyn Env,
+    (loaded, topic): (&Loaded, Option<TopicId>),
+    (read, suspects): (bool, &BTreeSet<ObjectName>),
+    progress: &Report,
+) -> Result<Verified, Error> {
     let objects: Vec<(TopicPartition, ArchivedObject)> = loaded.objects(topic).map(|(tp, it)| (tp, *it)).collect();
     report(progress, "listing objects", 0, 0);
     let sizes = list_sizes(store, &objects, topic.is_some()).await?;
@@ -108,6 +125,7 @@ pub async fn verify(
     let mut verified = Verified { objects: objects.len() as u64, bytes, ..Verified::default() };
     let check = |(tp, object): (TopicPartition, ArchivedObject)| {
         let size = sizes.get(&names::object(&object.name)).copied();
+        let read = read || suspects.contains(&object.name);
         async move { (tp, object, check(store, env, object, size, read).await) }
     };
     let (mut checks, mut done) = (stream::iter(objects).map(check).buffered(READS_AT_ONCE), 0);

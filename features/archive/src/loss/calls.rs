@@ -12,7 +12,8 @@ use futures::{StreamExt, stream};
 use prost::Message;
 
 use crate::backup::calls::{LossRequest, LossResponse};
-use crate::backup::controller::{Controller, deposed};
+use crate::backup::cluster::deposed;
+use crate::backup::controller::Controller;
 use crate::backup::wire::parse_partition;
 use crate::env::timeout;
 use crate::upload::{Repair, Ways};

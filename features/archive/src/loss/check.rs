@@ -16,9 +16,9 @@ use flowstone_storage::{ArchivedObject, ObjectName};
 
 use super::contents::Contents;
 use super::watch::Findings;
-use crate::backup::controller::{Controller, losses, remember};
+use crate::backup::controller::Controller;
+use crate::backup::index::{clusters, list_own};
 use crate::backup::manifest::Summary;
-use crate::backup::reading::{clusters, list};
 use crate::backup::verify;
 use crate::names;
 use crate::read::ReadFault;
@@ -52,13 +52,13 @@ pub(crate) async fn check(controller: &Controller, mut reported: Vec<ArchivedObj
 async fn try_check(controller: &Controller, own: ClusterId, reported: &[ArchivedObject]) -> Result<(), Error> {
     let suspects = read_suspects(controller, reported).await?;
     let mut survey = Survey { names: suspects.iter().map(|it| it.object.name).collect(), ..Survey::default() };
-    for backup in list(controller.store(), own).await? {
+    for backup in list_own(controller.store(), own).await? {
         survey.compare(controller, &backup).await?;
     }
 
     // No backup may end between this and the new findings, or it would be called complete without a judgement.
     let _turn = controller.turn().await;
-    let (old, kept) = (losses(controller), list(controller.store(), own).await?);
+    let (old, kept) = (controller.losses.get(), list_own(controller.store(), own).await?);
     // Without any backup, nothing shows which objects the partitions have.
     let is_blind = kept.is_empty() && !old.is_empty();
     let last_backup = controller.with_table(|table| table.archive().last_backup());
@@ -66,6 +66,7 @@ async fn try_check(controller: &Controller, own: ClusterId, reported: &[Archived
     let mut newest = None;
     for backup in &kept {
         let is_new = !survey.lacks.contains_key(&backup.id);
+        survey.vanished.extend((is_new && backup.lacks_manifest()).then_some(backup.id));
         if is_new || newest.is_none() {
             let contents = Contents::read(controller.store(), backup.id).await?;
             if doubted_through.is_none() || !is_new {
@@ -84,7 +85,11 @@ async fn try_check(controller: &Controller, own: ClusterId, reported: &[Archived
         (1.., 0) => tracing::info!("the archive has all objects that partitions need again"),
         _ => {}
     }
-    findings.basis = remember(controller, old, new).await?;
+    if new.damaged_backups > old.damaged_backups {
+        let backups = new.damaged_backups;
+        tracing::warn!(backups, "backups lack files; `flowstone backup list` names them");
+    }
+    findings.basis = controller.losses.replace(old, new).await?;
     findings.awaits_backup |= doubted_through.is_some();
     if findings.awaits_backup || findings.basis.objects > 0 {
         controller.hasten_backup(false);
@@ -102,7 +107,7 @@ async fn try_check(controller: &Controller, own: ClusterId, reported: &[Archived
 /// Returns the known and the `reported` suspects that are still faulty. Stores the new ones at once, so that replicas
 /// keep their records during the rest of the check.
 async fn read_suspects(controller: &Controller, reported: &[ArchivedObject]) -> Result<Vec<Suspect>, Error> {
-    let known = losses(controller);
+    let known = controller.losses.get();
     let after_backup = controller.with_table(|table| table.archive().last_backup());
     let all: Vec<Suspect> =
         known.suspects.iter().copied().chain(reported.iter().map(|it| Suspect { object: *it, after_backup })).collect();
@@ -121,13 +126,13 @@ async fn read_suspects(controller: &Controller, reported: &[ArchivedObject]) -> 
     let added: Vec<Suspect> = faulty.iter().filter(|it| !known.suspects.contains(it)).copied().collect();
     if !added.is_empty() {
         controller.cluster().confirm_store().await?;
-        let old = losses(controller);
+        let old = controller.losses.get();
         let mut new = Losses { suspects: faulty.clone(), ..Losses::clone(&old) };
         controller.with_table(|table| {
             let used = added.iter().flat_map(|it| users(table, &it.object).into_iter().map(|tp| (tp, it.object)));
             new.add_at_risk(used.map(|(tp, object)| at_risk(tp, &object)));
         });
-        remember(controller, old, new).await?;
+        controller.losses.replace(old, new).await?;
     }
     Ok(faulty)
 }
@@ -154,6 +159,9 @@ struct Survey {
     /// Those of them that backups name.
     named: Used,
     lacks: BTreeMap<BackupId, Option<String>>,
+    /// The backups without a manifest, and what is wrong with the own files of the others.
+    vanished: BTreeSet<BackupId>,
+    faults: BTreeMap<BackupId, String>,
     /// Number of the newest backup that has all partitions and was compared with the listing; 0 for none.
     whole: u64,
 }
@@ -162,6 +170,7 @@ impl Survey {
     async fn compare(&mut self, controller: &Controller, backup: &Summary) -> Result<(), Error> {
         let store = controller.store();
         let contents = Contents::read(store, backup.id).await?;
+        self.vanished.extend(backup.lacks_manifest().then_some(backup.id));
         let folders: BTreeSet<ClusterId> = contents.objects.iter().map(|(_, object)| object.name.cluster).collect();
         let unlisted: Vec<ClusterId> = folders.into_iter().filter(|it| !self.listings.contains_key(it)).collect();
         for cluster in unlisted {
@@ -184,6 +193,8 @@ impl Survey {
 
     fn judge(&mut self, contents: &Contents) {
         self.lacks.insert(contents.id, contents.lack(&self.names));
+        let fault = contents.fault.clone().filter(|_| !self.vanished.contains(&contents.id));
+        self.faults.extend(fault.map(|fault| (contents.id, fault)));
         self.named.extend(contents.among(&self.names).into_iter().map(|(tp, object)| ((tp, object.name), object)));
     }
 
@@ -218,12 +229,17 @@ impl Survey {
         let mut basis = Losses { suspects, damaged_backups, ..Losses::default() };
         basis.add_at_risk(needed.iter().map(|((tp, _), object)| at_risk(*tp, object)));
         self.named.retain(|key, _| !needed.contains_key(key));
-        let mut lost: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut lost: BTreeMap<_, Vec<ArchivedObject>> = BTreeMap::new();
         for (objects, is_needed) in [(needed, true), (self.named, false)] {
             for ((tp, _), object) in objects {
                 lost.entry((tp, is_needed)).or_default().push(object);
             }
         }
-        Findings { basis: Arc::new(basis), names: self.names, lost, lacks: self.lacks, awaits_backup }
+        // Backups and partitions share files.
+        let objects: BTreeSet<ObjectName> = lost.values().flatten().map(|object| object.name).collect();
+        let files: BTreeSet<&String> = kept.iter().filter_map(|backup| self.faults.get(&backup.id)).collect();
+        let missing = (objects.len() + files.len()) as u64;
+        let Self { names, lacks, vanished, .. } = self;
+        Findings { basis: Arc::new(basis), names, lost, lacks, vanished, missing, awaits_backup }
     }
 }

@@ -16,12 +16,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::contents::Contents;
-use crate::backup::manifest::Summary;
+use crate::backup::manifest::{LOST, Manifest, Summary, UNCHECKED};
 use crate::noticed::Noticed;
-
-/// The beginnings of marks. Manifests have them, so they must not change.
-const LOST: &str = "the archive has lost ";
-const UNCHECKED: &str = "the archive may have lost files, and has not been checked since";
+use crate::store::Store;
 
 /// The result of a check.
 #[derive(Debug, Default)]
@@ -34,6 +31,10 @@ pub(crate) struct Findings {
     pub(crate) lost: BTreeMap<(TopicPartition, bool), Vec<ArchivedObject>>,
     /// What each checked backup lacks.
     pub(crate) lacks: BTreeMap<BackupId, Option<String>>,
+    /// The checked backups that had no manifest.
+    pub(crate) vanished: BTreeSet<BackupId>,
+    /// Number of the objects in `lost`, and of the other backups' own files that are lost.
+    pub(crate) missing: u64,
     /// Whether the next backup can tell more about the losses.
     pub(crate) awaits_backup: bool,
 }
@@ -42,10 +43,8 @@ pub(crate) struct Findings {
 pub(crate) struct Watch {
     /// Held during a check. Take it before the controller's turn.
     pub(crate) checking: tokio::sync::Mutex<()>,
-    /// `None` until this controller has ended a check. Nothing awaits while this or `unstored` is locked.
+    /// `None` until this controller has ended a check. Nothing awaits while this is locked.
     pub(crate) findings: Mutex<Option<Findings>>,
-    /// The losses, while the feature level is too low to store them.
-    pub(crate) unstored: Mutex<Arc<Losses>>,
     /// Suspects that brokers have reported, and that no check has read.
     pub(crate) reported: Noticed,
     pub(crate) is_asked: AtomicBool,
@@ -65,8 +64,11 @@ impl Watch {
     /// Returns whether the findings do not account for the `known` losses, or for the marks in `backups`.
     pub(crate) fn is_outdated(&self, known: &Arc<Losses>, backups: &[Summary]) -> bool {
         match &*self.findings.lock() {
-            Some(findings) => findings.basis != *known,
-            None => !known.is_empty() || backups.iter().any(|it| unmarked(&it.partial) != it.partial),
+            Some(findings) => {
+                findings.basis != *known
+                    || backups.iter().any(|it| it.lacks_manifest() != findings.vanished.contains(&it.id))
+            }
+            None => !known.is_empty() || backups.iter().any(Summary::is_marked),
         }
     }
 
@@ -90,8 +92,25 @@ impl Watch {
         *self.findings.lock() = None;
     }
 
+    /// Finds out whether a backup whose manifest is about to be written needs a lost file, and marks it and the earlier
+    /// ones. So a cluster that reads the manifest after a disaster knows as much. The caller has the controller's turn.
+    pub(crate) async fn judge_new(&self, store: &dyn Store, known: &Arc<Losses>, manifest: &mut Manifest) {
+        let is_checked = || known.doubted_through.is_none() && !self.is_outdated(known, &[]);
+        if !known.is_empty()
+            && is_checked()
+            && let Ok(contents) = Contents::of_manifest(store, manifest).await
+        {
+            self.add_backup(&contents);
+        }
+        // An unchecked mark on the earlier backups would let the newest complete one expire.
+        if is_checked() {
+            self.mark(known, &mut manifest.earlier);
+        }
+        self.mark(known, [&mut manifest.summary]);
+    }
+
     /// Judges a new backup by the objects that are known to be lost.
-    pub(crate) fn add_backup(&self, contents: &Contents) {
+    fn add_backup(&self, contents: &Contents) {
         if let Some(findings) = &mut *self.findings.lock() {
             findings.lacks.insert(contents.id, contents.lack(&findings.names));
             // Either there is one more damaged backup, or retention, a trim or a deletion has ended the loss.
@@ -99,31 +118,22 @@ impl Watch {
         }
     }
 
-    /// Replaces the marks of `backups`.
+    /// Replaces the marks of `backups`. That of a lost manifest stays, since each reading of the index renews it.
     pub(crate) fn mark<'a>(&self, known: &Arc<Losses>, backups: impl IntoIterator<Item = &'a mut Summary>) {
         if is_injected(Bug::CompleteDespiteLoss) {
             return;
         }
         let findings = self.findings.lock();
         let lacks = findings.as_ref().filter(|findings| findings.basis == *known).map(|findings| &findings.lacks);
-        for backup in backups {
+        for backup in backups.into_iter().filter(|it| !it.lacks_manifest()) {
             let mark = match lacks.and_then(|lacks| lacks.get(&backup.id)) {
                 Some(lack) => lack.as_ref().map(|lack| format!("{LOST}{lack}")),
                 None if known.is_empty() => continue,
                 None => Some(UNCHECKED.to_owned()),
             };
-            backup.partial = match (unmarked(&backup.partial), mark) {
-                (reason, None) => reason.to_owned(),
-                ("", Some(mark)) => mark,
-                (reason, Some(mark)) => format!("{reason}; {mark}"),
-            };
+            backup.set_mark(mark.as_deref());
         }
     }
-}
-
-/// Returns the reason why a backup is partial, without its mark.
-fn unmarked(partial: &str) -> &str {
-    partial.find(LOST).or_else(|| partial.find(UNCHECKED)).map_or(partial, |at| partial[..at].trim_end_matches("; "))
 }
 
 #[cfg(test)]

@@ -165,7 +165,11 @@ impl Restorer {
             users: access.principals().filter(|(name, _)| name.starts_with("User:")).count() as u32,
             acls: access.acls().count() as u32,
             quotas: access.quotas().len() as u32,
-            settings: old.config().entries().filter(|(.., is_set)| *is_set).count() as u32,
+            settings: old
+                .config()
+                .entries()
+                .filter(|(key, _, is_set)| *is_set && key != flowstone_coordination::config::cluster::NAME)
+                .count() as u32,
             ..plan.summary()
         };
         if let Some(earlier) = old.archive().restore().map(|restore| restore.hold.backup.cluster) {

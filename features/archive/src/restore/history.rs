@@ -24,7 +24,7 @@ const NAMESAKES_MAX: usize = 3;
 pub(super) struct Choice {
     /// 0 for the newest.
     pub(super) number: u64,
-    /// Warnings of the newer backups that cannot be read.
+    /// Warnings of the newer backups that cannot be read, or may have lost their manifests.
     pub(super) skipped: Vec<String>,
     /// Warnings of earlier topics with the same name.
     pub(super) namesakes: Vec<String>,
@@ -138,10 +138,11 @@ impl Restorer {
 
     /// Chooses the backup for the restore of a cluster.
     pub(super) async fn choose_for_cluster(&self, which: Which) -> Result<Choice, Error> {
+        let mut skipped = Vec::from_iter(self.unfinished(which).await?);
         if which.at_ms.is_none() && (which.number != 0 || !which.skip_lost) {
-            return Ok(Choice { number: which.number, ..Choice::default() });
+            return Ok(Choice { number: which.number, skipped, ..Choice::default() });
         }
-        let (backups, mut skipped) = (self.candidates(which).await?, Vec::new());
+        let backups = self.candidates(which).await?;
         for summary in &backups {
             let number = summary.id.number;
             match read(&*self.store, summary.id).await {
@@ -162,23 +163,36 @@ impl Restorer {
         }
         let backups = self.candidates(which).await?;
         let id_in = |_: &Manifest, table: &MetadataTable| named(table, name).map(|topic| topic.id);
-        choose(self.scan(&backups, &id_in, progress).await?, which, name)
+        let unfinished = self.unfinished(which).await?;
+        match choose(self.scan(&backups, &id_in, progress).await?, which, name) {
+            Ok(choice) => Ok(Choice { skipped: unfinished.into_iter().chain(choice.skipped).collect(), ..choice }),
+            Err(mut error) => {
+                error.message.extend(unfinished.map(|warning| format!(". Also, {warning}")));
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns a warning if the request names no backup, and a folder without a manifest may be the newest one.
+    async fn unfinished(&self, which: Which) -> Result<Option<String>, Error> {
+        if which.number == 0 { backup::unfinished(&*self.store, which.cluster).await } else { Ok(None) }
     }
 
     /// Returns the backups up to the request's time, newest first.
     async fn candidates(&self, which: Which) -> Result<Vec<Summary>, Error> {
-        let invalid = |text: String| Err(Error::new(ErrorCode::InvalidRequest, text));
         if which.number != 0 {
-            return invalid("a restore takes the number of a backup or a time, not both".to_owned());
+            let text = "a restore takes the number of a backup or a time, not both";
+            return Err(Error::new(ErrorCode::InvalidRequest, text));
         }
         let (cluster, mut backups) = (which.cluster, backup::list(&*self.store, which.cluster).await?);
         if let Some(at_ms) = which.at_ms {
             backups.retain(|summary| summary.at <= Timestamp::new(at_ms));
             if backups.is_empty() {
-                return invalid(format!(
+                let text = format!(
                     "cluster {cluster} has no backup from that time or before; see `flowstone backup list --cluster \
                      {cluster}`"
-                ));
+                );
+                return Err(Error::new(ErrorCode::UnknownBackup, text));
             }
         }
         Ok(backups)
@@ -232,7 +246,11 @@ fn choose(found: Vec<(u64, Result<Option<TopicId>, Error>)>, which: Which, name:
     if let Some((text, code)) = newer.iter().find(|(_, code)| !which.skip_lost || *code != ErrorCode::CorruptLog) {
         let remedy = format!("an older backup has the topic: a restore takes it with `--backup {number}`");
         let also = if *code == ErrorCode::CorruptLog { ", or with `--skip-lost`" } else { "" };
-        return Err(Error::new(*code, format!("{text}. Nothing was changed, and {remedy}{also}")));
+        let all = match newer.len() {
+            1 => String::new(),
+            count => format!(". {count} newer backups cannot be read, and may have more; see `flowstone backup list`"),
+        };
+        return Err(Error::new(*code, format!("{text}. Nothing was changed, and {remedy}{also}{all}")));
     }
     let namesakes = topics.iter().skip(1).take(NAMESAKES_MAX).map(|(last, _)| {
         format!(
@@ -263,6 +281,7 @@ mod tests {
         let Choice { number, skipped, namesakes } = chosen("-22!-11", false).unwrap();
         assert!(number == 8 && skipped.is_empty() && namesakes.len() == 1 && namesakes[0].contains("`--backup 4`"));
         assert!(chosen("!-1", false).unwrap_err().message.contains("`--backup 7`, or with `--skip-lost`"));
+        assert!(chosen("!!1", false).unwrap_err().message.contains("2 newer backups cannot be read"));
         assert_eq!(chosen("!-1", true).unwrap().skipped, ["backup 9 cannot be read: damaged"]);
         let codes = ["?1", "-!", "--"].map(|backups| chosen(backups, true).unwrap_err().code);
         assert_eq!(codes, [ErrorCode::Unsupported, ErrorCode::CorruptLog, ErrorCode::UnknownTopic]);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_coordination::config::archive::ENABLE;
-use flowstone_coordination::config::cluster::{ClusterConfig, REPLICATION_FACTOR, TOPIC};
+use flowstone_coordination::config::cluster::{ClusterConfig, NAME, REPLICATION_FACTOR, TOPIC};
 use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicConfig, TopicOverrides, effective};
 use flowstone_coordination::config::units::show_duration;
@@ -42,11 +42,12 @@ pub(super) struct Plan<'a> {
 /// Returns the settings of the cluster `table` after the restore.
 ///
 /// The defaults of topics are exactly the old ones, since a shorter retention would delete restored records. Of the
-/// other settings, the new cluster keeps those that the old one had not set.
+/// other settings, the new cluster keeps those that the old one had not set. It never takes the old name: a drill
+/// would look like the cluster that still runs.
 pub(super) fn settings(table: &MetadataTable, old: &MetadataTable) -> ClusterConfig {
     let mut settings = table.config().settings().clone();
     settings.retain(|key, _| !key.starts_with(TOPIC) && !given::is_key(key));
-    settings.extend(old.config().settings().clone());
+    settings.extend(old.config().settings().clone().into_iter().filter(|(key, _)| key != NAME));
     let mut limit = |key: &str, max: u32| {
         let value = settings.get(key)?.parse::<u32>().ok()?;
         if value > max {

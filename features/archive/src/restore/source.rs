@@ -13,6 +13,7 @@ use super::mend::Remains;
 use super::salvage::{Salvage, Scope};
 use super::survey::{Survey, read_remains};
 use super::{Restorer, step};
+use crate::backup::index::{Found, Index};
 use crate::backup::{self, HoldFile, Loaded, Report, reading};
 use crate::{Env, Store, names};
 
@@ -149,10 +150,13 @@ async fn load(store: &dyn Store, cluster: ClusterId, number: u64) -> Result<Salv
 
 /// Returns a cluster's backups, newest first, without the newest ones if a newer release wrote them.
 async fn readable(store: &dyn Store, cluster: ClusterId) -> Result<Vec<BackupId>, Error> {
-    let manifests = reading::find_manifests(store, cluster).await?;
-    for skipped in 0..manifests.len() {
-        match reading::read_index(store, &manifests[skipped..]).await {
-            Err(error) if error.code == ErrorCode::Unsupported => {}
+    let mut found = Found::list(store, cluster).await?;
+    for newest in found.finished() {
+        match Index::of(store, &found).await {
+            Err(error) if error.code == ErrorCode::Unsupported => {
+                found.manifests.remove(&newest);
+                found.copies.retain(|id| *id < newest);
+            }
             index => return Ok(index?.backups.iter().map(|summary| summary.id).collect()),
         }
     }

@@ -70,7 +70,7 @@ pub(super) async fn read_remains(
 ) -> Result<Remains, Error> {
     let (key, cut) = (names::object(&object.name), Arc::clone(cut));
     let file = match store.get(&key).await {
-        Err(StoreError::NotFound(_)) => return Ok(Remains::Runs(Vec::new())),
+        Err(StoreError::NotFound(_) | StoreError::Cold(_)) => return Ok(Remains::Runs(Vec::new())),
         file => file?,
     };
     let remains = blocking(env, move || mend::remains(&object, &file, (tp, &cut.epochs))).await;

@@ -17,20 +17,30 @@ const DELAYS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::
 /// they report the store's answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The retries of all requests to one store. Each retry spends a credit, and each success earns one. So a store that
-/// is down gets each request once, and its failures are reported at once.
+/// The retries of all requests to one store. Each retry spends a credit, and each success earns one.
+///
+/// The store is *down* once a request has used up its attempts while no other has succeeded. Until the next success it
+/// gets each request once, so that a procedure of several requests reports the outage at once.
 #[derive(Debug)]
 pub struct Retries {
     delays: RangeInclusive<Duration>,
-    credit: Mutex<u32>,
+    state: Mutex<State>,
     count: AtomicU64,
+}
+
+#[derive(Debug)]
+struct State {
+    credit: u32,
+    successes: u64,
+    is_down: bool,
 }
 
 /// The failed attempts of one request.
 #[derive(Debug, Default)]
 pub struct Attempts {
     failures: u32,
-    first_failure_at: Option<Duration>,
+    /// The time of the first failure, and the store's successes until then.
+    first_failure: Option<(Duration, u64)>,
 }
 
 impl Default for Retries {
@@ -42,13 +52,14 @@ impl Default for Retries {
 impl Retries {
     /// Returns retries whose delays double from the start of `delays` to its end.
     pub fn with_delays(delays: RangeInclusive<Duration>) -> Self {
-        Self { delays, credit: Mutex::new(CREDIT_MAX), count: AtomicU64::new(0) }
+        let state = Mutex::new(State { credit: CREDIT_MAX, successes: 0, is_down: false });
+        Self { delays, state, count: AtomicU64::new(0) }
     }
 
     /// Notes that a request has succeeded.
     pub fn succeeded(&self) {
-        let mut credit = self.credit.lock();
-        *credit = CREDIT_MAX.min(*credit + 1);
+        let mut state = self.state.lock();
+        *state = State { credit: CREDIT_MAX.min(state.credit + 1), successes: state.successes + 1, is_down: false };
     }
 
     /// Notes a failure at the time `now`, which counts from any fixed moment. Returns the delay before the next
@@ -57,11 +68,13 @@ impl Retries {
         attempts.failures += 1;
         let delay = delay_after(attempts.failures, self.delays.clone());
         let delay = delay + delay * u32::from(random) / 512;
-        if attempts.failures >= ATTEMPTS_MAX || now + delay > *attempts.first_failure_at.get_or_insert(now) + PATIENCE {
+        let mut state = self.state.lock();
+        let (first_at, successes) = *attempts.first_failure.get_or_insert((now, state.successes));
+        if state.is_down || attempts.failures >= ATTEMPTS_MAX || now + delay > first_at + PATIENCE {
+            state.is_down |= state.successes == successes;
             return None;
         }
-        let mut credit = self.credit.lock();
-        *credit = credit.checked_sub(1)?;
+        state.credit = state.credit.checked_sub(1)?;
         self.count.fetch_add(1, Ordering::Relaxed);
         Some(delay)
     }
@@ -90,16 +103,31 @@ mod tests {
     fn delays_double_and_end_by_number_or_by_time() {
         let retries = Retries::default();
         assert_eq!(delays(&retries, Duration::ZERO, 0), [100, 200, 400, 800, 1_600]);
+        retries.succeeded();
         assert_eq!(delays(&retries, Duration::ZERO, 255), [149, 299, 599, 1_198, 2_396]);
+        retries.succeeded();
         assert_eq!(delays(&retries, Duration::from_secs(30), 0), [100]);
         assert_eq!(retries.count(), 11);
+    }
+
+    #[test]
+    fn request_that_fails_throughout_ends_all_retries_until_a_success() {
+        let retries = Retries::default();
+        assert_eq!([(); 2].map(|()| delays(&retries, Duration::ZERO, 0).len()), [5, 0]);
+        retries.succeeded();
+        // Other requests succeed meanwhile, so only this one fails.
+        let mut attempts = Attempts::default();
+        while retries.failed(&mut attempts, Duration::ZERO, 0).is_some() {
+            retries.succeeded();
+        }
+        assert_eq!(delays(&retries, Duration::ZERO, 0).len(), 5);
     }
 
     #[test]
     fn outage_uses_up_the_credit_and_successes_earn_it_back() {
         let retries = Retries::default();
         (0..1_000).for_each(|_| retries.succeeded());
-        let retried: usize = (0..1_000).map(|_| delays(&retries, Duration::ZERO, 0).len()).sum();
+        let retried = (0..1_000).filter_map(|_| retries.failed(&mut Attempts::default(), Duration::ZERO, 0)).count();
         assert_eq!(retried, CREDIT_MAX as usize);
         (0..2).for_each(|_| retries.succeeded());
         assert_eq!(delays(&retries, Duration::ZERO, 0), [100, 200]);

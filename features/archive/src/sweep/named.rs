@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_coordination::metadata::archive::BackupId;
-use flowstone_protocol::{Error, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 use flowstone_storage::ObjectName;
 
 use crate::backup::broker_file::BrokerFile;
 use crate::backup::reading::read_manifest;
 use crate::env::{Env, blocking};
 use crate::names;
-use crate::store::Store;
+use crate::store::{Store, StoreError};
 
 #[derive(Debug, Default)]
 pub(crate) struct Named {
@@ -63,6 +63,19 @@ impl Named {
         let in_catalogs = file.cuts.values().flat_map(|cut| cut.objects()).map(|object| object.name);
         self.noted.extend(in_catalogs.filter(|name| !self.objects.contains_key(name)));
         self.noted.extend(file.noted.iter().filter_map(|key| names::parse_object(key)));
+        Ok(())
+    }
+
+    /// Adds the objects in a broker's file, unless that is missing or damaged.
+    pub(super) async fn add_if_readable(&mut self, store: &dyn Store, env: &dyn Env, key: &str) -> Result<(), Error> {
+        let (file, key) = match store.get(key).await {
+            Err(StoreError::NotFound(_)) => return Ok(()),
+            file => (file?, key.to_owned()),
+        };
+        match blocking(env, move || BrokerFile::decode(&key, &file)).await {
+            Err(error) if error.code == ErrorCode::CorruptLog => {}
+            file => self.noted.extend(file?.cuts.values().flat_map(|cut| cut.objects()).map(|object| object.name)),
+        }
         Ok(())
     }
 

@@ -10,18 +10,21 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::garbage::is_covered;
 use super::named::Named;
-use crate::backup::controller::{Controller, Taken, deposed};
+use crate::backup::cluster::deposed;
+use crate::backup::controller::{Controller, Taken};
 use crate::backup::hold::{HoldFile, visit_holds};
+use crate::backup::index::{Found, Index};
 use crate::backup::keys;
-use crate::backup::reading::read_index;
 use crate::names;
 use crate::store::deletions::Deletions;
 use crate::store::{Listed, Store};
 
 pub(super) struct Prefix {
     pub(super) cluster: ClusterId,
-    /// The backups that have not expired.
+    /// The backups that have not expired, and have their manifests; newest first.
     pub(super) kept: Vec<BackupId>,
+    /// The newest backup that has not expired, and has lost its manifest.
+    pub(super) vanished: Option<BackupId>,
     /// The expired backups whose manifests could not be deleted. A restore may still find them.
     pub(super) undeleted: BTreeSet<BackupId>,
     /// The holds, without their objects.
@@ -45,8 +48,9 @@ impl Prefix {
         let early =
             if is_injected(Bug::HoldsBeforeExpiry) { Some(read_holds(store, cluster, taken).await?) } else { None };
         let files = store.list(&names::backups(cluster)).await?;
-        let manifests = keys::manifests(cluster, &files);
-        let kept = if cluster == taken.manifest.summary.id.cluster {
+        let found = Found::among(cluster, &files);
+        let manifests = found.finished();
+        let mut kept: Vec<BackupId> = if cluster == taken.manifest.summary.id.cluster {
             if taken.manifest.shared_from.is_some() || controller.stranger(&manifests).is_some() {
                 controller.is_shared.store(true, Ordering::Relaxed);
             }
@@ -56,17 +60,19 @@ impl Prefix {
             }
             taken.manifest.index().map(|it| it.id).collect()
         } else {
-            kept_of_adopted(controller, cluster, &manifests, taken).await?
+            kept_of_adopted(controller, cluster, &found, taken).await?
         };
-        let expired: Vec<BackupId> = manifests.iter().rev().filter(|id| !kept.contains(id)).copied().collect();
+        let expired: Vec<BackupId> = found.manifests.iter().filter(|id| !kept.contains(id)).copied().collect();
         let mut undeleted: BTreeSet<BackupId> = expired.iter().copied().collect();
         if kept.is_empty() {
-            // If all expire, the newest goes last. An older manifest that outlasted it would become the index.
-            for id in expired {
-                if !deletions.delete_one(&keys::manifest(id)).await {
+            // If all expire, the newest goes last. An older manifest or a copy that outlasted it would become the index.
+            let copies = found.copies.iter().map(|id| (keys::copy(*id), None));
+            let in_order: Vec<_> = copies.chain(expired.iter().map(|id| (keys::manifest(*id), Some(*id)))).collect();
+            for (key, id) in in_order {
+                if !deletions.delete_one(&key).await {
                     break;
                 }
-                undeleted.remove(&id);
+                undeleted.retain(|it| Some(*it) != id);
             }
         } else {
             deletions.delete(expired, |id| keys::manifest(*id), |id| _ = undeleted.remove(&id)).await?;
@@ -75,13 +81,23 @@ impl Prefix {
             Some(holds) => holds,
             None => read_holds(store, cluster, taken).await?,
         };
-        Ok(Self { cluster, kept, undeleted, holds, held, files })
+        let vanished = kept.iter().find(|id| !found.manifests.contains(id)).copied();
+        kept.retain(|id| found.manifests.contains(id));
+        Ok(Self { cluster, kept, vanished, undeleted, holds, held, files })
     }
 
-    /// Returns whether each kept backup has its file `metadata`. A sweep reads all its other files.
-    pub(super) fn has_metadata(&self) -> bool {
+    /// Returns the keys of the files that a lost manifest may name, and whether each is a broker's. Only the manifest
+    /// knew from which earlier backups it took partitions, so these are all files up to its number.
+    pub(super) fn files_of_vanished(&self) -> Vec<(&str, bool)> {
+        let parsed = self.files.iter().filter_map(|it| Some((&*it.key, keys::parse_file(self.cluster, &it.key)?)));
+        let named = parsed.filter(|(_, (id, _))| self.vanished.is_some_and(|vanished| id.number <= vanished.number));
+        named.map(|(key, (_, file))| (key, file.starts_with(keys::BROKER))).collect()
+    }
+
+    /// Returns whether each kept backup has its manifest and its file `metadata`. A sweep reads all its other files.
+    pub(super) fn has_files(&self) -> bool {
         let is_listed = |key: String| self.files.binary_search_by(|file| file.key.cmp(&key)).is_ok();
-        self.kept.iter().all(|id| is_listed(keys::metadata(*id)))
+        self.vanished.is_none() && self.kept.iter().all(|id| is_listed(keys::metadata(*id)))
     }
 
     /// Returns the keys of the files that belong to older backups, and that no kept backup or hold names.
@@ -101,11 +117,11 @@ impl Prefix {
 async fn kept_of_adopted(
     controller: &Controller,
     cluster: ClusterId,
-    manifests: &[BackupId],
+    found: &Found,
     taken: &Taken,
 ) -> Result<Vec<BackupId>, Error> {
     let through = taken.table.archive().adopted().find(|(adopted, _)| *adopted == cluster).ok_or_else(deposed)?.1;
-    if manifests.first().is_some_and(|newest| newest.number > through) {
+    if found.finished().first().is_some_and(|newest| newest.number > through) {
         let text = format!(
             "sweeps are stopped, because the adopted cluster {cluster} has made a backup since; stop it and adopt it \
              again, or run `flowstone archive adopt {}` to leave it alone",
@@ -114,7 +130,7 @@ async fn kept_of_adopted(
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
     let oldest = taken.manifest.summary.at.before(taken.table.config().backup_retention());
-    let index = read_index(controller.store(), manifests).await?;
+    let index = Index::of(controller.store(), found).await?;
     Ok(index.backups.iter().take_while(|it| it.at >= oldest).map(|it| it.id).collect())
 }
 

@@ -63,6 +63,7 @@ impl Work {
         let limits = Limits::of(&state.config, settings);
         // If no cut is open now, every later one is at or above the high watermark in `state`.
         let mut turn = Turn { limits, was_held_back: self.is_held_back(), has_uploaded: false, is_pass_due: false };
+        turn.is_pass_due = state.erasures.is_archive_behind();
         if state.config.archive.is_none() || turn.was_held_back {
             return Ok(turn);
         }
@@ -70,7 +71,7 @@ impl Work {
             self.replace_catalog(&state).await?;
             return Ok(Turn { has_uploaded: true, ..turn });
         }
-        turn.is_pass_due = self.pass_inputs(&state, state.last_stable_offset).is_some();
+        turn.is_pass_due |= self.pass_inputs(&state, state.last_stable_offset).is_some();
         let tails = self.partition.tails_size().0;
         let pending = Pending { bytes: state.pending_bytes, since: state.pending_since, tails };
         let is_wanted = state.pending_bytes > 0 && state.wants_clean_to.is_some_and(|to| to > state.upload_from);

@@ -40,11 +40,14 @@ impl Work {
         due::pass(&state.catalog, &config, last_stable, state.wants_clean_to, self.uploader.env.now())
     }
 
-    /// Runs a compaction pass if one is due. Uploads go on meanwhile.
+    /// Removes erased records, and runs a compaction pass, as far as these are due. Uploads go on meanwhile.
     pub(super) async fn compact(&self) -> Result<(), Error> {
         let (settings, env) = (&self.uploader.settings, &*self.uploader.env);
         let _rewriting = self.uploader.rewriting.lock().await;
-        let term = self.leader.0.archive_state().await?.term;
+        let ArchiveState { term, erasures, .. } = self.leader.0.archive_state().await?;
+        if erasures.is_archive_behind() {
+            Box::pin(self.erase()).await?;
+        }
         // The state comes second, so that it shows if the replica has forgotten too many aborts for `settled`.
         let settled = self.leader.0.settled(term).await?;
         let state = self.leader.state_in(term).await?;
@@ -144,7 +147,7 @@ impl Work {
     }
 
     /// Cleans the first of `inputs`, and as many more as fit into an object. Also returns their number.
-    async fn rewrite(
+    pub(super) async fn rewrite(
         &self,
         cleaner: Cleaner,
         inputs: &[ArchivedObject],
@@ -166,7 +169,7 @@ impl Work {
     }
 
     /// Commits that `new`, if any, replaces `old`. With `is_last`, also commits the end of the pass.
-    async fn replace(
+    pub(super) async fn replace(
         &self,
         term: Term,
         old: &[ArchivedObject],
@@ -226,7 +229,7 @@ impl Work {
     }
 }
 
-fn damaged(object: &ArchivedObject, why: &str) -> Error {
+pub(super) fn damaged(object: &ArchivedObject, why: &str) -> Error {
     Error::new(ErrorCode::CorruptLog, format!("cannot compact the object {}: {why}", names::object(&object.name)))
 }
 
@@ -242,7 +245,7 @@ fn note_block(cleaner: &mut Cleaner, block: Bytes) -> Result<bool, String> {
 }
 
 /// A compacted object that is being written.
-struct Rewrite {
+pub(super) struct Rewrite {
     cleaner: Cleaner,
     writer: ObjectWriter,
     /// The offsets of the batches that were removed since one was kept. An empty batch will take their place.
@@ -294,7 +297,7 @@ impl Rewrite {
         self.gap.take().map_or_else(Bytes::new, |gap| empty_batch(gap.first, gap.end, gap.epoch))
     }
 
-    fn finish(mut self) -> Result<(Cleaner, Written, bool), String> {
+    pub(super) fn finish(mut self) -> Result<(Cleaner, Written, bool), String> {
         let gap = self.close_gap();
         self.writer.add(gap)?;
         Ok((self.cleaner, self.writer.finish().ok_or("it has no batches")?, self.is_changed))

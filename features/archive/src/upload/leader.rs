@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flowstone_protocol::{Error, ErrorCode, Offset, Term, TopicPartition};
 use flowstone_replication::{ArchiveState, Cut, Machine, ReplicaHandle};
-use flowstone_storage::{CatalogChange, OffsetRange, Settled};
+use flowstone_storage::{CatalogChange, ErasureChange, OffsetRange, Settled};
 use futures::future::BoxFuture;
 
 pub(super) type Answer<T> = BoxFuture<'static, Result<T, Error>>;
@@ -17,6 +17,7 @@ pub(super) trait Requests: Send + Sync {
     fn read_offsets(&self, from: Offset, to: Offset, max_bytes: usize) -> Answer<OffsetRange>;
     fn settled(&self, term: Term) -> Answer<Settled>;
     fn change_catalog(&self, term: Term, change: CatalogChange) -> Answer<bool>;
+    fn change_erasures(&self, change: ErasureChange) -> Answer<()>;
     fn cut(&self) -> Answer<Cut>;
     fn confirm(&self, term: Term) -> Answer<()>;
 }
@@ -79,6 +80,10 @@ impl<M: Machine> Requests for ReplicaHandle<M> {
 
     fn change_catalog(&self, term: Term, change: CatalogChange) -> Answer<bool> {
         Box::pin(ReplicaHandle::change_catalog(self, term, change))
+    }
+
+    fn change_erasures(&self, change: ErasureChange) -> Answer<()> {
+        Box::pin(ReplicaHandle::change_erasures(self, change))
     }
 
     fn cut(&self) -> Answer<Cut> {

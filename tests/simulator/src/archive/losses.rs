@@ -1,15 +1,17 @@
-//! Objects that vanish or are damaged. The operator puts back those that are still lost when the faults end.
+//! Objects that vanish or are damaged, and manifests that vanish. The operator puts back those that are still lost when the faults end.
 //!
 //! Once a check has found a loss, two invariants hold:
 //! - No backup that needs the object is called complete, by any controller.
 //! - No replica deletes the object's records from its disk, once its broker has learned of the loss.
+//!
+//! A backup without its manifest stays in the list, is not complete there, and keeps its other files until it expires.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_archive::backup::{Cluster, verify_backup};
+use flowstone_archive::backup::{self, Cluster, verify_backup};
 use flowstone_archive::names;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::losses::Losses;
@@ -18,6 +20,7 @@ use flowstone_replication::Role;
 use flowstone_storage::feature_level;
 
 use super::archiver::Services;
+use super::needed::at_once;
 use super::scenario::Begun;
 use crate::invariants::Sight;
 use crate::world::World;
@@ -46,10 +49,31 @@ pub struct Loss {
 impl World {
     /// Removes or damages a random object. Half of the losses are left to readers and sweeps to find.
     pub(super) fn lose_any_object(&mut self) {
+        if self.random.one_in(5) {
+            return self.lose_any_manifest();
+        }
         let listed = self.archive.store.files.below(&names::objects(self.plan.cluster()));
         let Some(key) = self.random.pick(&listed).map(|file| file.key.clone()) else { return };
         let vanishes = self.random.one_in(2);
         let Some(loss) = self.lose(key, vanishes) else { return };
+        if self.random.one_in(2) {
+            drop(self.find_loss(&loss));
+        }
+    }
+
+    /// Removes the manifest of a kept backup. Without a copy, the newest one would look like a failed attempt.
+    fn lose_any_manifest(&mut self) {
+        let (files, cluster) = (self.archive.store.files.clone(), self.plan.cluster());
+        let mut kept = at_once(backup::list(&files, cluster)).unwrap_or_default();
+        let copies = self.archive.store.ever.below(&format!("{}copies/", names::backups(cluster)));
+        kept.retain(|it| copies.iter().any(|copy| copy.key.ends_with(&format!("-{:016x}", it.id.random))));
+        let Some(id) = self.random.pick(&kept).map(|it| it.id) else { return };
+        let offered = self.archive.offered.iter().find(|it| it.manifest.summary.id == id);
+        let Some(loss) = offered.map(|it| it.manifest.key()).and_then(|key| self.lose(key, true)) else { return };
+        let listed = at_once(backup::list(&files, cluster)).unwrap_or_default();
+        if !listed.iter().any(|it| it.id == id && it.lacks_manifest()) {
+            self.fail(&format!("known loss: backup {} has lost its manifest, and the list does not say so", id.number));
+        }
         if self.random.one_in(2) {
             drop(self.find_loss(&loss));
         }
@@ -99,7 +123,8 @@ impl World {
             let process = &*it.process;
             let is_stored =
                 process.table().with(|it| it.feature_level() >= feature_level::ARCHIVE_LOSSES.cast_signed());
-            let (verified, damaged) = verify_backup(process, process, (cluster, None), true, &|_| {}).await?;
+            let known = Losses::default();
+            let (verified, damaged) = verify_backup(process, process, (cluster, None), (true, &known), &|_| {}).await?;
             it.backups.check(damaged).await?;
             if is_stored && verified.faults.iter().any(|fault| fault.object == loss.key) {
                 process.tell(move |world| {
@@ -121,7 +146,8 @@ impl World {
 
     fn expect_without(&mut self, complete: BackupId, loss: &Loss) {
         let loaded = self.archive.offered.iter().find(|it| it.manifest.summary.id == complete);
-        if self.lasts(loss) && loaded.is_some_and(|loaded| loaded.keys().contains(&loss.key)) {
+        let needs = loaded.is_some_and(|it| it.keys().contains(&loss.key) || it.manifest.key() == loss.key);
+        if self.lasts(loss) && needs {
             self.fail(&format!("known loss: backup {} is called complete, and needs {}", complete.number, loss.key));
         }
     }

@@ -109,15 +109,20 @@ pub(crate) fn hold_comes_during_the_sweep() -> Option<String> {
 
 /// Only a deposed leader, which does not know that yet, offers a partition for a backup.
 pub(crate) fn deposed_leader_is_asked_for_its_cut() -> Option<String> {
-    let mut world = cluster(|plan, _| (plan.brokers, plan.keyed) = (4, true));
+    // The successor must happen to commit a record before the deposed leader wakes up.
+    (1..=6).find_map(|seed| cut_of_deposed_leader(seed, SECOND * if seed % 2 == 0 { 35 } else { 22 } / 10))
+}
+
+fn cut_of_deposed_leader(seed: u64, pause: Duration) -> Option<String> {
+    let mut world = cluster(|plan, _| (plan.seed, plan.brokers, plan.keyed) = (seed, 4, true));
     let (replicas, metadata) = (world.brokers_of(KEYED), world.metadata());
     let controller = (0..4).find(|broker| !replicas.contains(broker)).expect("a broker without a replica");
     world.hand_over_to(metadata, controller);
     let deposed = world.wait_for_leader(KEYED);
     world.hand_over_to(MAIN, *world.brokers_of(MAIN).iter().find(|it| **it != deposed).expect("three replicas"));
     world.cut_from(deposed, &replicas);
-    world.pause_broker(deposed, SECOND * 22 / 10);
-    world.run_for(SECOND * 22 / 10);
+    world.pause_broker(deposed, pause);
+    world.run_for(pause);
     let successor = world.wait_for_another_leader(KEYED, deposed);
     // The other partition must not miss the backup.
     if world.brokers_of(MAIN).contains(&controller) {

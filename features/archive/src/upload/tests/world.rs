@@ -65,6 +65,7 @@ impl Log {
         ArchiveState {
             term: self.term.into(),
             catalog: self.catalog.clone(),
+            erasures: flowstone_storage::Erasures::default(),
             log_start: Offset::ZERO,
             local_start: Offset::ZERO,
             first_batch: Offset::ZERO,
@@ -134,6 +135,10 @@ impl Requests for Replica {
 
     fn change_catalog(&self, term: Term, change: CatalogChange) -> Answer<bool> {
         self.answer(Some(term), |log| log.catalog.apply(&change, Offset::ZERO))
+    }
+
+    fn change_erasures(&self, _: flowstone_storage::ErasureChange) -> Answer<()> {
+        unreachable!("no key is erased")
     }
 
     fn cut(&self) -> Answer<Cut> {

@@ -1,0 +1,59 @@
+//! [`KnownLosses`]: reads and stores what the archive is known to have lost.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand};
+use flowstone_coordination::metadata::losses::Losses;
+use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_protocol::Error;
+use flowstone_storage::feature_level;
+use parking_lot::Mutex;
+
+use crate::backup::cluster::{Cluster, deposed};
+use crate::env::{Env, timeout};
+
+/// The losses in the metadata. Below the feature level that stores them, only this process knows them.
+pub(crate) struct KnownLosses {
+    cluster: Arc<dyn Cluster>,
+    env: Arc<dyn Env>,
+    /// Timeout of a command.
+    limit: Duration,
+    /// Nothing awaits while this is locked.
+    unstored: Mutex<Arc<Losses>>,
+}
+
+fn stores_losses(table: &MetadataTable) -> bool {
+    table.feature_level() >= feature_level::ARCHIVE_LOSSES.cast_signed()
+}
+
+impl KnownLosses {
+    pub(crate) fn new(cluster: Arc<dyn Cluster>, env: Arc<dyn Env>, limit: Duration) -> Self {
+        Self { cluster, env, limit, unstored: Mutex::default() }
+    }
+
+    pub(crate) fn get(&self) -> Arc<Losses> {
+        let stored = |table: &MetadataTable| stores_losses(table).then(|| Arc::clone(table.archive().losses()));
+        self.cluster.table().with(stored).unwrap_or_else(|| Arc::clone(&self.unstored.lock()))
+    }
+
+    /// Replaces the losses `old` by `new`, and returns these.
+    pub(crate) async fn replace(&self, old: Arc<Losses>, new: Losses) -> Result<Arc<Losses>, Error> {
+        let new = Arc::new(new);
+        if !self.cluster.table().with(stores_losses) {
+            *self.unstored.lock() = Arc::clone(&new);
+        } else if new != old {
+            let command = MetadataCommand::Archive(ArchiveCommand::SetLosses { old, new: Arc::clone(&new) });
+            timeout(&*self.env, self.limit, self.cluster.command(command)).await.ok_or_else(deposed)??;
+        }
+        Ok(new)
+    }
+
+    /// Treats all objects as lost until a backup with a number above `through` has been checked.
+    pub(crate) async fn doubt(&self, through: u64) -> Result<(), Error> {
+        self.cluster.confirm_store().await?;
+        let old = self.get();
+        let new = Losses { doubted_through: old.doubted_through.max(Some(through)), ..Losses::clone(&old) };
+        self.replace(old, new).await.map(drop)
+    }
+}
