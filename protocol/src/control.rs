@@ -103,6 +103,8 @@ pub enum ControlType {
     Archived = 104,
     /// Change of who may append to the partition. Payload: [`WritersState`](crate::WritersState).
     Writers = 105,
+    /// Change of the list of the partition's erased keys. The storage module encodes the payload.
+    Erasure = 106,
 }
 
 impl ControlType {
@@ -121,6 +123,7 @@ impl ControlType {
             103 => Self::ProducerExpiry,
             104 => Self::Archived,
             105 => Self::Writers,
+            106 => Self::Erasure,
             _ => return None,
         })
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use flowstone_protocol::{ControlFormat, Error, Offset, Term, Timestamp, TopicPartition};
-use flowstone_storage::{Catalog, CatalogChange, Checkpoint, Cleanness, LogConfig, Settled};
+use flowstone_storage::{Catalog, CatalogChange, Checkpoint, Cleanness, Erasures, LogConfig, Settled};
 
 use crate::reply::Reply;
 
@@ -36,6 +36,8 @@ pub struct ArchiveState {
     pub term: Term,
     /// The catalog after all applied entries.
     pub catalog: Catalog,
+    /// The erased keys after all applied entries.
+    pub erasures: Erasures,
     /// First offset that can be read.
     pub log_start: Offset,
     /// First offset in the log's files. It may be below the log start.

@@ -12,6 +12,7 @@ use flowstone_storage::{
 };
 
 use crate::archive::ArchiveRequest;
+use crate::keys::KeyRequest;
 use crate::membership::MembershipChange;
 use crate::peer::PeerMessage;
 use crate::reply::{Permit, Reply};
@@ -104,6 +105,8 @@ pub enum Event<M: Machine> {
     },
     /// A request of the archive.
     Archive(ArchiveRequest),
+    /// A request about single keys.
+    Key(KeyRequest),
     /// The listed peer replicas are on a broker that is currently unreachable. Messages sent to them are lost.
     Unreachable(Vec<ReplicaId>),
     /// The process of the leader's broker has exited. This follower should start an election without waiting for the
@@ -168,6 +171,7 @@ impl<M: Machine> Event<M> {
             Self::Group { reply } => Answer::Group { reply, result: Err(error) },
             Self::ReadIndex { reply } => Answer::ReadIndex { reply, result: Err(error) },
             Self::Archive(request) => Answer::Archive(request.refused(error)),
+            Self::Key(request) => Answer::Key(request.refused(error)),
             Self::Campaign
             | Self::Unreachable(_)
             | Self::LeaderGone
@@ -396,6 +400,8 @@ pub enum Answer<M: Machine> {
     },
     /// Response to a request of the archive. The reply already holds its result.
     Archive(Reply<()>),
+    /// Response to a request about single keys. The reply already holds its result.
+    Key(Reply<()>),
 }
 
 impl<M: Machine> Answer<M> {
@@ -420,7 +426,7 @@ impl<M: Machine> Answer<M> {
             Self::ChangeMembership { reply, result } => reply.send(result),
             Self::Group { reply, result } => reply.send(result),
             Self::ReadIndex { reply, result } => reply.send(result),
-            Self::Archive(reply) => reply.send(()),
+            Self::Archive(reply) | Self::Key(reply) => reply.send(()),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! [`ReplicaHandle`]: the interface through which the rest of the broker sends requests to a replica.
 
 mod archive;
+mod keys;
 
 use std::sync::Arc;
 use std::time::Instant;

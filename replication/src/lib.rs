@@ -28,6 +28,7 @@ mod archive;
 pub mod effects;
 mod handle;
 mod hard_state_writer;
+mod keys;
 mod membership;
 pub mod membership_plan;
 mod metrics;
@@ -53,6 +54,7 @@ pub use archive::{ArchiveRequest, ArchiveState, ArchiveStatus, Cut, KeptLocal, O
 pub use effects::{Answer, Effects, Ended, Event};
 pub use flowstone_storage::{Cleanness, LogConfig, ReadBytes, RetentionConfig};
 pub use handle::ReplicaHandle;
+pub use keys::{Erased, KeyRequest};
 pub use membership::{Membership, MembershipChange, MembershipError};
 pub use metrics::{FLUSH_BUCKETS, ShardMetrics};
 pub use peer::{GroupHeartbeat, GroupHeartbeatAnswer, HeartbeatEntry, PeerBody, PeerMessage};

@@ -19,6 +19,7 @@ pub(crate) enum Waiting<M: Machine> {
     Marker { reply: Reply<Result<(), Error>> },
     Writers { reply: Reply<Result<WritersAnswer, Error>>, answer: WritersAnswer, permit: Permit },
     Membership { reply: Reply<Result<(), Error>> },
+    Erasure { reply: Reply<Result<(), Error>> },
 }
 
 impl<M: Machine> Waiting<M> {
@@ -30,6 +31,7 @@ impl<M: Machine> Waiting<M> {
             Self::Marker { reply } => Answer::Marker { reply, result: Ok(()) },
             Self::Writers { reply, answer, permit } => Answer::Writers { reply, result: Ok(answer), permit },
             Self::Membership { reply } => Answer::ChangeMembership { reply, result: Ok(()) },
+            Self::Erasure { reply } => Answer::Key(reply.with(Ok(()))),
         }
     }
 
@@ -49,6 +51,7 @@ impl<M: Machine> Waiting<M> {
             Self::Marker { reply } => Answer::Marker { reply, result: Err(error) },
             Self::Writers { reply, permit, .. } => Answer::Writers { reply, result: Err(error), permit },
             Self::Membership { reply } => Answer::ChangeMembership { reply, result: Err(error) },
+            Self::Erasure { reply } => Answer::Key(reply.with(Err(error))),
         }
     }
 }

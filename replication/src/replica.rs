@@ -20,6 +20,7 @@ mod committed;
 mod config;
 mod disk_jobs;
 mod ending;
+mod keys;
 mod leadership_transfer;
 mod linearizable_reads;
 mod membership_changes;
@@ -310,6 +311,7 @@ impl<M: Machine> Replica<M> {
             Event::ReadIndex { reply } => self.linearize(Linearizable::Read { reply }, fx),
             Event::Group { reply } => fx.answers.push(Answer::Group { reply, result: Ok(self.group()) }),
             Event::Archive(request) => self.archive_request(request, fx),
+            Event::Key(request) => self.key_request(request, now, fx),
             Event::Reconfigure(change) => self.reconfigure(change),
 
             Event::Flushed(done) => self.on_flushed(done, fx)?,

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use flowstone_protocol::{BrokerId, Offset, ReplicaId, Term};
+use flowstone_storage::Erasures;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
@@ -36,6 +37,10 @@ pub(crate) struct StatusCell {
     all: Arc<watch::Sender<u64>>,
     // Notified together with `changed`, and when the log start, the last stable offset or the high watermark moves.
     progressed: Notify,
+    // Locked only for a clone.
+    erasures: Mutex<Erasures>,
+    // Notified at every change of `erasures`.
+    erased: Notify,
 }
 
 impl StatusCell {
@@ -57,6 +62,8 @@ impl StatusCell {
             changed: Notify::new(),
             all,
             progressed: Notify::new(),
+            erasures: Mutex::default(),
+            erased: Notify::new(),
         }
     }
 
@@ -98,6 +105,30 @@ impl StatusCell {
     /// moves.
     pub(crate) fn next_progress(&self) -> Notified<'_> {
         self.progressed.notified()
+    }
+
+    pub(crate) fn erasures(&self) -> Erasures {
+        self.erasures.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns a future that completes at the next change of the erased keys after this call.
+    pub(crate) fn next_erasure(&self) -> Notified<'_> {
+        self.erased.notified()
+    }
+
+    /// Publishes the erased keys if they are newer, and returns whether they are. A replica that was opened again is
+    /// behind until it has applied its entries anew.
+    pub(crate) fn publish_erasures(&self, now: &Erasures) -> bool {
+        if now.is_empty() {
+            return false;
+        }
+        let mut shown = self.erasures.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_newer = now.changed_at() > shown.changed_at();
+        if is_newer {
+            shown.clone_from(now);
+            self.erased.notify_waiters();
+        }
+        is_newer
     }
 
     /// Returns the clock tick since which the replica's Raft group has been quiesced (idle, without heartbeats of its

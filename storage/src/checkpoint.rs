@@ -15,6 +15,7 @@ use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, RaftIndex, ReplicaId,
 use crate::catalog::Catalog;
 use crate::disk::Disk;
 use crate::disk::small_file::{self, Fields, FrameError};
+use crate::erasure::Erasures;
 use crate::error::{OpenError, ReadError, StorageError};
 use crate::log::journaled::JournaledSegments;
 use crate::testing::injected_bugs::{Bug, is_injected};
@@ -29,8 +30,9 @@ const MANIFEST_MAGIC: [u8; 8] = *b"FLOWREPL";
 pub const LOG_FORMAT_VERSION: u32 = 2;
 
 const CHECKPOINT_MAGIC: [u8; 8] = *b"FLOWSTAT";
-/// Newest format version of a checkpoint file. Version 2 adds the catalog, and is written only by logs that have one.
-pub const CHECKPOINT_FORMAT_VERSION: u32 = 2;
+/// Newest format version of a checkpoint file. Version 2 adds the catalog, and version 3 the erased keys. A log writes
+/// the lowest version that has its state.
+pub const CHECKPOINT_FORMAT_VERSION: u32 = 3;
 /// Suffix of a checkpoint's file name.
 pub(crate) const CHECKPOINT_SUFFIX: &str = ".state";
 
@@ -157,6 +159,8 @@ pub struct Checkpoint {
     pub epochs: Vec<EpochStart>,
     /// The partition's objects in the archive. If there are any, the first one contains `log_start`.
     pub catalog: Catalog,
+    /// The partition's erased keys.
+    pub erasures: Erasures,
 }
 
 impl Checkpoint {
@@ -171,6 +175,7 @@ impl Checkpoint {
             machine: Bytes::new(),
             epochs: Vec::new(),
             catalog: Catalog::default(),
+            erasures: Erasures::default(),
         }
     }
 
@@ -208,10 +213,17 @@ impl Checkpoint {
             body.put_u64_le(start.index.get());
             body.put_i64_le(start.offset.get());
         }
-        if !self.catalog.is_in_use() {
-            return small_file::frame(CHECKPOINT_MAGIC, 1, &body);
+        if self.erasures.is_empty() {
+            if !self.catalog.is_in_use() {
+                return small_file::frame(CHECKPOINT_MAGIC, 1, &body);
+            }
+            self.catalog.put(&mut body);
+            return small_file::frame(CHECKPOINT_MAGIC, 2, &body);
         }
-        self.catalog.put(&mut body);
+        self.erasures.put(&mut body);
+        if self.catalog.is_in_use() {
+            self.catalog.put(&mut body);
+        }
         small_file::frame(CHECKPOINT_MAGIC, CHECKPOINT_FORMAT_VERSION, &body)
     }
 
@@ -238,9 +250,12 @@ impl Checkpoint {
                 offset: Offset::new(fields.i64()?),
             });
         }
-        let catalog = if version < 2 { Catalog::default() } else { Catalog::take(&mut fields)? };
+        let erasures = if version < 3 { Erasures::default() } else { Erasures::take(&mut fields)? };
+        let has_catalog = version == 2 || (version > 2 && !fields.0.is_empty());
+        let catalog = if has_catalog { Catalog::take(&mut fields)? } else { Catalog::default() };
         fields.end()?;
-        let checkpoint = Self { applied, term, log_start, end_offset_at_applied, membership, machine, epochs, catalog };
+        let checkpoint =
+            Self { applied, term, log_start, end_offset_at_applied, membership, machine, epochs, catalog, erasures };
         checkpoint.check()?;
         Ok(checkpoint)
     }

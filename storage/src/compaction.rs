@@ -22,10 +22,13 @@
 //! A [`Compaction`] runs on a thread pool, in steps, so that its rate can be limited. After each step the thread that
 //! owns the log switches to the new file. Current readers continue with the old files, which are removed after the last
 //! reader. A crash leaves either the old or the new files. See `docs/internals/compaction.md`.
+//!
+//! A pass of another kind removes the records of erased keys: see `erasing.rs`.
 
 mod archived;
 mod cleaner;
 pub(crate) mod copying;
+mod erasing;
 mod manifest;
 mod offset_map;
 mod state;
@@ -33,12 +36,14 @@ mod writer;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{BatchHeader, LeaderEpoch, Offset, RaftIndex, Timestamp};
 
 pub use self::cleaner::{AbortedTransaction, Cleaner, Fate, Settled};
+use self::erasing::Erasing;
 pub use self::manifest::COMPACTED_FORMAT_VERSION;
 pub use self::manifest::Cleanness;
 pub(crate) use self::manifest::{COMPACTED_NAME, CleanedSegment, Cleaning};
@@ -109,6 +114,8 @@ struct Input {
     batches: usize,
     records: u64,
     epoch_before: Option<LeaderEpoch>,
+    /// Whether a pass that erases must rewrite the segment.
+    is_due: bool,
 }
 
 /// Replacement of consecutive old segments by one or more consecutive, newly compacted segments.
@@ -129,7 +136,10 @@ pub struct Compaction {
     headroom_bytes: u64,
     limits: CompactionLimits,
     cleaner: Cleaner,
+    erasing: Option<Erasing>,
     inputs: Vec<Input>,
+    /// Base offset of the log's oldest segment when the pass began.
+    oldest: Offset,
     /// Compaction state of the log: the list of compacted segments, and how far the log is compacted. Includes the
     /// changes that this compaction pass has made so far.
     cleaning: Cleaning,
@@ -156,6 +166,7 @@ struct Output {
 #[derive(Debug)]
 enum Phase {
     Noting,
+    Searching,
     Cleaning,
     Verifying { written: Box<Written>, inputs: std::ops::Range<usize>, is_changed: bool },
     Ended,
@@ -190,18 +201,26 @@ impl Log {
         let (config, inputs) = self.due(settled.last_stable(), &limits)?;
         let cleaning = &self.compaction.cleaning;
         let keys = inputs.iter().filter(|input| input.end_offset > cleaning.clean_to).map(|input| input.records).sum();
-        Some(Compaction {
+        // Its memory is allocated when the first step runs.
+        let cleaner = Cleaner::new(cleaning.cleanness(), settled, config.tombstones_kept, limits.now);
+        let limits = CompactionLimits { memory_bytes: limits.memory_bytes.min(Cleaner::bytes_for(keys)), ..limits };
+        Some(self.pass(cleaner, limits, inputs))
+    }
+
+    fn pass(&self, cleaner: Cleaner, limits: CompactionLimits, inputs: Vec<Input>) -> Compaction {
+        Compaction {
             disk: Arc::clone(&self.disk),
             dir: Arc::clone(&self.dir),
             segment_bytes: self.config.segment_bytes.min(crate::log::LogConfig::SEGMENT_BYTES_MAX),
             segment_batches_max: self.config.segment_batches_max as usize,
             headroom_bytes: self.config.headroom_on(&*self.disk),
-            cleaning: cleaning.clone(),
+            cleaning: self.compaction.cleaning.clone(),
             control_format: self.control_format(),
-            // Its memory is allocated when the first step runs.
-            cleaner: Cleaner::new(cleaning.cleanness(), settled, config.tombstones_kept, limits.now),
-            limits: CompactionLimits { memory_bytes: limits.memory_bytes.min(Cleaner::bytes_for(keys)), ..limits },
+            cleaner,
+            erasing: None,
+            limits,
             inputs,
+            oldest: self.local_start().0,
             phase: Phase::Noting,
             at: 0,
             walker: None,
@@ -209,7 +228,7 @@ impl Log {
             swap: None,
             totals: CompactionTotals::default(),
             busy: Arc::clone(&self.compaction.busy),
-        })
+        }
     }
 
     /// Returns whether [`Self::begin_compaction`] would begin a compaction pass. Call this first: it is cheap, while
@@ -245,7 +264,7 @@ impl Log {
             return None;
         }
         let limits = &CompactionLimits { up_to: limits.up_to.min(applied), ..*limits };
-        let inputs: Vec<Input> = self.cleanable(&config, last_stable, limits);
+        let inputs = self.inputs(config.lag_min, last_stable.min(self.compactable_to()), limits);
         let cleaning = &self.compaction.cleaning;
         let is_dirty = |input: &&Input| input.end_offset > cleaning.clean_to;
         let total: u64 = inputs.iter().map(|input| input.bytes).sum();
@@ -301,15 +320,18 @@ impl Log {
         self.compaction.wanted_to = self.compaction.wanted_to.max(offset);
     }
 
-    fn cleanable(&self, config: &CompactionConfig, last_stable: Offset, limits: &CompactionLimits) -> Vec<Input> {
+    /// Returns the segments that a pass may rewrite: those that end at or below `end`, and are at least `lag_min` old.
+    fn inputs(&self, lag_min: Duration, end: Offset, limits: &CompactionLimits) -> Vec<Input> {
         let up_to = limits.up_to.min(self.committed);
-        let (last_stable, now) = (last_stable.min(self.high_watermark).min(self.compactable_to()), limits.now);
+        let (end, now) = (end.min(self.high_watermark), limits.now);
         let may_be = |segment: &&Sealed| {
-            let is_old = segment.name.is_cleaned()
-                || config.lag_min.is_zero()
-                || age(segment.max_timestamp, segment.ahead_for, now) >= config.lag_min;
+            // An erasure rewrites young segments too.
+            let was_compacted =
+                segment.name.is_cleaned() && (self.erasures.is_empty() || segment.name.base_offset < self.clean_to());
+            let is_old =
+                was_compacted || lag_min.is_zero() || age(segment.max_timestamp, segment.ahead_for, now) >= lag_min;
             let is_flushed = !self.flushes.needs(segment.name);
-            segment.end_index <= up_to.next() && segment.end_offset <= last_stable && is_old && is_flushed
+            segment.end_index <= up_to.next() && segment.end_offset <= end && is_old && is_flushed
         };
         let cleanable = self.sealed.iter().take_while(may_be).enumerate();
         cleanable
@@ -323,6 +345,7 @@ impl Log {
                 batches: segment.batches,
                 records: segment.records,
                 epoch_before: segment.files.epoch_before(),
+                is_due: !segment.name.is_cleaned(),
             })
             .collect()
     }
@@ -406,6 +429,7 @@ impl Compaction {
         while bytes < bytes_max && self.swap.is_none() {
             let stepped = match self.phase {
                 Phase::Noting => self.note(bytes_max - bytes),
+                Phase::Searching => self.search(bytes_max - bytes),
                 Phase::Cleaning => self.clean(bytes_max - bytes),
                 Phase::Verifying { .. } => self.verify(bytes_max - bytes),
                 Phase::Ended => break,
@@ -526,6 +550,10 @@ impl Compaction {
                 break;
             }
             if self.output.is_none() {
+                if self.may_skip() {
+                    self.at += 1;
+                    continue;
+                }
                 self.begin_output()?;
             }
             let Some((mut walker, Stepped { header, position, control })) = self.next_batch()? else {
@@ -588,6 +616,7 @@ impl Compaction {
         // A cleaned segment must have a batch. The inputs so far may have only control batches without an offset.
         !writer.is_empty()
             && (writer.bytes() + next.bytes > self.segment_bytes
+                || self.erasing.as_ref().is_some_and(|erasing| !erasing.joins(next))
                 || writer.batches() + next.batches > self.segment_batches_max
                 || next.end_offset.get() - writer.name().base_offset.get() > SEGMENT_OFFSETS_MAX)
     }
@@ -629,9 +658,8 @@ impl Compaction {
         // Flush the directory first: otherwise a power failure could keep the file `compacted` and lose a segment that
         // it names.
         self.disk.sync_dir(&self.dir).map_err(StorageError::io("flush", &self.dir))?;
-        let oldest = self.inputs[0].name.base_offset;
         let mut cleaning = self.cleaning.clone();
-        cleaning.put(&[segment], oldest);
+        cleaning.put(&[segment], self.oldest);
         cleaning.horizon = cleaning.horizon.max(self.cleaner.horizon());
         cleaning.dropped_to = self.cleaner.dropped_to();
         self.busy.write(&cleaning, &self.disk, &self.dir)?;
@@ -639,15 +667,25 @@ impl Compaction {
         self.totals.bytes_before += self.inputs[inputs.clone()].iter().map(|input| input.bytes).sum::<u64>();
         self.totals.bytes_after += segment.bytes;
         self.totals.swaps += 1;
-        let replaced = self.inputs[inputs].iter().map(|input| input.name).collect();
+        let replaced = self.inputs[inputs.clone()].iter().map(|input| input.name).collect();
+        if self.erasing.is_some() {
+            // The inputs keep their files on the disk. This pass hardly shrinks a log, which would need twice its space.
+            self.inputs.drain(..inputs.end);
+            self.at -= inputs.end;
+        }
         self.swap = Some(Swap { replaced, segments: vec![segment] });
         Ok(())
     }
 
     fn end_pass(&mut self) -> Result<(), StorageError> {
         let mut cleaning = self.cleaning.clone();
-        cleaning.clean_to = cleaning.clean_to.max(self.cleaner.noted_to());
-        cleaning.horizon = self.cleaner.horizon();
+        match self.end_erasing()? {
+            Some(erased_to) => cleaning.erased_to = erased_to,
+            None => {
+                cleaning.clean_to = cleaning.clean_to.max(self.cleaner.noted_to());
+                cleaning.horizon = self.cleaner.horizon();
+            }
+        }
         if cleaning != self.cleaning {
             self.busy.write(&cleaning, &self.disk, &self.dir)?;
             self.cleaning = cleaning;

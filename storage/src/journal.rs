@@ -19,12 +19,14 @@
 //! | `segment.rs` | a segment of which the journal has bytes |
 //! | `files.rs` | the journal's files, and which segments must be flushed before each is used again |
 //! | `upkeep.rs` | creates files and flushes segments, in the background |
+//! | `renewal.rs` | replaces all files, after a key was erased |
 //! | `replay.rs` | writes entries into their segments again |
 
 mod admission;
 pub(crate) mod entry;
 mod files;
 pub(crate) mod key;
+mod renewal;
 mod replay;
 pub(crate) mod segment;
 mod upkeep;

@@ -24,11 +24,12 @@
 //! | `segment/` | one segment: its name, its index, and walking over its batches |
 //! | `log/` | changes to a log: append, flush, commit, truncate, roll, retention, offloading |
 //! | `catalog/` | the list of a partition's objects in the archive |
+//! | `erasure/` | the list of a partition's erased keys |
 //! | `journal/` | one flush for the small appends of many logs |
 //! | `read/` | lookups and reads, for consumers and for other replicas |
 //! | `recovery/` | opening a log |
 //! | `repair/` | finding damage, and filling a log from other replicas |
-//! | `compaction/` | keeping only the last record of each key |
+//! | `compaction/` | keeping only the last record of each key, and removing those of erased keys |
 //! | `testing/` | the simulated disk, the fuzz targets and the injected bugs |
 
 #![deny(unsafe_code)]
@@ -38,6 +39,7 @@ pub mod checkpoint;
 pub mod compaction;
 pub mod data_dir;
 pub mod disk;
+pub mod erasure;
 pub mod error;
 pub mod feature_level;
 pub mod hard_state;
@@ -70,6 +72,7 @@ pub use data_dir::{DataDir, DataDirError};
 pub use disk::flush::FlushPool;
 pub use disk::mapped_files::MappedFrom;
 pub use disk::{Disk, DiskFile, FileSystem, OpenMode, RealDisk};
+pub use erasure::{Erasure, ErasureChange, Erasures, KeyHash};
 pub use error::{OpenError, ReadError, StorageError};
 pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use journal::{Journal, JournalConfig, JournalMetrics};

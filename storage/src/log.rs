@@ -55,6 +55,7 @@ use crate::catalog::Catalog;
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, MANIFEST_NAME, ReplicaIdentity};
 use crate::compaction::LogCompaction;
 use crate::disk::Disk;
+use crate::erasure::Erasures;
 use crate::error::StorageError;
 use crate::repair::incoming;
 use crate::segment::batch_index::{BLOCK_SLOTS, IndexBlock};
@@ -85,6 +86,8 @@ pub struct Log {
     pub(crate) may_have_checkpoint_without_catalog: bool,
     /// The partition's objects in the archive, after all applied entries.
     pub(crate) catalog: Catalog,
+    /// The partition's erased keys, after all applied entries.
+    pub(crate) erasures: Erasures,
     /// Sealed segments, oldest first. The last one is the segment before `active`.
     pub(crate) sealed: VecDeque<Sealed>,
     /// Compaction state, including how many of the sealed segments are compacted.

@@ -27,6 +27,8 @@ pub(crate) const CALLS: &[Call] = &[
     },
     Call { path: "/flowstone.v1.Keys/VerifyKeyIndex", serve: Serve::Watch(verify) },
     unary!(Some(Api::Admin), keys, DescribeKeyIndexRequest, inspect::describe),
+    unary!(Some(Api::Admin), keys, EraseKeyRequest, flowstone_broker_keys::erasure::erase),
+    unary!(Some(Api::Admin), keys, DescribeErasureRequest, flowstone_broker_keys::erasure::describe),
 ];
 
 fn verify(parts: &Parts, caller: Caller, message: Bytes) -> Result<Responses, Status> {

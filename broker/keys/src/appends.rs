@@ -50,6 +50,10 @@ impl Append {
         })
     }
 
+    pub(crate) fn expects_absence(&self) -> bool {
+        self.version.last.is_none()
+    }
+
     pub(crate) fn batch_bytes(&self) -> usize {
         self.batch.as_ref().map_or(0, Bytes::len)
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::routing::{find, parse_tp};
-use flowstone_protocol::{Error, ErrorCode, Offset, pb};
+use flowstone_protocol::{Error, Offset, pb};
 use flowstone_replication::Role;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
@@ -24,13 +24,7 @@ pub fn describe<'a>(
 ) -> BoxFuture<'a, Result<pb::DescribeKeyIndexResponse, Error>> {
     Box::pin(async move {
         let id = parse_tp(&request.topic_id, 0)?.topic;
-        let find = || keys.node.table.with(|table| table.topic(id).cloned());
-        if find().is_none() {
-            keys.node.control.caught_up_soon().await;
-        }
-        let unknown =
-            || Error::new(ErrorCode::UnknownTopic, format!("there is no topic with id {id}; look it up again"));
-        let topic = find().ok_or_else(unknown)?;
+        let topic = keys.topic(id).await?;
         caller.check(Operation::Describe, Resource::Topic(&topic.name))?;
         keys.check_indexed(id).await.map_err(|error| error.with_topic(topic.name.as_str()))?;
         let replicas = topic.entries().filter_map(|(tp, _)| keys.indexed(tp)).map(|indexed| status(&indexed));

@@ -6,6 +6,8 @@
 //! | `indexes` | starts and stops the indexes as replicas and settings change |
 //! | `remote` | what an index needs from the archive and from other brokers |
 //! | [`calls`], `appends` | reads and appends: permissions, checks, results |
+//! | [`erasure`] | erasing a key, and how far that has got |
+//! | `placement` | whether a key has records in another partition than its own |
 //! | [`inspect`] | the state of indexes, and their verification |
 //! | `metrics` | counters and gauges |
 
@@ -14,9 +16,11 @@
 
 mod appends;
 pub mod calls;
+pub mod erasure;
 mod indexes;
 pub mod inspect;
 mod metrics;
+mod placement;
 mod remote;
 
 use std::collections::HashMap;
@@ -27,6 +31,7 @@ use flowstone_archive::Env;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_coordination::config::topic::{KEY_INDEX, has_key_index};
+use flowstone_coordination::metadata::table::Topic;
 use flowstone_keys::{Budget, Index};
 use flowstone_protocol::{Error, ErrorCode, TopicId, TopicPartition};
 use flowstone_storage::{DataDir, Disk};
@@ -47,6 +52,7 @@ pub struct Keys {
     budget: Arc<Budget>,
     counters: Counters,
     verifications: Semaphore,
+    placements: placement::Placements,
 }
 
 /// An open replica and its index.
@@ -77,6 +83,7 @@ impl Keys {
             budget: Budget::new(node.config.key_index.bytes),
             counters: Counters::new(&node.metrics),
             verifications: Semaphore::new(VERIFICATIONS_MAX),
+            placements: placement::Placements::default(),
         });
         let weak = Arc::downgrade(&keys);
         node.feature_calls.add(weak.clone());
@@ -105,14 +112,27 @@ impl Keys {
         Err(Error::new(ErrorCode::IndexNotReady, "the key index is being opened; try again in a moment"))
     }
 
+    /// Returns the topic with this id, which may have been created a moment ago.
+    async fn topic(&self, id: TopicId) -> Result<Arc<Topic>, Error> {
+        let find = || self.node.table.with(|table| table.topic(id).cloned());
+        if find().is_none() {
+            self.node.control.caught_up_soon().await;
+        }
+        find().ok_or_else(|| {
+            Error::new(ErrorCode::UnknownTopic, format!("there is no topic with id {id}; look it up again"))
+        })
+    }
+
+    fn has_index(&self, topic: TopicId) -> bool {
+        self.node.table.with(|table| table.topic(topic).is_some_and(|it| has_key_index(&it.overrides)))
+    }
+
     async fn check_indexed(&self, topic: TopicId) -> Result<(), Error> {
-        let is_indexed =
-            || self.node.table.with(|table| table.topic(topic).is_some_and(|it| has_key_index(&it.overrides)));
-        if !is_indexed() {
+        if !self.has_index(topic) {
             // The client may have turned the index on a moment ago, through another broker.
             self.node.control.caught_up_soon().await;
         }
-        if is_indexed() {
+        if self.has_index(topic) {
             return Ok(());
         }
         let message = format!("this topic has no key index; set `{KEY_INDEX}=true` with `flowstone topic alter`");

@@ -4,6 +4,8 @@ mod access;
 mod archived;
 mod bad_input;
 mod calls;
+mod erasure;
+mod placement;
 mod restarts;
 mod support;
 mod transactions;

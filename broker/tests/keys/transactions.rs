@@ -1,6 +1,6 @@
 //! Reads and conditions beside transactions.
 
-use flowstone_client::{ErrorCode, Event, Record};
+use flowstone_client::{Condition, ErrorCode, Event, Record};
 
 use crate::support::*;
 
@@ -35,4 +35,36 @@ async fn open_transaction_hides_later_records_and_holds_conditions_on_their_keys
     assert_refused(late, ErrorCode::KeyChanged, "");
     assert_eq!(values(&accounts, "ada").await, ["opened", "paid", "committed"]);
     assert_verified(&accounts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_offset_behind_another_keys_transaction_is_no_conflict() {
+    let world = cluster(1, &[]).await;
+    let client = client(&world).await;
+    let tickets = create(&client, indexed("tickets", 1)).await;
+    let (changed, deleted) = (put(&tickets, "changed", "opened").await, put(&tickets, "deleted", "opened").await);
+    let same = put(&tickets, "same", "opened").await;
+    let mut producer = client.producer().transactional_id("import").build().await.expect("a producer");
+    let transaction = producer.begin().await.expect("begun");
+    transaction.send(Record::to("tickets").key("other").value("new")).await.expect("queued").await.expect("stored");
+    let changed = tickets.append("changed", changed, [Event::new("assigned")]).await.expect("stored");
+    tickets.delete("deleted", deleted).await.expect("stored");
+
+    let impatient = tickets.clone().timeout(BRIEFLY);
+    let append = |keys: &flowstone_client::Keys, key: &'static str, last| {
+        let keys = keys.clone();
+        async move { keys.append(key, Condition::LastOffset(last), [Event::new("next")]).await }
+    };
+    let (after_change, after_deletion) =
+        tokio::join!(append(&impatient, "changed", changed.last_offset()), append(&impatient, "deleted", None));
+    assert_refused(after_change, ErrorCode::IndexNotReady, "transaction");
+    assert_refused(after_deletion, ErrorCode::IndexNotReady, "transaction");
+    // True conflicts do not wait.
+    assert_refused(append(&impatient, "same", None).await, ErrorCode::KeyChanged, "");
+    assert_refused(append(&impatient, "changed", same.last_offset()).await, ErrorCode::KeyChanged, "");
+
+    let waiting = (append(&tickets, "changed", changed.last_offset()), append(&tickets, "deleted", None));
+    let (after_change, after_deletion, ended) = tokio::join!(waiting.0, waiting.1, transaction.commit());
+    assert!(after_change.is_ok() && after_deletion.is_ok() && ended.is_ok(), "{after_change:?} {after_deletion:?}");
+    assert_eq!(values(&tickets, "changed").await, ["opened", "assigned", "next"]);
 }

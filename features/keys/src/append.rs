@@ -17,6 +17,8 @@ use crate::shared::Shared;
 
 /// Name of the header that has an append's id, on its last record.
 pub const APPEND_ID_HEADER: &str = "flowstone-append-id";
+/// Why the outcome of an earlier attempt may be unknown.
+const REMOVED: &str = "retention or compaction has removed records since its version";
 
 /// Sends the append's batch to the replica, on the condition that the key has no record from the given offset on.
 /// Returns the offset of its last record, or `INDEX_NOT_READY` if the replica cannot confirm the condition.
@@ -101,7 +103,11 @@ pub(crate) async fn append(shared: &Shared, append: Append<'_>, submit: &Submit<
     loop {
         let log_start = call.status()?.log_start;
         let found = call.find(to, &wanted).await?;
-        match Verdict::of(append.version, &found, log_start) {
+        let erased_to = shared.erased_to(wanted.hash);
+        if since < erased_to {
+            return Err(erased(shared, &append));
+        }
+        match Verdict::of(append.version, &found, log_start.max(erased_to)) {
             Verdict::Holds => match submit(found.span.to).await {
                 Err(error) if error.code == ErrorCode::IndexNotReady => {
                     to = found.span.to.next();
@@ -119,7 +125,7 @@ pub(crate) async fn append(shared: &Shared, append: Append<'_>, submit: &Submit<
             Verdict::Forgotten => {
                 let why = "the version belongs to another key, or retention or compaction has removed records since it \
                            was read";
-                return Err(if append.is_in_doubt() { unknown(shared) } else { changed(shared, why) });
+                return Err(if append.is_in_doubt() { unknown(shared, REMOVED) } else { changed(shared, why) });
             }
         }
     }
@@ -146,8 +152,9 @@ async fn after_conflict(
     }
     match first {
         Some(record) if append.has_written(&record) => Ok(append.stored(record.offset, true)),
+        _ if since < shared.erased_to(hash) => Err(erased(shared, append)),
         Some(_) if since >= found.span.complete_from() => Err(conflict()),
-        _ => Err(if append.is_in_doubt() { unknown(shared) } else { conflict() }),
+        _ => Err(if append.is_in_doubt() { unknown(shared, REMOVED) } else { conflict() }),
     }
 }
 
@@ -170,9 +177,17 @@ fn changed(shared: &Shared, why: &str) -> Error {
     shared.error(ErrorCode::KeyChanged, format!("{why}; nothing was appended: read the key, and decide again"))
 }
 
-fn unknown(shared: &Shared) -> Error {
-    let message = "it is unknown whether an earlier attempt of this append was stored, because retention or compaction \
-                   has removed records since its version; read the key before you append again";
+/// Returns the error for a version from before the key's erasure, which has also removed any earlier attempt.
+fn erased(shared: &Shared, append: &Append<'_>) -> Error {
+    let why = "the key was erased after its version was read";
+    if append.is_in_doubt() { unknown(shared, why) } else { changed(shared, why) }
+}
+
+fn unknown(shared: &Shared, why: &str) -> Error {
+    let message = format!(
+        "it is unknown whether an earlier attempt of this append was stored, because {why}; read the key before you \
+         append again"
+    );
     let mut error = shared.error(ErrorCode::TimedOut, message);
     // Another attempt would get the same answer.
     error.kind = ErrorKind::Fatal;

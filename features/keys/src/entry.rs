@@ -3,21 +3,11 @@
 use std::ops::Range;
 
 use flowstone_protocol::Offset;
-use siphasher::sip128::SipHasher24;
+pub(crate) use flowstone_storage::KeyHash;
 
 pub(crate) const ENTRY_BYTES: usize = 24;
 /// An offset above all others.
 pub(crate) const OFFSET_MAX: Offset = Offset::new(i64::MAX);
-
-/// A key's SipHash-2-4 of 128 bits, with zero as the hash function's own key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KeyHash([u8; 16]);
-
-impl KeyHash {
-    pub(crate) fn of(key: &[u8]) -> Self {
-        Self(SipHasher24::new().hash(key).as_bytes())
-    }
-}
 
 /// A hash, then the offset times two, plus one for a tombstone. The number is big-endian, so that the order of the
 /// bytes is the order by hash and offset.

@@ -48,6 +48,9 @@ pub struct Page {
     pub version: Version,
     /// Offset below which retention or compaction may have removed records. For a history, take its pages' maximum.
     pub complete_from: Offset,
+    /// Offset below which the key's records are erased; 0 if it never was. If it rises between two pages, the earlier
+    /// ones are void.
+    pub erased_to: Offset,
 }
 
 /// What a page will be made of.
@@ -75,13 +78,16 @@ pub(crate) async fn page(shared: &Shared, key: &[u8], request: PageRequest) -> R
     Err(call.outrun())
 }
 
-/// Finds the entries of a page, and returns them with the empty page. Returns `None` if the log start has moved.
+/// Finds the entries of a page, and returns them with the empty page. Returns `None` if the log start has moved, or
+/// the key was erased.
 async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Result<Option<(Plan, Page)>, Error> {
     let log_start = call.status()?.log_start;
     let high_watermark = call.confirm().await?;
     let newest = call.find(call.confirmed(high_watermark)?, &Wanted::newest(hash)).await?;
     let end = newest.span.to;
-    let offsets = request.from.max(log_start)..request.until.map_or(end, |until| until.min(end));
+    let erased_to = call.shared.erased_to(hash);
+    let start = log_start.max(erased_to);
+    let offsets = request.from.max(start)..request.until.map_or(end, |until| until.min(end));
 
     let count = request.records_max.clamp(1, PAGE_BATCHES_MAX);
     let wanted =
@@ -96,13 +102,18 @@ async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Resu
         let at = if request.is_newest_first { 0 } else { entries.len() };
         entries.splice(at..at, found.entries.first().copied());
     }
-    if found.span.start > log_start || found.generation != newest.generation {
+    if found.span.start > log_start || found.generation != newest.generation || call.shared.erased_to(hash) > erased_to
+    {
         return Ok(None);
     }
-    let (generation, newest) = (newest.generation, newest.live(log_start));
-    let version = Version { last: newest.map(Entry::offset), since: end };
-    let complete_from = call.complete_from(&found.span, log_start).await?;
-    let page = Page { records: Vec::new(), next: None, version, complete_from };
+    let (generation, newest) = (newest.generation, newest.live(start));
+    let version = Version { last: newest.map(Entry::offset), since: end.max(erased_to) };
+    let mut complete_from = call.complete_from(&found.span, log_start).await?;
+    // An erased key begins anew. But a caller that continues an earlier read must not keep what it has.
+    if Offset::ZERO < request.from && request.from < erased_to {
+        complete_from = complete_from.max(erased_to);
+    }
+    let page = Page { records: Vec::new(), next: None, version, complete_from, erased_to };
     Ok(Some((Plan { offsets, entries, has_more, newest, generation }, page)))
 }
 
@@ -128,6 +139,9 @@ async fn fill(
     let mut readings: VecDeque<_> = unread.by_ref().take(window).collect();
     while let Some((entry, reading)) = readings.pop_front() {
         let Some(mut picked) = call.pick(reading, key, entry, plan.offsets.clone()).await? else { return Ok(None) };
+        if picked.is_gone && shared.erased_to(entry.hash()) > page.erased_to {
+            return Ok(None);
+        }
         if picked.is_gone && plan.newest == Some(entry) {
             call.note_gone(entry, plan.generation);
             return Ok(None);

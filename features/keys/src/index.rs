@@ -4,10 +4,12 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_protocol::{Error, Offset};
+use flowstone_protocol::partitioner::KeyPartitioner;
+use flowstone_protocol::{Error, Offset, RaftIndex};
 use futures::future::{BoxFuture, join, select};
 
 use crate::append::{self, Append, Appended, Submit};
+use crate::erase::{self, Remains};
 use crate::folder::remove_files;
 use crate::follow::Follower;
 use crate::history::{self, Page, PageRequest};
@@ -119,9 +121,38 @@ impl Index {
         }
     }
 
+    /// Returns whether this is a leader's index that has read its log, and has judged all keys by `partitioner`.
+    pub fn has_judged_by(&self, partitioner: KeyPartitioner) -> bool {
+        let state = self.0.state.lock();
+        let is_ready = state.has_caught_up && state.checked_in.is_some();
+        is_ready && state.topic.partitioner == partitioner && state.span().strays.are_by(partitioner)
+    }
+
+    /// Returns whether a key that the index has read may belong in another partition.
+    pub fn may_have_strays(&self) -> bool {
+        self.0.state.lock().span().strays.are_possible
+    }
+
     /// Returns the newest record of `key`. The read is linearizable, but an open transaction hides all later records.
     pub async fn get(&self, key: &[u8]) -> Result<Newest, Error> {
-        lookup::get(&self.0, key).await
+        self.newest(key, false).await
+    }
+
+    /// Like [`Self::get`]. With `is_current`, waits for the end of an open transaction that may hide a record of `key`.
+    pub async fn newest(&self, key: &[u8], is_current: bool) -> Result<Newest, Error> {
+        lookup::get(&self.0, key, is_current).await
+    }
+
+    /// Returns what an erasure of `key` would have to hide. Needs the leader.
+    pub async fn remains(&self, key: &[u8]) -> Result<Remains, Error> {
+        erase::remains(&self.0, key).await
+    }
+
+    /// Returns the index up to which the tables and the files have no entry that an erasure hides.
+    pub fn erased_to(&self) -> RaftIndex {
+        let purged_to = self.0.purged_to();
+        let state = self.0.state.lock();
+        if state.is_open && !state.is_untidy { purged_to } else { RaftIndex::default() }
     }
 
     /// Returns a page of the records of `key`. It sees the same records as [`Self::get`].

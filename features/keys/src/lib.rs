@@ -3,6 +3,7 @@
 //! Guarantees:
 //! - An answer is never wrong. An index that lags, is damaged or belongs to another log refuses, and mends itself.
 //! - An append that was stored is never reported as a conflict when it is sent again.
+//! - No answer has a record of an erased key from before its erasure.
 //! - The index is derived from the log. Its files can be deleted at any time.
 //!
 //! This crate must not depend on a runtime, sockets, threads or clocks. It reaches the outside through [`Replica`],
@@ -19,6 +20,7 @@ mod batches;
 mod budget;
 mod copy;
 mod entry;
+mod erase;
 mod folder;
 mod follow;
 mod history;
@@ -27,10 +29,12 @@ mod lookup;
 mod merge;
 mod parts;
 mod pool;
+mod purge;
 mod run;
 mod shared;
 mod span;
 mod state;
+mod strays;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -39,6 +43,7 @@ mod verify;
 
 pub use append::{APPEND_ID_HEADER, Append, Appended, Submit};
 pub use budget::Budget;
+pub use erase::Remains;
 pub use folder::remove_files;
 pub use history::{PAGE_BYTES_MAX, Page, PageRequest};
 pub use index::{Index, Status};

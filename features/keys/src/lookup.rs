@@ -115,6 +115,11 @@ impl<'a> Call<'a> {
         })
     }
 
+    /// Returns whether an open transaction may hide a record of `key` from a read that needs the index only up to `to`.
+    pub(crate) async fn may_hide(&self, key: &[u8], to: Offset, high_watermark: Offset) -> Result<bool, Error> {
+        Ok(to < high_watermark && !self.shared.parts.replica.is_unchanged(key, to).await?)
+    }
+
     /// Waits until the index has read the log up to `to` and may answer. Then searches it.
     pub(crate) async fn find(&mut self, to: Offset, wanted: &Wanted) -> Result<Found, Error> {
         let shared = self.shared;
@@ -212,7 +217,10 @@ impl<'a> Call<'a> {
             answer => answer?,
         };
         let key = key.clone();
-        let picked = self.shared.parse(answer, move |answer| Picked::of(answer, &key, entry, offsets)).await?;
+        // In a log that was never compacted, a batch has lost only the records of erased keys.
+        let is_compacted = answer.clean_to > answer.bytes.first || self.shared.state.lock().topic.is_compacted;
+        let mut picked = self.shared.parse(answer, move |answer| Picked::of(answer, &key, entry, offsets)).await?;
+        picked.is_thinned &= is_compacted;
         // Another term's log may have other records at these offsets.
         self.status().map(|_| Some(picked))
     }
@@ -239,8 +247,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Returns the newest record of `key`.
-pub(crate) async fn get(shared: &Shared, key: &[u8]) -> Result<Newest, Error> {
+/// Returns the newest record of `key`. With `is_current`, no open transaction hides one that was committed before.
+pub(crate) async fn get(shared: &Shared, key: &[u8], is_current: bool) -> Result<Newest, Error> {
     let mut call = Call::on_leader(shared).await?;
     let (wanted, key) = (Wanted::newest(KeyHash::of(key)), Bytes::copy_from_slice(key));
     for _ in 0..ATTEMPTS_MAX {
@@ -250,7 +258,11 @@ pub(crate) async fn get(shared: &Shared, key: &[u8]) -> Result<Newest, Error> {
         let confirming = call.confirm();
         let mut found = call.find(Offset::ZERO, &wanted).await?;
         let early = found.live(log_start).map(|entry| (entry, shared.read_batch(entry.offset())));
-        let to = call.confirmed(confirming.await?)?;
+        let high_watermark = confirming.await?;
+        let mut to = call.confirmed(high_watermark)?;
+        if is_current && call.may_hide(&key, to, high_watermark).await? {
+            to = high_watermark;
+        }
         if found.span.to < to {
             found = call.find(to, &wanted).await?;
         }
@@ -258,11 +270,14 @@ pub(crate) async fn get(shared: &Shared, key: &[u8]) -> Result<Newest, Error> {
             continue;
         }
         let complete_from = call.complete_from(&found.span, log_start).await?;
+        let erased_to = shared.erased_to(wanted.hash);
         let answer = |record: Option<Record>| {
-            let version = Version { last: record.as_ref().map(|record| record.offset), since: found.span.to };
+            // An open transaction may keep the index below the erasure's end.
+            let since = found.span.to.max(erased_to);
+            let version = Version { last: record.as_ref().map(|record| record.offset), since };
             Ok(Newest { record, version, complete_from })
         };
-        let Some(entry) = found.live(log_start) else { return answer(None) };
+        let Some(entry) = found.live(log_start.max(erased_to)) else { return answer(None) };
         let reading = early.filter(|(early, _)| *early == entry).map(|(_, reading)| reading);
         let reading = reading.unwrap_or_else(|| shared.read_batch(entry.offset()));
         match call.pick(reading, &key, entry, entry.offset()..entry.offset().next()).await? {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use flowstone_protocol::Offset;
-use flowstone_storage::Cleanness;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
+use flowstone_storage::{Cleanness, Erasures};
 
 use crate::entry::Entry;
+use crate::purge::is_erased;
 use crate::run::{Cursor, Failed, Run};
 use crate::span::Span;
 
@@ -51,29 +52,31 @@ impl Merged {
     }
 }
 
-/// Drops the entries whose records the log no longer has, and notes that in the merged run's span.
+/// Drops the entries whose records the log no longer has, and notes that in the merged run's span. Entries of erased
+/// keys need no note: no history lacks them.
 #[derive(Debug)]
 pub(crate) struct Sieve {
     pub(crate) span: Span,
     clean_to: Offset,
     dropped_to: Offset,
+    erasures: Erasures,
 }
 
 impl Sieve {
     /// Prepares a merge of `runs`. `has_oldest` says that no other run is older, `log` how far the log is compacted.
-    pub(crate) fn new(runs: &[Arc<Run>], has_oldest: bool, log: Cleanness) -> Self {
+    pub(crate) fn new(runs: &[Arc<Run>], has_oldest: bool, log: Cleanness, erasures: Erasures) -> Self {
         let span = runs.iter().map(|run| run.span).reduce(Span::and).expect("a merge has runs");
         // Without its tombstone, an older run's entry would become the key's newest.
         let drops_tombstones = has_oldest || is_injected(Bug::MergeDropsTombstones);
         let dropped_to = if drops_tombstones { log.dropped_to } else { Offset::ZERO };
-        Self { span, clean_to: log.clean_to.max(dropped_to), dropped_to }
+        Self { span, clean_to: log.clean_to.max(dropped_to), dropped_to, erasures }
     }
 
     /// Returns whether `entry` is kept. `later` is the next entry of its key.
     pub(crate) fn keeps(&mut self, entry: Entry, later: Option<Entry>) -> bool {
         let offset = entry.offset();
         let lost_to = match later {
-            _ if offset < self.span.start => return false,
+            _ if offset < self.span.start || is_erased(entry, &self.erasures) => return false,
             Some(later) if later.offset() < self.clean_to => &mut self.span.thinned_to,
             None if entry.is_tombstone() && offset < self.dropped_to => &mut self.span.dropped_to,
             _ => return true,

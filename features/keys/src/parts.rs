@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_archive::Env;
-use flowstone_protocol::{BrokerId, Error, Offset, PartitionId, Writers};
+use flowstone_protocol::partitioner::KeyPartitioner;
+use flowstone_protocol::{BrokerId, Error, Offset, PartitionId, RaftIndex, Writers};
 use flowstone_replication::{Machine, ReadAnswer, ReadRequest, ReplicaHandle, ReplicaStatus, Reply};
-use flowstone_storage::Disk;
+use flowstone_storage::{Disk, Erasures};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
@@ -43,6 +44,8 @@ pub struct Parts {
 pub struct Topic {
     /// Number of partitions, which decides where a key belongs.
     pub partitions: i32,
+    /// The function that gives each key its partition.
+    pub partitioner: KeyPartitioner,
     /// Whether the topic is compacted. Otherwise offsets without records need not mean that records are lost.
     pub is_compacted: bool,
 }
@@ -94,6 +97,12 @@ pub trait Replica: Send + Sync + Debug {
     fn skipped_to(&self) -> BoxFuture<'static, Result<Offset, Error>>;
     /// See [`ReplicaHandle::found_corrupt`].
     fn found_corrupt(&self, offset: Offset);
+    /// See [`ReplicaHandle::erasures`].
+    fn erasures(&self) -> Erasures;
+    /// See [`ReplicaHandle::erases_after`].
+    fn erases_after(&self, seen: RaftIndex) -> BoxFuture<'static, ()>;
+    /// See [`ReplicaHandle::is_unchanged`].
+    fn is_unchanged(&self, key: &[u8], from: Offset) -> BoxFuture<'static, Result<bool, Error>>;
 }
 
 /// What lies outside this broker.
@@ -132,6 +141,18 @@ impl<M: Machine> Replica for ReplicaHandle<M> {
 
     fn found_corrupt(&self, offset: Offset) {
         self.found_corrupt(offset);
+    }
+
+    fn erasures(&self) -> Erasures {
+        self.erasures()
+    }
+
+    fn erases_after(&self, seen: RaftIndex) -> BoxFuture<'static, ()> {
+        Box::pin(self.erases_after(seen))
+    }
+
+    fn is_unchanged(&self, key: &[u8], from: Offset) -> BoxFuture<'static, Result<bool, Error>> {
+        Box::pin(self.is_unchanged(key, from))
     }
 }
 

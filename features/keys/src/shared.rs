@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use flowstone_protocol::{Error, ErrorCode, Offset};
+use flowstone_protocol::{Error, ErrorCode, Offset, RaftIndex};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::budget::Share;
+use crate::entry::KeyHash;
 use crate::folder::{Folder, run_name};
 use crate::parts::Parts;
 use crate::run::{Failed, Fault};
@@ -20,6 +21,8 @@ pub(crate) struct Shared {
     pub(crate) state: Mutex<State>,
     /// Locked by one job at a time until it ends, even if its future is dropped.
     folder: Arc<tokio::sync::Mutex<Folder>>,
+    /// A generation of the state, and the index up to which that has no entries of erased keys. Locked only for a copy.
+    pub(crate) purged: Mutex<(u64, RaftIndex)>,
     pub(crate) share: Share,
     /// Wakes all who wait for a change of the state.
     pub(crate) changed: Notify,
@@ -40,6 +43,7 @@ impl Shared {
         Self {
             state: Mutex::new(State::new(parts.topic)),
             folder: Arc::new(tokio::sync::Mutex::new(folder)),
+            purged: Mutex::default(),
             share: Share::new(&parts.budget, Arc::clone(&has_work)),
             changed: Notify::new(),
             log_work: Notify::new(),
@@ -91,6 +95,12 @@ impl Shared {
             self.change(|state| state.position_of(&failed.run).map(|position| self.rebuild(state, position, &why)));
         }
         why
+    }
+
+    /// Returns the offset below which the key's records are erased. Call it after a search: entries are removed only
+    /// after this offset has risen.
+    pub(crate) fn erased_to(&self, hash: KeyHash) -> Offset {
+        self.parts.replica.erasures().end_of(hash)
     }
 
     pub(crate) fn error(&self, code: ErrorCode, message: impl Into<String>) -> Error {

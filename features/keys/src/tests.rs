@@ -2,6 +2,7 @@
 
 mod clock;
 mod copying;
+mod erasure;
 mod faults;
 mod format;
 mod limits;

@@ -1,12 +1,14 @@
 //! Opens the runs, writes tables as runs, merges runs, and removes the files that are no longer needed.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_archive::env::timeout;
 use flowstone_protocol::Offset;
 use flowstone_replication::Role;
+use futures::future::select;
 
 use crate::folder::{Draft, Folder};
 use crate::merge::{Merged, Sieve, first_to_merge};
@@ -62,14 +64,17 @@ impl Shared {
                 continue;
             }
             let due_in = self.table_due_in();
-            let has_work = due_in == Some(Duration::ZERO) || merge.is_some() || {
+            let has_work = due_in == Some(Duration::ZERO) || merge.is_some() || self.must_purge() || {
                 let state = self.state.lock();
                 state.is_untidy || first_of(&state.runs).is_some()
             };
             if !has_work {
+                let woken = async {
+                    select(pin!(self.has_work.notified()), self.parts.replica.erases_after(self.purged_to())).await;
+                };
                 match due_in {
-                    Some(time) => timeout(&*self.parts.env, time, self.has_work.notified()).await.unwrap_or(()),
-                    None => self.has_work.notified().await,
+                    Some(time) => timeout(&*self.parts.env, time, woken).await.unwrap_or(()),
+                    None => woken.await,
                 }
                 continue;
             }
@@ -142,16 +147,19 @@ impl Shared {
         self.finish_run(folder, writer, draft, &table.span, generation)
     }
 
+    /// Begins a merge if there are too many runs, or if one has entries of erased keys.
     fn begin_merge(&self, folder: &mut Folder) -> io::Result<Option<Merge>> {
+        let to_purge = self.purge()?;
         let (generation, runs, cleanness) = {
             let state = self.state.lock();
             (state.generation, Arc::clone(&state.runs), state.cleanness)
         };
-        let Some(position) = first_of(&runs) else { return Ok(None) };
+        let to_purge = to_purge.and_then(|to_purge| runs.iter().position(|run| Arc::ptr_eq(run, &to_purge)));
+        let Some(position) = first_of(&runs).into_iter().chain(to_purge).min() else { return Ok(None) };
         let runs = &runs[position..];
         let (writer, draft) = self.begin_run(folder, runs.iter().map(|run| run.entries).sum())?;
         let entries = Merged(runs.iter().cloned().map(Cursor::of_run).collect());
-        let sieve = Sieve::new(runs, position == 0, cleanness);
+        let sieve = Sieve::new(runs, position == 0, cleanness, self.parts.replica.erasures());
         Ok(Some(Merge { generation, first: Arc::clone(&runs[0]), entries, sieve, writer, draft }))
     }
 

@@ -77,7 +77,7 @@ impl<M: Machine> ReplicaHandle<M> {
 }
 
 /// Returns a reply, and the future of its answer.
-fn channel<T: Send>() -> (Reply<Result<T, Error>>, impl Future<Output = Result<T, Error>> + Send) {
+pub(super) fn channel<T: Send>() -> (Reply<Result<T, Error>>, impl Future<Output = Result<T, Error>> + Send) {
     let (sender, receiver) = oneshot::channel();
     (Reply::from(sender), async { receiver.await.map_err(|_| Error::shutting_down())? })
 }

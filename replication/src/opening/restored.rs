@@ -51,5 +51,17 @@ pub(crate) fn first_checkpoint<M: Machine>(
     machine.restore(&cut.machine).map_err(|error| error.to_string())?;
     machine.continue_restored(log_start, end);
     let machine = machine.checkpoint();
-    Ok(Checkpoint { applied, term, log_start, end_offset_at_applied: end, membership, machine, epochs, catalog })
+    // A restore may have replaced lost objects by those of earlier backups.
+    let erasures = cut.erasures.for_other_objects();
+    Ok(Checkpoint {
+        applied,
+        term,
+        log_start,
+        end_offset_at_applied: end,
+        membership,
+        machine,
+        epochs,
+        catalog,
+        erasures,
+    })
 }

@@ -127,6 +127,7 @@ impl<M: Machine> Replica<M> {
         Ok(ArchiveState {
             term: self.raft.term(),
             catalog: log.catalog().clone(),
+            erasures: log.erasures().clone(),
             log_start,
             local_start: log.local_start().0,
             first_batch,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use flowstone_protocol::{BatchHeader, ControlType, RaftIndex};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
-use flowstone_storage::{CatalogChange, EntryBody, Log, LogStart};
+use flowstone_storage::{CatalogChange, EntryBody, ErasureChange, Log, LogStart};
 
 use super::Replica;
 use super::state::Leadership;
@@ -81,6 +81,9 @@ impl<M: Machine> Replica<M> {
                         fx.answers.push(Answer::Archive(reply.with(Ok(is_applied))));
                     }
                 }
+                Some((ControlType::Erasure, payload)) => {
+                    apply_to_log(self.raft.log_mut(), index, ControlType::Erasure, &payload);
+                }
                 Some((ControlType::Membership, payload)) => match MembershipChange::decode(&payload) {
                     Ok(change) => {
                         if self.members.apply(index, change) {
@@ -124,7 +127,8 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Applies the committed control entry at `index` to the log start or the catalog. Returns whether it changed either.
+/// Applies the committed control entry at `index` to the log start, the catalog or the erased keys. Returns whether it
+/// changed any.
 ///
 /// Whether a change fits the catalog depends on the log start, so each entry is applied before the next.
 pub(crate) fn apply_to_log(log: &mut Log, index: RaftIndex, ctype: ControlType, payload: &[u8]) -> bool {
@@ -136,6 +140,7 @@ pub(crate) fn apply_to_log(log: &mut Log, index: RaftIndex, ctype: ControlType, 
             log.log_start() > before
         }),
         ControlType::Archived => CatalogChange::decode(payload).map(|change| log.change_catalog(&change)),
+        ControlType::Erasure => ErasureChange::decode(payload).map(|change| log.change_erasures(change, index)),
         _ => Ok(false),
     };
     applied.unwrap_or_else(|error| {

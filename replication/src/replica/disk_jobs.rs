@@ -26,9 +26,9 @@ impl<M: Machine> Replica<M> {
         if let Some(state) = self.checkpoints.take_flushed(self.flushes.flushed()) {
             let log = self.raft.log_mut();
             let checkpoint = log.new_checkpoint(state.applied, state.membership, state.machine);
-            // Uses the log start and the catalog of the time when the state was taken. Later entries may have changed
-            // them.
-            let checkpoint = Checkpoint { log_start: state.log_start, catalog: state.catalog, ..checkpoint };
+            // Uses these fields of the time when the state was taken. Later entries may have changed them.
+            let (log_start, catalog, erasures) = (state.log_start, state.catalog, state.erasures);
+            let checkpoint = Checkpoint { log_start, catalog, erasures, ..checkpoint };
             fx.checkpoint = Some(log.checkpoint_job(checkpoint));
         }
     }
@@ -55,11 +55,12 @@ impl<M: Machine> Replica<M> {
             return;
         }
         let (log_start, flushed) = (self.log().log_start(), self.log().flushed_index());
-        let catalog = self.log().catalog().clone();
+        let (catalog, erasures) = (self.log().catalog().clone(), self.log().erasures().clone());
         self.checkpoints.begin(CheckpointState {
             applied: self.applied,
             log_start,
             catalog,
+            erasures,
             membership: self.members.applied().encode(),
             machine: self.machine.checkpoint(),
             // Under `FlushMode::Quorum` the entries are already flushed. Otherwise the checkpoint waits for a flush

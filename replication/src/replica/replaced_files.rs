@@ -9,7 +9,8 @@ use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
     /// Starts and returns a compaction pass if one is due; see `Log::begin_compaction`. `memory_bytes` limits the
-    /// memory in which the pass holds record keys, and `seed` seeds the hash of these keys.
+    /// memory in which the pass holds record keys, and `seed` seeds the hash of these keys. A pass that removes the
+    /// records of erased keys goes first, and is also due in a topic that is not compacted.
     ///
     /// Only entries that a checkpoint covers can be compacted. If nothing else prevents a pass, requests a checkpoint
     /// ([`Replica::wants_checkpoint`]) and returns `None`.
@@ -17,14 +18,21 @@ impl<M: Machine> Replica<M> {
     /// Compaction does not touch the entries that an active follower still lacks. If they were compacted, the follower
     /// would have to copy the compacted log instead of receiving the entries.
     pub fn begin_compaction(&mut self, memory_bytes: u64, seed: u64, now: Timestamp) -> Option<Compaction> {
-        self.log().config().compaction?;
-        self.forget_aborts();
+        let is_compacted = self.log().config().compaction.is_some();
+        if is_compacted {
+            self.forget_aborts();
+        } else if !self.log().must_erase() {
+            return None;
+        }
         let own = self.config.replica;
         let followers = self.raft.members().into_iter().filter(|member| member.replica != own && member.is_active);
         let up_to = followers.map(|member| member.matched).min().unwrap_or(RaftIndex::new(u64::MAX));
         let limits = CompactionLimits { up_to, memory_bytes, seed, now };
         let last_stable = self.last_stable_offset();
         self.raft.log_mut().remove_replaced();
+        if let Some(pass) = self.begin_erasure(limits.clone()) {
+            return Some(pass);
+        }
         if self.is_clock_doubted {
             // A pass also deletes tombstones for their age.
             return None;

@@ -20,13 +20,14 @@ impl<M: Machine> Replica<M> {
         RetentionConfig { time: self.config.retention.time.filter(|_| !self.is_clock_doubted), ..self.config.retention }
     }
 
-    /// Returns whether a retention run may have work to do: records or producer state to delete, a failed checkpoint
-    /// to retry, or a catalog to change. This cheap test lets a broker skip most of its idle partitions.
+    /// Returns whether a retention run may have work to do: records, tombstones or producer state to delete, a failed
+    /// checkpoint to retry, or a catalog to change. This cheap test lets a broker skip most of its idle partitions.
     pub fn may_retain(&self, now: Timestamp) -> bool {
         self.checkpoints.has_failed()
             || self.machine.may_expire()
             || self.recent_keys.is_in_use()
             || self.change_for_settings().is_some()
+            || self.tombstone_expiry(now).is_some()
             || self.log().may_retain(&self.config.retention, now)
     }
 
@@ -44,6 +45,7 @@ impl<M: Machine> Replica<M> {
         log.roll_if_due(&retention, now)?;
         self.retain(now);
         self.expire(now);
+        self.expire_tombstones(now);
         let stable = self.last_stable_offset();
         self.recent_keys.expire(stable, now);
         self.follow_archive_settings();

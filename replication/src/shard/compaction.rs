@@ -48,7 +48,7 @@ impl<M: Machine> Shard<M> {
             let index = self.compacting.slot;
             let Some(slot) = self.slots.get_mut(index as usize) else {
                 // All replicas are checked. The first one is checked again later.
-                let every = match std::mem::take(&mut self.compacting.awaits_checkpoint) {
+                let every = match std::mem::take(&mut self.compacting.is_again_soon) {
                     true => AGAIN_AFTER_CHECKPOINT.min(self.compacting.every),
                     false => self.compacting.every,
                 };
@@ -62,13 +62,15 @@ impl<M: Machine> Shard<M> {
             };
             if let State::Running(replica) = &mut slot.state
                 && slot.closing.is_none()
-                && replica.log().config().compaction.is_some()
+                && (replica.log().config().compaction.is_some() || replica.log().must_erase())
             {
                 let seed = self.compacting.seeds.bits();
                 let now = (self.shared.clock)();
                 let (dirty, total) = replica.log().dirty_bytes();
-                self.compacting.dirty.0 += dirty;
-                self.compacting.dirty.1 += total;
+                if replica.log().config().compaction.is_some() {
+                    self.compacting.dirty.0 += dirty;
+                    self.compacting.dirty.1 += total;
+                }
                 replica.set_clock_doubted(self.timers.wall_clock.is_doubted());
                 let pass = replica.begin_compaction(self.compacting.memory_bytes, seed, now);
                 if let Some(pass) = pass {
@@ -76,8 +78,13 @@ impl<M: Machine> Shard<M> {
                     let key = self.key(index);
                     return self.compact_piece(key, Box::new(pass));
                 }
-                if replica.wants_checkpoint() {
-                    self.compacting.awaits_checkpoint = true;
+                let (wants_checkpoint, must_erase) = (replica.wants_checkpoint(), replica.log().must_erase());
+                let wants_flush = must_erase && replica.is_dirty();
+                self.compacting.is_again_soon |= wants_checkpoint || must_erase;
+                if wants_flush {
+                    self.event(index, Event::FlushNow);
+                }
+                if wants_checkpoint {
                     self.event(index, Event::CheckpointNow);
                 }
             }

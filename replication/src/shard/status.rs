@@ -12,6 +12,13 @@ impl<M: Machine> Shard<M> {
     /// Publishes the status of a replica in its [`StatusCell`](crate::status_cell::StatusCell).
     pub(super) fn show(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
+        // Before the role: a leader hides all erased records.
+        if let State::Running(replica) = &slot.state
+            && slot.status.publish_erasures(replica.log().erasures())
+            && replica.log().must_erase()
+        {
+            self.compacting.hurry(self.now);
+        }
         let mut now = match &slot.state {
             State::Running(replica) => replica.status(),
             // A diverged replica has not failed. It is lost as soon as its files are set aside.

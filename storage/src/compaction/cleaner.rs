@@ -10,6 +10,7 @@ use flowstone_protocol::{BatchError, BatchHeader, ControlType, Offset, ProducerI
 
 use super::manifest::Cleanness;
 use super::offset_map::{self, OffsetMap};
+use crate::erasure::Erasures;
 use crate::read::DECOMPRESSED_BYTES_MAX;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
@@ -74,6 +75,16 @@ pub enum Fate {
     Goes,
 }
 
+impl From<Cleaned> for Fate {
+    fn from(cleaned: Cleaned) -> Self {
+        match cleaned {
+            Cleaned::Same => Self::Stays,
+            Cleaned::Changed(batch) => Self::Becomes(batch),
+            Cleaned::Nothing => Self::Goes,
+        }
+    }
+}
+
 /// The decisions of one compaction pass. First it notes the keys of the dirty batches, then it judges all batches.
 #[derive(Debug)]
 pub struct Cleaner {
@@ -91,6 +102,8 @@ pub struct Cleaner {
     /// Offset below which this or an earlier pass has removed expired tombstones or transaction markers.
     dropped_to: Offset,
     horizon: Timestamp,
+    /// Set if the pass removes the records of these keys, and no others.
+    erasures: Option<Erasures>,
 }
 
 impl Cleaner {
@@ -106,7 +119,14 @@ impl Cleaner {
             with_data: HashSet::new(),
             dropped_to: before.dropped_to,
             horizon: Timestamp::NONE,
+            erasures: None,
         }
+    }
+
+    /// Begins a pass that removes only erased records. It notes no keys, and leaves the log as clean as `before`.
+    pub fn erasing(before: Cleanness, erasures: Erasures) -> Self {
+        let settled = Settled::new(Offset::ZERO, Vec::new());
+        Self { erasures: Some(erasures), ..Self::new(before, settled, Duration::ZERO, Timestamp::NONE) }
     }
 
     /// Returns how much memory is needed to note `keys` keys.
@@ -188,6 +208,9 @@ impl Cleaner {
         if let Some(ctype) = control {
             return Ok(if ctype == ControlType::NoOp.id() { Fate::Stays } else { Fate::Goes });
         }
+        if let Some(erasures) = &self.erasures {
+            return Ok(if header.record_count == 0 { Fate::Goes } else { erasures.clean(header, batch)?.into() });
+        }
         let now = self.now;
         let noted_to = self.noted_to;
         let horizon = now.after(self.tombstones_kept);
@@ -248,10 +271,6 @@ impl Cleaner {
         if let Some(stays) = stays.filter(is_to_go) {
             self.horizon = self.horizon.max(stays.base_timestamp);
         }
-        Ok(match cleaned {
-            Cleaned::Same => Fate::Stays,
-            Cleaned::Changed(batch) => Fate::Becomes(batch),
-            Cleaned::Nothing => Fate::Goes,
-        })
+        Ok(cleaned.into())
     }
 }

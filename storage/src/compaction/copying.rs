@@ -32,6 +32,7 @@ use super::{Busy, Swap};
 use crate::checkpoint::EpochStart;
 use crate::disk::Disk;
 use crate::disk::disk_space::check_disk_space;
+use crate::erasure::Erasures;
 use crate::error::{ReadError, StorageError};
 use crate::log::epochs::Epochs;
 use crate::log::{Log, LogConfig};
@@ -128,12 +129,14 @@ pub struct OffsetRangeTicket {
     from: Offset,
     to: Offset,
     cleanness: Cleanness,
+    erasures: Erasures,
 }
 
 impl Log {
     /// Prepares a read of the committed batches in the offset range `from..to`, for the caller to run later. The read
     /// returns at least one batch, and stops at `max_bytes` or at the end of the segment. Both offsets must be
-    /// boundaries of batches as originally written, before any compaction. They may be below the log start.
+    /// boundaries of batches as originally written, before any compaction. They may be below the log start. Erased
+    /// records are left out, also if the log still has them.
     ///
     /// Fails with [`ReadError::OutOfRange`] if the log's files begin after `from`, or if `to` is above this log's high
     /// watermark.
@@ -158,7 +161,7 @@ impl Log {
                 ReadTicket::extent(self.source_of(which), extent.map_err(StorageError::from)?)
             }
         };
-        Ok(OffsetRangeTicket { read, from, to, cleanness: self.cleanness() })
+        Ok(OffsetRangeTicket { read, from, to, cleanness: self.cleanness(), erasures: self.erasures.clone() })
     }
 
     /// Returns the log's compaction progress: the offsets below which superseded records are gone, and below which
@@ -183,17 +186,20 @@ impl Log {
 impl OffsetRangeTicket {
     /// Reads the batches of the requested offset range from the log, and verifies their checksums. Blocks on disk I/O.
     pub fn run(self) -> Result<OffsetRange, ReadError> {
-        let Self { read, from, to, cleanness } = self;
+        let Self { read, from, to, cleanness, erasures } = self;
         let mut read = read.run()?;
         read.verify()?;
         let next = read.next.min(to);
         let out_of_range = || ReadError::OutOfRange { offset: from, log_start: read.first, high_watermark: read.next };
+        let range = |bytes| -> Result<OffsetRange, ReadError> {
+            Ok(OffsetRange { bytes: erasures.clean_all(bytes, from).map_err(|_| out_of_range())?, next, cleanness })
+        };
         if read.first >= from && read.next <= to {
             let bytes = match &read.chunks[..] {
                 [chunk] => chunk.clone(),
                 chunks => chunks.concat().into(),
             };
-            return Ok(OffsetRange { bytes, next, cleanness });
+            return range(bytes);
         }
         let mut bytes = BytesMut::with_capacity(read.len());
         for split in read.chunks.iter().flat_map(|chunk| split_batches(chunk.clone())) {
@@ -202,7 +208,7 @@ impl OffsetRangeTicket {
             let batch = within(&header, &batch, from, to).ok_or_else(out_of_range)?;
             bytes.extend_from_slice(&batch);
         }
-        Ok(OffsetRange { bytes: bytes.freeze(), next, cleanness })
+        range(bytes.freeze())
     }
 }
 
@@ -635,6 +641,8 @@ impl OffsetCopy {
         // The copied part may contain records that are outdated here, and its tombstones may be due at other times.
         (cleaning.clean_to, cleaning.dropped_to) = (self.held.clean_to, self.held.dropped_to);
         cleaning.horizon = Timestamp::new(0);
+        // The source may not have applied all erasures.
+        cleaning.erased_to = RaftIndex::default();
         self.busy.write(&cleaning, disk, dir)?;
         self.cleaning = cleaning;
         let (replaced, segments) = (std::mem::take(&mut self.replaced), std::mem::take(&mut self.written));

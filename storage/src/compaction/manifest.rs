@@ -20,8 +20,9 @@ use crate::segment::segment_name::SegmentName;
 /// Name of the file that lists a log's compacted segments.
 pub(crate) const COMPACTED_NAME: &str = "compacted";
 const COMPACTED_MAGIC: [u8; 8] = *b"FLOWCOMP";
-/// Newest format version of the file `compacted` and of compacted segments.
-pub const COMPACTED_FORMAT_VERSION: u32 = 1;
+/// Newest format version of the file `compacted` and of compacted segments. Version 2 is written only by logs that have
+/// erased a key.
+pub const COMPACTED_FORMAT_VERSION: u32 = 2;
 /// Size in bytes of one entry in the stored list of compacted segments.
 const ENTRY_BYTES: usize = 76;
 
@@ -86,6 +87,8 @@ pub(crate) struct Cleaning {
     pub(crate) horizon: Timestamp,
     /// Compacted segments, oldest first, without gaps.
     pub(crate) segments: Vec<CleanedSegment>,
+    /// Index up to which the log has done all steps of its [erasures](crate::erasure); 0 if none is known to be done.
+    pub(crate) erased_to: RaftIndex,
 }
 
 impl Cleaning {
@@ -132,17 +135,22 @@ impl Cleaning {
             body.put_i64_le(segment.max_timestamp.get());
             body.put_i32_le(segment.epoch_before.get());
         }
+        if self.erased_to == RaftIndex::default() {
+            return small_file::frame(COMPACTED_MAGIC, 1, &body);
+        }
+        body.put_u64_le(self.erased_to.get());
         small_file::frame(COMPACTED_MAGIC, COMPACTED_FORMAT_VERSION, &body)
     }
 
     fn parse(file: &[u8]) -> Result<Self, FrameError> {
-        let mut fields = Fields(small_file::unframe(COMPACTED_MAGIC, COMPACTED_FORMAT_VERSION, file)?);
+        let (version, body) = small_file::unframe_version(COMPACTED_MAGIC, COMPACTED_FORMAT_VERSION, file)?;
+        let mut fields = Fields(body);
         let next_number = fields.u64()?;
         let clean_to = Offset::new(fields.i64()?);
         let (dropped_to, horizon) = (Offset::new(fields.i64()?), Timestamp::new(fields.i64()?));
         let count = fields.u32()? as usize;
         // Check the count against the remaining bytes before memory is reserved.
-        if fields.0.len() != count * ENTRY_BYTES {
+        if fields.0.len() != count * ENTRY_BYTES + if version < 2 { 0 } else { 8 } {
             return Err(FrameError::Invalid("wrong number of cleaned segments"));
         }
         let mut segments: Vec<CleanedSegment> = Vec::with_capacity(count);
@@ -179,8 +187,9 @@ impl Cleaning {
             }
             segments.push(segment);
         }
+        let erased_to = RaftIndex::new(if version < 2 { 0 } else { fields.u64()? });
         fields.end()?;
-        Ok(Self { next_number, clean_to, dropped_to, horizon, segments })
+        Ok(Self { next_number, clean_to, dropped_to, horizon, segments, erased_to })
     }
 
     /// Reads the list of compacted segments from the file `compacted` in `dir`. Returns an empty list if there is no
@@ -244,13 +253,16 @@ mod tests {
 
     #[test]
     fn flipped_bit_in_encoded_cleaning_is_detected() {
-        let cleaning = cleaning(vec![segment(0, 2, 7, 50, 9), segment(50, 9, 3, 60, 12)]);
-        let file = cleaning.encode();
-        assert_eq!(Cleaning::parse(&file), Ok(cleaning));
-        for bit in 0..file.len() * 8 {
-            let mut flipped = file.to_vec();
-            flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(Cleaning::parse(&flipped).is_err(), "bit {bit}");
+        for erased_to in [0, 11].map(RaftIndex::new) {
+            let cleaning = Cleaning { erased_to, ..cleaning(vec![segment(0, 2, 7, 50, 9), segment(50, 9, 3, 60, 12)]) };
+            let file = cleaning.encode();
+            assert_eq!(small_file::unframe(COMPACTED_MAGIC, 1, &file).is_ok(), erased_to.get() == 0, "the version");
+            assert_eq!(Cleaning::parse(&file), Ok(cleaning));
+            for bit in 0..file.len() * 8 {
+                let mut flipped = file.to_vec();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                assert!(Cleaning::parse(&flipped).is_err(), "bit {bit}");
+            }
         }
     }
 

@@ -54,12 +54,14 @@ pub(crate) struct LogCompaction {
     pub(super) needed_to: Offset,
     /// Segment files that compaction has replaced, but that readers may still be using.
     pub(super) replaced: Vec<Arc<SealedFiles>>,
+    /// Whether a pass that erases has begun, and a due compaction has not had its turn since.
+    pub(super) has_erased: bool,
 }
 
 impl LogCompaction {
     pub(crate) fn opened(cleaning: Cleaning, cleaned_segments: usize) -> Self {
         let (busy, wanted_to, needed_to) = (Arc::new(Busy::default()), Offset::ZERO, Offset::ZERO);
-        Self { cleaned_segments, cleaning, busy, wanted_to, needed_to, replaced: Vec::new() }
+        Self { cleaned_segments, cleaning, busy, wanted_to, needed_to, replaced: Vec::new(), has_erased: false }
     }
 }
 

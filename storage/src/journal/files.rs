@@ -234,6 +234,24 @@ impl Files {
         self.free_unneeded();
     }
 
+    /// Ends the use of every file that has or had entries. Returns the numbers of those that segments may still need,
+    /// and these segments.
+    pub(super) fn retire(&mut self) -> (Vec<u64>, Vec<Arc<JournaledSegment>>) {
+        self.spoiled.extend(self.free.extract_if(.., |file| !file.is_new).map(|file| file.number));
+        let mut segments = BTreeMap::new();
+        for file in &mut self.used {
+            (file.is_current, file.file) = (false, None);
+            let unmet = file.needs.iter().filter(|(_, need)| !need.is_met());
+            segments.extend(unmet.map(|(id, need)| (*id, Arc::clone(&need.segment))));
+        }
+        (self.used.iter().map(|file| file.number).collect(), segments.into_values().collect())
+    }
+
+    /// Returns the numbers of the files that have entries to keep, or may get some.
+    pub(super) fn numbers_in_use(&self) -> Vec<u64> {
+        self.used.iter().map(|file| file.number).chain(self.free.iter().map(|file| file.number)).collect()
+    }
+
     /// Ends the use of the journal. Returns the numbers of the files that no segment needs.
     pub(super) fn close(&mut self) -> Vec<u64> {
         self.file_bytes = 0;

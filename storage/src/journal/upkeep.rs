@@ -76,7 +76,7 @@ impl Journal {
         }
     }
 
-    fn flush_segment(&self, segment: &JournaledSegment) {
+    pub(super) fn flush_segment(&self, segment: &JournaledSegment) {
         let Err(error) = segment.flush() else { return };
         tracing::error!(tp = %segment.id().tp, %error, "cannot flush a segment: writing it again from the journal");
         let _upkeep = lock(&self.upkeep);

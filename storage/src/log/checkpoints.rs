@@ -37,8 +37,8 @@ impl Log {
 
     /// Builds a checkpoint as of the log entry at index `applied`. `membership` and `machine` are the encoded Raft
     /// membership and state machine after that entry. Write the checkpoint with [`Self::checkpoint_job`] once the log
-    /// is flushed up to that entry. It has the current log start and catalog: the caller must replace both if later
-    /// entries have changed them.
+    /// is flushed up to that entry. It has the current log start, catalog and erased keys: the caller must replace
+    /// them if later entries have changed them.
     ///
     /// If a segment's index file cannot be read, returns the newest durable checkpoint instead. Writing that checkpoint
     /// again has no effect.
@@ -76,6 +76,7 @@ impl Log {
             machine,
             epochs,
             catalog: self.catalog.clone(),
+            erasures: self.erasures.clone(),
         }
     }
 

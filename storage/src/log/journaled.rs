@@ -101,6 +101,10 @@ impl Log {
         self.journaled.journal = Some(journal);
     }
 
+    pub(crate) fn journal(&self) -> Option<Arc<Journal>> {
+        self.journaled.journal.clone()
+    }
+
     /// Returns whether any bytes of the log may be durable only in the journal.
     pub fn depends_on_journal(&self) -> bool {
         self.journaled.segments.iter().any(|segment| segment.is_held())

@@ -223,6 +223,7 @@ impl Log {
             ahead: None,
             _counted: OpenLog::on(&*disk),
             catalog: checkpoint.catalog.clone(),
+            erasures: checkpoint.erasures.clone(),
             checkpoint,
             spare_checkpoint: None,
             may_have_checkpoint_without_catalog: true,

@@ -30,6 +30,7 @@ use crate::compaction::{Cleaning, Cleanness};
 use crate::disk::disk_space::check_disk_space;
 use crate::disk::small_file::{self, Fields, FrameError};
 use crate::disk::{Disk, OpenMode};
+use crate::erasure::Erasures;
 use crate::error::{OpenError, StorageError};
 use crate::log::epochs::Epochs;
 use crate::log::{Log, LogConfig, LogEntry};
@@ -471,5 +472,6 @@ fn checkpoint_before(target: &Checkpoint, first: EntryStart, flushed_to: EntrySt
         machine: Bytes::new(),
         epochs,
         catalog: Catalog::default(),
+        erasures: Erasures::default(),
     }
 }

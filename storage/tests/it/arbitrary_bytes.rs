@@ -129,6 +129,7 @@ fn flipped_bit_in_checkpoint_is_detected() {
         membership: Bytes::from_static(b"members"),
         machine: Bytes::from_static(b"the state of the machine"),
         catalog: flowstone_storage::Catalog::default(),
+        erasures: flowstone_storage::Erasures::default(),
         epochs: vec![
             EpochStart { epoch: LeaderEpoch::new(2), index: RaftIndex::new(2), offset: Offset::new(0) },
             EpochStart { epoch: LeaderEpoch::new(4), index: RaftIndex::new(50), offset: Offset::new(120) },

@@ -104,6 +104,41 @@ impl Writers {
     }
 }
 
+#[test]
+fn renewal_removes_all_entries_and_loses_no_record() {
+    let disk = SimDisk::new(1);
+    let mut writers = Writers::simulated(&disk, 4);
+    let folder = Path::new(ROOT).join("journal");
+    let has_record = || {
+        let files = disk.read_dir(&folder).expect("a folder").into_iter();
+        files.filter_map(|name| disk.bytes(&folder.join(name))).any(|file| file.windows(100).any(|it| it == [7; 100]))
+    };
+    // Files that are free for their next use have old entries too.
+    while writers.data.journal().metrics().reuses == 0 {
+        writers.round(20_000);
+    }
+    assert!(writers.round(100) == 4 && has_record());
+    disk.fail(flowstone_storage::sim_disk::Operation::Remove, 0);
+    assert!(writers.data.journal().renew().is_err() && has_record());
+    disk.cancel_faults();
+    writers.data.journal().renew().expect("renewed");
+    assert!(!has_record());
+
+    let last = writers.logs[0].last_index();
+    drop(writers);
+    disk.restart(Crash::Power);
+    assert!(!has_record());
+    let data = open_data(disk.shared(), Path::new(ROOT));
+    (0..4).for_each(|number| assert_eq!(open_log(&data, number, last).expect("complete").last_index(), last));
+}
+
+#[test]
+fn logs_share_flushes_again_after_a_renewal() {
+    let mut writers = Writers::simulated(&SimDisk::new(1), 4);
+    writers.data.journal().renew().expect("renewed");
+    assert!((0..20).any(|_| writers.round(100) == 4));
+}
+
 fn append(log: &mut Log, body: EntryBody) {
     log.append(&[LogEntry { index: log.last_index().next(), term: Term::new(2), body }], NOW).expect("appended");
 }

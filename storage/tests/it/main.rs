@@ -13,6 +13,8 @@ mod catalog;
 mod compaction;
 // Copies of compacted logs.
 mod copying;
+// Erasing keys, compared with a model.
+mod erasure;
 // The saved inputs of the fuzz targets.
 mod fuzz_corpus;
 // The files with terms and votes.

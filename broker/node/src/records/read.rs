@@ -215,6 +215,8 @@ impl PartitionReader {
             let error = if is_repairable { being_repaired(&damage) } else { corrupt(&damage) };
             return Err(node.explain(error, &self.partition));
         }
+        let erased_to = self.partition.replica.erasures().tombstones_removed_to();
+        answer.tombstones_removed_to = answer.tombstones_removed_to.max(erased_to);
         if let Some((_, bytes)) = &mut self.turn {
             *bytes += answer.bytes.len();
         }

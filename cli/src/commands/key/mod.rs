@@ -1,5 +1,6 @@
-//! `flowstone key`: reads a key's newest record or its history, and appends to a key on a condition.
+//! `flowstone key`: reads a key's newest record or its history, appends to a key on a condition, and erases a key.
 
+mod erase;
 mod read;
 mod write;
 
@@ -29,6 +30,7 @@ pub(crate) enum KeyCommand {
     History(read::HistoryArgs),
     Append(write::AppendArgs),
     Delete(write::DeleteArgs),
+    Erase(erase::EraseArgs),
 }
 
 /// The key that a command is about.
@@ -72,6 +74,7 @@ pub(crate) async fn run(command: KeyCommand, common: &Common) -> Outcome {
         KeyCommand::History(args) => read::history(args, common).await,
         KeyCommand::Append(args) => write::append(args, common).await,
         KeyCommand::Delete(args) => write::delete(args, common).await,
+        KeyCommand::Erase(args) => erase::erase(args, common).await,
     }
 }
 
@@ -81,7 +84,7 @@ pub(crate) fn warn_of_misplaced(topic: &str, replicas: &[IndexStatus]) {
     if misplaced > 0 {
         say(format_args!(
             "warning: {topic} has {}, without a key or outside the key's partition; reads by key do not find such \
-             records: copy the topic into a new one",
+             records: set the partitioner that `flowstone topic describe` recognizes, or copy the topic into a new one",
             counted(misplaced, "misplaced record")
         ));
     }

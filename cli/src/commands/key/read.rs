@@ -53,7 +53,7 @@ pub(crate) struct HistoryArgs {
     target: Target,
 
     /// Leave out the records below this offset
-    #[arg(long, value_name = "OFFSET", default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
+    #[arg(long, value_name = "OFFSET", default_value_t = 0, value_parser = crate::values::position::offset)]
     from: i64,
 
     /// Print the newest record first
@@ -85,10 +85,13 @@ pub(super) async fn history(args: HistoryArgs, common: &Common) -> Outcome {
     while left != Some(0) {
         let history = keys.history_page(&key, left.into_iter().fold(page, HistoryPage::limit)).await?;
         if !history.is_complete() && !std::mem::replace(&mut is_warned, true) {
-            say(format_args!(
-                "warning: retention or compaction may have removed records below offset {}; --from {0} silences this",
-                history.complete_from()
-            ));
+            match history.doubt() {
+                Some(doubt) => say(format_args!("warning: the history is not complete: {}", doubt.message())),
+                None => say(format_args!(
+                    "warning: retention or compaction may have removed records below offset {}; --from {0} silences this",
+                    history.complete_from()
+                )),
+            }
         }
         print(&form, history.records())?;
         left = left.map(|left| left.saturating_sub(history.records().len() as u32));

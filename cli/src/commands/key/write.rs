@@ -63,8 +63,9 @@ pub(crate) struct AppendArgs {
 
 /// Delete a key by appending a tombstone
 ///
-/// `key get` then finds nothing. The key's history stays until compaction or retention removes it. Prints the offset of
-/// the tombstone. The exit code is 3 if there is nothing to delete, and 6 if the key does not meet --if-last.
+/// `key get` then finds nothing. The key's history stays until compaction, retention or `key erase` removes it. Prints
+/// the offset of the tombstone. The exit code is 3 if there is nothing to delete, and 6 if the key does not meet
+/// --if-last.
 #[derive(Args, Debug)]
 #[command(after_help = DELETE_EXAMPLES)]
 pub(crate) struct DeleteArgs {
@@ -132,7 +133,7 @@ pub(super) async fn append(args: AppendArgs, common: &Common) -> Outcome {
 pub(super) async fn delete(args: DeleteArgs, common: &Common) -> Outcome {
     let (target, key) = (&args.target, args.target.key()?);
     let keys = connect(common).await?.keys(&target.topic);
-    let last = keys.get(&key).await?.version().last_offset();
+    let last = keys.get_current(&key).await?.version().last_offset();
     if args.only.if_last.is_some_and(|condition| condition != Condition::LastOffset(last)) {
         let state = last.map_or("no record".to_owned(), |offset| format!("its newest record at offset {offset}"));
         return Err(Failure::new(Exit::Changed, format!("{} has {state}; nothing was deleted", target.shown())));

@@ -15,6 +15,7 @@ fn commands_of_keys_keep_bytes_conditions_and_exit_codes() {
     bad_input_writes_nothing(&broker);
     history_has_pages_and_warns_of_removed_records(&broker);
     delete_checks_key_and_condition(&broker);
+    erase_waits_and_shows_its_evidence(&broker);
 
     let checked = broker.run(&["verify", "keys", "t", "-o", "json"]).json();
     assert_eq!((&checked[0]["faults"], &checked[0]["error"]), (&json!([]), &json!(null)));
@@ -84,4 +85,17 @@ fn mistakes_in_arguments_are_named_before_connecting() {
     flowstone(&["key", "get", "t", "k*", "--base64"]).fails(2, &["not base64"]);
     flowstone(&["key", "history", "t", "k", "-o", "yaml"]).fails(2, &["key history prints values"]);
     flowstone(&["verify", "--for", "1s", "keys", "t"]).fails(2, &["keys"]);
+}
+
+fn erase_waits_and_shows_its_evidence(broker: &Daemon) {
+    broker.feed(&["key", "append", "t", "ada"], b"opened\n").ok();
+    broker.run(&["key", "erase", "plain", "ada"]).fails(2, &["flowstone.key.index"]);
+    assert!(broker.run(&["key", "erase", "t", "Ada", "--dry-run"]).stderr.contains("check its spelling"));
+    broker.run(&["key", "erase", "t", "ada", "--dry-run"]).ok();
+    broker.run(&["key", "erase", "t", "ada", "--status"]).fails(3, &["never erased"]);
+    let erased = broker.run(&["key", "erase", "t", "ada", "--wait", "-o", "json"]).json();
+    let states = (&erased["records"], &erased["tombstone"], &erased["replicas"][0]["archive"]);
+    assert_eq!(states, (&json!("done"), &json!("pending"), &json!(null)), "{erased}");
+    assert_eq!(broker.run(&["key", "erase", "t", "ada", "--status", "-o", "name"]).text(), "done\n");
+    assert_eq!(broker.run(&["key", "history", "t", "ada"]).text(), "");
 }

@@ -7,10 +7,11 @@ use flowstone_protocol::batch::stamped_prefix;
 use flowstone_protocol::control::encode_marker;
 use flowstone_protocol::record::cleaning::{Cleaned, Horizon, clean, empty_batch};
 use flowstone_protocol::{
-    BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId,
+    BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RaftIndex,
     RecordBatchBuilder, Sequence, Term, Timestamp,
 };
 use flowstone_replication::{Health, ReadAnswer, ReadBytes, ReadRequest, ReplicaStatus, Role};
+use flowstone_storage::{ErasureChange, Erasures, KeyHash};
 
 use crate::APPEND_ID_HEADER;
 
@@ -43,6 +44,7 @@ pub(super) struct Log {
     pub(super) dropped_to: Offset,
     pub(super) skipped_to: Offset,
     pub(super) compression: Compression,
+    pub(super) erasures: Erasures,
 }
 
 impl Log {
@@ -60,6 +62,7 @@ impl Log {
             dropped_to: Offset::ZERO,
             skipped_to: Offset::ZERO,
             compression: Compression::None,
+            erasures: Erasures::default(),
         }
     }
 
@@ -134,6 +137,26 @@ impl Log {
         }
         if ends_at >= noted_to {
             self.clean_to = self.clean_to.max(noted_to);
+        }
+    }
+
+    /// Commits a tombstone and an erasure of `key`, and returns the erasure's end. The batches keep the records.
+    pub(super) fn erase(&mut self, key: &str) -> Offset {
+        let end = self.write(&[(key, false)], "", false).next();
+        let change = ErasureChange::Begin { key: KeyHash::of(key.as_bytes()), end, tombstone_until: None };
+        assert!(self.erasures.apply(change, RaftIndex::new(end.get() as u64), self.start));
+        end
+    }
+
+    /// Removes the erased records from the batches below `offset`.
+    pub(super) fn remove_erased(&mut self, offset: Offset) {
+        for (header, batch) in self.batches.iter_mut().take_while(|(header, _)| header.base_offset < offset) {
+            match self.erasures.clean(header, batch).unwrap() {
+                Cleaned::Same => {}
+                Cleaned::Changed(changed) => *batch = changed,
+                Cleaned::Nothing => *batch = empty_batch(header.base_offset, header.next_offset(), header.leader_epoch),
+            }
+            *header = BatchHeader::parse(batch).unwrap();
         }
     }
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_archive::Env;
-use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, RaftIndex};
 use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaStatus, Role};
 use flowstone_storage::sim_disk::Crash;
-use flowstone_storage::{Disk, SimDisk};
+use flowstone_storage::{Disk, Erasures, SimDisk};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -43,6 +43,7 @@ pub(super) struct Partition {
     /// Log start and last stable offset after each change.
     pub(super) moments: Mutex<Vec<(Offset, Offset)>>,
     changed: Arc<Notify>,
+    erased: Arc<Notify>,
     pub(super) requests: AtomicU64,
     /// Number of offsets that reads of committed records have returned.
     pub(super) offsets_read: AtomicU64,
@@ -57,6 +58,13 @@ impl Partition {
         self.moments.lock().push((log.start, log.stable()));
         self.changed.notify_waiters();
         result
+    }
+
+    /// Erases `key`, and returns the erasure's end.
+    pub(super) fn erase(&self, key: &str) -> Offset {
+        let end = self.change(|log| log.erase(key));
+        self.erased.notify_waiters();
+        end
     }
 
     fn answer<T: Send + 'static>(&self, answer: T, extra_ms: u64) -> BoxFuture<'static, T> {
@@ -118,6 +126,24 @@ impl Replica for Partition {
     }
 
     fn found_corrupt(&self, _: Offset) {}
+
+    fn erasures(&self) -> Erasures {
+        self.log.lock().erasures.clone()
+    }
+
+    fn erases_after(&self, seen: RaftIndex) -> BoxFuture<'static, ()> {
+        let (erased, has_erased) = (Arc::clone(&self.erased).notified_owned(), self.erasures().last_index() > seen);
+        Box::pin(async move {
+            if !has_erased {
+                erased.await;
+            }
+        })
+    }
+
+    fn is_unchanged(&self, key: &[u8], from: Offset) -> BoxFuture<'static, Result<bool, Error>> {
+        let is_written = self.log.lock().written.iter().any(|it| it.key.as_bytes() == key && it.offset >= from);
+        self.answer(Ok(!is_written), 0)
+    }
 }
 
 /// The other replica, if there is one. There is no archive.
@@ -169,6 +195,7 @@ impl World {
             log: Mutex::new(Log::new()),
             moments: Mutex::new(vec![(Offset::ZERO, Offset::ZERO)]),
             changed: Arc::default(),
+            erased: Arc::default(),
             requests: AtomicU64::new(0),
             offsets_read: AtomicU64::new(0),
             read_ms: AtomicU64::new(0),
@@ -176,7 +203,7 @@ impl World {
         let tiny = Settings { table_log_bytes: 800, block_entries: 3, read_bytes_max: 400, ..Settings::default() };
         let mut parts = Parts {
             partition: PartitionId::new(0),
-            topic: Topic { partitions: 1, is_compacted: false },
+            topic: Topic { partitions: 1, partitioner: Default::default(), is_compacted: false },
             settings: Settings { copy_lag_min: 50, ..tiny },
             replica_dir: Path::new(DIR).into(),
             disk: disk.shared(),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_protocol::{Offset, RaftIndex};
-use flowstone_storage::Catalog;
+use flowstone_storage::{Catalog, Erasures};
 
 use super::log_flushes::WriteNumber;
 
@@ -35,6 +35,7 @@ pub(crate) struct CheckpointState {
     pub(crate) applied: RaftIndex,
     pub(crate) log_start: Offset,
     pub(crate) catalog: Catalog,
+    pub(crate) erasures: Erasures,
     pub(crate) membership: Bytes,
     pub(crate) machine: Bytes,
     /// Sequence number of a write to the log. The checkpoint may be saved only once the log is flushed up to this
@@ -135,6 +136,7 @@ mod tests {
             applied: RaftIndex::new(1),
             log_start: Offset::ZERO,
             catalog: Catalog::default(),
+            erasures: Erasures::default(),
             membership: Bytes::new(),
             machine: Bytes::new(),
             write: flushes.written(),

@@ -25,9 +25,9 @@ pub(crate) struct Compacting {
     pub(crate) at: Option<Instant>,
     pub(crate) round_began: Instant,
     pub(crate) slot: u32,
-    /// Whether the shard's current search for logs to compact has found a log that cannot be compacted until it has a
-    /// new checkpoint.
-    pub(crate) awaits_checkpoint: bool,
+    /// Whether the shard's current search for logs to compact is followed by the next one soon: a log waits for a
+    /// checkpoint, or has records to erase.
+    pub(crate) is_again_soon: bool,
     /// Compaction pass in progress, with the key of the replica whose log is being compacted. `self.at` says when the
     /// pass resumes.
     pub(crate) pass: Option<(SlotKey, Box<Compaction>)>,
@@ -47,7 +47,7 @@ impl Compacting {
             at: (config.compaction_bytes_per_second > 0).then_some(first),
             round_began: first,
             slot: 0,
-            awaits_checkpoint: false,
+            is_again_soon: false,
             pass: None,
             dirty: (0, 0),
         }
@@ -55,6 +55,15 @@ impl Compacting {
 
     pub(crate) fn due(&self) -> Option<Instant> {
         self.at
+    }
+
+    /// Makes the next search begin soon, because a log has records to erase.
+    pub(crate) fn hurry(&mut self, now: Instant) {
+        self.is_again_soon = true;
+        // Between two searches, `round_began` is the time of the next one.
+        if self.round_began > now {
+            (self.at, self.round_began) = (self.at.map(|at| at.min(now)), now);
+        }
     }
 
     pub(crate) fn piece_bytes(&self) -> u64 {

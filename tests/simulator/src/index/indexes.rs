@@ -11,9 +11,9 @@ use bytes::Bytes;
 use flowstone_archive::cache::Cache;
 use flowstone_archive::env::timeout;
 use flowstone_keys::{Budget, Index, Parts, Remote, Replica, Stop, Topic};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, ReplicaId, TopicPartition};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, RaftIndex, ReplicaId, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaHandle, ReplicaStatus};
-use flowstone_storage::Disk;
+use flowstone_storage::{Disk, Erasures};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -117,6 +117,18 @@ impl Replica for BusyReplica {
     fn found_corrupt(&self, offset: Offset) {
         self.handle.found_corrupt(offset);
     }
+
+    fn erasures(&self) -> Erasures {
+        self.handle.erasures()
+    }
+
+    fn erases_after(&self, seen: RaftIndex) -> BoxFuture<'static, ()> {
+        self.handle.erases_after(seen).boxed()
+    }
+
+    fn is_unchanged(&self, key: &[u8], from: Offset) -> BoxFuture<'static, Result<bool, Error>> {
+        self.handle.is_unchanged(key, from).boxed()
+    }
 }
 
 /// The archive and the other replicas of a partition, as one index sees them.
@@ -183,7 +195,11 @@ impl World {
             let Some(handle) = local.handle.clone().filter(|_| is_due) else { continue };
             let index = Index::new(Parts {
                 partition: tp.partition,
-                topic: Topic { partitions: 1, is_compacted: plan.tombstones_kept().is_some() },
+                topic: Topic {
+                    partitions: 1,
+                    partitioner: Default::default(),
+                    is_compacted: plan.tombstones_kept().is_some(),
+                },
                 settings: plan.settings,
                 replica_dir: running.data_dir.replica_dir(tp).into(),
                 disk: it.disk.shared(),

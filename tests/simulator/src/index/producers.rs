@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flowstone_protocol::murmur2::placed_key_hashes;
+use flowstone_protocol::partitioner::KeyPartitioner;
 use flowstone_protocol::{
     BatchHeader, Compression, Error, LeaderEpoch, Marker, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence,
 };
@@ -91,7 +91,7 @@ async fn trim(host: Host) -> Result<(), Error> {
 impl Host {
     async fn produce(&self, (batch, header): (Bytes, BatchHeader)) -> Result<(), Error> {
         let handle = self.process.handle(Kind::Indexed.first())?;
-        let hashes = placed_key_hashes(batch.clone(), 1 << 20, handle.tp().partition, 1)?;
+        let hashes = KeyPartitioner::Murmur2.placed_key_hashes(batch.clone(), 1 << 20, handle.tp().partition, 1)?;
         // A broker that does not know of the index yet sends no hashes.
         let has_hashes = !self.process.random.lock().one_in(15);
         let keys = has_hashes.then(|| Box::new(BatchKeys { hashes, unchanged_from: None }));

@@ -1,0 +1,40 @@
+//! Replaces all files of the journal, so that no copy of an erased record stays in one.
+
+use std::io;
+
+use super::{Journal, lock};
+use crate::error::StorageError;
+
+impl Journal {
+    /// Durably removes every file that has or had entries, after flushing the segments that need them. Logs are flushed
+    /// by themselves until [`Self::keep_up`] has created the next file. Blocks on disk I/O.
+    ///
+    /// Fails if a file must stay, because a segment can be neither flushed nor written again.
+    pub fn renew(&self) -> Result<(), StorageError> {
+        let (retired, segments) = {
+            let _writing = lock(&self.writing);
+            self.state().files.retire()
+        };
+        segments.iter().for_each(|segment| self.flush_segment(segment));
+        let _upkeep = lock(&self.upkeep);
+        let in_use = {
+            let mut state = self.state();
+            state.files.drop_flushed();
+            state.files.take_spoiled();
+            state.files.numbers_in_use()
+        };
+        let dir = self.dir();
+        let names = match self.disk.read_dir(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            names => names.map_err(StorageError::io("read", &dir))?,
+        };
+        // The folder decides, because an earlier removal may have failed.
+        for number in names.iter().filter_map(|name| name.parse().ok()).filter(|number| !in_use.contains(number)) {
+            let path = self.file_path(number);
+            self.disk.remove_file(&path).map_err(StorageError::io("remove", &path))?;
+        }
+        self.disk.sync_dir(&dir).map_err(StorageError::io("flush", &dir))?;
+        let Some(kept) = retired.into_iter().find(|number| in_use.contains(number)) else { return Ok(()) };
+        Err(StorageError::io("remove", &self.file_path(kept))(io::Error::other("a failed segment still needs it")))
+    }
+}
