@@ -8,6 +8,8 @@ use flowstone_protocol::{Term, Timestamp, TopicId};
 
 /// Time for which a reported lag is shown. A copier reports every few seconds, and leaves out what it does not know.
 const LAG_AGE_MAX: Duration = Duration::from_secs(30);
+/// Time for which reports may leave a partition out before its lag is unknown. One report may be several requests.
+const LEFT_OUT_MAX: Duration = Duration::from_secs(8);
 
 /// The latest reports. It has at most one entry for each mirror topic, and one for each mirror.
 #[derive(Debug, Default)]
@@ -24,8 +26,16 @@ pub(crate) struct HeardTopic {
     pub(crate) synced_at: Option<Timestamp>,
     pub(crate) caught_up_at: Option<Timestamp>,
     pub(crate) synced_alone_at: Option<Timestamp>,
-    /// The lag of each partition in offsets, or -1 if unknown, and when it was reported.
-    pub(crate) lags: Vec<(i64, Timestamp)>,
+    /// By the partition's number; `None` for one that no report has named.
+    pub(crate) partitions: Vec<Option<HeardPartition>>,
+}
+
+/// The figures of `MirrorPartition` in `mirror.proto`, and when they were reported.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeardPartition {
+    pub(crate) at: Timestamp,
+    pub(crate) lag_offsets: i64,
+    pub(crate) offsets_before_start: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -34,10 +44,11 @@ pub(crate) struct HeardCopier {
     pub(crate) problems: Vec<String>,
 }
 
-impl HeardTopic {
-    /// Returns the lag of a partition; -1 if it is unknown or old.
-    pub(crate) fn lag(&self, partition: usize, now: Timestamp) -> i64 {
-        self.lags.get(partition).filter(|(_, at)| now <= at.after(LAG_AGE_MAX)).map_or(-1, |(lag, _)| *lag)
+impl HeardPartition {
+    /// Returns the lag; -1 if it is unknown or old. `reported_at` is the time of the mirror's latest report.
+    pub(crate) fn lag(&self, reported_at: Timestamp, now: Timestamp) -> i64 {
+        let is_recent = now <= self.at.after(LAG_AGE_MAX) && reported_at <= self.at.after(LEFT_OUT_MAX);
+        if is_recent { self.lag_offsets } else { -1 }
     }
 }
 
@@ -71,8 +82,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_lag_is_unknown() {
-        let topic = HeardTopic { lags: vec![(0, Timestamp::new(1_000))], ..HeardTopic::default() };
-        assert_eq!([31_000, 31_001].map(|now| topic.lag(0, Timestamp::new(now))), [0, -1]);
+    fn lag_is_unknown_if_it_is_old_or_later_reports_leave_it_out() {
+        let heard = HeardPartition { at: Timestamp::new(1_000), lag_offsets: 0, offsets_before_start: None };
+        for (reported_at, now, lag) in
+            [(1_000, 31_000, 0), (1_000, 31_001, -1), (7_000, 12_000, 0), (11_000, 12_000, -1)]
+        {
+            assert_eq!(heard.lag(Timestamp::new(reported_at), Timestamp::new(now)), lag, "{reported_at} {now}");
+        }
     }
 }

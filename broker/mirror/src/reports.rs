@@ -10,7 +10,7 @@ use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, PartitionId, Timestamp, TopicId, pb};
 use futures::future::BoxFuture;
 
-use crate::heard::{Heard, HeardCopier, still_true};
+use crate::heard::{Heard, HeardCopier, HeardPartition, still_true};
 use crate::{Mirrors, check_copier, look_up};
 
 pub(crate) const REPORT: &str = "ReportMirror";
@@ -91,10 +91,12 @@ fn remember(heard: &mut Heard, table: &MetadataTable, request: pb::ReportMirrorR
         kept.synced_at = kept.synced_at.max(synced_at);
         kept.caught_up_at = kept.caught_up_at.max(caught_up_at);
         kept.synced_alone_at = kept.synced_alone_at.max(synced_alone_at);
-        kept.lags.resize(topic.partitions.len(), (-1, now));
-        for partition in &report.partitions {
-            if let Some(lag) = usize::try_from(partition.partition).ok().and_then(|number| kept.lags.get_mut(number)) {
-                *lag = (partition.lag_offsets.max(-1), now);
+        kept.partitions.resize(topic.partitions.len(), None);
+        for &pb::MirrorPartition { partition, lag_offsets, offsets_before_start, .. } in &report.partitions {
+            if let Some(kept) = usize::try_from(partition).ok().and_then(|number| kept.partitions.get_mut(number)) {
+                // A copier that has lost its source no longer knows the number, which a forced promotion needs.
+                let offsets_before_start = offsets_before_start.or(kept.and_then(|old| old.offsets_before_start));
+                *kept = Some(HeardPartition { at: now, lag_offsets: lag_offsets.max(-1), offsets_before_start });
             }
         }
     }

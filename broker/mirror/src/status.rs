@@ -84,13 +84,17 @@ pub(crate) fn of_topic(
     topic: &Topic,
     with_partitions: bool,
 ) -> Option<pb::MirrorTopic> {
-    let (mirror, heard) = (topic.mirror.as_deref()?, heard.topics.get(&topic.id));
+    let mirror = topic.mirror.as_deref()?;
+    let reported_at = heard.copiers.get(&mirror.name).map(|copier| copier.at).unwrap_or_default();
+    let heard = heard.topics.get(&topic.id);
     let (stored, now) = (&mirror.progress, now());
     let partitions = topic.entries().enumerate().map(|(number, (tp, _))| {
         let trouble = stored.partitions.get(&tp.partition).cloned().unwrap_or_default();
+        let heard = heard.and_then(|heard| *heard.partitions.get(number)?);
         pb::MirrorPartition {
             partition: tp.partition.get(),
-            lag_offsets: heard.map_or(-1, |heard| heard.lag(number, now)),
+            lag_offsets: heard.map_or(-1, |heard| heard.lag(reported_at, now)),
+            offsets_before_start: heard.and_then(|heard| heard.offsets_before_start),
             stopped: trouble.stopped,
             stopped_for_good: trouble.stopped_for_good,
             skipped_offsets: trouble.skipped_offsets,

@@ -9,6 +9,7 @@ mod watch;
 use std::time::Duration;
 
 use flowstone_client::{Client, ClientBuilder, ErrorCode};
+use flowstone_coordination::access::CopyPlan;
 use flowstone_protocol::pb;
 
 use self::reading::Reader;
@@ -16,7 +17,7 @@ pub(crate) use self::watch::Watch;
 use crate::file::MirrorFile;
 
 /// Text before each problem of access in a copier's report.
-pub const PROBLEM_PREFIX: &str = "access: ";
+pub const PROBLEM_PREFIX: &str = CopyPlan::PROBLEM_PREFIX;
 /// Most steps of one pass. They are enough to replace all that a cluster can store.
 const STEPS_MAX: usize = 1000;
 

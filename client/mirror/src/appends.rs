@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_protocol::{ErrorCode, TopicPartition, pb};
+use flowstone_protocol::{ErrorCode, Offset, TopicPartition, pb};
 
 use crate::context::{Context, Purpose};
 use crate::partition::{Append, Sent};
 use crate::problems::Lasts;
 use crate::requests::{Note, Request};
+use crate::settings::Start;
 use crate::topics::{MirrorPartition, Standing, Topics, key};
 
 /// Appends shrink to a 64th of [`Settings::append_bytes`](crate::Settings::append_bytes) at most.
@@ -52,7 +53,9 @@ impl Appends {
     /// Asks for the ends of the partitions where that is due.
     pub(crate) fn ask_for_ends(&mut self, cx: &mut Context, topics: &mut Topics) {
         for (id, topic) in &mut topics.mirrored {
-            if !matches!(topic.standing, Standing::Copied(_) | Standing::Restored { .. }) {
+            // A repair leaves the other topics to the running copier.
+            let is_wanted = cx.mode.repaired().is_none_or(|is_selected| is_selected(&topic.source.topic));
+            if !is_wanted || !matches!(topic.standing, Standing::Copied(_) | Standing::Restored { .. }) {
                 continue;
             }
             for (index, partition) in topic.partitions.iter_mut().enumerate() {
@@ -76,6 +79,8 @@ impl Appends {
         let Some(MirrorPartition { copy, .. }) = topic.partitions.get_mut(index.get() as usize) else { return };
         if result.error.is_none() {
             self.copied_bytes += sent.bytes as u64;
+            // The next look removes the empty batches before `start`.
+            cx.is_outdated |= cx.job.start != Start::Earliest && sent.expected == Offset::ZERO && sent.bytes > 0;
             if sent.bytes >= self.size(cx) / 2 && cx.now < sent.at + QUICK {
                 self.halvings = self.halvings.saturating_sub(1);
             }

@@ -30,7 +30,7 @@ pub(crate) enum Step {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Verdict {
-    /// The source has the mirror's last record, or has deleted all that could be compared.
+    /// The source has the mirror's last records, or has deleted all that could be compared.
     Equal,
     /// The logs differ in a way that compaction may explain. Their keys decide.
     Unclear,

@@ -68,7 +68,7 @@ impl Copier {
             } else {
                 None
             },
-            repair: if let Mode::Repair(selection) = &mode { Some(Repair::new(selection.clone())) } else { None },
+            repair: mode.repaired().cloned().map(Repair::new),
             beginnings: Beginnings::default(),
             cx: Context::new(job, settings, mode),
             topics: Topics::default(),
@@ -105,14 +105,19 @@ impl Copier {
         self.scan_at = cx.now + cx.settings.tick / 2;
         cx.problems.expire(cx.now);
         if let Some(cluster) = self.follow.cluster.clone().filter(|_| self.follow.has_begun) {
-            if let Some(repair) = &mut self.repair {
-                repair.poll(cx, topics);
+            if self.repair.as_mut().is_some_and(|repair| repair.poll(cx, topics)) {
+                self.reports.hurry();
             }
             self.appends.ask_for_ends(cx, topics);
             self.beginnings.poll(cx, topics);
             mirror_reads::poll(cx, topics);
-            self.follow.continue_restored(cx, topics);
-            self.snapshots.poll(cx, &cluster);
+            if !cx.mode.is_dry() {
+                self.follow.continue_restored(cx, topics);
+            }
+            // The rounds of a repair would take the other topics for left behind.
+            if self.repair.is_none() {
+                self.snapshots.poll(cx, &cluster);
+            }
             if self.round.poll(cx, topics) {
                 self.reports.hurry();
             }
@@ -120,8 +125,12 @@ impl Copier {
                 promotion.poll(cx, topics);
             }
         }
-        if !matches!(cx.mode, Mode::DryRun) {
+        if !cx.mode.is_dry() {
             self.reports.poll(cx, topics);
+        }
+        // The last report of a repair ends the stops, even if no other copier runs.
+        if let Some(repair) = self.repair.as_mut().filter(|_| cx.mode.is_dry() || self.reports.is_idle()) {
+            repair.conclude(cx);
         }
     }
 

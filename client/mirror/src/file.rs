@@ -152,6 +152,9 @@ fn start(text: &str) -> Result<Start, String> {
     match text.trim() {
         "earliest" | "start" => Ok(Start::Earliest),
         "end" | "latest" => Ok(Start::End),
+        time if time.trim_start_matches('@').parse::<f64>().is_ok_and(|number| number < 0.0) => {
+            Err(format!("`{time}` has no unit; add one, as in \"-7d\" or \"-12h\""))
+        }
         time => moment::parse_moment(time.strip_prefix('@').unwrap_or(time), moment::now_ms())
             .map(|ms| Start::Time(Timestamp::new(ms)))
             .map_err(|why| format!("{why}; or write \"end\" or \"earliest\"")),

@@ -5,6 +5,7 @@
 //! first topic, all creations are tried without effect, so that a mistake is found before anything has changed.
 
 mod changes;
+mod differences;
 mod pairing;
 mod topic_settings;
 mod trial;
@@ -28,6 +29,9 @@ use crate::settings::{Mode, Start};
 use crate::source::{self, Cluster, ErrorKind};
 use crate::time::Clock;
 use crate::topics::Topics;
+
+/// Time by which `start` may be ahead of the destination's clock. It may come from another clock.
+const START_AHEAD_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Follow {
@@ -148,8 +152,20 @@ impl Follow {
             );
             return self.obstacle(cx, Refusal::Invalid, message);
         }
+        // The copier's own clock may be wrong.
+        let latest = cx.clock.at_most(cx.now).after(START_AHEAD_MAX);
+        if !self.has_begun && matches!(cx.job.start, Start::Time(time) if time > latest) {
+            let message = "`start` is in the future by the destination's clock, so new records would be left out; write \
+                           an earlier time, or \"end\"";
+            return self.obstacle(cx, Refusal::Invalid, message.to_owned());
+        }
+        if cx.mode.repaired().is_some() {
+            self.has_begun = true;
+            return;
+        }
         if cluster.topics.is_empty() {
-            let text = "no topic of the source matches `topics`, or the copier's user may not describe one";
+            let text = "no topic of the source matches `topics` and not `exclude_topics`, or the copier's user may not \
+                        describe one";
             cx.problem(Lasts::UntilLook, text.to_owned());
         }
         topics.left_out = own_output(cx, topics, listing, destination);
@@ -202,18 +218,16 @@ impl Follow {
         }
         cx.problems.end(Lasts::UntilLook, self.began.unwrap_or_default());
         let Some(trial) = self.trial.take() else { return };
-        // A refused setting concerns only its topic, unless it leaves nothing to copy.
-        let has_stops = trial.iter().any(|it| matches!(it.action, Action::Stop(_)));
-        let is_futile = has_stops && trial.iter().all(|it| it.action != Action::Create);
-        if let Some(cause) = self.refusal.take().or(is_futile.then_some(Refusal::Invalid)).filter(|_| !self.has_mirror)
-        {
-            let reasons =
-                trial.into_iter().filter_map(|it| if let Action::Stop(why) = it.action { Some(why) } else { None });
-            self.obstacle(cx, cause, some_of(&reasons.collect::<Vec<_>>(), "\n"));
-        } else if matches!(cx.mode, Mode::DryRun) {
-            cx.finish(Outcome::Planned(trial));
-        } else {
-            (self.has_begun, self.began) = (true, None);
+        // A refused name or setting concerns only its topic, unless it leaves nothing to copy.
+        let stop = |it: &PlannedTopic| if let Action::Stop(why) = &it.action { Some(why.clone()) } else { None };
+        let reasons: Vec<_> = trial.iter().filter_map(stop).collect();
+        let is_futile = !reasons.is_empty() && trial.iter().all(|it| it.action != Action::Create);
+        let cause = self.refusal.take().or(is_futile.then_some(Refusal::Invalid)).filter(|_| !self.has_mirror);
+        let refusal = cause.map(|cause| (cause, some_of(&reasons, "\n")));
+        match refusal {
+            Some((cause, message)) if is_futile || !cx.mode.is_dry() => self.obstacle(cx, cause, message),
+            refusal if cx.mode.is_dry() => cx.finish(Outcome::Planned { topics: trial, refusal }),
+            _ => (self.has_begun, self.began) = (true, None),
         }
     }
 }

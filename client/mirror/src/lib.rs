@@ -62,3 +62,4 @@ pub use requests::{
     Request, RequestId,
 };
 pub use settings::{Job, Mode, Selection, Settings, Start};
+pub use stop::is_repairable;

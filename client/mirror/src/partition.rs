@@ -14,6 +14,7 @@
 mod answers;
 mod check;
 mod comparing;
+mod dry_run;
 mod progress;
 
 use std::collections::BTreeSet;
@@ -32,6 +33,8 @@ use crate::stop::Stop;
 
 /// Most unanswered appends of a partition. Further records wait at the source, and are fetched together.
 const APPENDS_MAX: usize = 64;
+/// The comparison of the last records shrinks to a 1024th at most.
+const SEAM_CUTS_MAX: u32 = 5;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -116,6 +119,8 @@ pub(crate) struct PartitionCopy {
     heard_at: Duration,
     /// Whether the records at the mirror's end were compared with the source on the present connection.
     is_seam_equal: bool,
+    /// How often the size of that comparison is quartered. A link may break too often to carry the whole.
+    seam_cuts: u32,
     /// In [`Phase::Comparing`]; `None` while the comparison of keys waits for its turn.
     comparison: Option<Comparison>,
     /// The ticket of the unanswered read of the mirror.
@@ -129,6 +134,8 @@ pub(crate) struct PartitionCopy {
     proof: Option<Box<Proof>>,
     /// The keys that were found deleted; `None` unless they may be removed.
     removed: Option<BTreeSet<Bytes>>,
+    /// Set in the dry run of a repair: the offset up to which the source was read. Nothing is appended.
+    dry_end: Option<Offset>,
     /// The first offset that is wanted; `None` until it is looked up.
     begins_at: Option<Offset>,
     /// Since when the source's leader has not known the mirror's epoch.
@@ -140,6 +147,11 @@ pub(crate) struct PartitionCopy {
     unanswered: usize,
     unanswered_bytes: usize,
     source_start: Offset,
+    /// The source's log start at the last fetch that has continued the mirror. A check alone does not justify a trim:
+    /// the first batch after it may still show that the logs differ.
+    followed_start: Offset,
+    /// The mirror's log start; `None` if the destination does not tell it.
+    mirror_start: Option<Offset>,
     source_stable: Offset,
     source_end: Option<Offset>,
     /// A time and the source's end after it, which the mirror has not reached yet.
@@ -207,6 +219,7 @@ impl PartitionCopy {
             Phase::Unchecked => Need::Check(self.epoch),
             Phase::Comparing => self.need_to_compare(),
             Phase::Copying if self.rival_seen_at.is_some() || self.lacks_beginning() => Need::Time,
+            Phase::Copying if self.dry_end.is_some() && self.proof.is_some() => Need::Nothing,
             Phase::Copying if self.unanswered >= APPENDS_MAX => Need::Answers,
             Phase::Copying if self.must_prove_empty && self.unanswered > 0 => Need::Answers,
             Phase::Copying if self.unanswered_bytes > settings.partition_bytes_max => Need::Answers,
@@ -220,6 +233,9 @@ impl PartitionCopy {
 
     /// Checks the source again before the next fetch. Call it for each new connection and each new leader.
     pub(crate) fn distrust_source(&mut self) {
+        if matches!(self.comparison, Some(Comparison::Seam(_))) {
+            self.seam_cuts = (self.seam_cuts + 1).min(SEAM_CUTS_MAX);
+        }
         (self.ticket, self.is_seam_equal, self.comparison) = (self.ticket + 1, false, None);
         if matches!(self.phase, Phase::Comparing | Phase::Copying) {
             self.phase = Phase::Unchecked;
@@ -247,6 +263,10 @@ impl PartitionCopy {
         let is_first = self.next == Offset::ZERO;
         (self.must_prove_empty, self.heard_at) = (is_first && rules.may_miss_tombstones, asked);
         let mut rules = Rules { may_miss_tombstones: rules.may_miss_tombstones && !is_first, ..rules };
+        if let Some(end) = self.dry_end {
+            self.look_ahead(fetched, end, rules);
+            return Vec::new();
+        }
         let (mut pieces, mut stop) = match self.apply_proof(fetched, asked_at, &mut rules) {
             Ok(filled) => convert(filled.as_ref().unwrap_or(fetched), self.position(), self.next, rules),
             Err(stop) => (Vec::new(), Some(stop)),
@@ -280,7 +300,8 @@ impl PartitionCopy {
         match stop {
             Some(Stop::MayMissTombstones) => self.compare_keys(),
             Some(stop) => self.stop(stop),
-            None => {}
+            None if appends.is_empty() && self.next < fetched.last_stable => {}
+            None => self.followed_start = self.source_start,
         }
         appends
     }
@@ -315,7 +336,7 @@ impl PartitionCopy {
     }
 
     fn position(&self) -> Offset {
-        self.next.max(self.source_start).max(self.begins_at.unwrap_or_default())
+        self.next.max(self.source_start).max(self.begins_at.max(self.dry_end).unwrap_or_default())
     }
 
     /// Returns whether a fetch would find records at once.

@@ -31,6 +31,11 @@ impl Reports {
         self.due = Duration::ZERO;
     }
 
+    /// Returns whether all reports are answered, and none was hurried since.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.unanswered == 0 && self.due > Duration::ZERO
+    }
+
     /// Tells the operator of each new stop, and sends a report if one is due.
     pub(crate) fn poll(&mut self, cx: &mut Context, topics: &mut Topics) {
         for topic in topics.mirrored.values_mut().filter(|topic| topic.standing != Standing::Promoted) {
@@ -137,6 +142,7 @@ fn of_topic(cx: &Context, id: TopicId, topic: &MirrorTopic) -> pb::MirrorTopicRe
                 .or(stopped)
                 .unwrap_or_default(),
             skipped_offsets: copy.skipped(),
+            offsets_before_start: copy.offsets_before_start().filter(|_| is_copied),
         })
     });
     let read = topic.partitions.iter().filter(|partition| partition.source.is_some());

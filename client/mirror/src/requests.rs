@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flowstone_protocol::{Error, LeaderEpoch, Offset, PartitionId, Record, TopicPartition, pb};
 
 use crate::source::{self, Bound, Broker, Cluster, EpochEnd, Fetched, Groups, Partition, Setting, SourceError};
@@ -206,8 +207,13 @@ pub enum Outcome {
         /// What failed, and what to do.
         message: String,
     },
-    /// The result of a dry run: each topic of the source that the job wants, and each that the mirror has.
-    Planned(Vec<PlannedTopic>),
+    /// The result of a dry run.
+    Planned {
+        /// Each topic of the source that the job wants, and each that the mirror has.
+        topics: Vec<PlannedTopic>,
+        /// Why a copier would not begin, if one of these topics prevents that.
+        refusal: Option<(Refusal, String)>,
+    },
     /// The promotion has not succeeded, for this reason.
     NotPromoted(String),
     /// The topics are promoted.
@@ -221,8 +227,8 @@ pub enum Outcome {
     },
     /// Each selected partition has caught up, or is stopped.
     Repaired {
-        /// The partitions from which keys were removed, with the number of those.
-        removed: Vec<(String, usize)>,
+        /// The partitions from which keys were removed, with those keys. In a dry run they are still there.
+        removed: Vec<(String, Vec<Bytes>)>,
         /// The stopped partitions, with the reasons.
         stops: Vec<String>,
     },

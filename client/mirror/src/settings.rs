@@ -64,8 +64,22 @@ pub enum Mode {
     DryRun,
     /// It copies until the selected topics are complete and unchanged, and then promotes them.
     Promote(Selection),
-    /// It copies until the selected topics have caught up, and removes the keys whose deletion they have missed.
+    /// It copies only the selected topics, until they have caught up, and removes the keys whose deletion they have
+    /// missed.
     Repair(Selection),
+    /// It finds the keys that [`Mode::Repair`] would remove, and changes nothing.
+    DryRepair(Selection),
+}
+
+impl Mode {
+    /// Returns the topics of a repair, or of its dry run.
+    pub(crate) fn repaired(&self) -> Option<&Selection> {
+        if let Self::Repair(selection) | Self::DryRepair(selection) = self { Some(selection) } else { None }
+    }
+
+    pub(crate) fn is_dry(&self) -> bool {
+        matches!(self, Self::DryRun | Self::DryRepair(_))
+    }
 }
 
 impl fmt::Debug for Mode {
@@ -75,6 +89,7 @@ impl fmt::Debug for Mode {
             Self::DryRun => "DryRun",
             Self::Promote(_) => "Promote",
             Self::Repair(_) => "Repair",
+            Self::DryRepair(_) => "DryRepair",
         })
     }
 }
@@ -109,6 +124,9 @@ pub struct Settings {
     pub append_bytes: usize,
     /// Memory for one comparison of keys. With more keys, both logs are read several times.
     pub key_bytes_max: usize,
+    /// Size of the mirror's last records that are compared with the source after each connect. It shrinks while
+    /// connections fail during the comparison.
+    pub seam_bytes: usize,
 }
 
 impl Default for Settings {
@@ -127,6 +145,7 @@ impl Default for Settings {
             fetch_bytes: 1 << 20,
             append_bytes: 256 << 10,
             key_bytes_max: 256 << 20,
+            seam_bytes: 32 << 10,
         }
     }
 }

@@ -5,6 +5,15 @@ use std::fmt;
 use flowstone_protocol::Offset;
 
 const COPY_AGAIN: &str = "delete the topic at the destination to copy it again";
+/// Advice for a mirror that has records which its source lacks.
+pub(crate) const SAVE_FIRST: &str = "the mirror may have the only copy of some records, so promote it with `--force`, or \
+    save them with `flowstone consume` before you delete the topic at the destination to copy it again";
+const REPAIR: &str = "`flowstone mirror repair FILE`";
+
+/// Returns whether a repair can end the stop that has this reason.
+pub fn is_repairable(why: &str) -> bool {
+    why.contains(REPAIR)
+}
 
 /// The reason for which a partition stops. The mirror stays readable, and has everything before the offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,10 +28,12 @@ pub(crate) enum Stop {
         at: Offset,
         end: Offset,
     },
-    /// The mirror has keys that the source has deleted. The value of one is at the offset `first`.
+    /// The mirror has keys that the source lacks. The value of one is at the offset `first`.
     DeletedKeys {
         count: usize,
         first: Offset,
+        /// Whether both logs have a later record, so that the source has not merely lost the keys.
+        is_certain: bool,
     },
     /// The mirror has passed the offsets at which the tombstones of such keys could go.
     NoFreeOffset {
@@ -67,7 +78,11 @@ impl Stop {
     pub(crate) fn is_for_good(&self) -> bool {
         matches!(
             self,
-            Self::LostRecords { .. } | Self::OtherRecords { .. } | Self::NoFreeOffset { .. } | Self::Earlier(_)
+            Self::LostRecords { .. }
+                | Self::OtherRecords { .. }
+                | Self::Straddles { .. }
+                | Self::NoFreeOffset { .. }
+                | Self::Earlier(_)
         )
     }
 }
@@ -77,23 +92,28 @@ impl fmt::Display for Stop {
         match self {
             Self::LostRecords { from: Some(from), end } => write!(
                 f,
-                "the source has lost records from offset {from} on, and the mirror has them up to offset {end}; a \
-                 mirror is never truncated, so {COPY_AGAIN}"
+                "the source has lost records from offset {from} on, and the mirror has them up to offset {end}; \
+                 {SAVE_FIRST}"
             ),
-            Self::LostRecords { from: None, end } => write!(
-                f,
-                "the source has lost records before offset {end}, where the mirror ends; a mirror is never truncated, \
-                 so {COPY_AGAIN}"
-            ),
+            Self::LostRecords { from: None, end } => {
+                write!(f, "the source has lost records before offset {end}, where the mirror ends; {SAVE_FIRST}")
+            }
             Self::OtherRecords { at, end } => write!(
                 f,
                 "the source has lost records and written others, as after a return from a copy of its disk: the two \
-                 logs differ at offset {at}, and the mirror ends at {end}; a mirror is never truncated, so {COPY_AGAIN}"
+                 logs differ at offset {at}, and the mirror ends at {end}; {SAVE_FIRST}"
             ),
-            Self::DeletedKeys { count, first } => write!(
+            Self::DeletedKeys { count, first, is_certain: true } => write!(
                 f,
                 "the source has deleted {count} key(s) that the mirror has, such as that of offset {first}, and has \
-                 removed the tombstones before they were copied; `flowstone mirror repair FILE` removes only those keys"
+                 removed the tombstones before they were copied; {REPAIR} removes only those keys"
+            ),
+            Self::DeletedKeys { count, first, is_certain: false } => write!(
+                f,
+                "the source lacks {count} key(s) that the mirror has, such as that of offset {first}. Either it has \
+                 deleted them and removed the tombstones, or it has lost them, as after a return from a copy of its \
+                 disk, and the mirror has the only copy; {REPAIR} removes only those keys, so list them with \
+                 `--dry-run` first"
             ),
             Self::NoFreeOffset { first } => write!(
                 f,
@@ -104,7 +124,7 @@ impl fmt::Display for Stop {
             Self::Straddles { at } => write!(
                 f,
                 "the mirror ends at offset {at}, inside one of the source's batches, so the two logs differ; \
-                 {COPY_AGAIN}"
+                 {SAVE_FIRST}"
             ),
             Self::OldFormat { at, format } => write!(
                 f,

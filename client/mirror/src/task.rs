@@ -1,6 +1,7 @@
 //! Runs a [`Copier`]: carries out its requests, and gives it the answers and the time. It takes no decisions.
 
 mod appender;
+mod continuation;
 mod destination_calls;
 mod metrics;
 mod mirror_records;
@@ -20,7 +21,7 @@ use tokio::time::MissedTickBehavior;
 
 use self::appender::Appender;
 use self::destination_calls::DestinationCalls;
-pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror};
+pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror, lacked_a_topic};
 pub use self::metrics::Metrics;
 pub use self::moved_groups::has_moved;
 pub use self::reversal::{Reversal, reversals};

@@ -46,7 +46,7 @@ pub struct MirrorTopic {
     /// Number of partitions.
     pub partition_count: i32,
     /// The recovery point: the topic has every record that the source had committed at this time, except for skipped
-    /// offsets. `None` until the first sync.
+    /// offsets and those before its log start. `None` until the first sync.
     pub synced_at_ms: Option<i64>,
     /// Whether groups' offsets in other topics may be ahead of this topic's records. If it is promoted with those topics
     /// by force, a group may skip an input whose output it lacks.
@@ -73,6 +73,9 @@ pub struct MirrorPartition {
     pub stopped: Option<String>,
     /// As [`Mirror::skipped_offsets`].
     pub skipped_offsets: u64,
+    /// Offsets before the mirror's first one that the source still had at the latest report; `None` if unknown. The
+    /// copier's `start`, the mirror's retention and a trim of the mirror cause them.
+    pub offsets_before_start: Option<u64>,
 }
 
 /// Where the records of a mirror topic come from.
@@ -127,6 +130,7 @@ impl MirrorTopic {
             lag_offsets: partition.lag_offsets.try_into().ok(),
             stopped: if_not_empty(partition.stopped),
             skipped_offsets: partition.skipped_offsets,
+            offsets_before_start: partition.offsets_before_start,
         });
         Self {
             name: topic.name,

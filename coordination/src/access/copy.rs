@@ -4,6 +4,7 @@
 //! is named. docs/internals/security.md gives the reasons.
 
 mod acls;
+mod own;
 mod plan;
 mod principals;
 mod quotas;
@@ -17,10 +18,13 @@ pub use plan::CopyPlan;
 use super::rules::AccessRules;
 
 impl<'a> CopyPlan<'a> {
+    /// Text before each problem of access in a copier's report.
+    pub const PROBLEM_PREFIX: &'static str = "access: ";
+
     /// Compares a source's lists with the `rules` of the destination. `login` is the copier's user and its groups.
     pub fn new(rules: &'a AccessRules, request: &'a pb::CopyAccessRequest, login: &'a [String]) -> Self {
         let mut plan = Self::empty(rules, &request.mirror, login);
-        let Some(pb::AccessLists { principals, acls, quotas }) = &request.lists else { return plan };
+        let Some(lists @ pb::AccessLists { principals, acls, quotas }) = &request.lists else { return plan };
         if let Some(listed) = acls {
             acls::compare(&mut plan, &listed.acls);
         }
@@ -34,6 +38,7 @@ impl<'a> CopyPlan<'a> {
         if let Some(listed) = quotas {
             quotas::compare(&mut plan, &listed.quotas);
         }
+        own::name_extra(&mut plan, lists, &request.password_users);
         plan.sort();
         plan
     }

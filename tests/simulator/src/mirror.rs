@@ -7,7 +7,7 @@
 //! | `source`, `destination` | the answers to its requests, from real replicas and coordinators |
 //! | `operator` | freezing, promotion, clients that come too early, and a source that loses records |
 //! | `promises` | checks what a copier claims, at the moment of its request |
-//! | `judge` | compares each mirror with its source |
+//! | `judge`, `thinning` | compares each mirror with its source |
 //! | `ending` | expects the mirrors to catch up once the faults have ended |
 
 mod copiers;
@@ -17,6 +17,7 @@ mod judge;
 mod operator;
 mod promises;
 mod source;
+mod thinning;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use flowstone_protocol::{Offset, Timestamp, TopicId, TopicPartition};
 use flowstone_random::Random;
 
 pub(crate) use self::destination::Reports;
+use self::thinning::Thinning;
 use crate::coordination::MetadataView;
 use crate::groups::Kind;
 use crate::world::World;
@@ -106,6 +108,7 @@ pub(crate) struct Mirroring {
     passed_at: BTreeMap<TopicId, Timestamp>,
     /// The mirror topics that a copier has reported as caught up.
     caught_up: BTreeSet<TopicId>,
+    thinning: Thinning,
     /// Time until which copiers cannot reach a source that returns from a copy.
     source_away_until: Duration,
     /// The mirrors' partitions that a copier has reported as stopped.

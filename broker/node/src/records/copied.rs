@@ -39,7 +39,8 @@ pub fn append_copied<'a>(
         let only_asks = expected < 0 && request.batches.is_empty();
         let (answer, node) = (submit(node, caller, request).await, Arc::clone(node));
         Box::pin(async move {
-            let answer = async { answer?.await.map_err(|_| Error::shutting_down())? }.await;
+            let log_start = answer.as_ref().ok().map(|(_, log_start)| log_start.get());
+            let answer = async { answer?.0.await.map_err(|_| Error::shutting_down())? }.await;
             let mut result =
                 pb::AppendCopiedResult { request_id, end_offset: -1, source_epoch: -1, ..Default::default() };
             let error = match answer {
@@ -47,6 +48,7 @@ pub fn append_copied<'a>(
                     result.end_offset = end.get();
                     result.source_epoch = state.source_epoch.get();
                     result.skipped_offsets = state.skipped_offsets;
+                    result.log_start = log_start;
                     (!is_appended && !only_asks).then(|| unexpected_offset(expected, end, state.source_epoch))
                 }
                 Err(error) => Some(error),
@@ -68,11 +70,12 @@ pub async fn set_writers(partition: &OpenPartition, writers: Writers, version: u
     receiver.await.map_err(|_| Error::shutting_down())?.map(drop)
 }
 
+/// Passes the request to its partition. Returns the receiver of the answer, and the partition's log start.
 async fn submit(
     node: &Arc<Node>,
     caller: &Caller,
     request: pb::AppendCopiedRequest,
-) -> Result<oneshot::Receiver<Result<WritersAnswer, Error>>, Error> {
+) -> Result<(oneshot::Receiver<Result<WritersAnswer, Error>>, Offset), Error> {
     let partition = find(node, caller, Operation::Write, parse_tp(&request.topic_id, request.partition)?)?;
     let (expected_offset, bytes) = (Offset::new(request.expected_offset), request.batches.len());
     let checked = async {
@@ -107,7 +110,7 @@ async fn submit(
         drop(sender.send(answer.map_err(|error| node.explain(error, &partition))));
     });
     replica.append_copied(copied, permit, reply);
-    Ok(receiver)
+    Ok((receiver, replica.status().log_start))
 }
 
 /// Splits and validates a request's batches. Compressed ones are left to another thread.

@@ -42,15 +42,12 @@ pub(super) async fn copy_last(file: &MirrorFile, common: &Common, warned: &Pass)
     }
 }
 
-/// Warns of what the destination knows, for a promotion without the source.
-pub(super) fn warn_of_last_report(file: &MirrorFile, mirror: &Mirror) {
+/// Warns if the destination knows nothing, for a promotion without the source.
+pub(super) fn warn_without_report(file: &MirrorFile, mirror: &Mirror) {
     if is_copied(file) && mirror.reported_at_ms.is_none() {
         say(format_args!(
             "warning: {PROBLEM_PREFIX}it is unknown whether the copies are in step, since there is no report"
         ));
-    }
-    for problem in mirror.problems.iter().filter(|problem| problem.starts_with(PROBLEM_PREFIX)) {
-        say(format_args!("warning: {problem}"));
     }
 }
 

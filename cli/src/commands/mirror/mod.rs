@@ -6,6 +6,7 @@ mod repair;
 mod reverse;
 pub(crate) mod run;
 mod scrapes;
+mod starts;
 mod view;
 
 use crate::command_line::args::{Common, FlagSource};
@@ -54,13 +55,17 @@ const REPAIR_HELP: &str = "\
 A compacted topic stops if the source has deleted a key, and has removed the tombstone before it was copied. This command
 compares the keys, writes a tombstone for each such key, and copies what is left. A running copier needs no restart.
 
+A source that has returned from a copy of its disk lacks keys too. The mirror then has the only copy of those.
+
 Examples:
+  flowstone mirror repair edge7.toml --dry-run    # list the keys
   flowstone mirror repair edge7.toml
   flowstone mirror repair edge7.toml --topic state";
 
 const REVERSE_HELP: &str = "\
 The file is that of the new direction: `from` is the cluster with the promoted topics, and `to` their former source, where
-they must be frozen. They keep their records, and a copier then brings only the newer ones.
+they must be frozen. They keep their records, and a copier then brings only the newer ones. A topic that has
+records which the promoted one lacks is named, and stays as it is.
 
 Examples:
   flowstone mirror reverse back.toml --dry-run
@@ -106,9 +111,12 @@ pub(crate) struct RepairArgs {
     /// The copier's file, in TOML
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// These topics instead of the stopped ones: a name, or a pattern. May be given several times
+    /// These topics instead of those that are stopped for keys: a name, or a pattern. May be given several times
     #[arg(long = "topic", value_name = "TOPIC")]
     selected: Vec<String>,
+    /// Only compare the keys, and list those that would be removed
+    #[arg(long)]
+    dry_run: bool,
     /// Do not ask for confirmation; scripts are never asked
     #[arg(short, long)]
     yes: bool,

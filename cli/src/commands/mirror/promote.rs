@@ -1,8 +1,8 @@
 //! `flowstone mirror promote`: ends a mirror, after catching up or by force.
 
 use super::run::{plan, tell_groups, warn};
-use super::view::time_and_age;
-use super::{PromoteArgs, describe, read_file, refused, selection};
+use super::view::{printable, stops, time_and_age};
+use super::{PromoteArgs, describe, read_file, refused, selection, starts};
 use crate::command_line::args::Common;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::status::LongWait;
@@ -11,7 +11,8 @@ use crate::output::{self, Done, List, counted};
 use flowstone_client::Client;
 use flowstone_client::mirror::{Mirror, MirrorTopic};
 use flowstone_mirror::file::MirrorFile;
-use flowstone_mirror::task::{Task, end_mirror, has_moved};
+use flowstone_mirror::source::Group;
+use flowstone_mirror::task::{Task, end_mirror, has_moved, lacked_a_topic};
 use flowstone_mirror::{Action, Mode, Outcome as Ended, Selection, Settings, Status};
 
 pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
@@ -34,8 +35,14 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
     }
     let known: Vec<&str> = of_file.iter().flat_map(|topic| [&*topic.name, &*topic.origin.source_topic]).collect();
     if let Some(item) = names.unmatched(&known).first().copied().or(known.is_empty().then_some("topics")) {
-        let message =
-            format!("`{item}` matches no topic of the mirror; `flowstone mirror describe {}` shows all", file.name);
+        let all: Vec<&str> = mirror.topics.iter().flat_map(|it| [&*it.name, &*it.origin.source_topic]).collect();
+        let message = if names.is_empty() || !names.unmatched(&all).contains(&item) {
+            format!(
+                "`{item}` selects no topic of the mirror that the file names; correct `topics`, `exclude_topics` or `prefix`"
+            )
+        } else {
+            format!("`{item}` matches no topic of the mirror; `flowstone mirror describe {}` shows all", file.name)
+        };
         return Err(Failure::new(Exit::NotFound, message));
     }
     let topics: Vec<&MirrorTopic> = of_file.into_iter().filter(|topic| selection(&topic.origin.source_topic)).collect();
@@ -49,21 +56,25 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         end_mirror(&client, &file.name, &names, args.dry_run).await?;
         say(format_args!("nothing to do: {what} had been promoted"));
     } else if args.force {
-        super::access::warn_of_last_report(&file, &mirror);
+        super::access::warn_without_report(&file, &mirror);
+        mirror.problems.iter().for_each(|problem| say(format_args!("warning: {}", printable(problem))));
         return force_together(&client, &file, (names, copied), args, common).await;
     } else if args.dry_run {
         super::access::warn(&file, common).await;
         check(&file, &selection, common).await?;
-        check_groups(&client, &mirror, &file).await;
-        for topic in copied.iter().filter(|topic| topic.partitions_stopped > 0) {
-            let stopped = counted(topic.partitions_stopped as u64, "stopped partition");
-            say(format_args!("warning: topic {} had {stopped} at the last report", topic.name));
+        check_positions(&client, &mirror, &file, &copied).await;
+        let stopped: String = copied.iter().copied().flat_map(stops).collect();
+        if !stopped.is_empty() {
+            return Err(Failure::failed(format!(
+                "nothing would be promoted, by the last report:\n{}",
+                stopped.trim_end()
+            )));
         }
         say(format_args!("dry run: would catch up, wait for the source to stand still, and promote {what}"));
     } else {
         // This shows the warnings about topics and groups before the question.
         plan(&file, common).await.map_err(with_force)?;
-        check_groups(&client, &mirror, &file).await;
+        check_positions(&client, &mirror, &file, &copied).await;
         let warned = super::access::warn(&file, common).await;
         confirm(&format!("Promote {what}? This cannot be undone."), args.yes)?;
         super::access::copy_last(&file, common, &warned).await;
@@ -126,6 +137,19 @@ async fn force(
     if !stopped.is_empty() {
         loss.push_str(&format!("; {} had stopped partitions, which may lack earlier records too", stopped.join(", ")));
     }
+    let late: Vec<&str> = copied.iter().filter(|it| starts::reported_before(it) > 0).map(|it| &*it.name).collect();
+    if !late.is_empty() {
+        let late = late.join(", ");
+        loss.push_str(&format!(
+            "; the source's first records are missing in {late}, so a group that is at those cannot continue"
+        ));
+    }
+    if lacked_a_topic(client, mirror, names).await? {
+        loss.push_str(
+            "; the source had another topic that was never copied, so groups may have passed inputs whose outputs \
+             were in it",
+        );
+    }
     if args.dry_run {
         say(format_args!("dry run: would promote {what}; {loss}"));
         return Ok(());
@@ -155,10 +179,12 @@ async fn check(file: &MirrorFile, selection: &Selection, common: &Common) -> Out
     Ok(())
 }
 
-/// Warns of each group that will not continue at the source's offsets.
-async fn check_groups(client: &Client, mirror: &Mirror, file: &MirrorFile) {
-    for group in tell_groups(file).await {
-        let group = format!("{}{group}", file.prefix);
+/// Warns of the `topics` that begin late, and of each group that will not continue at the source's offsets.
+async fn check_positions(client: &Client, mirror: &Mirror, file: &MirrorFile, topics: &[&MirrorTopic]) {
+    let groups = tell_groups(file).await;
+    starts::warn(client, file, topics, &groups).await;
+    for Group { name, .. } in groups {
+        let group = format!("{}{name}", file.prefix);
         let shown = group.escape_debug();
         match has_moved(client, mirror, &group).await {
             Ok(false) => {}

@@ -11,17 +11,17 @@ pub(super) async fn run(args: &ReverseArgs, common: &Common) -> Outcome {
     let file = read_file(&args.file)?;
     let client = file.to.client().client_id("flowstone-cli").request_timeout(common.timeout).connect().await?;
     let all = reversals(&file, &client).await.map_err(|(cause, message)| refused(cause, message))?;
+    if !all.iter().any(Reversal::was_promoted) {
+        let message = "no topic at `from` was promoted from a mirror of a topic at `to`; give the file of the new \
+                       direction, whose `from` is the cluster with the promoted topics";
+        return Err(Failure::new(Exit::NotFound, message.to_owned()));
+    }
     let (mut possible, mut obstacles) = (Vec::new(), Vec::new());
     for reversal in all {
         match reversal.check(&client).await {
             Ok(()) => possible.push(reversal),
             Err(why) => obstacles.push(format!("topic {} cannot be reversed: {why}", reversal.name())),
         }
-    }
-    if possible.is_empty() && obstacles.is_empty() {
-        let message = "no topic at `from` was promoted from a mirror of a topic at `to`; give the file of the new \
-                       direction, whose `from` is the cluster with the promoted topics";
-        return Err(Failure::new(Exit::NotFound, message.to_owned()));
     }
     let what = counted(possible.len() as u64, "topic");
     let mut done: Vec<&Reversal> = Vec::new();
@@ -37,10 +37,7 @@ pub(super) async fn run(args: &ReverseArgs, common: &Common) -> Outcome {
             }
         }
         let what = counted(done.len() as u64, "topic");
-        say(format_args!(
-            "{what} joined mirror {}; `flowstone mirror run` compares their ends and copies the rest",
-            file.name
-        ));
+        say(format_args!("{what} joined mirror {}; `flowstone mirror run` copies the newer records", file.name));
     }
     let done = List(done.iter().map(|reversal| Done::new(reversal.name(), "reversed", args.dry_run)).collect());
     if args.dry_run {

@@ -8,13 +8,15 @@ use crate::memory;
 use crate::output::stdio::say;
 use crate::output::{self, List, counted};
 use crate::signals::StopSignals;
+use crate::values::moment;
 use flowstone_broker::config::{LogConfig, LogFormat};
 use flowstone_broker::{RunningBroker, telemetry};
 use flowstone_mirror::file::MirrorFile;
-use flowstone_mirror::source::Source;
+use flowstone_mirror::source::{Group, Source};
 use flowstone_mirror::task::{LOG_TARGET, Metrics, Task};
-use flowstone_mirror::{Action, Mode, Note, Outcome as Ended, PlannedTopic, Settings};
+use flowstone_mirror::{Action, Mode, Note, Outcome as Ended, PlannedTopic, Settings, Start};
 use std::path::PathBuf;
+use std::sync::mpsc;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -53,9 +55,17 @@ pub(super) async fn run(args: &RunArgs, common: &Common) -> Outcome {
 
 /// Returns what a copier would do with each topic.
 pub(super) async fn plan(file: &MirrorFile, common: &Common) -> Outcome<Vec<PlannedTopic>> {
+    let (topics, begins) = try_out(file, common).await?;
+    begins.map(|()| topics)
+}
+
+/// Returns what a copier would do with each topic, and whether one of them would keep it from beginning.
+async fn try_out(file: &MirrorFile, common: &Common) -> Outcome<(Vec<PlannedTopic>, Outcome)> {
     let task = Task::new(file.clone(), Settings::default(), Mode::DryRun).timeout(common.timeout);
     match task.on_note(warn).run().await {
-        Ended::Planned(topics) => Ok(topics),
+        Ended::Planned { topics, refusal } => {
+            Ok((topics, refusal.map_or(Ok(()), |(cause, why)| Err(refused(cause, why)))))
+        }
         Ended::Refused { cause, message } => Err(refused(cause, message)),
         ended => unreachable!("a dry run has ended with {ended:?}"),
     }
@@ -68,15 +78,16 @@ pub(super) fn warn(note: Note) {
     }
 }
 
-/// Says how many groups have offsets to copy, and warns of names that match none. Returns their names.
-pub(super) async fn tell_groups(file: &MirrorFile) -> Vec<String> {
+/// Says how many groups have offsets to copy, and warns of names that match none. Returns those groups.
+pub(super) async fn tell_groups(file: &MirrorFile) -> Vec<Group> {
     if file.groups.is_empty() {
         say(format_args!("note: the file has no `groups`, so no group's offsets are copied"));
         return Vec::new();
     }
     let source = Source::new(file.from.clone());
-    let groups =
-        async { source.groups(&source.cluster(&|_| false).await?, &|name| file.groups.matches(name), false).await };
+    let (seen, all) = mpsc::channel();
+    let is_wanted = |name: &str| seen.send(name.to_owned()).is_ok() && file.groups.matches(name);
+    let groups = async { source.groups(&source.cluster(&|_| false).await?, &is_wanted, false).await };
     let groups = match groups.await {
         Ok(groups) => groups,
         Err(error) => {
@@ -90,18 +101,47 @@ pub(super) async fn tell_groups(file: &MirrorFile) -> Vec<String> {
             "warning: `{item}` matches no group that has offsets and that the copier's user may describe"
         ));
     }
-    let reading = groups.iter().filter(|group| group.offsets.iter().any(|offset| file.topics.matches(&offset.topic)));
-    let reading: Vec<String> = reading.map(|group| group.name.clone()).collect();
+    let all: Vec<String> = all.try_iter().collect();
+    for item in file.groups.unmatched_exclusions(&Vec::from_iter(all.iter().map(String::as_str))) {
+        say(format_args!("warning: `{item}` in `exclude_groups` matches no group of the source"));
+    }
+    let is_reading = |group: &Group| group.offsets.iter().any(|offset| file.topics.matches(&offset.topic));
+    let reading: Vec<Group> = groups.into_iter().filter(is_reading).collect();
     say(format_args!("the source has offsets of {} to copy", counted(reading.len() as u64, "group")));
     reading
 }
 
+/// Warns of the names in `exclude_topics` that match nothing.
+async fn tell_exclusions(file: &MirrorFile) {
+    match Source::new(file.from.clone()).cluster(&|_| true).await {
+        Ok(cluster) => {
+            for item in file.topics.unmatched_exclusions(&Vec::from_iter(cluster.topics.iter().map(|it| &*it.name))) {
+                say(format_args!("warning: `{item}` in `exclude_topics` matches no topic of the source"));
+            }
+        }
+        Err(error) => say(format_args!("warning: cannot check `exclude_topics`: {error}")),
+    }
+}
+
+fn tell_start(start: Start) {
+    let at = match start {
+        Start::Earliest => return,
+        Start::End => "the topics that a new mirror finds begin at their ends".to_owned(),
+        Start::Time(time) => format!("new mirror topics begin at {}", moment::rfc3339(time.get())),
+    };
+    say(format_args!("note: {at}; `start` changes nothing in topics that are continued"));
+}
+
 async fn dry_run(file: &MirrorFile, common: &Common) -> Outcome {
-    let topics = plan(file, common).await?;
+    let (topics, begins) = try_out(file, common).await?;
     let names: Vec<&str> = topics.iter().map(|topic| topic.source.as_str()).collect();
     for item in file.topics.unmatched(&names).into_iter().filter(|_| !names.is_empty()) {
         say(format_args!("warning: `{item}` matches no topic of the source"));
     }
+    if !file.topics.unmatched_exclusions(&[]).is_empty() {
+        tell_exclusions(file).await;
+    }
+    tell_start(file.start);
     tell_groups(file).await;
     let access = super::access::preview(file, common).await;
     let count =
@@ -110,6 +150,7 @@ async fn dry_run(file: &MirrorFile, common: &Common) -> Outcome {
     let stopped = count(|it| matches!(it, Action::Stop(_)));
     say(format_args!("dry run: mirror {} would create {}, and continue {old}", file.name, counted(new, "topic")));
     output::print(common.output, &List(topics.into_iter().map(Planned::from).collect()))?;
+    begins?;
     if stopped > 0 { Err(Failure::failed(format!("{} cannot be copied", counted(stopped, "topic")))) } else { access }
 }
 

@@ -1,5 +1,6 @@
 //! Formats mirrors for the output of commands.
 
+use super::starts::{late_start, reported_before};
 use crate::output::{self, Row, Shown};
 use crate::values::moment;
 use flowstone_client::mirror::{Mirror, MirrorPartition, MirrorTopic};
@@ -32,7 +33,7 @@ fn lag(offsets: Option<u64>) -> String {
 }
 
 /// Replaces the characters that a terminal would carry out. A copier chooses the text of its reports.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
@@ -96,7 +97,9 @@ impl Shown for Mirror {
             let synced = time_and_age(topic.synced_at_ms, None);
             format!("{} is left behind by the other topics and their groups; its last sync: {synced}\n", topic.name)
         });
-        let notes: String = behind.chain(self.topics.iter().flat_map(stops)).chain(problems).collect();
+        let copied = self.topics.iter().filter(|topic| topic.origin.promoted_at_ms.is_none());
+        let late = copied.filter_map(|topic| Some(format!("{}\n", late_start(&topic.name, reported_before(topic))?)));
+        let notes: String = behind.chain(self.topics.iter().flat_map(stops)).chain(late).chain(problems).collect();
         if notes.is_empty() { text } else { format!("{text}\n{notes}") }
     }
 
@@ -106,7 +109,7 @@ impl Shown for Mirror {
 }
 
 /// Returns a line for each reason for which partitions of the topic are stopped.
-fn stops(topic: &MirrorTopic) -> Vec<String> {
+pub(super) fn stops(topic: &MirrorTopic) -> Vec<String> {
     let same = topic.partitions.chunk_by(|a, b| a.stopped == b.stopped);
     let line = |same: &[MirrorPartition]| {
         let numbers: Vec<i32> = same.iter().map(|partition| partition.partition).collect();

@@ -1,7 +1,7 @@
 //! `flowstone topic alter`: changes the settings, partitions and replicas of topics.
 
 use super::change::{self, Change};
-use super::retention::{self, Retention};
+use super::retention;
 use super::{AlterArgs, as_asked, warn_of_two_replicas};
 use crate::failure::Outcome;
 use crate::output::moves::{self, Awaited};
@@ -18,11 +18,31 @@ pub(super) async fn run(client: &Client, args: &AlterArgs, format: Format) -> Ou
         set: args.config.clone(),
         unset: args.unset.clone(),
     };
-    let changes = topics::resolve(client, &args.names).await?.into_iter().map(change).collect();
+    let names = topics::resolve(client, &args.names).await?;
+    confirm_partitions_of_mirrors(&client.admin(), &names, args).await?;
+    let changes = names.into_iter().map(change).collect();
     match args.replicas {
         Some(count) => with_moves(&client.admin(), changes, count, args, format).await,
         None => in_place(&client.admin(), changes, args, format).await,
     }
+}
+
+/// Warns before a mirror topic gets partitions that its source may lack. They cannot be removed again.
+async fn confirm_partitions_of_mirrors(admin: &Admin, names: &[String], args: &AlterArgs) -> Outcome {
+    let Some(count) = args.partitions else { return Ok(()) };
+    // The change itself reports a cluster that does not answer.
+    let topics = admin.list_topics().await.unwrap_or_default();
+    let mut is_warned = false;
+    for topic in topics.iter().filter(|topic| topic.partitions < count && names.contains(&topic.name)) {
+        let Some(mirror) = &topic.mirror else { continue };
+        say(format_args!(
+            "warning: topic {} is in mirror {mirror}, whose copier adds the source's partitions; with more than the \
+             source has, keys go to other partitions after a promotion, and partitions cannot be removed",
+            topic.name
+        ));
+        is_warned = true;
+    }
+    if is_warned && !args.dry_run { confirm("Add the partitions all the same?", args.yes) } else { Ok(()) }
 }
 
 async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format: Format) -> Outcome {
@@ -35,18 +55,15 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
     }
     let mut altered = Vec::new();
     for request in requests {
-        let after = admin.alter_topic(request.validate_only(args.dry_run)).await?;
+        let after = change::alter_and_warn(admin, request.validate_only(args.dry_run)).await?;
         if format == Format::Table {
             say(format_args!("topic {} {}", after.name, if args.dry_run { "would be changed" } else { "changed" }));
         }
         if args.dry_run {
-            match admin.describe_topic(&after.name).await {
-                Ok(before) => retention::tell(admin, &before, Retention::of(&after.configs)).await,
-                // A user may be allowed to change settings without being allowed to describe the topic.
-                Err(error) => say(format_args!("dry run: cannot tell whether records would be lost: {error}")),
-            }
+            retention::tell(admin, &after).await;
         }
-        if let Some(origin) = after.mirror.as_ref().filter(|origin| origin.promoted_at_ms.is_none()) {
+        let has_settings = !args.config.is_empty() || !args.unset.is_empty();
+        if let Some(origin) = after.mirror.as_ref().filter(|origin| origin.promoted_at_ms.is_none() && has_settings) {
             say(format_args!(
                 "warning: topic {} is in mirror {}, whose copier puts the source's settings back; set yours under \
                  `topic` in its file",

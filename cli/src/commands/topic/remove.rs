@@ -199,6 +199,14 @@ pub(super) async fn trim(client: &Client, args: &TrimArgs, format: Format) -> Ou
         let (topic, partition) = (found.topic, found.partition);
         trimmed.push(Trimmed { topic, partition, from: start, to: to.max(start), dry_run: args.dry_run });
     }
+    // A user may be allowed to trim a topic without being allowed to describe it.
+    let origin = admin.describe_topic(&args.name).await.ok().and_then(|topic| topic.mirror);
+    if let Some(origin) = origin.filter(|origin| origin.promoted_at_ms.is_none()) {
+        say(format_args!(
+            "warning: topic {} is in mirror {}; its source keeps these records, and they are not copied again",
+            args.name, origin.mirror
+        ));
+    }
     if args.dry_run {
         for Trimmed { topic, partition, from, to, .. } in &trimmed {
             say(format_args!("the records of {topic}/{partition} at offsets {from} to below {to} would be removed"));

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 /// Waits until the metrics at `address` have each of the `lines`.
 pub(super) fn wait_for_metrics(address: &str, lines: &[&str]) {
@@ -148,4 +149,104 @@ fn forced_promotion_keeps_a_topic_apart_that_the_groups_have_passed() {
     centre.feed(&["produce", "output"], b"x\n").fails(1, &["mirror"]);
     flowstone(&["mirror", "promote", file, "--force", "--topic", "output"]).ok();
     centre.feed(&["produce", "output"], b"x\n").ok();
+}
+
+#[test]
+fn commands_say_what_a_mirror_lacks() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
+    let (centre, kafka) = (setup("centre").start(), free_address().to_string());
+    let edge = setup("edge").set(&format!("listen.kafka={kafka}")).start();
+    let path = folder.path().join("m.toml");
+    let write = |more: &str| {
+        let sides = format!("from.kafka = '{kafka}'\nto.server = '{}'", centre.server);
+        std::fs::write(&path, format!("name = 'm'\ntopics = '.*'\ngroups = 'g'\nprefix = 'p.'\n{more}\n{sides}"))
+            .expect("written")
+    };
+    let (file, long) = (path.to_str().expect("UTF-8"), "x".repeat(249));
+    let says = |said: &str, parts: &[&str]| assert!(parts.iter().all(|part| said.contains(part)), "{said}");
+    edge.run(&["topic", "create", "t", "a", &long]).ok();
+    edge.feed(&["produce", "t"], b"1\n2\n3\n").ok();
+    edge.run(&["consume", "t", "-g", "g", "-n", "1"]).ok();
+    write("exclude_topics = 'typo'\nexclude_groups = 'slip'\nstart = 2020-01-01T00:00:00Z");
+    let parts = ["`typo` in `exclude_topics`", "`slip` in `exclude_groups`", "begin at 2020-01-01", "create 2 topics"];
+    flowstone(&["mirror", "run", file, "--dry-run"]).fails(1, &parts);
+
+    write("");
+    let copier = Running::start(&["mirror", "run", file]);
+    let described = |part: &str| {
+        until(part, || {
+            let text = centre.run(&["mirror", "describe", "m"]).text();
+            if text.contains(part) { Ok(()) } else { Err(text) }
+        })
+    };
+    until("a sync of the topics", || {
+        let mirror = centre.run(&["mirror", "list", "-o", "json"]).json();
+        if mirror[0]["topics"][1]["synced_at_ms"].is_i64() { Ok(()) } else { Err(mirror.to_string()) }
+    });
+    says(&centre.run(&["topic", "trim", "p.t", "0", "2"]).stderr, &["is in mirror m"]);
+    says(&centre.run(&["topic", "alter", "p.t", "-p", "2"]).stderr, &["partitions cannot be removed"]);
+    described("p.t lacks the source's first 2 offsets");
+    copier.signal(Signal::TERM).expect("it runs");
+    copier.end().ok();
+
+    let promote = |more: &[&str]| flowstone(&[&["mirror", "promote", file, "--dry-run"], more].concat());
+    let parts =
+        ["first 2 offsets", "group p.g is at offset 1 of p.t/0", "2 partitions and its source 1", "would catch up"];
+    says(&promote(&["--topic", "t"]).stderr, &parts);
+    let parts = ["first records are missing in p.t", "another topic that was never copied", &long];
+    says(&promote(&["--force"]).stderr, &parts);
+    write("exclude_topics = 't'");
+    promote(&["--topic", "t"]).fails(3, &["`exclude_topics`"]);
+}
+
+#[test]
+fn missed_deletion_fails_the_dry_promotion_and_is_repaired_beside_another_stop() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
+    let (centre, kafka) = (setup("centre").start(), free_address().to_string());
+    let edge = setup("edge").set(&format!("listen.kafka={kafka}")).start();
+    let file = folder.path().join("m.toml");
+    let text = format!("name = 'm'\ntopics = '.*'\nfrom.kafka = '{kafka}'\nto.server = '{}'", centre.server);
+    std::fs::write(&file, text).expect("written");
+    let file = file.to_str().expect("UTF-8");
+    let quick = ["cleanup.policy=compact", "delete.retention.ms=1", "segment.ms=100", "min.cleanable.dirty.ratio=0.01"];
+    edge.run(&[&["topic", "create", "state", "other"][..], &quick.map(|it| ["-c", it]).concat()].concat()).ok();
+    let write = |lines: &[u8]| edge.feed(&["produce", "state", "-k", ":", "-Z"], lines).ok();
+    write(b"gone:1\nkept:1\n");
+    let copier = Running::start(&["mirror", "run", file]);
+    wait_for_sync(&centre, "m");
+    copier.signal(Signal::TERM).expect("it runs");
+    copier.end().ok();
+
+    write(b"gone:\n");
+    edge.run(&["topic", "delete", "other"]).ok();
+    edge.run(&["topic", "create", "other"]).ok();
+    // One compaction removes the value, and a later one the tombstone.
+    for left in [1, 0] {
+        until("a compaction", || {
+            // Brokers compact every 15 seconds, and each look starts two processes.
+            std::thread::sleep(Duration::from_millis(500));
+            write(b"later:1\n");
+            let keys = edge.run(&["consume", "state", "-e", "-f", "%k "]).text();
+            if keys.matches("gone").count() > left { Err(keys) } else { Ok(()) }
+        });
+    }
+    let copier = Running::start(&["mirror", "run", file]);
+    until("both stops", || {
+        let text = centre.run(&["mirror", "describe", "m"]).text();
+        if text.matches("is stopped").count() == 2 { Ok(()) } else { Err(text) }
+    });
+    copier.signal(Signal::TERM).expect("it runs");
+    copier.end().ok();
+
+    let promote = || flowstone(&["mirror", "promote", file, "--topic", "state", "--dry-run"]);
+    let planned = flowstone(&["mirror", "repair", file, "--dry-run"]);
+    assert!(planned.stderr.contains("would remove 1 key from state/0: \"gone\""), "{}", planned.stderr);
+    planned.ok();
+    promote().fails(1, &["state/0 is stopped"]);
+    let repaired = flowstone(&["mirror", "repair", file, "-o", "name"]);
+    assert!(repaired.stderr.contains("other/0 is stopped"), "{}", repaired.stderr);
+    assert_eq!(repaired.text(), "state/0\n");
+    promote().ok();
 }

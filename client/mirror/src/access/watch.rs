@@ -29,8 +29,13 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) fn start(file: &MirrorFile, settings: &Settings, mode: &Mode, timeout: Duration) -> Self {
         let ((tell, mut notes), mut task) = (mpsc::channel(NOTES_MAX), JoinSet::new());
-        if file.access.is_empty() || matches!(mode, Mode::DryRun) {
+        if file.access.is_empty() || mode.is_dry() {
             return Self { problems: None, notes, task };
+        }
+        // The reports of a repair replace those of a copier, and must not suggest that all is in step.
+        if mode.repaired().is_some() {
+            let (_, problems) = watch::channel(vec!["a repair does not compare the clusters".to_owned()]);
+            return Self { problems: Some(problems), notes, task };
         }
         // The command has shown the problems before it asked.
         if matches!(mode, Mode::Promote(_)) {

@@ -31,6 +31,9 @@ pub(crate) struct Proof {
     pub(crate) tombstones: BTreeSet<Offset>,
     /// The keys whose deletion the mirror has missed, with the offsets of their values.
     pub(crate) deleted: BTreeMap<Bytes, Offset>,
+    /// The offset after the last record that both logs were found to have. A key that the source lacks behind it may
+    /// not be deleted, but lost.
+    pub(crate) equal_to: Offset,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,6 +200,7 @@ impl Keys {
             Some(last) if last.offset > record.offset => key.earlier = (!is_tombstone(record)).then_some(record.offset),
             Some(last) if last.offset == record.offset => {
                 key.is_at_source = true;
+                self.proof.equal_to = self.proof.equal_to.max(record.offset.next());
                 return last.matches(record);
             }
             _ => key.lacking = (is_expected && !is_tombstone(record)).then_some(record.offset),

@@ -56,9 +56,18 @@ impl Names {
 
     /// Returns the items that select none of `names`.
     pub fn unmatched(&self, names: &[&str]) -> Vec<&str> {
-        let unmatched = self.items.iter().filter(|item| !names.iter().any(|name| item.matches(name)));
-        unmatched.map(|item| item.text.as_str()).collect()
+        unmatched(&self.items, names)
     }
+
+    /// Returns the exclusions that match none of `names`.
+    pub fn unmatched_exclusions(&self, names: &[&str]) -> Vec<&str> {
+        unmatched(&self.excluded, names)
+    }
+}
+
+fn unmatched<'a>(items: &'a [Item], names: &[&str]) -> Vec<&'a str> {
+    let unmatched = items.iter().filter(|item| !names.iter().any(|name| item.matches(name)));
+    unmatched.map(|item| item.text.as_str()).collect()
 }
 
 impl fmt::Display for Names {

@@ -100,6 +100,7 @@ fn excluded_names_are_not_selected() {
     let more = "exclude_topics = ['sensors.old.*']\nexclude_groups = 'trial'\n";
     let file = read(&folder(), format!("{more}{FULL}").as_bytes()).unwrap();
     assert_eq!(["sensors.a", "sensors.old1"].map(|name| file.topics.matches(name)), [true, false]);
+    assert_eq!(file.topics.unmatched_exclusions(&["sensors.a"]), ["sensors.old.*"]);
     assert_eq!(["billing", "trial"].map(|name| file.groups.matches(name)), [true, false]);
 }
 
@@ -124,6 +125,7 @@ fn each_mistake_is_named_with_its_line_and_remedy() {
         ("[\".*\"]", "[\"(\"]", "line 3: `groups`: the pattern `(` is not a valid"),
         ("\"edge7.\"", "\"edge7/\"", "line 4: `prefix`"),
         ("prefix = \"edge7.\"", "start = 'soon'", "line 4: `start`: `soon` is not a valid time"),
+        ("prefix = \"edge7.\"", "start = '-7'", "line 4: `start`: `-7` has no unit"),
         ("2MB", "2", "line 5: `bytes_per_second`: 2 bytes would copy next to nothing"),
         ("2MB", "0", "line 5: `bytes_per_second`: 0 would copy nothing"),
         ("2MB", "2 Mbit", "`mbit` is not a unit of size"),

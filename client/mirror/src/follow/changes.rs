@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
 
 use super::pairing::ahead_of;
-use super::topic_settings::{follows_retention, for_mirror};
+use super::topic_settings::{follows_retention, for_mirror, lacks_partitioner};
 use super::trial::stop_planned;
 use super::{Follow, refusal_of};
 use crate::context::{Change, Context, Purpose};
@@ -17,6 +17,14 @@ impl Follow {
     pub(super) fn adjust(&mut self, cx: &mut Context, topics: &mut Topics, listing: &Listing) {
         for (id, topic) in topics.mirrored.iter_mut().filter(|(_, it)| matches!(it.standing, Standing::Copied(_))) {
             if let Some((source, Some(settings))) = listing.find(&topic.source.topic) {
+                if lacks_partitioner(cx, settings) {
+                    let text = format!(
+                        "topic {} gets its source's `flowstone.key.partitioner` and key index only once the destination \
+                         has feature level 4; upgrade it before a promotion",
+                        topic.name
+                    );
+                    cx.problem(Lasts::UntilLook, text);
+                }
                 let (settings, partitions) = (for_mirror(cx, settings), source.partitions.len());
                 if topic.settings.as_ref() != Some(&settings) || partitions > topic.partitions.len() {
                     let (name, partitions) = (topic.name.to_string(), partitions as i32);
@@ -115,12 +123,15 @@ impl Follow {
             ErrorCode::InvalidConfig => {
                 "; override the setting under `topic` in the copier's file, or add the topic to `exclude_topics`"
             }
+            ErrorCode::InvalidTopicName => "; shorten `prefix`, or add the topic to `exclude_topics`",
+            ErrorCode::InvalidPartitions => "; or add the topic to `exclude_topics`",
             _ => "",
         };
         let text = format!("cannot create the mirror topic {name}: {}{hint}", error.message);
         match &mut self.trial {
             Some(trial) => {
-                if error.code != ErrorCode::InvalidConfig {
+                use ErrorCode::{InvalidConfig, InvalidPartitions, InvalidTopicName};
+                if !matches!(error.code, InvalidConfig | InvalidPartitions | InvalidTopicName) {
                     self.refusal.get_or_insert(refusal_of(&error));
                 }
                 stop_planned(trial, name, text);

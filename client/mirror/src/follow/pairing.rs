@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::{Offset, Timestamp, TopicId, pb};
 
+use super::differences::lasting_differences;
 use super::topic_settings::{has_other_gaps, mirror_of, restored_ends, tombstone_time};
 use crate::context::Context;
 use crate::partition::PartitionCopy;
@@ -13,7 +14,7 @@ use crate::problems::Lasts;
 use crate::requests::{Destination, Listing, Note};
 use crate::settings::Start;
 use crate::source::{Cluster, Setting, Topic};
-use crate::stop::Stop;
+use crate::stop::{SAVE_FIRST, Stop};
 use crate::topics::{Compaction, MirrorPartition, MirrorTopic, Standing, Topics};
 
 impl Listing {
@@ -49,7 +50,7 @@ pub(super) fn take_mirror(cx: &mut Context, topics: &mut Topics, destination: &D
                 let (name, mirror) = (&listed.name, &cx.job.name);
                 let text = format!(
                     "topic {name} belongs to mirror {mirror} and holds its recovery point back, but the file does not \
-                     name it; correct `topics` or `prefix`, or delete the topic at the destination"
+                     name it; correct `topics`, `exclude_topics` or `prefix`, or delete the topic at the destination"
                 );
                 cx.problem(Lasts::UntilLook, text);
             }
@@ -116,8 +117,11 @@ pub(super) fn take_source(cx: &mut Context, topics: &mut Topics, listing: &Listi
         }
         topic.standing = standing;
         let found = found.filter(|_| matches!(topic.standing, Standing::Copied(_)));
-        if let Some((_, Some(settings))) = found {
+        if let Some((source, Some(settings))) = found {
             topic.compaction.note(cx, tombstone_time(settings), has_other_gaps(settings));
+            for text in lasting_differences(&cx.job, topic, source, settings) {
+                cx.problem(Lasts::UntilLook, text);
+            }
         }
         for (index, partition) in topic.partitions.iter_mut().enumerate() {
             let source = found.and_then(|(found, _)| found.partitions.get(index));
@@ -177,8 +181,7 @@ pub(super) fn ahead_of(mirror: &MirrorTopic, ends: &[Offset]) -> Option<Standing
         (end > restored).then(|| {
             Standing::Foreign(format!(
                 "the source was restored up to offset {restored} of partition {index}, and the mirror has records up \
-                 to offset {end}; a mirror is never truncated, so promote it with `--force`, or delete the topic at \
-                 the destination to copy it again"
+                 to offset {end}; {SAVE_FIRST}"
             ))
         })
     })

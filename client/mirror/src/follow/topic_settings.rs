@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
 use flowstone_protocol::{Offset, TopicId, pb};
 
 use crate::context::Context;
 use crate::settings::Job;
 use crate::source::Setting;
 
+const KEY_INDEX: &str = "flowstone.key.index";
 const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
 /// Settings that decide which records a topic keeps and takes. They are copied even if they are the source's defaults,
 /// because the destination's defaults may be others.
@@ -22,9 +24,10 @@ const ALWAYS: [&str; 7] = [
 ];
 /// Settings that are copied if the source's topic sets them. Those of durability and of the archive are in neither
 /// list: they are the destination's own business.
-const IF_SET: [&str; 7] = [
+const IF_SET: [&str; 8] = [
     "compression.type",
-    "flowstone.key.index",
+    KEY_INDEX,
+    KEY_PARTITIONER,
     "max.compaction.lag.ms",
     "message.timestamp.after.max.ms",
     "min.cleanable.dirty.ratio",
@@ -54,9 +57,20 @@ pub(super) fn for_mirror(cx: &Context, source: &[Setting]) -> Vec<(String, Optio
     let followed = followed.map(|name| {
         let setting = source.iter().find(|setting| setting.name == *name && (setting.is_own || ALWAYS.contains(name)));
         let setting = setting.filter(|_| follows_retention(job) || !RETENTION.contains(name));
-        ((*name).to_owned(), setting.map(fitting))
+        let must_wait = match *name {
+            KEY_PARTITIONER => !cx.stores_passes,
+            // By murmur2, the index would look in the wrong partitions.
+            KEY_INDEX => lacks_partitioner(cx, source),
+            _ => false,
+        };
+        ((*name).to_owned(), setting.filter(|_| !must_wait).map(fitting))
     });
     followed.chain(job.topic_settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())))).collect()
+}
+
+/// Returns whether the source's topic has a partitioner that the destination, below feature level 4, cannot store.
+pub(super) fn lacks_partitioner(cx: &Context, source: &[Setting]) -> bool {
+    !cx.stores_passes && value(source, KEY_PARTITIONER).is_some_and(|name| name != KeyPartitioner::Murmur2.as_str())
 }
 
 fn value<'a>(source: &'a [Setting], name: &str) -> Option<&'a str> {

@@ -23,6 +23,7 @@ impl PartitionCopy {
         self.unanswered -= 1;
         self.unanswered_bytes -= sent.bytes;
         self.skipped = self.skipped.max(result.skipped_offsets);
+        self.mirror_start = result.log_start.map(Offset::new).or(self.mirror_start);
         let (end, is_question) = (Offset::new(result.end_offset), sent.bytes == 0);
         let error = result.error.as_ref().map(Error::from_detail);
         if error.as_ref().is_some_and(|error| error.code == ErrorCode::NotAMirror) {
@@ -56,7 +57,10 @@ impl PartitionCopy {
             }
             None if self.phase != Phase::Unknown => {
                 self.committed = self.committed.max(Some(end));
-                self.rival_seen_at.take_if(|seen_at| sent.at >= *seen_at + settings.rival_pause);
+                if self.rival_seen_at.take_if(|seen_at| sent.at >= *seen_at + settings.rival_pause).is_some() {
+                    // A copier that waits compares only the last record.
+                    self.distrust_source();
+                }
                 if !is_question {
                     self.backoff.succeeded();
                 }
@@ -70,7 +74,8 @@ impl PartitionCopy {
     /// Continues at the end that the destination has named.
     fn found_end(&mut self, now: Duration, expected: Offset, end: Offset, epoch: LeaderEpoch) {
         let may_be_own = self.rival_seen_at.is_none() && end <= self.abandoned_to;
-        if self.committed.is_some() && end > expected && !may_be_own {
+        let is_repaired = matches!(self.phase, Phase::Stopped(Stop::DeletedKeys { .. }));
+        if self.committed.is_some() && end > expected && !may_be_own && !is_repaired {
             self.rival_seen_at = Some(now);
         }
         if self.committed > Some(end) {

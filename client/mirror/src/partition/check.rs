@@ -39,7 +39,7 @@ impl PartitionCopy {
         let Some(from) = lost else {
             (self.source_start, self.source_stable) = (checked.log_start, checked.high_watermark);
             (self.last_check, self.doubted_since) = ((asked, leader_epoch), None);
-            self.compare_seam();
+            self.compare_seam(settings);
             return true;
         };
         self.verified = None;

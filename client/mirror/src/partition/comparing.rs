@@ -1,8 +1,10 @@
 //! Runs a partition's comparisons, and acts on their verdicts. The partition appends nothing meanwhile.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flowstone_protocol::{Offset, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
@@ -17,9 +19,11 @@ use crate::stop::Stop;
 
 impl PartitionCopy {
     /// Compares the records at the mirror's end, unless that was done on the present connection.
-    pub(super) fn compare_seam(&mut self) {
+    pub(super) fn compare_seam(&mut self, settings: &Settings) {
         let is_due = !self.is_seam_equal && !is_injected(Bug::SkipSeamCheck);
-        match Seam::new(self.source_start..self.next).filter(|_| is_due) {
+        // A copier that waits for another one compares about every second.
+        let bytes = if self.has_rival() { 0 } else { settings.seam_bytes >> (2 * self.seam_cuts) };
+        match Seam::new(self.source_start..self.next, bytes).filter(|_| is_due) {
             Some(seam) => (self.phase, self.comparison) = (Phase::Comparing, Some(Comparison::Seam(seam))),
             None => self.go_on(),
         }
@@ -109,7 +113,10 @@ impl PartitionCopy {
 
     fn conclude(&mut self, verdict: Verdict) {
         match verdict {
-            Verdict::Equal => self.go_on(),
+            Verdict::Equal => {
+                self.seam_cuts = self.seam_cuts.saturating_sub(1);
+                self.go_on();
+            }
             Verdict::Unclear => self.compare_keys(),
             Verdict::Differs(at) => {
                 self.verified = None;
@@ -117,7 +124,8 @@ impl PartitionCopy {
             }
             Verdict::Compared(proof) => match proof.deleted.values().min() {
                 Some(&first) if self.removed.is_none() && !is_injected(Bug::IgnoreDeletedKeys) => {
-                    self.stop(Stop::DeletedKeys { count: proof.deleted.len(), first });
+                    let is_certain = proof.deleted.values().all(|offset| *offset < proof.equal_to);
+                    self.stop(Stop::DeletedKeys { count: proof.deleted.len(), first, is_certain });
                 }
                 _ => {
                     self.removed.iter_mut().for_each(|removed| removed.extend(proof.deleted.keys().cloned()));
@@ -166,16 +174,19 @@ impl PartitionCopy {
         }
     }
 
-    /// Lets the partition remove the keys whose deletion it has missed, where it would otherwise stop.
-    pub(crate) fn allow_removals(&mut self) {
+    /// Lets the partition remove the keys whose deletion it has missed, where it would otherwise stop. In a dry run it
+    /// only finds them.
+    pub(crate) fn allow_removals(&mut self, is_dry: bool) {
         self.removed.get_or_insert_default();
+        self.dry_end = self.dry_end.or(is_dry.then_some(Offset::ZERO));
     }
 
-    /// Returns the number of removed keys, once the partition has all that it has seen of the source.
-    pub(crate) fn repaired(&self) -> Option<usize> {
-        let is_level = self.unanswered == 0 && self.verified.is_some() && (!self.is_behind() || self.has_rival());
-        let is_done = self.phase == Phase::Copying && is_level && !self.has_removals();
-        self.removed.as_ref().filter(|_| is_done).map(|removed| removed.len())
+    /// Returns the removed keys, once the partition has all that it has seen of the source.
+    pub(crate) fn repaired(&self) -> Option<&BTreeSet<Bytes>> {
+        let is_level = (!self.is_behind() || self.has_rival()) && !self.has_removals();
+        let is_found = self.dry_end.is_some() && self.proof.is_some();
+        let is_still = self.phase == Phase::Copying && self.unanswered == 0 && self.verified.is_some();
+        self.removed.as_ref().filter(|_| is_still && (is_level || is_found))
     }
 
     pub(super) fn has_removals(&self) -> bool {

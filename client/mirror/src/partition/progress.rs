@@ -72,8 +72,14 @@ impl PartitionCopy {
     /// Returns the log start that the mirror should have. Unless it `follows` that of the source, only the empty
     /// batches before its first record go.
     pub(crate) fn wanted_start(&self, follows: bool) -> Offset {
-        let start = if follows { self.source_start.max(self.empty_to) } else { self.empty_to };
+        let start = if follows { self.followed_start.max(self.empty_to) } else { self.empty_to };
         self.committed.filter(|_| self.phase == Phase::Copying).unwrap_or_default().min(start)
+    }
+
+    /// Returns the number of offsets before the mirror's first one that the source still has, if that is known.
+    pub(crate) fn offsets_before_start(&self) -> Option<u64> {
+        let first = self.mirror_start.filter(|_| self.verified.is_some())?.max(self.empty_to);
+        Some(u64::try_from(first.get() - self.source_start.get()).unwrap_or(0))
     }
 
     pub(crate) fn committed(&self) -> Option<Offset> {

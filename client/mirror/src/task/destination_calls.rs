@@ -164,6 +164,16 @@ pub async fn end_mirror(
     Ok(())
 }
 
+/// Returns whether a wanted topic had no mirror when one of the mirror's `topics` was last synced.
+///
+/// # Errors
+/// As [`Mirrors::list`](flowstone_client::mirror::Mirrors::list).
+pub async fn lacked_a_topic(client: &Client, mirror: &str, topics: &[String]) -> flowstone_client::Result<bool> {
+    let request = pb::ListMirrorsRequest { name: mirror.to_owned(), with_partitions: false };
+    let mut listed = client.mirrors().copying().list(request).await?.mirrors.into_iter().flat_map(|it| it.topics);
+    Ok(listed.any(|topic| topic.synced_alone_at_ms > topic.synced_at_ms && topics.contains(&topic.name)))
+}
+
 /// Converts an error of the client into the protocol's, which the state machine knows.
 pub(super) fn plain(error: flowstone_client::Error) -> Error {
     let code = ErrorCode::try_from(i32::from(error.code())).unwrap_or(ErrorCode::Unspecified);

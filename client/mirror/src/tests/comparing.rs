@@ -8,7 +8,7 @@ use flowstone_protocol::record::records;
 
 use super::source::Log;
 use super::world::{SECOND, World};
-use crate::{Mode, Outcome};
+use crate::{Mode, Outcome, is_repairable};
 
 /// Returns a world with a compacted topic whose mirror has the keys `a` to `e`, and no copier.
 fn with_keys() -> World {
@@ -55,11 +55,91 @@ fn source_that_returns_from_a_copy_stops_the_mirror_and_is_never_synced() {
         } else {
             world.break_links_at = Some(world.now + SECOND * 12);
         }
-        assert!(world.stopped().contains("differ at offset 2"));
+        assert!(world.stopped().contains("differ at offset 1"));
         world.restart();
         world.pass(SECOND * 20);
         assert!(world.destination.topics["t"].synced_at_ms <= returned_at);
         assert_eq!((world.copy().end, world.copy().reported.lag_offsets), (3, -1));
+    }
+}
+
+#[test]
+fn source_that_has_written_the_same_last_records_again_stops_the_mirror_within_the_bound() {
+    // Each record counts 1032 bytes, so the last 32 are compared.
+    for (same, is_noticed) in [(1, true), (31, true), (32, false)] {
+        let mut world = World::new(1);
+        let write = |world: &mut World, first: &str| {
+            *world.log() = Log::default();
+            world.log().put(&[("k", Some(&first.repeat(999)))]);
+            (0..same).for_each(|_| world.log().put(&[("k", Some(&"s".repeat(999)))]));
+            world.restart();
+        };
+        write(&mut world, "a");
+        world.sync();
+        write(&mut world, "b");
+        if is_noticed {
+            let why = world.stopped();
+            assert!(why.contains("differ at offset 0") && why.contains("only copy"), "{why}");
+        } else {
+            world.sync();
+        }
+    }
+}
+
+#[test]
+fn comparison_shrinks_until_a_link_that_often_breaks_carries_it() {
+    let mut world = World::new(1);
+    (0..500).for_each(|_| world.log().write(1));
+    world.start(Mode::Run);
+    world.sync();
+    // Each fetch has one batch.
+    (world.settings.fetch_bytes, world.settings.partition_bytes_max) = (1, 1);
+    (world.settings.backoff_max, world.to_source.failures) = (SECOND / 5, 0.1);
+    world.restart();
+    world.log().write(1);
+    world.until("the new record", |world| world.copy().end == 501);
+}
+
+#[test]
+fn compacted_records_before_an_equal_one_need_no_comparison_of_keys() {
+    let mut world = with_keys();
+    world.log().put(&[("a", Some("2"))]);
+    world.restart();
+    world.sync();
+    world.log().compact_keys();
+    world.restart();
+    world.sync();
+    assert!(!world.has_noted("comparing the keys"));
+}
+
+#[test]
+fn keys_that_the_source_may_have_lost_are_not_called_deleted() {
+    let mut world = with_keys();
+    let image = world.log().clone();
+    ["x", "y"].into_iter().for_each(|key| world.log().put(&[(key, Some("lost"))]));
+    world.restart();
+    world.sync();
+    *world.log() = image;
+    ["1", "2", "3"].into_iter().for_each(|value| world.log().put(&[("z", Some(value))]));
+    world.log().compact_keys();
+    world.restart();
+    let why = world.stopped();
+    assert!(why.contains("lacks 2 key(s)") && why.contains("only copy") && is_repairable(&why), "{why}");
+}
+
+#[test]
+fn compacted_mirror_that_outlives_its_source_says_that_it_has_skipped_tombstones() {
+    for has_own_retention in [true, false] {
+        let mut world = with_keys();
+        world.job.topic_settings.extend(has_own_retention.then(|| ("retention.ms".to_owned(), "-1".to_owned())));
+        world.log().put(&[("a", None)]);
+        world.log().put(&[("f", Some("1"))]);
+        world.log().trim(6);
+        world.restart();
+        world.pass(SECOND * 20);
+        let is_told =
+            world.destination.problems.iter().any(|it| it.contains("may have keys that the source has deleted"));
+        assert_eq!(is_told, has_own_retention, "{:?}", world.destination.problems);
     }
 }
 
@@ -140,7 +220,10 @@ fn missed_deletion_stops_the_mirror_whatever_the_settings_say_and_repair_removes
         assert!(why.contains("deleted 2 key(s)") && why.contains("`flowstone mirror repair FILE`"), "{why}");
         assert_eq!(world.copy().end, 5);
 
-        let repaired = Outcome::Repaired { removed: vec![("t/0".to_owned(), 2)], stops: Vec::new() };
+        let removed = vec![("t/0".to_owned(), vec![Bytes::from("a"), Bytes::from("c")])];
+        let repaired = Outcome::Repaired { removed, stops: Vec::new() };
+        assert_eq!(world.finish(Mode::DryRepair(Arc::new(|_| true))), repaired);
+        assert_eq!((world.copy().end, &world.copy().reported.stopped), (5, &why));
         assert_eq!(world.finish(Mode::Repair(Arc::new(|_| true))), repaired);
         assert_same_keys(&mut world);
         // The first copier resumes the partition without a restart.
@@ -148,7 +231,27 @@ fn missed_deletion_stops_the_mirror_whatever_the_settings_say_and_repair_removes
         world.sync();
         assert_same_keys(&mut world);
         assert_eq!(world.copy().reported.stopped, "");
+        assert!(!world.has_noted("another copier"), "{:?}", world.notes);
     }
+}
+
+#[test]
+fn repair_touches_only_its_topics_and_its_dry_run_nothing() {
+    let mut world = with_keys();
+    world.source.create("other", 1);
+    world.restart();
+    world.sync();
+    world.copiers.clear();
+    world.log().put(&[("f", Some("1"))]);
+    world.source.topic("other").logs[0].write(1);
+    world.source.create("new", 1);
+    world.pass(SECOND);
+    let (nothing, before) =
+        (Outcome::Repaired { removed: Vec::new(), stops: Vec::new() }, format!("{:?}", world.destination));
+    assert_eq!(world.finish(Mode::DryRepair(Arc::new(|_| true))), nothing);
+    assert_eq!(format!("{:?}", world.destination), before);
+    assert_eq!(world.finish(Mode::Repair(Arc::new(|name| name == "t"))), nothing);
+    assert_eq!(Vec::from_iter(world.destination.topics.values().map(|topic| topic.partitions[0].end)), [0, 6]);
 }
 
 #[test]

@@ -19,6 +19,7 @@ fn mirror_equals_a_committed_reader_under_faults_and_with_two_copiers() {
         world.settings = Settings {
             fetch_bytes: 600,
             append_bytes: 300,
+            seam_bytes: 100,
             backoff_max: SECOND / 5,
             rival_pause,
             ..Settings::default()

@@ -187,6 +187,7 @@ impl Destination {
         let appended = self.with_id(&request.topic_id).and_then(|(_, topic)| {
             let copy = &mut topic.partitions[request.partition as usize];
             (result.end_offset, result.source_epoch) = (copy.end, copy.epoch.unwrap_or(-1));
+            result.log_start = Some(copy.start);
             if topic.origin.promoted_at_ms != 0 {
                 return Err(Error::new(ErrorCode::NotAMirror, "promoted"));
             }

@@ -1,9 +1,9 @@
 //! Which topics get mirrors, and with which settings.
 
-use flowstone_protocol::ErrorCode;
+use flowstone_protocol::{ErrorCode, Timestamp};
 
 use super::world::{SECOND, World};
-use crate::{Action, Mode, Outcome, Refusal};
+use crate::{Action, Mode, Outcome, Refusal, Start};
 
 fn settings(world: &World) -> Vec<String> {
     world.destination.topics["t"].settings.iter().map(|(key, value)| format!("{key}={value}")).collect()
@@ -69,6 +69,55 @@ fn mistake_is_refused_before_any_change() {
 }
 
 #[test]
+fn topic_that_cannot_be_created_is_named_in_a_dry_run_and_a_bad_name_holds_back_no_other() {
+    for (code, is_refused) in [(ErrorCode::InvalidTopicName, false), (ErrorCode::TopicAlreadyExists, true)] {
+        let mut world = World::new(1);
+        world.source.create("z", 1);
+        world.destination.refusals.insert("z".to_owned(), code);
+        let Outcome::Planned { topics, refusal } = world.finish(Mode::DryRun) else { panic!("{code:?}") };
+        assert!(matches!((&topics[0].action, &topics[1].action), (Action::Create, Action::Stop(_))), "{topics:?}");
+        assert_eq!(refusal.is_some(), is_refused);
+        if !is_refused {
+            world.start(Mode::Run);
+            world.until("a problem", |world| world.destination.problems.concat().contains("`exclude_topics`"));
+            assert_eq!(Vec::from_iter(world.destination.topics.keys()), ["t"]);
+        }
+    }
+}
+
+#[test]
+fn start_in_the_future_of_the_destination_is_refused() {
+    for (ahead_ms, is_refused) in [(1_000, false), (3_600_000, true)] {
+        let mut world = World::new(1);
+        world.job.start = Start::Time(Timestamp::new(world.clock_ms() + ahead_ms));
+        let outcome = world.finish(Mode::DryRun);
+        assert_eq!(matches!(&outcome, Outcome::Refused { message, .. } if message.contains("future")), is_refused);
+    }
+}
+
+#[test]
+fn offsets_that_were_trimmed_only_in_the_mirror_are_reported() {
+    let mut world = World::new(1);
+    (0..3).for_each(|_| world.log().write(1));
+    world.start(Mode::Run);
+    world.sync();
+    assert_eq!(world.copy().reported.offsets_before_start, Some(0));
+    world.destination.topics.get_mut("t").unwrap().partitions[0].start = 2;
+    world.until("two offsets", |world| world.copy().reported.offsets_before_start == Some(2));
+    world.log().trim(2);
+    world.until("none", |world| world.copy().reported.offsets_before_start == Some(0));
+}
+
+#[test]
+fn partitions_that_the_source_lacks_are_a_problem() {
+    let mut world = World::new(1);
+    world.start(Mode::Run);
+    world.sync();
+    world.destination.topics.get_mut("t").unwrap().partitions.push(Default::default());
+    world.until("a problem", |world| world.destination.problems.concat().contains("has 2 partitions and its source 1"));
+}
+
+#[test]
 fn taken_name_holds_a_running_mirror_back_but_does_not_end_it() {
     let mut world = World::new(1);
     world.start(Mode::Run);
@@ -107,7 +156,7 @@ fn mirrors_of_the_destinations_topics_are_left_out() {
     let mut world = World::new(1);
     world.source.create("back", 1).settings.insert("flowstone.mirror.of", "near".to_owned());
     world.source.create("chained", 1).settings.insert("flowstone.mirror.of", "third".to_owned());
-    let Outcome::Planned(planned) = world.finish(Mode::DryRun) else { panic!("{:?}", world.notes) };
+    let Outcome::Planned { topics: planned, .. } = world.finish(Mode::DryRun) else { panic!("{:?}", world.notes) };
     assert!(matches!(
         Vec::from_iter(planned.iter().map(|it| &it.action))[..],
         [Action::LeaveOut(_), Action::Create, Action::Create]

@@ -218,6 +218,23 @@ fn batch_across_the_mirrors_end_stops_it() {
 }
 
 #[test]
+fn mirror_that_differs_only_behind_the_sources_log_start_keeps_its_records_for_good() {
+    let mut world = synced(&[]);
+    let mut other = Log::default();
+    (0..3).for_each(|_| other.write(8));
+    other.trim(10);
+    *world.log() = other;
+    // Looks at the topics come between the check and the first fetch.
+    world.restart();
+    world.break_links_at = Some(world.now + SECOND * 12);
+    assert!(world.stopped().contains("only copy"));
+    world.log().trim(16);
+    world.restart();
+    assert_held(&mut world, 10);
+    assert_eq!(world.copy().start, 0);
+}
+
+#[test]
 fn deleted_source_stops_its_mirror_but_not_the_recovery_point() {
     let mut world = synced(&[]);
     world.source.create("other", 1);

@@ -2,6 +2,7 @@
 
 mod access;
 mod equality;
+mod erasure;
 mod faults;
 mod logins;
 
@@ -19,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::support::{assert_refused, client, cluster, records, send, servers};
 use crate::world::{PATIENCE, World, soon, until};
 
-fn quick() -> Settings {
+pub(crate) fn quick() -> Settings {
     let millis = Duration::from_millis;
     Settings {
         tick: millis(10),

@@ -2,19 +2,54 @@
 
 use std::path::Path;
 
-use flowstone_client::{Condition, ErrorCode, Event, Keys, NewTopic, Record};
+use flowstone_client::{Condition, ErrorCode, Event, Keys, NewTopic, Partitioner, Record};
 use flowstone_mirror::file::MirrorFile;
 use flowstone_mirror::task::Task;
 use flowstone_mirror::{Mode, Settings};
 use tokio::task::JoinSet;
 
-use crate::support::{assert_refused, client, cluster, servers};
+use crate::support::{assert_refused, client, cluster, places, servers};
 use crate::world::{soon, until};
 
 async fn history(keys: &Keys, key: &str) -> flowstone_client::Result<Vec<(i64, String)>> {
     let history = keys.history(key).await?;
     assert!(history.is_complete(), "{history:?}");
     Ok(history.records().iter().map(|record| (record.offset, record.value_text().into_owned())).collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitioner_and_index_arrive_once_the_destination_has_feature_level_4() {
+    let mut to = places(1, &[]).await;
+    to.install(1, 3);
+    let (from, ()) = tokio::join!(cluster(1, &[]), to.start(1));
+    let (source, destination) = (client(&from).await, client(&to).await);
+    let topic = NewTopic::new("accounts").partitions(7).config("retention.ms", "-1");
+    let topic = topic.config("flowstone.key.index", "true").config("flowstone.key.partitioner", "fnv1a");
+    assert_refused(destination.admin().create_topic(topic.clone()).await, ErrorCode::InvalidConfig, "feature level 4");
+    source.admin().create_topic(topic).await.expect("created");
+    source.keys("accounts").append("a", Condition::Any, [Event::new("opened")]).await.expect("stored");
+
+    let (kafka, server) = (from.running[&1].kafka_addrs[0], servers(&to));
+    let file = format!("name = 'dr'\ntopics = ['accounts']\nfrom.kafka = '{kafka}'\nto.server = '{server}'");
+    let file = MirrorFile::parse(&file, Path::new("dr.toml")).expect("a valid file");
+    let mut copier = JoinSet::new();
+    copier.spawn(Task::new(file, crate::copier::quick(), Mode::Run).run());
+    until("the copier's problem", async || match format!("{:?}", destination.mirrors().list().await) {
+        listed if listed.contains("has feature level 4") => Ok(()),
+        listed => Err(listed),
+    })
+    .await;
+    let copy = destination.keys("accounts");
+    assert_refused(copy.get("a").await, ErrorCode::InvalidConfig, "no key index");
+
+    to.stop(1).await;
+    to.install(1, 4);
+    to.start(1).await;
+    until("the copied history", async || match history(&copy, "a").await {
+        Ok(copied) if copied == [(0, "opened".to_owned())] => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,9 +63,10 @@ async fn mirror_answers_by_key_and_takes_conditions_once_it_is_promoted() {
     // The log begins with a misplaced record and an aborted one.
     let own = original.partition("ada").await.expect("a partition");
     let mut producer = source.producer().transactional_id("bank").build().await.expect("a producer");
-    for (partition, commits) in [(1 - own, true), (own, false)] {
+    let stray = ["b", "c", "d", "e"].into_iter().find(|key| Partitioner::partition_for_key(key.as_bytes(), 2) == own);
+    for (key, partition, commits) in [(stray.expect("a key"), 1 - own, true), ("ada", own, false)] {
         let transaction = producer.begin().await.expect("begun");
-        let record = Record::to("accounts").partition(partition).key("ada").value("unseen");
+        let record = Record::to("accounts").partition(partition).key(key).value("unseen");
         transaction.send(record).await.expect("queued").await.expect("stored");
         if commits { transaction.commit().await } else { transaction.abort().await }.expect("ended");
     }

@@ -29,14 +29,15 @@ pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::PrincipalDescriptio
                     plan.changes.push(Change::SetPrincipal(name.clone(), new));
                 }
             }
-            Some(old) if is_alike(old) && old.keys.is_empty() == new.keys.is_empty() => {
-                let reason = "users not copied, since the destination has its own of these names, whose passwords \
-                              stay; delete them there to have them copied";
+            Some(old) if is_alike(old) && old.keys == new.keys => {
+                let reason = "these users are the destination's own, and stay as they are if the source changes them; \
+                              delete them there to have them copied";
                 plan.note(reason, name);
             }
+            // Keys are salted, so it is unknown whether two of them stand for one password.
             Some(_) => {
-                let reason = "users not copied, since the destination has its own of these names, with other roles or \
-                              ways to log in; delete them there to have them copied";
+                let reason = "users not copied, since the destination has its own of these names, whose passwords or \
+                              roles may differ; delete them there to have them copied";
                 plan.problem(reason, name);
             }
         }

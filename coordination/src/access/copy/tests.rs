@@ -102,10 +102,10 @@ fn own_users_and_the_copiers_login_are_named_and_never_changed() {
     let before = cluster.rules().clone();
 
     let answer =
-        copy(&mut cluster, users(&[("ops", 1, &["admin"]), ("app", 1, &[]), ("copier", 1, &[]), ("edge", 1, &[])]));
-    assert_named(&answer.problems, &["copied: User:ops"]);
-    assert_named(&answer.notes, &["as them: User:copier", "copied: User:app, User:edge"]);
-    copy(&mut cluster, users(&[]));
+        copy(&mut cluster, users(&[("ops", 1, &["admin"]), ("app", 1, &[]), ("copier", 1, &[]), ("edge", 9, &[])]));
+    assert_named(&answer.problems, &["copied: User:app, User:ops"]);
+    assert_named(&answer.notes, &["as them: User:copier", "copied: User:edge", "there too: User:local"]);
+    assert_named(&copy(&mut cluster, users(&[])).notes, &["there too: User:app, User:local, User:ops"]);
     assert_eq!(*cluster.rules(), before);
 
     copy(&mut cluster, users(&[("bob", 1, &[])]));
@@ -134,6 +134,19 @@ fn revoked_acl_goes_but_an_own_one_stays_and_an_absent_list_changes_nothing() {
         copy(cluster, acls(&[]));
         assert_eq!(readable(cluster), [true, false]);
     }
+}
+
+#[test]
+fn own_acl_that_the_source_lacks_is_a_problem_unless_it_is_for_a_user_of_the_destination() {
+    let mut cluster = Cluster::new();
+    cluster.set_mode(Authority::Local, Some("enforce")).unwrap();
+    cluster.principals(Authority::Local, [grant("User:local", "near"), grant("User:fay", "far")]).unwrap();
+    let principals = ["User:local", "Role:near", "User:fay", "Role:far", "User:certified", "User:*", "User:copier"];
+    cluster.acls(&principals.map(|principal| allow(principal, Write, "t")), &[]).unwrap();
+    let answer = copy(&mut cluster, acls(&[allow("User:fay", Read, "t")]));
+    let named = |lines: &[String]| Vec::from_iter(principals.into_iter().filter(|name| lines.concat().contains(name)));
+    assert_eq!(named(&answer.problems), ["User:fay", "Role:far", "User:certified", "User:*"], "{answer:?}");
+    assert_eq!(named(&answer.notes), ["User:local", "Role:near"], "{answer:?}");
 }
 
 #[test]

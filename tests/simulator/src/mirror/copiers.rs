@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::future::{FutureExt, LocalBoxFuture};
 use futures::stream::FuturesUnordered;
 
+use super::promises::Claimant;
 use super::source::Links;
 use super::{NAME, PAIRS, PREFIX, destination, source};
 use crate::clients::callers::Caller;
@@ -61,6 +62,7 @@ impl World {
             fetch_bytes: plan.fetch_bytes,
             append_bytes: plan.append_bytes,
             key_bytes_max: plan.fetch_bytes * 2,
+            seam_bytes: plan.fetch_bytes / 8,
         };
         Some(Copier::new(job, settings, mode))
     }
@@ -76,7 +78,7 @@ impl World {
 
 /// Runs a new copier until it has an outcome. Returns `None` if it is killed before; its requests may still arrive.
 pub(super) async fn run(caller: &Caller, mode: Mode) -> Option<Outcome> {
-    let (caller, began) = (caller.repeating(), caller.now());
+    let (caller, mut claimant) = (caller.repeating(), Claimant::new(caller.now()));
     let mut copier = caller.with(move |world| world.new_copier(mode)).await?;
     let (links, mut open) = (Links::default(), FuturesUnordered::new());
     let tick = || caller.idle(TICK_MS, TICK_MS).map(|()| None).boxed_local();
@@ -84,7 +86,10 @@ pub(super) async fn run(caller: &Caller, mode: Mode) -> Option<Outcome> {
     loop {
         for effect in copier.poll(caller.now()) {
             match effect {
-                Effect::Ask(id, request) => open.push(send(&caller, &links, id, request, began)),
+                Effect::Ask(id, request) => {
+                    claimant.note(&request, caller.now());
+                    open.push(send(&caller, &links, id, request, claimant.clone()));
+                }
                 Effect::Close(link) => links.close(link),
                 Effect::Note(note) => caller.tell(|world| world.hear_note(note)),
             }
@@ -105,18 +110,21 @@ pub(super) async fn run(caller: &Caller, mode: Mode) -> Option<Outcome> {
     }
 }
 
-/// Checks what a request claims, and carries it out. `began` is when its copier was started.
+/// Checks what a request claims, and carries it out.
 fn send(
     caller: &Caller,
     links: &Links,
     id: RequestId,
     request: Request,
-    began: Duration,
+    claimant: Claimant,
 ) -> LocalBoxFuture<'static, Option<(RequestId, Answer)>> {
     let (caller, links, claim) = (caller.clone(), links.clone(), request.clone());
     caller.tell(move |world| {
         world.note("copier asks", &[id.0], || format!("{claim:?}"));
-        world.judge_request(&claim, began);
+        if let Request::Append { request, .. } = &claim {
+            world.mirroring.thinning.note_append(request.batches.clone());
+        }
+        world.judge_request(&claim, &claimant);
     });
     Box::pin(async move {
         let answer = match request {
@@ -129,7 +137,15 @@ fn send(
                 Answer::Checked(links.check(&caller, link, &broker, partitions).await)
             }
             Request::Fetch { link, partitions, bytes_max, wait } => {
-                Answer::Fetched(links.fetch(&caller, link, partitions, bytes_max, wait).await)
+                let offsets = Vec::from_iter(partitions.iter().map(|(_, from)| *from));
+                let answer = links.fetch(&caller, link, partitions, bytes_max, wait).await;
+                let read = offsets.into_iter().zip(answer.iter().flatten());
+                let read =
+                    Vec::from_iter(read.filter_map(|(from, it)| Some((from, it.as_ref().ok()?.records.clone()))));
+                caller.tell(move |world| {
+                    read.into_iter().for_each(|(from, batches)| world.mirroring.thinning.note_fetch(from, batches))
+                });
+                Answer::Fetched(answer)
             }
             Request::Mirror => Answer::Mirror(destination::list(&caller).await),
             Request::Read { tp, offsets, .. } => Answer::Read(destination::read(&caller, tp, offsets).await),

@@ -64,6 +64,7 @@ impl Host {
                 stopped,
                 stopped_for_good,
                 skipped_offsets,
+                offsets_before_start: None,
             }
         });
         Some(pb::MirrorTopic {

@@ -6,6 +6,7 @@ use flowstone_protocol::{Offset, Record, TopicPartition, Writers};
 use flowstone_replication::ReplicaStatus;
 
 use super::operator::is_of_client;
+use super::thinning::Thinning;
 use crate::counts::Counts;
 use crate::groups::Kind;
 use crate::index::written;
@@ -15,12 +16,13 @@ use crate::world::World;
 
 /// Why a mirror may lack a batch of its source.
 #[derive(Clone, Copy)]
-struct Excuses {
+struct Excuses<'a> {
     /// The source's log start when the batch was copied.
     deleted_to: Offset,
     /// The end of the offsets that the mirror has counted as skipped; `None` before its first record.
     skipped_to: Option<Offset>,
     is_compacted: bool,
+    thinning: &'a Thinning,
 }
 
 impl World {
@@ -75,7 +77,8 @@ impl World {
                 // The source cannot tell any more whether it had the records before this batch.
                 logs.clone_from(&all);
             }
-            let excuses = Excuses { deleted_to, skipped_to: has_records.then_some(state.skipped_to), is_compacted };
+            let (skipped_to, thinning) = (has_records.then_some(state.skipped_to), &self.mirroring.thinning);
+            let excuses = Excuses { deleted_to, skipped_to, is_compacted, thinning };
             let mut wrong = None;
             logs.retain(|log| compare(batch, log, excuses, counts).map_err(|what| wrong = Some(what)).is_ok());
             if let Some(what) = wrong.filter(|_| logs.is_empty()) {
@@ -118,7 +121,7 @@ impl World {
 }
 
 /// Compares one batch of a mirror with the source's `log`.
-fn compare(copy: &Committed, log: &[Committed], excuses: Excuses, counts: &mut Counts) -> Held {
+fn compare(copy: &Committed, log: &[Committed], excuses: Excuses<'_>, counts: &mut Counts) -> Held {
     let (base, next) = (copy.header.base_offset, copy.header.next_offset());
     let first = log.partition_point(|batch| batch.header.next_offset() <= base);
     let originals = &log[first..log.partition_point(|batch| batch.header.base_offset < next)];
@@ -129,7 +132,9 @@ fn compare(copy: &Committed, log: &[Committed], excuses: Excuses, counts: &mut C
         let is_same = |original: &Committed| {
             let header = &original.header;
             (header.base_offset, header.next_offset(), header.producer_id) == (base, next, copy.header.producer_id)
-                && (header.crc == copy.header.crc || excuses.is_compacted || base < excuses.deleted_to)
+                && (header.crc == copy.header.crc
+                    || excuses.is_compacted
+                    || excuses.thinning.is_thinned(header, &copy.header, excuses.deleted_to))
         };
         return match originals.first().filter(|original| is_same(original)).map(|original| original.fate) {
             Some(Fate::Visible | Fate::Marker) => Ok(()),

@@ -1,6 +1,7 @@
 //! Checks what a copier claims with a request, at the moment at which it makes the request. A forced promotion at any
 //! later moment relies on these claims.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_mirror::Request;
@@ -14,6 +15,26 @@ use crate::invariants::Held;
 use crate::time::moment_of_wall;
 use crate::transcript::{Committed, Fate};
 use crate::world::World;
+
+/// The copier that makes a request.
+#[derive(Clone)]
+pub(super) struct Claimant {
+    began: Duration,
+    /// When it first asked to append to each mirror topic. It has known the topic since.
+    knows_since: BTreeMap<TopicId, Duration>,
+}
+
+impl Claimant {
+    pub(super) fn new(began: Duration) -> Self {
+        Self { began, knows_since: BTreeMap::new() }
+    }
+
+    pub(super) fn note(&mut self, request: &Request, now: Duration) {
+        if let Request::Append { request, .. } = request {
+            self.knows_since.entry(topic_id(&request.topic_id)).or_insert(now);
+        }
+    }
+}
 
 impl World {
     /// Notes the offsets that a broker's group coordinator has committed, at the source and at the destination.
@@ -31,8 +52,8 @@ impl World {
         }
     }
 
-    /// Fails the run if a request claims more than the mirrors have. `began` is when its copier was started.
-    pub(super) fn judge_request(&mut self, request: &Request, began: Duration) {
+    /// Fails the run if a request claims more than the mirrors have.
+    pub(super) fn judge_request(&mut self, request: &Request, claimant: &Claimant) {
         // The destination ignores the claims about promoted topics.
         if self.mirroring.has_ended {
             return;
@@ -40,11 +61,12 @@ impl World {
         let held = match request {
             Request::CopyOffsets(request) => {
                 let mut offsets = request.groups.iter().flat_map(|group| &group.offsets);
-                offsets.try_for_each(|it| self.judge_copied_offset(it, Timestamp::new(request.read_at_ms)))
+                offsets.try_for_each(|it| self.judge_copied_offset(it, Timestamp::new(request.read_at_ms), claimant))
             }
             Request::Report(request) => request.topics.iter().try_for_each(|topic| self.judge_report(topic)),
             Request::End(_) => {
                 self.mirroring.end_asked_at = self.now;
+                let began = claimant.began;
                 let has_all = |pair| self.has_records(pair, began).and_then(|()| self.has_offset(pair, began));
                 self.mirrored().into_iter().try_for_each(has_all).map_err(|what| format!("promoted early: {what}"))
             }
@@ -71,14 +93,15 @@ impl World {
 
     /// Checks that the mirrors have all that the source had when the group got to this offset. That includes the
     /// outputs of the records before it. Only another topic that is known to be passed may lack them.
-    fn judge_copied_offset(&self, copied: &pb::CopiedOffset, read_at: Timestamp) -> Held {
+    fn judge_copied_offset(&self, copied: &pb::CopiedOffset, read_at: Timestamp, claimant: &Claimant) -> Held {
         let (tp, offset) = (Kind::Records.partition(copied.partition), Offset::new(copied.offset));
         let known = self.mirroring.offsets.get(&tp).into_iter().flatten().find(|(_, known)| *known >= offset);
         let (time, _) = known.ok_or_else(|| format!("offset ahead: the group has never committed {offset} in {tp}"))?;
-        // A topic that a copier has yet to create has no recovery point, which says the same.
         let is_passed = |mirror: TopicPartition| {
+            // A copier cannot mark a topic that it does not know. Its lack of a recovery point says the same.
+            let is_unknown = claimant.knows_since.get(&mirror.topic).is_none_or(|since| since >= time);
             self.mirroring.passed_at.get(&mirror.topic).is_some_and(|at| *at >= read_at)
-                || !self.mirroring.caught_up.contains(&mirror.topic)
+                || (is_unknown && !self.mirroring.caught_up.contains(&mirror.topic))
         };
         self.mirrored()
             .into_iter()

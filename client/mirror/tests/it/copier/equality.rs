@@ -99,3 +99,36 @@ async fn direction_is_reversed_twice_and_nothing_is_copied_again() {
         assert!(send(&from, "t", 0, &["early"]).await.unwrap_err().to_string().contains("mirror"));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topic_with_records_that_the_promoted_one_lacks_is_not_reversed() {
+    let (first, second) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let (old, new) = (client(&first).await, client(&second).await);
+    let names = ["again", "longer", "other", "trimmed"].map(String::from);
+    for name in &names {
+        old.admin().create_topic(NewTopic::new(name)).await.unwrap();
+        send(&old, name, 0, &["a"]).await.unwrap();
+    }
+    assert!(matches!(finish(&file(&first, &second, ""), quick(), all()).await, Outcome::Promoted { .. }));
+    for name in &names[1..] {
+        send(&old, name, 0, &["wrong side"]).await.unwrap();
+    }
+    old.mirrors().freeze(&names, false).await.unwrap();
+    new.admin().delete_topic("again").await.unwrap();
+    new.admin().create_topic(NewTopic::new("again")).await.unwrap();
+    for name in &names[2..] {
+        send(&new, name, 0, &["b"]).await.unwrap();
+    }
+    new.admin().trim("trimmed", 0, 2).await.unwrap();
+
+    let found = reversals(&file(&second, &first, ""), &old).await.unwrap();
+    let causes =
+        ["created again", "ends at offset 2, and the promoted one at 1", "differ at offset 1", "cannot be compared"];
+    assert_eq!(found.len(), causes.len());
+    for (reversal, cause) in found.iter().zip(causes) {
+        let why = reversal.check(&old).await.unwrap_err();
+        assert!(why.contains(cause) && why.contains("save"), "{why}");
+    }
+    old.admin().trim_to_end("trimmed", 0).await.unwrap();
+    found[3].check(&old).await.unwrap();
+}

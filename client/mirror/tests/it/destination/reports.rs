@@ -30,7 +30,7 @@ async fn problems(client: &Client) -> Vec<String> {
 }
 
 fn partition(partition: i32, lag_offsets: i64, stopped: &str, skipped_offsets: u64) -> pb::MirrorPartition {
-    pb::MirrorPartition { partition, lag_offsets, stopped: stopped.into(), skipped_offsets, stopped_for_good: false }
+    pb::MirrorPartition { partition, lag_offsets, stopped: stopped.into(), skipped_offsets, ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,6 +53,13 @@ async fn age_grows_without_a_copier_and_outlives_elections_and_restarts() {
     assert!(heard.problems[0].starts_with("slow [0mö") && heard.problems[0].len() <= 1_000, "{:?}", heard.problems);
     assert_eq!(problems(&client).await, ["mirror `edge` has 1 stopped partition(s)"]);
 
+    assert_eq!(metric(&world, "access_problems").await, [0]);
+    let problems_of_access = vec!["access: a".to_owned(), "other".to_owned()];
+    let topics = vec![pb::MirrorTopicReport { topic_id: topic.id.clone(), ..Default::default() }];
+    let request = pb::ReportMirrorRequest { mirror: MIRROR.into(), topics, problems: problems_of_access };
+    client.mirrors().copying().report(request).await.expect("taken");
+    assert_eq!(metric(&world, "access_problems").await, [1]);
+
     let mut age = 0;
     let controller = client.admin().describe_cluster().await.expect("described").controller.expect("elected");
     for lost in [vec![controller], vec![1, 2, 3]] {
@@ -72,6 +79,7 @@ async fn age_grows_without_a_copier_and_outlives_elections_and_restarts() {
         assert_eq!((mirror.synced_at_ms, mirror.lag_offsets, mirror.skipped_offsets), (Some(stored), None, 7));
         assert_eq!(mirror.topics[0].partitions[1].stopped.as_deref(), Some("why"));
         assert_eq!(metric(&world, "partitions_stopped").await, [1]);
+        assert_eq!(metric(&world, "access_problems").await, [0; 0], "it is unknown without a report");
     }
 
     report(&topic, present().get() + 3_600_000, vec![partition(1, 0, "", 0)]).await;

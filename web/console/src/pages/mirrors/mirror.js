@@ -37,11 +37,13 @@ export function mirrorPage(page, name) {
 /** @param {Mirror} mirror */
 function details(mirror) {
   const { promoted, synced_at_ms: synced, reported_at_ms: reported, lag_offsets: lag } = mirror;
+  const late = mirror.topics.filter(({ origin, partitions }) => origin.promoted_at_ms === null && partitions.some((it) => it.offsets_before_start));
   return facts([
     ['State', stateOf(mirror)],
     ['Synced at', synced === null ? 'Not yet' : [time(synced), !promoted && h('span.dim', ' · ', syncedOf(mirror))]],
     !promoted && ['Lag', lag === null ? 'Not known' : [plural(lag, 'offset'), h('span.dim', ' at the last report')]],
     ['Skipped', mirror.skipped_offsets > 0 ? [skipsOf(mirror), ' offsets, which the source deleted before they were copied'] : 'None'],
+    late.length > 0 && ['Lack the first records of their sources', late.map(({ name }) => shown(name)).join(', ')],
     !promoted && ['Last report', reported === null ? 'None to the present controller' : time(reported)],
     ['Source cluster', h('span.m', shown(mirror.source_cluster_id))],
   ]);
