@@ -83,9 +83,12 @@ unit('the form of a reset becomes a position', () => {
     [{ where: 'ago', amount: ' 1 h' }, 'g --to @-1h'],
     [{ where: 'time', moment: '2026-01-31T12:00' }, 'g --to @2026-01-31T12:00:00Z'],
     [{ where: 'last', amount: '5' }, 'g --to=-5'],
+    [{ where: 'skip', amount: '1' }, 'g --shift-by 1'],
+    [{ where: 'back', amount: '5' }, 'g --shift-by=-5'],
+    [{ where: 'group', other: 'a b' }, "g --to 'group:a b'"],
     [{ where: 'offset', amount: '9007199254740993', topic: 't', partitions: '0, 3' }, 'g --to 9007199254740993 --topic t --partition 0 --partition 3'],
   ]) assert.equal(resetCommand('g', resetRequest(values)), `flowstone group seek ${expected}`);
-  for (const values of [{ where: 'offset', amount: '-5' }, { where: 'last', amount: '1,000' }, { where: 'time' }, { where: 'end', partitions: 'x' }]) {
+  for (const values of [{ where: 'offset', amount: '-5' }, { where: 'offset', amount: '+1' }, { where: 'group' }, { where: 'last', amount: '1,000' }, { where: 'time' }, { where: 'end', partitions: 'x' }]) {
     assert.throws(() => resetRequest(values), JSON.stringify(values));
   }
   assert.equal(resetEffect([{ records: 1200 }, { records: -1 }, { records: 0 }]).text, '1,200 records will be skipped. 1 record will be read again.');

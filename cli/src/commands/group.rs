@@ -5,13 +5,12 @@ use crate::connect::connect;
 use crate::failure::{Failure, Outcome, exit_of};
 use crate::output::stdio::{confirm, remark, say};
 use crate::output::{self, Done, Format, List, OneOrMore, Row, Shown};
-use crate::values::position::From;
-use crate::values::{moment, name_pattern, topics};
+use crate::values::{moment, name_pattern, position, topics};
 use clap::{Args, Subcommand};
 use flowstone_client::{
-    Admin, CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, OffsetChange, PartitionLag,
-    ResetTo,
+    Admin, CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, OffsetChange, PartitionLag, SeekTo,
 };
+use flowstone_notation::preview;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +27,11 @@ Examples:
   flowstone group seek billing --to @-1h                 Read the last hour again
   flowstone group seek billing --to end --topic orders   Skip the unread records of orders
   flowstone group seek billing --to 42 --topic orders -p 0
-                                                         Continue at offset 42 of one partition";
+                                                         Continue at offset 42 of one partition
+  flowstone group seek billing --to +1 --topic orders -p 0
+                                                         Skip the next record of one partition
+  flowstone group seek billing --shift-by -10            Read the last 10 handled records again
+  flowstone group seek billing-v2 --to group:billing     Continue where the group billing is";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -92,10 +95,15 @@ pub(crate) struct LagArgs {
 pub(crate) struct SeekArgs {
     /// Name of the group
     group: String,
-    /// New position: start, end, an offset, -N (the last N records of each partition) or @TIME (2026-01-31T12:00:00Z,
-    /// milliseconds since 1970, or @-1h for an hour ago)
-    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    to: From,
+    /// New position: start, end, an offset, +N (skip N records), -N (the last N records of each partition), @TIME
+    /// (2026-01-31T12:00:00Z, milliseconds since 1970, or @-1h for an hour ago) or group:NAME (that group's offsets)
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = position::seek_to,
+          required_unless_present = "shift_by")]
+    to: Option<SeekTo>,
+    /// Skip this many records in each partition, or go back by as many if it is negative. Markers and aborted records
+    /// do not count
+    #[arg(long, value_name = "RECORDS", allow_negative_numbers = true, conflicts_with = "to")]
+    shift_by: Option<i64>,
     /// Change the position only in this topic, or in the topics that a regular expression such as 'orders.*' matches;
     /// may be given several times. The group need not have read the topic before. Without this flag, the position
     /// changes in all partitions with a committed offset
@@ -544,17 +552,14 @@ async fn watch(admin: &Admin, group: &str, common: &Common) -> Outcome {
 }
 
 async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format) -> Outcome {
-    let to = match args.to {
-        From::Start => ResetTo::Start,
-        From::End => ResetTo::End,
-        From::Offset(offset) => ResetTo::Offset(offset),
-        From::Last(records) => ResetTo::FromEnd(records),
-        From::Time(ms) => ResetTo::Timestamp(ms),
-    };
-    let changes = admin.plan_reset(&args.group, to, topics, &args.partitions).await?;
+    let to = args.to.clone().or(args.shift_by.map(SeekTo::Shift)).expect("the parser requires one of the two");
+    let plan = admin.plan_seek(&args.group, &to, topics, &args.partitions).await?;
+    let changes = plan.changes;
     let positions: Vec<_> = changes.iter().map(OffsetChange::position).collect();
     // Do a dry run first, so that a group with members is refused before the user is asked.
     admin.reset_offsets(&args.group, &positions, true).await?;
+    plan.skipped.iter().for_each(|record| say(format_args!("to skip: {}", preview::line(record))));
+    plan.notes.iter().for_each(|note| say(format_args!("note: {note}")));
     if !args.dry_run {
         let question = format!("Change the position of group {} in {} partitions?", args.group, changes.len());
         confirm(&question, args.yes)?;

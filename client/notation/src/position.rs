@@ -1,4 +1,7 @@
 //! Parses the positions at which reading of a partition begins and ends: `start`, `end`, an offset, `-N`, `@TIME`.
+//! A consumer group can also be moved to `+N` and to `group:NAME`.
+
+use flowstone_client::{ResetTo, SeekTo};
 
 use crate::moment;
 
@@ -41,14 +44,12 @@ impl std::str::FromStr for From {
             return Ok(From::Time(moment::parse_moment(time, moment::now_ms())?));
         }
         if let Some(count) = text.strip_prefix('-') {
-            return count.parse().map(From::Last).map_err(|_| invalid(text, "start, end, an offset, -N or @TIME"));
+            return unsigned(count).map(From::Last).ok_or_else(|| invalid(text, "start, end, an offset, -N or @TIME"));
         }
         match text {
             _ if is_one_of(text, START) => Ok(From::Start),
             _ if is_one_of(text, END) => Ok(From::End),
-            _ => {
-                parse_offset(text).map(From::Offset).ok_or_else(|| invalid(text, "start, end, an offset, -N or @TIME"))
-            }
+            _ => unsigned(text).map(From::Offset).ok_or_else(|| invalid(text, "start, end, an offset, -N or @TIME")),
         }
     }
 }
@@ -62,17 +63,47 @@ impl std::str::FromStr for Until {
         }
         match text {
             _ if is_one_of(text, END) => Ok(Until::End),
-            _ => parse_offset(text).map(Until::Offset).ok_or_else(|| invalid(text, "end, an offset or @TIME")),
+            _ => unsigned(text).map(Until::Offset).ok_or_else(|| invalid(text, "end, an offset or @TIME")),
         }
     }
+}
+
+/// Parses where a consumer group should continue: a position as for [`From`], `+N` or `group:NAME`.
+///
+/// # Errors
+/// A text that says what to write instead.
+pub fn seek_to(text: &str) -> Result<SeekTo, String> {
+    let mistake = || invalid(text, "start, end, an offset, +N, -N, @TIME or group:NAME");
+    if let Some(group) = text.strip_prefix("group:") {
+        return if group.is_empty() { Err(mistake()) } else { Ok(SeekTo::Group(group.to_owned())) };
+    }
+    if let Some(count) = text.strip_prefix('+') {
+        return unsigned(count).map(SeekTo::Shift).ok_or_else(mistake);
+    }
+    Ok(SeekTo::Position(match text.parse().map_err(|why| if text.starts_with('@') { why } else { mistake() })? {
+        From::Start => ResetTo::Start,
+        From::End => ResetTo::End,
+        From::Offset(offset) => ResetTo::Offset(offset),
+        From::Last(records) => ResetTo::FromEnd(records),
+        From::Time(ms) => ResetTo::Timestamp(ms),
+    }))
+}
+
+/// Parses an offset. `+N` is refused, because it would be meant as a step from somewhere.
+///
+/// # Errors
+/// A text that says what to write instead.
+pub fn offset(text: &str) -> Result<i64, String> {
+    unsigned(text).ok_or_else(|| invalid(text, "an offset, without a sign"))
 }
 
 fn is_one_of(text: &str, words: &[&str]) -> bool {
     words.iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
-fn parse_offset(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|offset| *offset >= 0)
+/// Parses digits. `str::parse` would also accept a sign.
+fn unsigned<T: std::str::FromStr>(text: &str) -> Option<T> {
+    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 fn invalid(text: &str, allowed: &str) -> String {
@@ -96,11 +127,35 @@ mod tests {
         assert_eq!("EARLIEST".parse(), Ok(From::Start));
         assert_eq!("latest".parse(), Ok(From::End));
         assert_eq!("latest".parse(), Ok(Until::End));
-        for text in ["", "begin", "-", "--5", "-x", "@", "@x", "1.5", "+-1"] {
+        for text in ["", "begin", "-", "--5", "-x", "@", "@x", "1.5", "+-1", "+1", "-+1", "@+1"] {
             assert!(text.parse::<From>().is_err(), "{text}");
         }
-        for text in ["start", "-5", ""] {
+        for text in ["start", "-5", "", "+1"] {
             assert!(text.parse::<Until>().is_err(), "{text}");
+        }
+        assert!(offset("7") == Ok(7) && offset("+7").is_err() && offset("-7").is_err());
+    }
+
+    #[test]
+    fn plus_shifts_a_group_and_minus_counts_from_the_end() {
+        assert_eq!(seek_to("+1"), Ok(SeekTo::Shift(1)));
+        assert_eq!(seek_to("-1"), Ok(SeekTo::Position(ResetTo::FromEnd(1))));
+        assert_eq!(seek_to("1"), Ok(SeekTo::Position(ResetTo::Offset(1))));
+        assert_eq!(seek_to("group:a:b"), Ok(SeekTo::Group("a:b".to_owned())));
+        for text in ["+", "++1", "+-1", "+ 1", " 1", "+1h", "group:", "+9223372036854775808"] {
+            assert!(seek_to(text).is_err(), "{text}");
+        }
+    }
+
+    proptest::proptest! {
+        #![proptest_config(proptest::test_runner::Config {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..Default::default()
+        })]
+        #[test]
+        fn only_digits_are_an_offset(text in "[-+ 0-9]{0,4}") {
+            let is_offset = matches!(seek_to(&text), Ok(SeekTo::Position(ResetTo::Offset(_))));
+            assert_eq!(is_offset, !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()));
         }
     }
 }

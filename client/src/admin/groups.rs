@@ -4,6 +4,8 @@ mod lag;
 mod list;
 mod progress;
 mod reset;
+mod seek;
+mod shift;
 
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::CoordinatorKind;
@@ -17,7 +19,8 @@ use crate::offsets::{Position, check_range, known_partition};
 
 pub use lag::PartitionLag;
 pub use list::{GroupSummary, TopicLag};
-pub use reset::{OffsetChange, ResetTo};
+pub use reset::{Boundary, OffsetChange, ResetTo};
+pub use seek::{SeekPlan, SeekTo};
 
 /// State of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -21,6 +21,8 @@ FIXED = Known("broker settings", "*AlterConfigs.*.error_code", kafka="NONE")
 SIZES = Known("new topics", "*AlterConfigs.*.error_code", kafka="INVALID_REQUEST", flowstone="NONE")
 SAME_ON_ALL = Known("broker settings", "DescribeConfigs.*.read_only", kafka=False, flowstone=True)
 IN_EFFECT = Known("broker settings", "DescribeConfigs.*.value", kafka=None)
+OWN_LISTENERS = Known("broker settings", "DescribeConfigs.*listener*.value")
+DERIVED = Known("broker settings", "DescribeConfigs.*listener*.config_source", kafka=4, flowstone=5)
 INTERNAL = Known("internal topics", "*AlterConfigs.*.error_code", kafka="NONE", flowstone="INVALID_TOPIC_EXCEPTION")
 NO_SETTINGS = Known("broker settings", "DescribeConfigs.results.configs", flowstone="(missing)")
 MALFORMED = Known("malformed requests", "*.error_code", kafka="UNKNOWN_SERVER_ERROR", flowstone="INVALID_REQUEST")
@@ -234,6 +236,12 @@ def settings_of_one_broker(twin: Twin) -> None:
     for key in ("num.partitions", "default.replication.factor"):
         change(twin, CLUSTER, [(SET, key, "1")], validate_only=True, known=[SIZES])
         describe(twin, THIS_BROKER, [key])
+
+
+@scenario()
+def listeners(twin: Twin) -> None:
+    keys = ["listeners", "advertised.listeners", "listener.security.protocol.map"]
+    describe(twin, THIS_BROKER, keys, include_synonyms=False, known=[SAME_ON_ALL, OWN_LISTENERS, DERIVED])
 
 
 @scenario()

@@ -1,10 +1,11 @@
-//! Moves the committed offsets of a group: to a position, or to the exact offsets that a dry run has shown.
+//! Moves the committed offsets of a group: to a position, by some records, to those of another group, or to the exact
+//! offsets that a dry run has shown.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flowstone_client::security::{Operation, Resource};
-use flowstone_client::{CommittedOffset, ErrorCode, Position, ResetTo};
-use flowstone_notation::position::From;
+use flowstone_client::{Boundary, CommittedOffset, ErrorCode, OffsetChange, Position, SeekPlan, SeekTo};
+use flowstone_notation::{position, preview};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -21,6 +22,8 @@ use crate::route::Answer;
 struct Reset {
     #[serde(deserialize_with = "given")]
     to: Option<String>,
+    #[serde(deserialize_with = "given")]
+    shift_by: Option<i64>,
     #[serde(deserialize_with = "given")]
     topics: Option<Vec<String>>,
     #[serde(deserialize_with = "given")]
@@ -44,6 +47,14 @@ struct Change {
     from: Option<i64>,
     to: i64,
     records: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stopped_at: Option<Boundary>,
+}
+
+impl From<OffsetChange> for Change {
+    fn from(OffsetChange { topic, partition, from, to, records, stopped_at, .. }: OffsetChange) -> Self {
+        Self { topic, partition, from, to, records: Some(records), stopped_at }
+    }
 }
 
 pub(super) async fn reset(call: Call) -> Answer {
@@ -68,20 +79,21 @@ async fn plan_and_reset(call: &Call) -> Answer {
         Err(error) if error.code() == ErrorCode::UnknownGroup => (Vec::new(), Vec::new()),
         Err(error) => return Err(error.into()),
     };
-    let items = match reset {
-        Reset { to: None, topics: None, partitions: None, offsets: Some(offsets) } => exactly(&offsets, &committed)?,
-        Reset { to: Some(to), topics, partitions, offsets: None } => {
+    let Reset { to, shift_by, topics, partitions, offsets } = reset;
+    let to = to.map(|to| position::seek_to(&to).map_err(|why| Failure::invalid(format!("`to` is not valid: {why}"))));
+    let (items, plan) = match (to.transpose()?, shift_by.map(SeekTo::Shift), offsets) {
+        (None, None, Some(offsets)) if topics.is_none() && partitions.is_none() => {
+            (exactly(&offsets, &committed)?, SeekPlan::default())
+        }
+        (Some(to), None, None) | (None, Some(to), None) => {
             let partitions: Vec<_> = partitions.into_iter().flatten().map(|partition| partition.0).collect();
-            let planned = admin.plan_reset(group, target(&to)?, &topics.unwrap_or_default(), &partitions).await?;
-            let mut items = Vec::new();
-            for it in planned {
-                let records = Some(it.records);
-                items.push(Change { topic: it.topic, partition: it.partition, from: it.from, to: it.to, records });
-            }
-            items
+            let mut plan = admin.plan_seek(group, &to, &topics.unwrap_or_default(), &partitions).await?;
+            (plan.changes.drain(..).map(Change::from).collect(), plan)
         }
         _ => {
-            return Err(Failure::invalid("give either `to`, perhaps with `topics` and `partitions`, or `offsets`"));
+            return Err(Failure::invalid(
+                "give either `to` or `shift_by`, perhaps with `topics` and `partitions`, or `offsets`",
+            ));
         }
     };
     let positions: Vec<_> = items.iter().map(|it| Position::new(&it.topic, it.partition, it.to)).collect();
@@ -92,17 +104,14 @@ async fn plan_and_reset(call: &Call) -> Answer {
         Err(error) => return Err(naming_members(&admin, group, error).await),
     };
     let members: Vec<_> = members.into_iter().map(|member| member.member_id).collect();
-    ok(&json!({ "items": items, "members": members, "dry_run": dry_run }))
-}
-
-fn target(text: &str) -> Result<ResetTo, Failure> {
-    Ok(match text.parse().map_err(|why| Failure::invalid(format!("`to` is not valid: {why}")))? {
-        From::Start => ResetTo::Start,
-        From::End => ResetTo::End,
-        From::Offset(offset) => ResetTo::Offset(offset),
-        From::Last(records) => ResetTo::FromEnd(records),
-        From::Time(ms) => ResetTo::Timestamp(ms),
-    })
+    ok(&json!({
+        "items": items,
+        "untouched": plan.untouched,
+        "skipped": preview::objects(&plan.skipped),
+        "notes": plan.notes,
+        "members": members,
+        "dry_run": dry_run,
+    }))
 }
 
 fn exactly(offsets: &[Exact], committed: &[CommittedOffset]) -> Result<Vec<Change>, Failure> {
@@ -118,6 +127,7 @@ fn exactly(offsets: &[Exact], committed: &[CommittedOffset]) -> Result<Vec<Chang
         from: before.get(&(topic, partition)).copied(),
         to: to.try_into().unwrap_or(i64::MAX),
         records: None,
+        stopped_at: None,
     };
     Ok(wanted.into_iter().map(change).collect())
 }

@@ -41,9 +41,30 @@ pub struct OffsetChange {
     /// Number of records that the group skips. Negative if it reads them again. Without a committed offset, the count
     /// begins at the partition's start. Records that are written during the planning can make it slightly too large.
     pub records: i64,
+    /// Where a shift or a copy ends before its goal; `None` if it does not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_at: Option<Boundary>,
+}
+
+/// A place in a partition beyond which a consumer group is not moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Boundary {
+    /// The first readable offset.
+    Start,
+    /// The offset after the last record.
+    End,
+    /// The first offset of the oldest open transaction.
+    OpenTransaction,
 }
 
 impl OffsetChange {
+    /// Returns a change in the partition that `log` describes, whose records are not counted yet.
+    pub(super) fn new(log: &OffsetInfo, from: Option<i64>, to: i64) -> Self {
+        Self { topic: log.topic.clone(), partition: log.partition, from, to, records: 0, stopped_at: None }
+    }
+
     /// Returns the new offset as an argument for [`Admin::reset_offsets`].
     pub fn position(&self) -> Position {
         Position::new(&self.topic, self.partition, self.to)
@@ -107,8 +128,7 @@ impl Admin {
             let mut changes = Vec::new();
             for info in self.list_offsets_linearizable(&queries).await? {
                 let from = committed.get(&(info.topic.as_str(), info.partition)).copied();
-                let to = target(to, &info)?;
-                changes.push(OffsetChange { topic: info.topic, partition: info.partition, from, to, records: 0 });
+                changes.push(OffsetChange::new(&info, from, target(to, &info)?));
             }
             self.count_records(&mut changes).await?;
             Ok(changes)
@@ -116,7 +136,7 @@ impl Admin {
     }
 
     /// Sets the field `records` of each change.
-    async fn count_records(&self, changes: &mut [OffsetChange]) -> Result<()> {
+    pub(super) async fn count_records(&self, changes: &mut [OffsetChange]) -> Result<()> {
         // A leader counts from an offset to the end, which may move between two counts. With the later offset first,
         // the difference is never too small. It is also at most that of the offsets, which is usually exact.
         let mut queries = Vec::new();
@@ -137,7 +157,7 @@ impl Admin {
 }
 
 /// Keeps the `places` whose number is among `partitions`, or all if that is empty.
-fn select(group: &str, places: &mut BTreeSet<(&str, i32)>, partitions: &[i32]) -> Result<()> {
+pub(super) fn select(group: &str, places: &mut BTreeSet<(&str, i32)>, partitions: &[i32]) -> Result<()> {
     let known: BTreeSet<i32> = places.iter().map(|(_, partition)| *partition).collect();
     if let Some(unknown) = partitions.iter().find(|partition| !known.contains(partition)) {
         let message = format!("there is no partition {unknown} to seek in; name no partition to seek in all of them");

@@ -8,6 +8,7 @@ use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::automatic_replicas;
 
 use super::entry::{Entry, Source, entry, synonym};
+use super::listeners;
 use super::value::ValueType::{self, Boolean, Int, List, Long, Short, Text};
 use crate::admin::log_dirs::log_dir;
 use crate::admin::refusal::Refusal;
@@ -33,6 +34,7 @@ const fn fixed(name: &'static str, value_type: ValueType, value: fn(&Node) -> St
 }
 
 const BROKER_KEYS: &[BrokerKey] = &[
+    own("advertised.listeners", List, "advertise.kafka", listeners::advertised),
     own("auto.create.topics.enable", Boolean, "kafka.auto_create_topics", |node| {
         node.config.kafka.auto_create_topics.to_string()
     }),
@@ -52,6 +54,8 @@ const BROKER_KEYS: &[BrokerKey] = &[
         ms(node.config.group.session_timeout_min)
     }),
     fixed("inter.broker.protocol.version", Text, |_| KAFKA_RELEASE.to_owned()),
+    fixed("listener.security.protocol.map", Text, listeners::protocols),
+    own("listeners", List, "listen.kafka", listeners::listening),
     own("log.dirs", List, "node.data_dir", log_dir),
     own("max.connections", Int, "limits.kafka_connections", |node| node.config.kafka.connections.to_string()),
     own("max.connections.per.ip", Int, "limits.kafka_connections_per_address", |node| {

@@ -9,7 +9,8 @@ import { count, plural, zone } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
-import { shown } from '../../kit/text.js';
+import { sentence, shown } from '../../kit/text.js';
+import { sampleTable } from '../resend/sample.js';
 import { resetCommand, resetEffect, resetRequest } from './reset.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -20,7 +21,10 @@ const TARGETS = [
   ['start', 'The oldest record: read everything again'],
   ['end', 'The end: skip everything unread'],
   ['last', 'The last records of each partition'],
+  ['skip', 'Further on: skip the next records'],
+  ['back', 'Further back: read some records again'],
   ['offset', 'An offset'],
+  ['group', 'The offsets of another group'],
 ];
 /** A plan lists this many partitions, those with the largest change. */
 const LISTED_MAX = 200;
@@ -32,24 +36,23 @@ const LISTED_MAX = 200;
 export function resetGroup({ group, offsets }, only) {
   const path = { group };
   const topics = [...new Set(offsets.map(({ topic }) => topic))];
-  const afterNext = only?.lag && only.offset !== null ? String(BigInt(only.offset) + 1n) : '';
-  const first = afterNext ? 'offset' : 'ago';
+  const first = only?.lag && only.offset !== null ? 'skip' : 'ago';
   return change({
     title: `Reset the offsets of ${group}`,
     verb: 'Reset offsets',
     danger: true,
     fields: ({ where }) => [
       choice('Continue at', 'where', TARGETS, { value: first }),
-      targetField(where || first, afterNext),
+      targetField(where || first),
       h('div.row',
         topics.length > 0
-          ? choice('Topic', 'topic', [['', 'All that it has read'], ...topics.map((topic) => [topic, shown(topic)])], { value: only?.topic ?? '' })
-          : field('Topic', 'topic', { required: true }),
+          ? choice('Topic', 'topic', [['', where === 'group' ? 'All that the other has read' : 'All that it has read'], ...topics.map((topic) => [topic, shown(topic)])], { value: only?.topic ?? '' })
+          : field('Topic', 'topic', { required: where !== 'group' }),
         field('Partitions', 'partitions', { value: only ? String(only.partition) : '', placeholder: 'All' })),
     ],
     command: (values) => resetCommand(group, resetRequest(values)),
     plan: async (values, signal) => api.post('/groups/{group}/reset', { path, query: { dry_run: true }, body: resetRequest(values), signal }),
-    showPlan: ({ items }) => preview(items),
+    showPlan: preview,
     refuse: ({ members }) => members.length > 0 && `The group still has ${plural(members.length, 'member')}. Stop its consumers, then preview again.`,
     run: (_, { items }) => api.post('/groups/{group}/reset', {
       path,
@@ -74,26 +77,31 @@ export async function deleteGroup({ group, offsets }) {
   if (deleted) go(href(['groups']));
 }
 
-/** @param {string} where @param {string} afterNext The offset after the first unread record, if there is one. */
-function targetField(where, afterNext) {
+/** @param {string} where */
+function targetField(where) {
   const fields = {
     ago: () => field('How long ago', 'amount', { value: '1h', hint: 'Such as 30m, 1h or 2d.' }),
     time: () => field(`Time, ${zone()}`, 'moment', { type: 'datetime-local', step: 1, required: true }),
     last: () => field('Records', 'amount', { value: '100', inputmode: 'numeric' }),
-    offset: () => field('Offset', 'amount', { value: afterNext, inputmode: 'numeric', hint: afterNext && `${afterNext} skips the next record.` }),
+    skip: () => field('Records', 'amount', { value: '1', inputmode: 'numeric', hint: 'In each partition. 1 skips the next record. Markers and aborted records do not count.' }),
+    back: () => field('Records', 'amount', { value: '1', inputmode: 'numeric', hint: 'In each partition. Markers and aborted records do not count.' }),
+    offset: () => field('Offset', 'amount', { inputmode: 'numeric' }),
+    group: () => field('Other group', 'other', { required: true }),
   };
   const draw = new Map(Object.entries(fields)).get(where);
   return draw && h('div', { key: where }, draw());
 }
 
-/** @param {Schemas['OffsetChange'][]} changes */
-function preview(changes) {
+/** @param {Schemas['ResetPlan']} plan */
+function preview({ items: changes, skipped = [], notes = [] }) {
   const { skips, text } = resetEffect(changes);
   const listed = changes.length > LISTED_MAX
     ? changes.toSorted((a, b) => Math.abs(Number(b.records)) - Math.abs(Number(a.records))).slice(0, LISTED_MAX)
     : changes;
   return [
     h('p', h('b', skips ? flag('warn', text) : text)),
+    skipped.length > 0 && sampleTable(skipped, 'Skipped records'),
+    notes.map((note) => h('p.notice.is-warn', flag('warn'), h('span', sentence(note)))),
     table(listed, {
       label: 'New offsets',
       key: ({ topic, partition }) => `${topic}/${partition}`,

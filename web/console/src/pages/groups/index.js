@@ -3,7 +3,7 @@
 import { api } from '../../kit/api.js';
 import { filterBox, select } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
-import { plural } from '../../kit/format.js';
+import { listed } from '../../kit/format.js';
 import { card, causes, header, updated } from '../../kit/layout.js';
 import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
@@ -26,7 +26,7 @@ export default function groups(page) {
     return judged(await api.get('/groups', { query, signal }), signal);
   });
   return () => [
-    header('Groups', { facts: list.data && plural(list.data.total, 'group') }, updated(list)),
+    header('Groups', { facts: list.data && listed(list.data, 'group') }, updated(list)),
     causes(groupCauses(list.data?.items ?? [])),
     h('div.row',
       filterBox(page, { placeholder: 'Part of a name' }),

@@ -5,18 +5,21 @@ import { commandLine } from '../../kit/shell.js';
 import { fromInput } from '../records/time-input.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
-/** @typedef {{ to: string, topics: string[], partitions: number[] }} Request */
+/** @typedef {({ to: string, shift_by?: undefined } | { to?: undefined, shift_by: number }) & { topics: string[], partitions: number[] }} Request */
 
 /** Reads the form. Throws if a field is not valid. @param {Partial<Record<string, string>>} values @returns {Request} */
-export function resetRequest({ where = '', amount = '', moment = '', topic = '', partitions = '' }) {
+export function resetRequest({ where = '', amount = '', moment = '', other = '', topic = '', partitions = '' }) {
   const numbers = partitions.split(/[\s,]+/).filter(Boolean);
   if (!numbers.every((number) => /^\d+$/.test(number))) throw new Error('Write partitions as numbers, such as 0, 3.');
-  return { to: position(where, amount.trim(), moment), topics: topic ? [topic] : [], partitions: numbers.map(Number) };
+  const scope = { topics: topic ? [topic] : [], partitions: numbers.map(Number) };
+  if (where === 'skip' || where === 'back') return { shift_by: Number(whole(amount.trim())) * (where === 'back' ? -1 : 1), ...scope };
+  if (where === 'group' && !other) throw new Error('Name the group whose offsets are copied.');
+  return { to: where === 'group' ? `group:${other}` : position(where, amount.trim(), moment), ...scope };
 }
 
 /** @param {string} group @param {Request} request */
-export function resetCommand(group, { to, topics, partitions }) {
-  return commandLine('group seek', [group], { to, topic: topics, partition: partitions });
+export function resetCommand(group, { to, shift_by: shift, topics, partitions }) {
+  return commandLine('group seek', [group], { to, 'shift-by': shift, topic: topics, partition: partitions });
 }
 
 /** Says what a reset does to the records. @param {Schemas['OffsetChange'][]} changes */
@@ -44,6 +47,11 @@ function position(where, amount, moment) {
     if (!/^\.?\d/.test(amount)) throw new Error('Write a span of time, such as 30m, 1h or 2d.');
     return `@-${amount.replaceAll(' ', '')}`;
   }
-  if (!/^\d+$/.test(amount)) throw new Error('Write a whole number, without separators.');
-  return where === 'last' ? `-${amount}` : amount;
+  return where === 'last' ? `-${whole(amount)}` : whole(amount);
+}
+
+/** @param {string} amount */
+function whole(amount) {
+  if (!/^\d+$/.test(amount)) throw new Error('Write a whole number, without a sign or separators.');
+  return amount;
 }

@@ -6,6 +6,7 @@ import { h } from '../../kit/dom.js';
 import { count } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { isRestricted } from '../../kit/session.js';
+import { commandLine } from '../../kit/shell.js';
 import { empty } from '../../kit/states.js';
 import { shown } from '../../kit/text.js';
 import { NORMAL_SECONDS, isTrouble } from './outlook.js';
@@ -39,7 +40,7 @@ export const groupColumns = {
 
 export function noGroups() {
   const title = isRestricted() ? 'No groups that you may see' : 'No groups yet';
-  return empty(title, 'A group appears when a consumer joins it:', 'flowstone consume TOPIC --group GROUP');
+  return empty(title, 'A group appears when a consumer joins it:', commandLine('consume', ['TOPIC'], { group: 'GROUP' }));
 }
 
 /** @param {Outlook} outlook */

@@ -4,31 +4,37 @@ import { button } from '../../kit/controls.js';
 import { change } from '../../kit/dialog.js';
 import { h, styles } from '../../kit/dom.js';
 import { choice, field } from '../../kit/fields.js';
-import { bytes, duration } from '../../kit/format.js';
+import { bytes, duration, plural } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { localTable } from '../../kit/table.js';
-import { shown } from '../../kit/text.js';
+import { sentence, shown } from '../../kit/text.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
+/** @import { Child } from '../../kit/dom.js' */
 /** @import { Page } from '../../kit/page.js' */
 /** @typedef {Schemas['Setting']} Setting */
+/** @typedef {Schemas['RetentionLoss']} Loss */
 /** @typedef {{ set?: Record<string, string>, unset?: string[] }} SettingsChange */
 /**
  * @typedef {object} Owner The cluster, or a topic.
  * @property {'cluster' | 'topic'} source The `source` of the values that it sets itself.
  * @property {string | undefined} refusal Why the user may not change them.
- * @property {(change: SettingsChange, dryRun: boolean) => Promise<{ configs: Setting[] }>} save
+ * @property {(change: SettingsChange, dryRun: boolean) => Promise<{ configs: Setting[], losses?: Loss[], warning?: string }>} save
  * @property {(change: SettingsChange) => string} command
+ * @property {(key: string) => Child} [remark] What the dialog that changes a setting says below its field.
  */
 
 await styles(new URL('settings.css', import.meta.url));
 
+/** A preview names this many topics that would lose records. */
+const LOSSES_MAX = 8;
 const SOURCES = { default: 'Default', cluster: 'Cluster', topic: 'Topic' };
 const CHOICES = new Map(Object.entries({
   'security.access': ['open', 'observe', 'enforce'],
   'cleanup.policy': ['delete', 'compact', 'compact,delete'],
   'compression.type': ['producer', 'uncompressed', 'gzip', 'snappy', 'lz4', 'zstd'],
   'flowstone.flush': ['quorum', 'relaxed'],
+  'flowstone.key.partitioner': ['murmur2', 'crc32', 'fnv1a'],
   'message.timestamp.type': ['CreateTime', 'LogAppendTime'],
 }));
 
@@ -76,9 +82,9 @@ function edit(setting, owner) {
     title: `Change ${key}`,
     verb: 'Change setting',
     intro: h('p.dim', withCode(help)),
-    fields: () => (choices?.includes(value)
+    fields: () => [choices?.includes(value)
       ? choice('Value', 'value', choices.map((name) => [name, name]), { value })
-      : field('Value', 'value', { value, hint, required: true })),
+      : field('Value', 'value', { value, hint, required: true }), owner.remark?.(key)],
   });
 }
 
@@ -93,16 +99,30 @@ function steps(setting, owner, changeOf) {
   return {
     command: (/** @type {Values} */ values) => owner.command(changeOf(values)),
     plan: async (/** @type {Values} */ values) => {
-      const { configs } = await owner.save(changeOf(values), true);
-      return configs.find(({ key }) => key === setting.key) ?? { ...setting, value: setting.default };
+      const { configs, losses = [], warning: told } = await owner.save(changeOf(values), true);
+      return { after: configs.find(({ key }) => key === setting.key) ?? { ...setting, value: setting.default }, losses, told };
     },
-    showPlan: (/** @type {Setting} */ after) => {
-      const danger = warning(setting, after.value);
-      return [h('p', `From ${readable(setting)} to `, h('b', readable(after)), '.'), danger && h('p.notice.is-warn', flag('warn'), h('span', danger))];
+    showPlan: (/** @type {{ after: Setting, losses: Loss[], told?: string }} */ { after, losses, told }) => {
+      const danger = told ? sentence(told) : warning(setting, after.value);
+      return [
+        h('p', `From ${readable(setting)} to `, h('b', readable(after)), '.'),
+        danger && h('p.notice.is-warn', flag('warn'), h('span', danger)),
+        lossList(losses),
+      ];
     },
     run: (/** @type {Values} */ values) => owner.save(changeOf(values), false),
     done: () => `${setting.key} was changed`,
   };
+}
+
+/** Names the topics that lose most, those that cannot be counted first. @param {Loss[]} losses */
+function lossList(losses) {
+  const size = (/** @type {Loss} */ { lost }) => Number(lost ?? Number.MAX_SAFE_INTEGER);
+  const named = losses.toSorted((a, b) => size(b) - size(a)).slice(0, LOSSES_MAX);
+  return [
+    named.map(({ message }) => h('p', h('b', sentence(message)))),
+    named.length < losses.length && h('p', `And ${plural(losses.length - named.length, 'more topic')}.`),
+  ];
 }
 
 /** Names what a change can cost. @param {Setting} setting @param {string} after */

@@ -1,0 +1,166 @@
+//! Turns positions and a filter into the arguments with which the client sends records again, and its plan into the
+//! preview that the command line and the HTTP API show.
+
+use std::ops::Range;
+use std::str::FromStr;
+
+use flowstone_client::resend::{Resend, ResendPlan, Ticket};
+use flowstone_client::{RecordRef, StartAt, StopAt};
+use serde_json::{Value, json};
+
+use crate::position::{From, Until};
+use crate::{Filter, FilterError, Verdict, preview};
+
+/// The lower end of a range: a position, or `group:NAME`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// This position in each partition.
+    Position(From),
+    /// The committed offsets of this group.
+    Group(String),
+}
+
+impl FromStr for Start {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.strip_prefix("group:") {
+            Some(group) => Ok(Self::Group(group.to_owned())),
+            None => text.parse().map(Self::Position),
+        }
+    }
+}
+
+/// All timestamps that a record can have.
+const ALL_TIMES: Range<i64> = i64::MIN..i64::MAX;
+
+/// Limits `resend` to a range, and returns it with the timestamps to select. With `late`, the range goes on to the end,
+/// and the timestamps stand for its bounds.
+///
+/// # Errors
+/// A text that says that `late` needs a time in `until`.
+pub fn within(
+    resend: Resend,
+    from: Option<Start>,
+    until: Option<Until>,
+    late: bool,
+) -> Result<(Resend, Range<i64>), &'static str> {
+    let (stop_at, times) = match (late, &from, until) {
+        (false, _, None | Some(Until::End)) => (StopAt::End, ALL_TIMES),
+        (false, _, Some(Until::Offset(offset))) => (StopAt::Offset(offset), ALL_TIMES),
+        (false, _, Some(Until::Time(ms))) => (StopAt::Timestamp(ms), ALL_TIMES),
+        (true, Some(Start::Position(From::Time(from))), Some(Until::Time(until))) => (StopAt::End, *from..until),
+        (true, _, Some(Until::Time(until))) => (StopAt::End, i64::MIN..until),
+        (true, ..) => return Err("`late` needs a time in `until`, such as @-1h"),
+    };
+    Ok((starting(resend.stop_at(stop_at), from), times))
+}
+
+fn starting(resend: Resend, from: Option<Start>) -> Resend {
+    match from {
+        None | Some(Start::Position(From::Start)) => resend,
+        Some(Start::Position(From::End)) => resend.start_at(StartAt::Latest),
+        Some(Start::Position(From::Offset(offset))) => resend.start_at(StartAt::Offset(offset)),
+        Some(Start::Position(From::Last(records))) => resend.start_at(StartAt::FromEnd(records)),
+        Some(Start::Position(From::Time(ms))) => resend.start_at(StartAt::Timestamp(ms)),
+        Some(Start::Group(group)) => resend.start_at_group(group),
+    }
+}
+
+/// Selects records by a filter. One that is made from a ticket selects as the one of its preview did.
+#[derive(Debug)]
+pub struct Selector {
+    filter: Filter,
+    wanted: Verdict,
+    times: Range<i64>,
+    criteria: String,
+    /// Number of records that were left out because the filter could not read them.
+    not_decoded: u64,
+}
+
+impl Selector {
+    /// Selects the matches of `filter`, or with `not_decoded` the records that it cannot read, among those with these
+    /// `times`. A time in the filter such as `-1h` counts from `now_ms`.
+    ///
+    /// # Errors
+    /// The mistake in the filter.
+    pub fn new(filter: &str, not_decoded: bool, times: Range<i64>, now_ms: i64) -> Result<Self, FilterError> {
+        Ok(Self {
+            filter: Filter::parse_at(filter, now_ms)?,
+            wanted: if not_decoded { Verdict::NotDecoded } else { Verdict::Match },
+            criteria: format!("{now_ms} {} {} {not_decoded} {filter}", times.start, times.end),
+            times,
+            not_decoded: 0,
+        })
+    }
+
+    /// Returns the selector of a ticket.
+    ///
+    /// # Errors
+    /// A text that says that the ticket has no [criteria](Self::criteria) of this form.
+    pub fn of(ticket: &Ticket) -> Result<Self, &'static str> {
+        Self::from_criteria(ticket.criteria()).ok_or("the ticket was made by another program; preview again")
+    }
+
+    fn from_criteria(criteria: &str) -> Option<Self> {
+        let [now_ms, from, until, not_decoded, filter] = criteria.splitn(5, ' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let times = from.parse().ok()?..until.parse().ok()?;
+        Self::new(filter, not_decoded.parse().ok()?, times, now_ms.parse().ok()?).ok()
+    }
+
+    /// Returns the argument for [`Resend::criteria`].
+    pub fn criteria(&self) -> &str {
+        &self.criteria
+    }
+
+    /// Returns whether the record is selected.
+    pub fn selects(&mut self, record: RecordRef<'_>) -> bool {
+        if self.times != ALL_TIMES && !self.times.contains(&record.timestamp()) {
+            return false;
+        }
+        let verdict = self.filter.test(&record.into());
+        self.not_decoded += u64::from(verdict == Verdict::NotDecoded && verdict != self.wanted);
+        verdict == self.wanted
+    }
+
+    /// Adds a warning to `plan` if records were left out because the filter could not read them.
+    pub fn warn(&self, plan: &mut ResendPlan) {
+        if self.not_decoded > 0 {
+            let count = self.not_decoded;
+            plan.warnings
+                .push(format!("records that are not JSON are left out, since the filter needs a field: {count}"));
+        }
+    }
+}
+
+/// Returns a plan as an object, with its sample.
+pub fn plan_object(plan: &ResendPlan) -> Value {
+    let mut object = json!(plan);
+    object["sample"] = preview::objects(&plan.sample);
+    object
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RecordView;
+
+    #[test]
+    fn relative_time_in_criteria_stays_that_of_the_preview() {
+        let previewed = Selector::new("timestamp >= -1h", false, ALL_TIMES, 1_700_003_600_000).expect("valid");
+        let later = Selector::from_criteria(previewed.criteria()).expect("valid");
+        let matches = |timestamp| {
+            let (key, value, headers) = (None, None, Vec::new());
+            let record = RecordView { topic: "t", partition: 0, offset: 0, timestamp, key, value, headers };
+            later.filter.test(&record) == Verdict::Match
+        };
+        assert_eq!([1_699_999_999_999, 1_700_000_000_000].map(matches), [false, true]);
+        assert!(
+            ["", "1 2 3 true", "x 2 3 true a", "1 2 3 true ("]
+                .iter()
+                .all(|text| Selector::from_criteria(text).is_none())
+        );
+    }
+}

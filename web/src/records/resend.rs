@@ -1,0 +1,117 @@
+//! The routes that send records again: a preview that returns a ticket, and the sending of a ticket.
+
+use flowstone_client::resend::{PartitionChoice, Resend, Ticket};
+use flowstone_client::security::{Operation, Resource};
+use flowstone_client::{Admin, ErrorCode};
+use flowstone_notation::moment;
+use flowstone_notation::resend::{Selector, plan_object, within};
+use http::StatusCode;
+use serde::Deserialize;
+
+use super::memory::Memory;
+use super::tasks::{Runner, Task};
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::response::json;
+use crate::route::Answer;
+
+/// What a request counts against the memory of reads: the largest selection, with its bookkeeping and a fetched batch.
+const MEMORY_BYTES: usize = 112 << 20;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Selection {
+    to: Option<String>,
+    from: Option<String>,
+    until: Option<String>,
+    partitions: Vec<i32>,
+    filter: String,
+    not_decoded: bool,
+    late: bool,
+    placement: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Sending {
+    ticket: String,
+}
+
+pub(super) async fn preview(call: Call) -> Answer {
+    let topic = call.name("topic");
+    call.visitor.check(Operation::Read, &Resource::topic(topic))?;
+    let Selection { to, from, until, partitions, filter, not_decoded, late, placement } = call.json().await?;
+    let (resend, times) =
+        within(Resend::of(topic), parsed("from", from)?, parsed("until", until)?, late).map_err(Failure::invalid)?;
+    let mut resend =
+        resend.partitions(partitions).placement(parsed::<PartitionChoice>("placement", placement)?.unwrap_or_default());
+    if let Some(to) = to {
+        call.visitor.check(Operation::Write, &Resource::topic(&to))?;
+        resend = resend.to(to);
+    }
+    let planning = start(&call, move |admin| async move {
+        let mut selector = Selector::new(&filter, not_decoded, times, moment::now_ms()).map_err(|error| {
+            Failure::invalid(format!("the filter is not valid {error}")).with("position", error.position)
+        })?;
+        let resend = resend.criteria(selector.criteria());
+        let mut plan = admin.plan_resend(&resend, |record| selector.selects(record)).await?;
+        selector.warn(&mut plan);
+        Ok(plan)
+    });
+    let plan = planning.await?.result().await?;
+    if let Some(to) = &plan.to {
+        call.visitor.check(Operation::Write, &Resource::topic(to))?;
+    }
+    Ok(json(StatusCode::OK, &plan_object(&plan)))
+}
+
+pub(super) async fn send(call: Call) -> Answer {
+    let topic = call.name("topic");
+    call.visitor.check(Operation::Read, &Resource::topic(topic))?;
+    let ticket: Ticket = call.json::<Sending>().await?.ticket.parse()?;
+    if ticket.topic() != topic {
+        return Err(Failure::invalid(format!("the ticket belongs to topic {}; use it there", ticket.topic())));
+    }
+    call.visitor.check(Operation::Write, &Resource::topic(ticket.to()))?;
+    let sending = start(&call, move |admin| async move {
+        let mut selector = Selector::of(&ticket).map_err(Failure::invalid)?;
+        admin.resend(&ticket, |record| selector.selects(record)).await.map_err(|error| match error.code() {
+            ErrorCode::UnexpectedOffset | ErrorCode::ProducerExpired | ErrorCode::UnknownProducer => {
+                Failure::from(error).with_status(StatusCode::CONFLICT)
+            }
+            _ => error.into(),
+        })
+    });
+    // The sending goes on if the connection is closed, because whoever closes a page loses the ticket.
+    let sent = tokio::spawn(sending.await?.result()).await.map_err(|error| {
+        Failure::new(ErrorCode::ShuttingDown, format!("sending ended early: {error}; send the same ticket again"))
+    })??;
+    Ok(json(StatusCode::OK, &sent))
+}
+
+/// Runs `work` as a search, with its slot and memory. It gets a client of its own, since the connections that it opens
+/// are served by the slow threads of searches.
+async fn start<T: Send + 'static, F: Future<Output = Result<T, Failure>> + Send + 'static>(
+    call: &Call,
+    work: impl FnOnce(Admin) -> F,
+) -> Result<Task<T>, Failure> {
+    let (state, principal) = (&call.shared.records, call.visitor.principal());
+    let search = state.searches.take(principal, 1)?;
+    let mut memory = Memory(state.memory.take(principal, 0)?);
+    memory.admit().await?;
+    memory.resize(MEMORY_BYTES)?;
+    let revoked = call.visitor.revoked(Operation::Read, Resource::topic(call.name("topic")));
+    let work = work(call.visitor.connect()?.admin());
+    Ok(Runner { threads: state.search_threads.handle()?, revoked }.run(async move {
+        let _held = (search, memory);
+        work.await
+    }))
+}
+
+fn parsed<T: std::str::FromStr<Err: std::fmt::Display>>(
+    name: &str,
+    text: Option<String>,
+) -> Result<Option<T>, Failure> {
+    let parsed = text.map(|text| text.parse()).transpose();
+    parsed.map_err(|why| Failure::invalid(format!("`{name}` is not valid: {why}")))
+}
