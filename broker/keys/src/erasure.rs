@@ -39,10 +39,13 @@ pub fn erase<'a>(
     Box::pin(async move {
         let partition = find(&keys.node, caller, Operation::Delete, parse_tp(&request.topic_id, request.partition)?)?;
         let erased = begin(keys, caller, &partition, &request).await;
-        erased.map_err(|error| match keys.node.explain(error.clone(), &partition) {
+        erased.map_err(|error| {
+            let mut explained = keys.node.explain(error.clone(), &partition);
             // The usual text for a mirror would only say where to write.
-            explained if explained.code == ErrorCode::TopicReadOnly => Error { message: error.message, ..explained },
-            explained => explained,
+            if explained.code == ErrorCode::TopicReadOnly {
+                explained.message = error.message;
+            }
+            explained
         })
     })
 }
