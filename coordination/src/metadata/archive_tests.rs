@@ -82,6 +82,7 @@ fn settings_of_the_archive_need_its_level_and_an_enabled_archive() {
     let archived = [("remote.storage.enable", "true")];
     assert_refused(alter(&mut cluster, "orders", &archived), ErrorCode::InvalidConfig, "feature level 3");
     assert_refused(configure(&mut cluster, &[("backup.interval", "1m")]), ErrorCode::InvalidConfig, "feature level 3");
+    assert_refused(configure(&mut cluster, &[("cluster.name", "a")]), ErrorCode::InvalidConfig, "feature level 4");
     assert_refused(cluster.run(ENABLE), ErrorCode::Unsupported, "feature level 3");
 
     cluster.run_all(vec![MetadataCommand::RaiseFeatureLevel]);
