@@ -29,10 +29,13 @@
 //! - A read sees every record that was acknowledged before it. The exception is an open transaction: it hides all
 //!   records of its partition from its first one on. Records of aborted transactions are never returned.
 //! - Of all appends with the same [`Version`], at most one is stored. Its events are stored together, and once.
+//! - A key with records in another partition than its own is not reported as absent: the call fails with
+//!   `INVALID_CONFIG`. Its history has a [`doubt`](KeyHistory::doubt).
 //! - `KEY_CHANGED` means that the append was not stored, even if it had to be sent again.
 
 mod appends;
 mod calls;
+mod erasure;
 mod event;
 mod index;
 mod reads;
@@ -42,12 +45,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_protocol::murmur2::partition_for_key;
 use tokio::time::Instant;
 
 use self::appends::pause_after_conflict;
 pub use self::appends::{APPEND_ID_HEADER, append_id};
 use self::calls::Target;
+pub use self::erasure::{Erased, Erasure, ErasureState, ReplicaErasure};
 pub use self::event::Event;
 pub use self::index::{IndexStatus, IndexVerification};
 pub use self::reads::{HistoryPage, KeyHistory, Newest};
@@ -57,6 +60,9 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::record::Payload;
 use crate::retry::FOREVER;
 use crate::transaction::BodyError;
+
+/// Pause before [`Keys::update`] reads a history again for which another partition has not answered.
+const DOUBT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Reads and writes the records of one topic by key; made by [`Client::keys`](crate::Client::keys). Cheap to clone.
 /// All calls of a client share one stream per broker, and any number of them may run at the same time.
@@ -70,7 +76,14 @@ pub struct Keys {
 
 impl Keys {
     pub(crate) fn new(cluster: Arc<Cluster>, topic: &str) -> Self {
-        Self { target: Target { timeout: cluster.request_timeout(), cluster, topic: topic.into() } }
+        Self {
+            target: Target {
+                timeout: cluster.request_timeout(),
+                cluster,
+                topic: topic.into(),
+                is_own_partition_only: false,
+            },
+        }
     }
 
     /// Returns the name of the topic.
@@ -87,15 +100,28 @@ impl Keys {
         self
     }
 
-    /// Returns the partition that holds the records of `key`.
+    /// Lets the calls ignore records that lie outside their key's partition. A key then counts as absent, and its history
+    /// as complete, by its own partition alone.
+    #[must_use]
+    pub fn own_partition_only(mut self) -> Self {
+        self.target.is_own_partition_only = true;
+        self
+    }
+
+    /// Returns the partition in which the records of `key` belong, by the topic's `flowstone.key.partitioner`.
     pub async fn partition(&self, key: impl AsRef<[u8]>) -> Result<i32> {
         let topic = self.target.cluster.topic(self.topic()).await?;
-        Ok(partition_for_key(key.as_ref(), topic.partition_count().max(1)).get())
+        Ok(topic.partitioner.partition(key.as_ref(), topic.partition_count().max(1)))
     }
 
     /// Returns the newest record of `key`, and the key's version. Needs the permission `read`.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Newest> {
         reads::newest(&self.target, &owned(key)).await
+    }
+
+    /// Like [`get`](Self::get), but if an open transaction may hide a record of `key`, waits for its end.
+    pub async fn get_current(&self, key: impl AsRef<[u8]>) -> Result<Newest> {
+        reads::current(&self.target, &owned(key)).await
     }
 
     /// Returns all records of `key`, oldest first, and the key's version. Needs the permission `read`.
@@ -150,7 +176,7 @@ impl Keys {
     }
 
     /// Appends a tombstone, as [`append`](Self::append) does. [`get`](Self::get) then finds no record. The history
-    /// stays until compaction or retention removes it.
+    /// stays until compaction, retention or [`erase`](Self::erase) removes it.
     pub async fn delete(&self, key: impl AsRef<[u8]>, condition: impl Into<Condition>) -> Result<Version> {
         self.append(key, condition, [Event::new(Payload::Null)]).await
     }
@@ -162,6 +188,7 @@ impl Keys {
     /// # Errors
     /// - The error of `decide`, converted by [`Error::other`].
     /// - `OFFSET_OUT_OF_RANGE` if retention or compaction may have removed a part of the history.
+    /// - The history's [`doubt`](KeyHistory::doubt).
     /// - `KEY_CHANGED` if other writers were first until the [`timeout`](Self::timeout).
     /// - The other errors of [`append`](Self::append).
     pub async fn update<'a, E: IntoIterator<Item = Event<'a>>>(
@@ -174,6 +201,14 @@ impl Keys {
         let mut history = self.history(&key).await?;
         let mut conflicts = 0;
         loop {
+            if let Some(doubt) = history.doubt() {
+                if !doubt.is_retriable() || Instant::now() + DOUBT_PAUSE >= deadline {
+                    return Err(doubt.clone());
+                }
+                tokio::time::sleep(DOUBT_PAUSE).await;
+                history = self.history(&key).await?;
+                continue;
+            }
             if !history.is_complete() {
                 return Err(incomplete(&history).at(self.topic(), history.partition()));
             }
@@ -190,6 +225,28 @@ impl Keys {
             }
             history = reads::refreshed(target, &key, history).await?;
         }
+    }
+
+    /// Erases all records of `key` for good. Reads by key hide them from now on, and earlier versions get `KEY_CHANGED`.
+    /// The replicas and the archive then remove them: see [`erasure`](Self::erasure). Consumers get a tombstone. Needs
+    /// the permission `delete`. After an error, call it again.
+    ///
+    /// # Errors
+    /// `TOPIC_READ_ONLY` in a frozen topic, and in a mirror that has no tombstone of the key. `UNSUPPORTED` below
+    /// feature level 4.
+    pub async fn erase(&self, key: impl AsRef<[u8]>) -> Result<Erased> {
+        erasure::erase(&self.target, owned(key), false).await
+    }
+
+    /// Returns what [`erase`](Self::erase) would return now, and changes nothing.
+    pub async fn check_erase(&self, key: impl AsRef<[u8]>) -> Result<Erased> {
+        erasure::erase(&self.target, owned(key), true).await
+    }
+
+    /// Asks every replica how far the latest erasure of `key` has got; `None` if the key was never erased. Needs the
+    /// permission `delete`. A broker that does not answer is no error: its replicas are [`ErasureState::Unknown`].
+    pub async fn erasure(&self, key: impl AsRef<[u8]>) -> Result<Option<Erasure>> {
+        erasure::erasure(&self.target, owned(key)).await
     }
 
     /// Returns the state of the index on each replica, sorted by partition and broker. Needs the permission `describe`.

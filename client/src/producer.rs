@@ -201,7 +201,7 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets how the partition of a record is chosen; [`Partitioner::murmur2`] by default.
+    /// Sets how the partition of a record is chosen; by default as the topic's `flowstone.key.partitioner` says.
     pub fn partitioner(mut self, partitioner: Partitioner) -> Self {
         self.partitioner = partitioner;
         self

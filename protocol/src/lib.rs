@@ -4,7 +4,7 @@
 //! about them ([`error`]). It implements Kafka's record batch, format v2: header, CRC and validation ([`batch`]),
 //! records ([`record`]), codecs ([`compression`]), control batches ([`control`]), and the changes that a leader may
 //! make before it appends a batch ([`rewrite`]). It also has the padding of small HTTP/2 frames ([`frames`]) and
-//! Kafka's key hash ([`murmur2`]).
+//! the partitions of keys ([`partitioner`], [`murmur2`]).
 //!
 //! No input causes a panic, or an allocation above a documented limit: every received length is checked against the
 //! available data or a limit before it is used.
@@ -25,6 +25,8 @@ pub mod frames;
 pub mod fuzz_targets;
 pub mod ids;
 pub mod murmur2;
+pub mod partitioner;
+mod placed_keys;
 pub mod record;
 pub mod rewrite;
 #[cfg(feature = "grpc")]

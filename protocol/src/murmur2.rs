@@ -1,10 +1,6 @@
 //! Kafka's 32-bit murmur2 hash, which assigns keys to the same partitions as Kafka's Java client.
 
-use bytes::Bytes;
-
-use crate::batch::BatchError;
 use crate::ids::PartitionId;
-use crate::record::records;
 
 /// Computes the murmur2 hash of a key, as `Utils.murmur2` in Kafka's Java client does.
 pub fn murmur2(key: &[u8]) -> u32 {
@@ -36,41 +32,8 @@ pub fn murmur2(key: &[u8]) -> u32 {
 /// # Panics
 /// If `partitions` is not positive.
 pub fn partition_for_key(key: &[u8], partitions: i32) -> PartitionId {
-    partition_for_hash(murmur2(key), partitions)
-}
-
-/// Returns the hashes of the keys in a batch for the partition `partition`. Neighbouring records with one key give one
-/// hash.
-///
-/// # Errors
-/// A record has no key, or its key belongs in another of the `partitions` partitions, or the batch is invalid.
-///
-/// # Panics
-/// If `partitions` is not positive.
-pub fn placed_key_hashes(
-    batch: Bytes,
-    max_decompressed: usize,
-    partition: PartitionId,
-    partitions: i32,
-) -> Result<Vec<u32>, BatchError> {
-    let (mut records, mut hashes) = (records(batch, max_decompressed)?, Vec::new());
-    for record in 0.. {
-        let Some(view) = records.next_view() else { break };
-        let hash = murmur2(view?.key.ok_or(BatchError::UnkeyedRecord { record })?);
-        let place = partition_for_hash(hash, partitions);
-        if place != partition {
-            return Err(BatchError::MisplacedKey { record, partition: place });
-        }
-        if hashes.last() != Some(&hash) {
-            hashes.push(hash);
-        }
-    }
-    Ok(hashes)
-}
-
-fn partition_for_hash(hash: u32, partitions: i32) -> PartitionId {
     assert!(partitions > 0, "a topic has at least one partition, not {partitions}");
-    PartitionId::new((hash & 0x7fff_ffff) as i32 % partitions)
+    PartitionId::new((murmur2(key) & 0x7fff_ffff) as i32 % partitions)
 }
 
 #[cfg(test)]

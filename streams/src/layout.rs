@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flowstone_client::placement::KeyPartitioner;
+
 use crate::error::{Error, ErrorKind, Result};
 use crate::origins::Origins;
 use crate::plan::{InputId, OperatorId, Plan, tasks_topic};
@@ -12,6 +14,7 @@ use crate::plan::{InputId, OperatorId, Plan, tasks_topic};
 pub(crate) struct Existing {
     pub(crate) id: String,
     pub(crate) partitions: i32,
+    pub(crate) partitioner: KeyPartitioner,
 }
 
 /// Inputs whose equal keys meet. Their partitions of one number are a task.
@@ -43,6 +46,8 @@ pub(crate) struct Layout {
     pub(crate) stages: Vec<Stage>,
     /// Number of partitions, by [`InputId`].
     pub(crate) partitions: Vec<i32>,
+    /// What gives a key its task, by [`InputId`]. All inputs of a stage have the same.
+    pub(crate) partitioners: Vec<KeyPartitioner>,
     /// The sources, and the internal topics that exist.
     pub(crate) topics: BTreeMap<String, Existing>,
     /// The topics that the inputs and changelogs continue, by their names.
@@ -58,6 +63,7 @@ impl Layout {
     pub(crate) fn new(plan: Arc<Plan>, topics: BTreeMap<String, Existing>, generation: u64) -> Result<Self> {
         let mut layout = Self {
             partitions: vec![0; plan.inputs.len()],
+            partitioners: vec![KeyPartitioner::default(); plan.inputs.len()],
             plan,
             stages: Vec::new(),
             origins: BTreeMap::new(),
@@ -101,6 +107,44 @@ impl Layout {
             return Ok(*count);
         };
         Err(Error::new(ErrorKind::Setup, message))
+    }
+
+    /// Chooses the partitioners: that of a stage's sources, or else the one by which its state is placed. `stored`
+    /// returns that for a store's name.
+    ///
+    /// # Errors
+    /// Equal keys would not meet each other, or their state.
+    pub(crate) fn place_keys(&mut self, stored: impl Fn(&str) -> Option<KeyPartitioner>) -> Result<()> {
+        for stage in self.stages.iter().filter(|stage| stage.partitions > 1) {
+            let inputs = stage.inputs.iter().map(|id| &self.plan.inputs[*id]).filter(|input| !input.is_shuffle());
+            let sources = inputs
+                .filter_map(|it| Some((format!("topic `{}`", it.topic), self.topics.get(&it.topic)?.partitioner)));
+            let mut placed: Vec<_> = sources.collect();
+            // The state of a lone source lies where its records do, whatever the setting was. So the setting may be
+            // corrected.
+            if placed.is_empty() || stage.inputs.len() > 1 {
+                let stores = stage.operators.iter().filter_map(|id| self.plan.operators[*id].store.as_ref());
+                placed.extend(stores.filter_map(|it| Some((format!("store `{}`", it.name), stored(&it.name)?))));
+            }
+            let Some((first, partitioner)) = placed.first() else { continue };
+            if let Some((other, theirs)) = placed.iter().find(|(_, theirs)| theirs != partitioner) {
+                let message = format!(
+                    "in app `{app}`, {first} has the partitioner {partitioner}, but {other} has {theirs}: equal keys do \
+                     not meet. Read a topic through `.shuffle()`, which keeps the state, or start over with \
+                     `flowstone-streams reset {app}` if only a store differs",
+                    app = self.plan.name
+                );
+                return Err(Error::new(ErrorKind::Setup, message));
+            }
+            stage.inputs.iter().for_each(|input| self.partitioners[*input] = *partitioner);
+        }
+        Ok(())
+    }
+
+    /// Returns the number of the task that has `key`, in the stage of `input`.
+    #[inline]
+    pub(crate) fn partition_for(&self, input: InputId, key: &[u8]) -> i32 {
+        self.partitioners[input].partition(key, self.partitions[input])
     }
 
     fn internal_topics_of(&self, stage: &Stage) -> Vec<(String, Purpose)> {

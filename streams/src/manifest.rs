@@ -1,10 +1,11 @@
 //! The records of the topic `APP.manifest`: what an app has stored, so that a later version can be compared with it.
 //!
-//! Keys are `app`, `generation`, `store/NAME`, `topic/NAME` and `sink/NAME`; values are JSON. Only `app` and `generation`
-//! are ever replaced, so the manifest also knows the stores, topics and sinks of earlier versions.
+//! Keys are `app`, `generation`, `store/NAME`, `topic/NAME` and `sink/NAME`; values are JSON. None is ever removed,
+//! so the manifest also knows the stores, topics and sinks of earlier versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_client::placement::KeyPartitioner;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::Raw;
@@ -13,7 +14,9 @@ use crate::layout::Layout;
 use crate::store::Pair;
 
 /// Version of all that the app stores: this manifest, `APP.tasks`, shuffles and changelogs.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
+/// The version of an app that places all keys by murmur2, which programs of release 0.2.0 can continue.
+const FORMAT_WITH_MURMUR2: u32 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
@@ -52,6 +55,16 @@ pub(crate) struct StoreEntry {
     pub(crate) key: String,
     pub(crate) changelog: String,
     pub(crate) partitions: i32,
+    /// Name of the partitioner; `None` for murmur2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partitioner: Option<String>,
+}
+
+impl StoreEntry {
+    /// Returns what gives a key its partition of the changelog.
+    pub(crate) fn partitioner(&self) -> KeyPartitioner {
+        self.partitioner.as_deref().and_then(KeyPartitioner::named).unwrap_or_default()
+    }
 }
 
 impl Manifest {
@@ -97,8 +110,10 @@ impl Manifest {
         let (plan, mut next) = (&layout.plan, self.clone());
         for (id, store) in plan.stores() {
             let (kind, key, changelog) = (store.kind.clone(), store.key_name.clone(), plan.changelog_topic(store));
-            let partitions = layout.partitions[plan.operators[id].feeds[0]];
-            let new = StoreEntry { kind, key, changelog, partitions };
+            let input = plan.operators[id].feeds[0];
+            let (partitions, partitioner) = (layout.partitions[input], layout.partitioners[input]);
+            let partitioner = (partitioner != KeyPartitioner::Murmur2).then(|| partitioner.to_string());
+            let new = StoreEntry { kind, key, changelog, partitions, partitioner };
             let old = next.stores.entry(store.name.clone()).or_insert_with(|| new.clone());
             if (&old.kind, &old.key) != (&new.kind, &new.key) {
                 let message = format!(
@@ -113,6 +128,16 @@ impl Manifest {
                 );
                 return Err(Error::new(ErrorKind::Setup, message));
             }
+            if old.partitioner != new.partitioner {
+                tracing::warn!(
+                    "store `{}` now finds its keys by {} instead of {}. Its state has not moved: that is right only if \
+                     the producers have always placed keys so",
+                    store.name,
+                    new.partitioner(),
+                    old.partitioner()
+                );
+                old.partitioner = new.partitioner;
+            }
         }
         next.topics.extend(layout.internal_topics().into_iter().map(|(topic, ..)| topic));
         next.sinks.extend(plan.sinks.iter().cloned());
@@ -122,7 +147,11 @@ impl Manifest {
             is_timed: input.is_timed,
         });
         next.app = AppEntry {
-            format: FORMAT,
+            format: if next.stores.values().any(|store| store.partitioner.is_some()) {
+                FORMAT
+            } else {
+                FORMAT_WITH_MURMUR2
+            },
             inputs: inputs.collect(),
             outputs: plan.topics_written().map(str::to_owned).collect(),
             stores: plan.stores().map(|(_, store)| store.name.clone()).collect(),

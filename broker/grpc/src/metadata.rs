@@ -8,6 +8,7 @@ use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::brokers::{NO_BROKER, broker_message, controller};
 use flowstone_broker_node::cluster_view::{ClusterView, PartitionView, Update, Watcher};
 use flowstone_broker_node::node::Node;
+use flowstone_coordination::config::topic::partitioner_for_clients;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicName, pb};
 use futures::{FutureExt, Stream, StreamExt, stream};
@@ -42,6 +43,7 @@ pub(super) async fn metadata(
                 partitions: Vec::new(),
                 internal: TopicName::is_reserved(name),
                 error: Some(error.to_detail()),
+                key_partitioner: String::new(),
             },
         };
         request.topics.iter().map(named).collect()
@@ -77,6 +79,7 @@ fn topic_metadata(node: &Node, view: &ClusterView, topic: &Topic) -> pb::TopicMe
         partitions: view.partitions(node, topic).map(partition).collect(),
         internal: topic.internal,
         error: None,
+        key_partitioner: partitioner_for_clients(&topic.overrides),
     }
 }
 

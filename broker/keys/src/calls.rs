@@ -8,14 +8,16 @@ use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::routing::{find, parse_tp};
+use flowstone_coordination::config::topic::key_partitioner;
 use flowstone_keys::{PAGE_BYTES_MAX, PageRequest, Version};
-use flowstone_protocol::murmur2::partition_for_key;
+use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
 use flowstone_protocol::pb::key_request::{self, History};
 use flowstone_protocol::{Error, ErrorCode, Offset, Record, pb};
 use futures::future::{self, BoxFuture};
 
 use crate::Keys;
 use crate::appends::Append;
+use crate::placement::{check_absent, doubt};
 
 /// Memory that every call is assumed to need: its state, and a block of the index or a batch of the log.
 const CALL_BYTES: usize = 32 << 10;
@@ -31,7 +33,7 @@ pub struct Call {
 }
 
 enum Work {
-    Get,
+    Get { is_current: bool },
     History(PageRequest),
     Append(Append),
 }
@@ -40,6 +42,7 @@ enum Work {
 #[inline(never)]
 pub fn begin(keys: &Arc<Keys>, caller: &Caller, request: pb::KeyRequest) -> Call {
     let (received, request_id, key) = (Instant::now(), request.request_id, request.key.clone());
+    let looks_elsewhere = !request.own_partition_only;
     let (partition, work) = match admit(keys, caller, request) {
         Ok(admitted) => admitted,
         Err(error) => {
@@ -48,14 +51,16 @@ pub fn begin(keys: &Arc<Keys>, caller: &Caller, request: pb::KeyRequest) -> Call
         }
     };
     let (result_bytes, written_bytes) = match &work {
-        Work::Get => (0, 0),
+        Work::Get { .. } => (0, 0),
         Work::History(page) => (page.bytes_max, 0),
         Work::Append(append) => (0, append.batch_bytes()),
     };
     let memory_bytes = CALL_BYTES + key.len() + result_bytes + written_bytes;
     let keys = Arc::clone(keys);
     let result = Box::pin(async move {
-        let result = run(&keys, &partition, &key, work).await.map_err(|error| keys.node.explain(error, &partition));
+        let result = run(&keys, &partition, &key, work, looks_elsewhere)
+            .await
+            .map_err(|error| keys.node.explain(error, &partition));
         answered(&keys, request_id, received, result)
     });
     Call { memory_bytes, written_bytes, result }
@@ -66,7 +71,8 @@ fn admit(keys: &Keys, caller: &Caller, request: pb::KeyRequest) -> Result<(Arc<O
     // A condition's answer reveals the key's state, so an append needs this permission too.
     let partition = find(node, caller, Operation::Read, parse_tp(&request.topic_id, request.partition)?)?;
     let work = match request.call {
-        Some(key_request::Call::Get(_)) => Ok(Work::Get),
+        Some(key_request::Call::Get(_)) => Ok(Work::Get { is_current: false }),
+        Some(key_request::Call::GetCurrent(_)) => Ok(Work::Get { is_current: true }),
         Some(key_request::Call::History(history)) => page_request(history).map(Work::History),
         Some(key_request::Call::Append(append)) => caller
             .check(Operation::Write, Resource::Topic(&partition.topic))
@@ -74,20 +80,31 @@ fn admit(keys: &Keys, caller: &Caller, request: pb::KeyRequest) -> Result<(Arc<O
             .map(Work::Append),
         None => Err(Error::new(ErrorCode::InvalidRequest, "the request has no call; set `get`, `history` or `append`")),
     };
-    let work = work.and_then(|work| check_place(keys, &partition, &request.key).map(|()| work));
+    let work =
+        work.and_then(|work| check_place(keys, &partition, &request.key, request.knows_partitioners).map(|()| work));
     let work = work.map_err(|error| node.explain(error, &partition))?;
     Ok((partition, work))
 }
 
 /// Checks that `key` belongs to `partition`. Another partition would wrongly answer that the key has no record.
-fn check_place(keys: &Keys, partition: &OpenPartition, key: &[u8]) -> Result<(), Error> {
-    let count = keys.node.table.with(|table| table.topic(partition.tp.topic).map(|topic| topic.partitions.len()));
-    let Some(count) = count.and_then(|count| i32::try_from(count).ok()).filter(|count| *count > 0) else {
+fn check_place(keys: &Keys, partition: &OpenPartition, key: &[u8], knows_partitioners: bool) -> Result<(), Error> {
+    let rule = keys.node.table.with(|table| {
+        let topic = table.topic(partition.tp.topic)?;
+        Some((key_partitioner(&topic.overrides), i32::try_from(topic.partitions.len()).ok()?))
+    });
+    let Some((partitioner, count)) = rule.filter(|(_, count)| *count > 0) else {
         return Err(Error::new(ErrorCode::UnknownTopic, "the topic was deleted; look its name up again"));
     };
-    let own = partition_for_key(key, count);
+    let own = partitioner.partition(key, count);
     if own == partition.tp.partition {
         return Ok(());
+    }
+    if partitioner != KeyPartitioner::Murmur2 && !knows_partitioners {
+        let message = format!(
+            "this key belongs to partition {own}, because the topic has `{KEY_PARTITIONER}={partitioner}`; upgrade the \
+             client, which knows only murmur2"
+        );
+        return Err(Error::new(ErrorCode::InvalidConfig, message));
     }
     // This code makes a client look the topic up again: partitions may have been added before the index was turned on.
     let message =
@@ -104,18 +121,40 @@ fn page_request(History { from, records_max, until, newest_first }: History) -> 
     Ok(PageRequest { from, until, is_newest_first: newest_first, records_max, bytes_max: PAGE_BYTES_MAX })
 }
 
-async fn run(keys: &Keys, partition: &Arc<OpenPartition>, key: &Bytes, work: Work) -> Result<pb::KeyResult, Error> {
+/// With `looks_elsewhere`, the key counts as absent, and its history as complete, only if no other partition has it.
+async fn run(
+    keys: &Keys,
+    partition: &Arc<OpenPartition>,
+    key: &Bytes,
+    work: Work,
+    looks_elsewhere: bool,
+) -> Result<pb::KeyResult, Error> {
     let indexed = keys.index_of(partition).await?;
+    let mut doubted = None;
+    let mut erased_to = Offset::ZERO;
     let (records, version, next, complete_from) = match work {
-        Work::Get => {
-            let newest = indexed.index.get(key).await?;
+        Work::Get { is_current } => {
+            let newest = indexed.index.newest(key, is_current).await?;
+            if looks_elsewhere && newest.version.last.is_none() {
+                Box::pin(check_absent(keys, partition.tp, key)).await?;
+            }
             (Vec::from_iter(newest.record), newest.version, None, newest.complete_from)
         }
         Work::History(request) => {
             let page = indexed.index.history(key, request).await?;
+            if looks_elsewhere && let Some(doubt) = Box::pin(doubt(keys, partition.tp, key)).await {
+                if doubt.is_passing {
+                    return Err(doubt.error);
+                }
+                doubted = Some(doubt.error.to_detail());
+            }
+            erased_to = page.erased_to;
             (page.records, page.version, page.next, page.complete_from)
         }
         Work::Append(append) => {
+            if looks_elsewhere && append.expects_absence() {
+                Box::pin(check_absent(keys, partition.tp, key)).await?;
+            }
             let version = append.run(keys, &indexed, key).await?;
             return Ok(pb::KeyResult { version: Some(version_to_pb(version)), ..Default::default() });
         }
@@ -127,7 +166,10 @@ async fn run(keys: &Keys, partition: &Arc<OpenPartition>, key: &Bytes, work: Wor
         version: Some(version_to_pb(version)),
         records: records.into_iter().map(record_to_pb).collect(),
         next: next.map(Offset::get),
-        complete_from: complete_from.get(),
+        erased_to: erased_to.get(),
+        // Clients that do not know `doubt` must not take the history for complete either.
+        complete_from: if doubted.is_some() { i64::MAX } else { complete_from.get() },
+        doubt: doubted,
         ..Default::default()
     })
 }

@@ -12,7 +12,7 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, TopicId, Topic
 use flowstone_replication::ReadAnswer;
 use futures::future::{self, BoxFuture};
 
-use crate::Keys;
+use crate::{Keys, placement};
 
 /// Name of the call between two indexes. Its request is the topic's id, the partition, and the index's own message.
 const METHOD: &str = "KeyIndex";
@@ -48,6 +48,9 @@ impl Remote for Outside {
 
 impl FeatureCalls for Keys {
     fn answer(self: Arc<Self>, method: &str, mut request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
+        if method == placement::METHOD {
+            return Some(placement::answer(self, request));
+        }
         if method != METHOD {
             return None;
         }

@@ -15,6 +15,7 @@ use flowstone_protocol::pb;
 
 use crate::address::{Addressing, ServerAddress};
 use crate::error::Error;
+use crate::placement::KeyPartitioner;
 
 /// Last known state of a topic: its partitions and their leaders.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +30,7 @@ pub(crate) struct TopicInfo {
     /// For each partition, by partition number: the ids of the live brokers that hold one of its replicas.
     alive: Vec<Box<[i32]>>,
     pub(crate) internal: bool,
+    pub(crate) partitioner: KeyPartitioner,
 }
 
 impl TopicInfo {
@@ -45,6 +47,7 @@ impl TopicInfo {
             epochs: vec![-1; count],
             alive: vec![Box::default(); count],
             internal: topic.internal,
+            partitioner: KeyPartitioner::named(&topic.key_partitioner).unwrap_or_default(),
         };
         for partition in &topic.partitions {
             let place = usize::try_from(partition.partition).ok().filter(|number| *number < count);
@@ -226,7 +229,8 @@ impl Snapshot {
             match self.topics.get(&info.name) {
                 Some(known) => {
                     info.apply_later_leaders(known);
-                    news |= info.leaders != known.leaders || info.id != known.id;
+                    news |=
+                        info.leaders != known.leaders || info.id != known.id || info.partitioner != known.partitioner;
                 }
                 None => news = true,
             }
@@ -254,6 +258,7 @@ impl Snapshot {
             partitions: partitions.collect(),
             internal: topic.internal,
             error: None,
+            key_partitioner: topic.key_partitioner.clone(),
         };
         let mut info = TopicInfo::from_pb(&told);
         if let Some(known) = self.topics.get(&info.name) {
@@ -346,8 +351,7 @@ mod tests {
             name: name.into(),
             topic_id: Bytes::copy_from_slice(&[id; 16]),
             partitions: partitions.collect(),
-            internal: false,
-            error: None,
+            ..Default::default()
         }
     }
 

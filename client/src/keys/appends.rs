@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::calls::{Target, call};
-use super::reads::newest;
+use super::reads::{current, newest};
 use super::version::{Condition, Version};
 use crate::consumer::ConsumerRecord;
 use crate::error::{Error, ErrorCode, Result};
@@ -42,10 +42,18 @@ pub(super) fn append_if(
         Condition::Any => None,
     };
     Box::pin(async move {
+        // Without a condition, records in other partitions do not matter.
+        let target =
+            &Target { is_own_partition_only: target.is_own_partition_only || last_offset.is_none(), ..target.clone() };
         let deadline = Instant::now() + target.timeout;
         let mut conflicts = 0;
         loop {
-            let read = newest(target, &key).await?;
+            let mut read = newest(target, &key).await?;
+            // An open transaction may hide the expected record, or a tombstone. No later record has a lower offset.
+            let may_be_hidden = |expected: Option<i64>| expected.is_none_or(|offset| offset >= read.version().since());
+            if last_offset.is_some_and(|expected| expected != read.version().last_offset() && may_be_hidden(expected)) {
+                read = current(target, &key).await?;
+            }
             let found = read.version().last_offset();
             if let Some(expected) = last_offset.filter(|expected| *expected != found) {
                 return Err(other_last_offset(expected, found).at(&target.topic, read.partition()));

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_backoff::Backoff;
-use flowstone_protocol::murmur2::partition_for_key;
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::key_request::Call;
 use tokio::time::{Instant, timeout_at};
@@ -30,6 +29,7 @@ pub(super) struct Target {
     pub(super) cluster: Arc<Cluster>,
     pub(super) topic: Arc<str>,
     pub(super) timeout: Duration,
+    pub(super) is_own_partition_only: bool,
 }
 
 /// A successful result, and where it came from.
@@ -48,7 +48,7 @@ pub(super) async fn call(
     in_doubt: &mut bool,
     make: &(dyn Fn(&[u8], bool) -> Result<Call> + Sync),
 ) -> Result<Answer> {
-    let Target { cluster, topic: name, timeout } = target;
+    let Target { cluster, topic: name, timeout, .. } = target;
     let deadline = Instant::now() + *timeout;
     let mut backoff = Backoff::default();
     let mut waiting = cluster.waits().begin();
@@ -56,9 +56,17 @@ pub(super) async fn call(
     let mut previous: Option<Error> = None;
     loop {
         let began = Instant::now();
-        let partition = partition_for_key(key, topic.partition_count().max(1)).get();
+        let partition = topic.partitioner.partition(key, topic.partition_count().max(1));
         let call = Some(make(&topic.id, *in_doubt).map_err(|error| error.at(name, partition))?);
-        let request = pb::KeyRequest { request_id: 0, topic_id: topic.id.clone(), partition, key: key.clone(), call };
+        let request = pb::KeyRequest {
+            request_id: 0,
+            topic_id: topic.id.clone(),
+            partition,
+            key: key.clone(),
+            call,
+            knows_partitioners: true,
+            own_partition_only: target.is_own_partition_only,
+        };
         let error = match leader(target, partition) {
             Some(address) => match attempt(target, &address, request, deadline, &mut waiting).await {
                 Ok(result) => {

@@ -113,7 +113,7 @@ pub(super) fn status(target: &Target) -> BoxFuture<'_, Result<Vec<IndexStatus>>>
 }
 
 /// Asks a broker for the topic, because the client's own metadata has only the replicas that are alive.
-async fn topic_with_replicas(target: &Target) -> Result<pb::TopicMetadata> {
+pub(super) async fn topic_with_replicas(target: &Target) -> Result<pb::TopicMetadata> {
     let Target { cluster, topic: name, .. } = target;
     let request = pb::MetadataRequest { topics: vec![name.to_string()], include_internal: true };
     let answer = cluster.call(cluster.controller().as_ref(), &request).await?;
@@ -159,7 +159,7 @@ pub(super) fn verify<'a>(
     })
 }
 
-fn address_of(target: &Target, broker: i32) -> Result<ServerAddress> {
+pub(super) fn address_of(target: &Target, broker: i32) -> Result<ServerAddress> {
     let unknown = || Error::unreachable(format!("the address of broker {broker} is not known; is it running?"));
     target.cluster.snapshot().address(broker).cloned().ok_or_else(unknown)
 }

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use super::calls::{Answer, Target, call};
 use super::version::Version;
 use crate::consumer::ConsumerRecord;
-use crate::error::Result;
+use crate::error::{Error, ErrorCode, Result};
 
 /// The newest record of a key; returned by [`Keys::get`](super::Keys::get).
 #[derive(Clone, Debug)]
@@ -49,7 +49,9 @@ pub struct KeyHistory {
     /// Lowest offset that was asked for.
     from: i64,
     complete_from: i64,
+    erased_to: i64,
     next: Option<i64>,
+    doubt: Option<Error>,
 }
 
 impl KeyHistory {
@@ -73,14 +75,22 @@ impl KeyHistory {
         self.partition
     }
 
-    /// Returns the offset from which on retention and compaction have removed no record of the partition.
+    /// Returns the offset from which on retention and compaction have removed no record of the partition;
+    /// `i64::MAX` if there is a [`doubt`](Self::doubt).
     pub fn complete_from(&self) -> i64 {
         self.complete_from
     }
 
-    /// Returns whether retention and compaction have removed none of the offsets that were asked for.
+    /// Returns whether retention and compaction have removed none of the offsets that were asked for, and the key has
+    /// no records in another partition.
     pub fn is_complete(&self) -> bool {
-        self.complete_from <= self.from
+        self.complete_from <= self.from && self.doubt.is_none()
+    }
+
+    /// Returns why the history may lack records that lie in another partition: `INVALID_CONFIG` if there are such
+    /// records, `INDEX_NOT_READY` if that partition cannot tell at present.
+    pub fn doubt(&self) -> Option<&Error> {
+        self.doubt.as_ref()
     }
 
     /// Returns [`from`](HistoryPage::from) for the next page, or its [`until`](HistoryPage::until) if the newest records
@@ -99,8 +109,9 @@ impl KeyHistory {
             value: record.value,
             headers: record.headers.into_iter().map(|header| (header.name, header.value)).collect(),
         });
-        let (complete_from, next) = (result.complete_from, result.next);
-        Self { records: records.collect(), version, partition, from, complete_from, next }
+        let (complete_from, erased_to, next) = (result.complete_from, result.erased_to, result.next);
+        let doubt = result.doubt.map(|doubt| Error::from_detail(&doubt).at(&target.topic, partition));
+        Self { records: records.collect(), version, partition, from, complete_from, erased_to, next, doubt }
     }
 }
 
@@ -153,6 +164,18 @@ pub(super) fn newest<'a>(target: &'a Target, key: &'a Bytes) -> BoxFuture<'a, Re
     })
 }
 
+/// Like [`newest`], but no open transaction hides a record of `key` that was acknowledged before.
+#[inline(never)]
+pub(super) fn current<'a>(target: &'a Target, key: &'a Bytes) -> BoxFuture<'a, Result<Newest>> {
+    Box::pin(async move {
+        match call(target, key, &mut false, &|_, _| Ok(Call::GetCurrent(Get {}))).await {
+            // Brokers of release 0.2 do not know this call.
+            Err(error) if error.code() == ErrorCode::InvalidRequest => newest(target, key).await,
+            answer => Ok(Newest(KeyHistory::new(target, key, 0, answer?))),
+        }
+    })
+}
+
 #[inline(never)]
 pub(super) fn page<'a>(target: &'a Target, key: &'a Bytes, page: HistoryPage) -> BoxFuture<'a, Result<KeyHistory>> {
     Box::pin(async move {
@@ -171,13 +194,14 @@ pub(super) fn to_end<'a>(
     Box::pin(async move {
         while let Some(next) = history.next {
             let mut more = page(target, key, HistoryPage::new().from(next)).await?;
-            if !more.version.is_of_same_topic(&history.version) {
-                // The topic was deleted and created again.
+            if !more.version.is_of_same_topic(&history.version) || more.erased_to > history.erased_to {
+                // The topic was deleted and created again, or the key was erased.
                 history = page(target, key, HistoryPage::new().from(history.from)).await?;
                 continue;
             }
             history.records.append(&mut more.records);
             history.complete_from = history.complete_from.max(more.complete_from);
+            history.doubt = history.doubt.or(more.doubt);
             (history.version, history.next) = (more.version, more.next);
         }
         Ok(history)

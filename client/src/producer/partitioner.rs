@@ -4,17 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use flowstone_protocol::murmur2::partition_for_key;
-
+use crate::placement::KeyPartitioner;
 use crate::record::Record;
 
-/// Chooses the partition of records that do not set one.
+/// Chooses the partition of records that do not set one. The default places keys by the topic's setting
+/// `flowstone.key.partitioner`. Records without a key stick to one partition for a batch, then move to another.
 #[derive(Clone, Default)]
 pub struct Partitioner(Choice);
 
 #[derive(Clone, Default)]
 enum Choice {
     #[default]
+    OfTopic,
     Murmur2,
     Sticky,
     RoundRobin,
@@ -24,11 +25,8 @@ enum Choice {
 type Custom = dyn Fn(&Record<'_>, i32) -> i32 + Send + Sync;
 
 impl Partitioner {
-    /// Returns the default partitioner. It hashes the key with murmur2, and so maps each key to the same partition as
-    /// Kafka's Java client. Records without a key stick to one partition for a batch, then move to another.
-    ///
-    /// In contrast, librdkafka and the Python, Go and .NET clients based on it hash keys with CRC32, unless their
-    /// `partitioner` is `murmur2_random`.
+    /// Returns a partitioner that places keys as Kafka's Java client does, whatever the topic's setting is. It treats
+    /// records without a key as the default one does.
     pub fn murmur2() -> Self {
         Self(Choice::Murmur2)
     }
@@ -51,23 +49,33 @@ impl Partitioner {
         Self(Choice::Custom(Arc::new(choose)))
     }
 
-    /// Returns the partition to which [`murmur2`](Self::murmur2) sends a key.
+    /// Returns the partition to which [`murmur2`](Self::murmur2) sends a key. For a topic with any partitioner, see
+    /// [`Keys::partition`](crate::Keys::partition).
     ///
     /// # Panics
     /// If `partitions` is not positive.
     #[inline]
     pub fn partition_for_key(key: &[u8], partitions: i32) -> i32 {
-        partition_for_key(key, partitions).get()
+        KeyPartitioner::Murmur2.partition(key, partitions)
     }
 
-    /// Returns the partition for a record. `partitions` is the topic's number of partitions, at least 1.
+    /// Returns the partition for a record. `partitions` is the topic's number of partitions, at least 1, and
+    /// `of_topic` its partitioner.
     #[inline]
-    pub(crate) fn choose(&self, record: &Record<'_>, partitions: i32, sticky: &StickyPartition) -> i32 {
+    pub(crate) fn choose(
+        &self,
+        record: &Record<'_>,
+        partitions: i32,
+        of_topic: KeyPartitioner,
+        sticky: &StickyPartition,
+    ) -> i32 {
+        let by_key = |partitioner: KeyPartitioner| match record.key_bytes() {
+            Some(key) => partitioner.partition(key, partitions),
+            None => sticky.current(partitions),
+        };
         match &self.0 {
-            Choice::Murmur2 => match record.key_bytes() {
-                Some(key) => partition_for_key(key, partitions).get(),
-                None => sticky.current(partitions),
-            },
+            Choice::OfTopic => by_key(of_topic),
+            Choice::Murmur2 => by_key(KeyPartitioner::Murmur2),
             Choice::Sticky => sticky.current(partitions),
             Choice::RoundRobin => sticky.next(partitions),
             Choice::Custom(choose) => choose(record, partitions),
@@ -78,6 +86,7 @@ impl Partitioner {
 impl fmt::Debug for Partitioner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
+            Choice::OfTopic => "the topic's",
             Choice::Murmur2 => "murmur2",
             Choice::Sticky => "sticky",
             Choice::RoundRobin => "round robin",
@@ -142,7 +151,11 @@ mod tests {
             for partitions in [1, 7, 12, 1000] {
                 let expected = (hash & i32::MAX) % partitions;
                 let record = Record::to("t").key(key);
-                assert_eq!(Partitioner::murmur2().choose(&record, partitions, &sticky), expected, "{key:?}");
+                assert_eq!(
+                    Partitioner::murmur2().choose(&record, partitions, KeyPartitioner::Crc32, &sticky),
+                    expected,
+                    "{key:?}"
+                );
             }
         }
     }
@@ -151,7 +164,7 @@ mod tests {
     fn records_without_key_stay_in_partition_until_batch_closes() {
         let sticky = StickyPartition::starting_at(2);
         let record = Record::to("t").value("v");
-        let choose = || Partitioner::murmur2().choose(&record, 4, &sticky);
+        let choose = || Partitioner::murmur2().choose(&record, 4, KeyPartitioner::Crc32, &sticky);
         assert_eq!([choose(), choose(), choose()], [2, 2, 2]);
         sticky.move_on(2, &[Some(1), None, Some(1), None]);
         assert_eq!(choose(), 0, "3 has no leader");
@@ -165,7 +178,8 @@ mod tests {
     fn round_robin_counter_overflow_gives_valid_partition() {
         let sticky = StickyPartition::starting_at(i32::MAX);
         let record = Record::to("t").key("k");
-        let chosen: Vec<i32> = (0..4).map(|_| Partitioner::round_robin().choose(&record, 3, &sticky)).collect();
+        let chosen: Vec<i32> =
+            (0..4).map(|_| Partitioner::round_robin().choose(&record, 3, KeyPartitioner::Crc32, &sticky)).collect();
         assert!(chosen.iter().all(|partition| (0..3).contains(partition)), "{chosen:?}");
     }
 
@@ -175,6 +189,6 @@ mod tests {
         let by_length = Partitioner::custom(|record, partitions| {
             record.value_bytes().map_or(0, |value| value.len() as i32) % partitions
         });
-        assert_eq!(by_length.choose(&Record::to("t").value("abcd"), 3, &sticky), 1);
+        assert_eq!(by_length.choose(&Record::to("t").value("abcd"), 3, KeyPartitioner::Crc32, &sticky), 1);
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
+use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
 use flowstone_protocol::{Compression, Error, ErrorCode};
 use flowstone_storage::{CompactionConfig, feature_level};
 
@@ -61,6 +62,8 @@ pub struct TopicConfig {
     pub deletes: bool,
     /// Settings of compaction, which keeps only the last record of each key; `None` if the topic is not compacted.
     pub compaction: Option<CompactionConfig>,
+    /// Time for which the tombstone of an erased key stays, whether or not the topic is compacted.
+    pub tombstones_kept: Duration,
     /// Age after which records may be deleted; `None` keeps them for ever.
     pub retention: Option<Duration>,
     /// Size of one partition's log above which its oldest segments are deleted; `None` for no limit.
@@ -90,6 +93,8 @@ pub struct TopicConfig {
     pub flush: FlushPolicy,
     /// Whether each replica keeps an index of the records' keys.
     pub key_index: bool,
+    /// The function that gives each key its partition.
+    pub partitioner: KeyPartitioner,
 }
 
 /// Definition of one topic setting, such as `retention.ms`: its name, default value, description and validation.
@@ -133,7 +138,7 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         name: "delete.retention.ms",
         default: "86400000",
         doc: "How long a compacted topic keeps a tombstone (a record without a value, which deletes its key) after \
-              its first compaction. No effect under `cleanup.policy=delete`.",
+              its first compaction. Any topic keeps the tombstone of an erased key for this long.",
         canonical: milliseconds,
     },
     TopicKey {
@@ -150,6 +155,13 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
               `cleanup.policy=compact` or its own `retention.ms`, and takes no more partitions. It cannot be a default \
               of all topics.",
         canonical: boolean,
+    },
+    TopicKey {
+        name: KEY_PARTITIONER,
+        default: "murmur2",
+        doc: "How Flowstone places and finds keys: `murmur2` as Kafka's Java client, `crc32` as librdkafka, `fnv1a` as \
+              sarama and kafka-go. Changing it moves no record. It cannot be a default of all topics.",
+        canonical: partitioner,
     },
     TopicKey {
         name: LOCAL_BYTES,
@@ -248,7 +260,7 @@ pub type TopicOverrides = BTreeMap<String, String>;
 
 /// Returns the settings that can be a default of all topics.
 pub fn inheritable_keys() -> impl Iterator<Item = &'static TopicKey> {
-    TOPIC_KEYS.iter().filter(|key| key.name != KEY_INDEX)
+    TOPIC_KEYS.iter().filter(|key| ![KEY_INDEX, KEY_PARTITIONER].contains(&key.name))
 }
 
 /// Returns the topic setting with this name; `None` if there is none.
@@ -312,6 +324,27 @@ pub fn has_key_index(overrides: &TopicOverrides) -> bool {
     overrides.get(KEY_INDEX).is_some_and(|value| value == "true")
 }
 
+/// Returns the partitioner of a topic with these settings of its own.
+pub fn key_partitioner(overrides: &TopicOverrides) -> KeyPartitioner {
+    overrides.get(KEY_PARTITIONER).and_then(|name| KeyPartitioner::named(name)).unwrap_or_default()
+}
+
+/// Returns the name of the partitioner for a client's metadata, where the default is empty.
+pub fn partitioner_for_clients(overrides: &TopicOverrides) -> String {
+    Some(key_partitioner(overrides))
+        .filter(|it| *it != KeyPartitioner::Murmur2)
+        .map_or_else(String::new, |it| it.to_string())
+}
+
+/// Returns the error for `flowstone.key.partitioner` among the defaults of all topics.
+pub(crate) fn partitioner_as_default() -> Error {
+    let text = format!(
+        "`{KEY_PARTITIONER}` cannot be a default of all topics, because that would move the keys of existing ones; set \
+         it for each topic that needs it"
+    );
+    Error::new(ErrorCode::InvalidConfig, text)
+}
+
 /// Returns the error for `flowstone.key.index` among the defaults of all topics.
 pub(crate) fn key_index_as_default() -> Error {
     let text = format!(
@@ -359,6 +392,7 @@ impl TopicConfig {
             local_retention: local(LOCAL_MS, "retention.ms")?.map(Duration::from_millis),
             local_retention_bytes: local(LOCAL_BYTES, "retention.bytes")?,
             compaction: compacts.then_some(compaction),
+            tombstones_kept: compaction.tombstones_kept,
             retention: unlimited_duration("retention.ms", value("retention.ms"))?,
             retention_bytes: unlimited_number("retention.bytes", value("retention.bytes"))?,
             segment_bytes: number("segment.bytes", value("segment.bytes"))?,
@@ -382,6 +416,7 @@ impl TopicConfig {
             min_insync_replicas: number("min.insync.replicas", value("min.insync.replicas"))?,
             flush: if value("flowstone.flush") == "relaxed" { FlushPolicy::Relaxed } else { FlushPolicy::Quorum },
             key_index: has_key_index(overrides),
+            partitioner: key_partitioner(overrides),
         };
         config.check_key_index(defaults, overrides)?;
         if let Some(lag_max) = lag_max.filter(|lag_max| compacts && *lag_max < compaction.lag_min) {
@@ -401,6 +436,8 @@ impl TopicConfig {
     fn check_key_index(&self, defaults: &TopicOverrides, overrides: &TopicOverrides) -> Result<(), Error> {
         let why = if has_key_index(defaults) {
             return Err(key_index_as_default());
+        } else if defaults.contains_key(KEY_PARTITIONER) {
+            return Err(partitioner_as_default());
         } else if self.key_index && self.deletes && !overrides.contains_key("retention.ms") {
             "needs its own `retention.ms`, because the default would delete old records of its keys; set it (-1 keeps \
              all), or set `cleanup.policy=compact`"
@@ -591,6 +628,10 @@ fn compression_type(value: &str) -> Result<String, String> {
 
 fn flush(value: &str) -> Result<String, String> {
     one_of(value, &["quorum", "relaxed"])
+}
+
+fn partitioner(value: &str) -> Result<String, String> {
+    one_of(value, &KeyPartitioner::ALL.map(KeyPartitioner::as_str))
 }
 
 fn timestamp_type(value: &str) -> Result<String, String> {

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use flowstone_archive::env::timeout;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::{decode_marker, is_marker};
-use flowstone_protocol::murmur2::partition_for_key;
 use flowstone_protocol::record::{headers_at, records};
 use flowstone_protocol::{
     BatchError, BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, Record,
@@ -18,7 +17,9 @@ use flowstone_storage::{DECOMPRESSED_BYTES_MAX, ReadError};
 use futures::future::BoxFuture;
 
 use crate::entry::{Entry, KeyHash};
+use crate::parts::Topic;
 use crate::shared::Shared;
+use crate::strays::Strays;
 
 /// Size up to which uncompressed batches are parsed on the caller's thread. That takes about as long as a change of
 /// threads.
@@ -136,6 +137,7 @@ pub(crate) struct Digest {
     pub(crate) holes_to: Option<Offset>,
     pub(crate) misplaced: u64,
     pub(crate) partitions: i32,
+    pub(crate) strays: Strays,
     pub(crate) log_bytes: u64,
 }
 
@@ -145,8 +147,9 @@ impl Digest {
         answer: &ReadAnswer,
         from: Offset,
         partition: PartitionId,
-        partitions: i32,
+        topic: Topic,
     ) -> Result<Self, BatchError> {
+        let Topic { partitions, partitioner, .. } = topic;
         let (first_epoch, last_epoch) = (LeaderEpoch::NONE, LeaderEpoch::NONE);
         let mut digest = Self {
             entries: Vec::new(),
@@ -156,6 +159,7 @@ impl Digest {
             holes_to: None,
             misplaced: 0,
             partitions,
+            strays: Strays::by(partitioner, false),
             log_bytes: 0,
         };
         let mut later_aborts = answer.aborted.clone();
@@ -191,8 +195,11 @@ impl Digest {
             let mut records = records(batch, DECOMPRESSED_BYTES_MAX)?;
             while let Some(record) = records.next_view().transpose()? {
                 if record.offset >= from {
-                    let is_placed = |key| partitions <= 1 || partition_for_key(key, partitions) == partition;
-                    digest.misplaced += u64::from(!record.key.is_some_and(is_placed));
+                    let is_stray = record
+                        .key
+                        .is_some_and(|key| partitions > 1 && partitioner.partition(key, partitions) != partition);
+                    digest.strays.are_possible |= is_stray;
+                    digest.misplaced += u64::from(is_stray || record.key.is_none());
                     let entry = |key| Entry::new(KeyHash::of(key), record.offset, record.value.is_none());
                     in_batch.extend(record.key.map(entry));
                 }

@@ -15,6 +15,7 @@ use futures::FutureExt;
 use futures::future::select;
 
 use crate::batches::{Digest, batches};
+use crate::purge::is_erased;
 use crate::shared::Shared;
 use crate::span::Span;
 use crate::state::State;
@@ -94,16 +95,20 @@ impl<'a> Follower<'a> {
             shared.has_work.notify_one();
             return Ok(Next::WaitForLog);
         }
-        let (generation, span, checked_in, has_caught_up, partitions) = {
+        let (generation, span, checked_in, has_caught_up, topic) = {
             let state = shared.state.lock();
-            (state.generation, state.span(), state.checked_in, state.has_caught_up, state.topic.partitions)
+            (state.generation, state.span(), state.checked_in, state.has_caught_up, state.topic)
         };
         if span.from < status.log_start && span.to <= status.log_start {
             shared.change(|state| state.reset(Arc::default(), status.log_start));
             return Ok(Next::Continue);
         }
-        if span.partitions < partitions {
+        if span.partitions < topic.partitions {
             shared.change(|state| shared.rebuild(state, 0, "partitions were added, so other keys are misplaced"));
+            return Ok(Next::Continue);
+        }
+        if topic.partitions > 1 && !span.strays.are_by(topic.partitioner) {
+            shared.change(|state| shared.rebuild(state, 0, "the partitioner has changed, so other keys are misplaced"));
             return Ok(Next::Continue);
         }
         if checked_in != status.is_ready().then_some(status.term) {
@@ -196,8 +201,8 @@ impl<'a> Follower<'a> {
             return Err(behind(shared));
         }
         let (cleanness, stable) = (answer.cleanness(), answer.last_stable_offset);
-        let (partition, partitions) = (parts.partition, shared.state.lock().topic.partitions);
-        let digest = shared.parse(answer, move |answer| Digest::of(answer, from, partition, partitions)).await?;
+        let (partition, topic) = (parts.partition, shared.state.lock().topic);
+        let mut digest = shared.parse(answer, move |answer| Digest::of(answer, from, partition, topic)).await?;
         if digest.to == from {
             return Err(behind(shared));
         }
@@ -215,6 +220,9 @@ impl<'a> Follower<'a> {
         self.is_behind = digest.to < stable;
         shared.change(|state| {
             if state.generation == generation {
+                // Under the lock: a purge that comes later finds whatever this list does not know of yet.
+                let erasures = parts.replica.erasures();
+                digest.entries.retain(|entry| !is_erased(*entry, &erasures));
                 add(shared, state, &digest, cleanness, stable);
             }
         });
@@ -234,8 +242,8 @@ impl<'a> Follower<'a> {
 /// `last_stable` is its last stable offset at that time.
 fn add(shared: &Shared, state: &mut State, digest: &Digest, log: Cleanness, last_stable: Offset) {
     let indexed = state.span();
-    let Digest { to, last_epoch: epoch, misplaced, partitions, .. } = *digest;
-    let mut span = Span { to, epoch, misplaced, partitions, ..indexed.after() };
+    let Digest { to, last_epoch: epoch, misplaced, partitions, strays, .. } = *digest;
+    let mut span = Span { to, epoch, misplaced, partitions, strays, ..indexed.after() };
     if let Some(holes_to) = digest.holes_to {
         // A newer record of the same key may have caused a hole, so the index must read that record before it answers.
         // It can be anywhere below `last_stable`: `log.clean_to` rises only at the end of a pass of compaction.

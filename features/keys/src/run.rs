@@ -26,6 +26,8 @@ use crate::span::Span;
 
 const MAGIC: [u8; 8] = *b"FLOWKEYS";
 const VERSION: u32 = 1;
+/// Version of a run of a topic with another partitioner than murmur2, which needs feature level 4.
+const VERSION_WITH_STRAYS: u32 = 2;
 /// A frame is smaller than this, even with the largest blocks.
 const FRAME_BYTES_MAX: u64 = 2 << 20;
 /// Linux's ENOMEM, ENFILE and EMFILE, which say nothing about a file.
@@ -96,12 +98,16 @@ impl Run {
         let frame_at = frame_at.ok_or_else(|| damaged("the length of its frame is wrong"))?;
         let mut frame = vec![0; length as usize];
         file.read_exact_at(&mut frame, frame_at)?;
-        let mut body = small_file::unframe(MAGIC, VERSION, &frame).map_err(|error| match error {
+        let (body, has_strays) = match small_file::unframe(MAGIC, VERSION, &frame) {
+            Err(FrameError::Newer { .. }) => (small_file::unframe(MAGIC, VERSION_WITH_STRAYS, &frame), true),
+            body => (body, false),
+        };
+        let mut body = body.map_err(|error| match error {
             FrameError::Invalid(detail) => damaged(detail),
             FrameError::Newer { found } => damaged(format!("it has the newer format version {found}")),
         })?;
 
-        let span = Span::decode(&mut body)?;
+        let span = Span::decode(&mut body, has_strays)?;
         let (id, entries, block_entries) = (body.try_get_u64_le()?, body.try_get_u64_le()?, body.try_get_u16_le()?);
         let is_span_valid = Offset::ZERO <= span.from && span.from < span.to && span.start <= span.to;
         if !is_span_valid || block_entries < 2 || entries > bytes {
@@ -193,5 +199,5 @@ fn frame(span: &Span, layout: Layout, entries: u64, root: &[Entry]) -> Bytes {
     body.put_u64_le(entries);
     body.put_u16_le(layout.block_entries);
     body.extend(root.iter().flat_map(|entry| entry.0));
-    small_file::frame(MAGIC, VERSION, &body)
+    small_file::frame(MAGIC, if span.stores_strays() { VERSION_WITH_STRAYS } else { VERSION }, &body)
 }

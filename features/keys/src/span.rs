@@ -1,9 +1,11 @@
 //! [`Span`]: the offsets that a run, a table or a whole index covers, and what it may lack of them.
 
 use bytes::{Buf, BufMut, TryGetError};
+use flowstone_protocol::partitioner::KeyPartitioner;
 use flowstone_protocol::{LeaderEpoch, Offset};
 
 use crate::entry::OFFSET_MAX;
+use crate::strays::Strays;
 
 /// The part of the log from `from` to before `to`, as the index has read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,7 @@ pub(crate) struct Span {
     pub(crate) misplaced: u64,
     /// Least number of partitions by which `misplaced` was counted.
     pub(crate) partitions: i32,
+    pub(crate) strays: Strays,
 }
 
 impl Span {
@@ -43,6 +46,7 @@ impl Span {
             sound_from: Offset::ZERO,
             misplaced: 0,
             partitions: i32::MAX,
+            strays: Strays::default(),
         }
     }
 
@@ -65,6 +69,7 @@ impl Span {
             sound_from: self.sound_from.max(next.sound_from),
             misplaced: self.misplaced.saturating_add(next.misplaced),
             partitions: self.partitions.min(next.partitions),
+            strays: self.strays.and(next.strays),
         }
     }
 
@@ -77,18 +82,37 @@ impl Span {
         self.start.max(self.thinned_to).max(self.dropped_to)
     }
 
+    /// Returns whether the span is stored with its [`Strays`]. Release 0.2.0 cannot read those, and knows only murmur2.
+    pub(crate) fn stores_strays(&self) -> bool {
+        !self.strays.are_by(KeyPartitioner::Murmur2)
+    }
+
     pub(crate) fn encode(&self, into: &mut impl BufMut) {
-        let Self { from, to, epoch, start, thinned_to, dropped_to, clean_to, sound_from, misplaced, partitions } =
-            *self;
+        let Self {
+            from,
+            to,
+            epoch,
+            start,
+            thinned_to,
+            dropped_to,
+            clean_to,
+            sound_from,
+            misplaced,
+            partitions,
+            strays,
+        } = *self;
         for offset in [from, to, start, thinned_to, dropped_to, clean_to, sound_from] {
             into.put_i64_le(offset.get());
         }
         into.put_i32_le(epoch.get());
         into.put_i32_le(partitions);
         into.put_u64_le(misplaced);
+        if self.stores_strays() {
+            into.put_slice(&[strays.partitioners, u8::from(strays.are_possible)]);
+        }
     }
 
-    pub(crate) fn decode(bytes: &mut &[u8]) -> Result<Self, TryGetError> {
+    pub(crate) fn decode(bytes: &mut &[u8], has_strays: bool) -> Result<Self, TryGetError> {
         let mut offsets = [Offset::ZERO; 7];
         for offset in &mut offsets {
             *offset = Offset::new(bytes.try_get_i64_le()?);
@@ -96,6 +120,10 @@ impl Span {
         let [from, to, start, thinned_to, dropped_to, clean_to, sound_from] = offsets;
         let epoch = LeaderEpoch::new(bytes.try_get_i32_le()?);
         let (partitions, misplaced) = (bytes.try_get_i32_le()?, bytes.try_get_u64_le()?);
-        Ok(Self { from, to, epoch, start, thinned_to, dropped_to, clean_to, sound_from, misplaced, partitions })
+        let strays = match has_strays {
+            true => Strays { partitioners: bytes.try_get_u8()?, are_possible: bytes.try_get_u8()? != 0 },
+            false => Strays::by(KeyPartitioner::Murmur2, misplaced > 0 && partitions > 1),
+        };
+        Ok(Self { from, to, epoch, start, thinned_to, dropped_to, clean_to, sound_from, misplaced, partitions, strays })
     }
 }

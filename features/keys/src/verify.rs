@@ -13,6 +13,7 @@ use crate::batches::Digest;
 use crate::entry::{Entry, KeyHash, Wanted};
 use crate::lookup::{Call, Found};
 use crate::merge::Merged;
+use crate::purge::is_erased;
 use crate::run::{Cursor, Failed, Fault};
 use crate::shared::{Shared, explain};
 
@@ -105,7 +106,7 @@ pub(crate) async fn verify(
 impl Verification<'_> {
     async fn pass_over_log(&mut self, progress: &(dyn Fn(Offset, Offset) + Sync)) -> Result<(), Ended> {
         let (shared, to) = (self.shared, self.verified.to);
-        let (partition, partitions) = (shared.parts.partition, shared.state.lock().topic.partitions);
+        let (partition, topic) = (shared.parts.partition, shared.state.lock().topic);
         let mut from = self.verified.from;
         loop {
             from = from.max(shared.parts.replica.status().log_start);
@@ -119,8 +120,7 @@ impl Verification<'_> {
                 _ if shared.parts.replica.status().log_start > from => continue,
                 read => read?,
             };
-            let mut digest =
-                shared.parse(answer, move |answer| Digest::of(answer, from, partition, partitions)).await?;
+            let mut digest = shared.parse(answer, move |answer| Digest::of(answer, from, partition, topic)).await?;
             if digest.to == from {
                 return Err(interrupted(shared, "the replica was reopened").into());
             }
@@ -151,11 +151,11 @@ impl Verification<'_> {
         };
         let (mut entries, mut keys) = (0, 0);
         while let Some(mut merged) = unfinished {
-            let offsets = offsets.clone();
+            let (offsets, erasures) = (offsets.clone(), shared.parts.replica.erasures());
             let step = move || -> Result<_, Failed> {
                 for _ in 0..STEP_ENTRIES {
                     let Some((entry, later)) = merged.next()? else { return Ok((None, entries, keys)) };
-                    if offsets.contains(&entry.offset()) {
+                    if offsets.contains(&entry.offset()) && !is_erased(entry, &erasures) {
                         entries += 1;
                         keys += u64::from(later.is_none() && !entry.is_tombstone());
                     }
@@ -191,7 +191,7 @@ fn look_up(shared: &Shared, entry: Entry, verified: &mut Verified) -> Result<(),
     let span = shared.state.lock().span();
     let is_superseded = newest.is_some_and(|newest| newest.offset() > offset);
     let dropped_to = if is_superseded { span.complete_from() } else { span.start.max(span.dropped_to) };
-    if offset >= dropped_to && verified.problems.len() < PROBLEMS_MAX {
+    if offset >= dropped_to.max(shared.erased_to(entry.hash())) && verified.problems.len() < PROBLEMS_MAX {
         verified.problems.push(format!("the index lacks the record at offset {offset}"));
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::fmt;
 use crate::compression::CompressionError;
 use crate::error::{Error, ErrorCode};
 use crate::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use crate::partitioner::KeyPartitioner;
 use crate::record::error::RecordError;
 
 /// Reasons why a batch is invalid or refused.
@@ -136,14 +137,18 @@ pub enum BatchError {
     /// A record of a topic with a key index is not in the partition of its key.
     #[error(
         "the key of record {record} belongs in partition {partition}, because the topic has \
-         `flowstone.key.index=true`: let the producer choose partitions by murmur2 (in librdkafka: \
-         `partitioner=murmur2_random`)"
+         `flowstone.key.index=true` and the partitioner {partitioner}: let the producer use that one ({}), or set the \
+         topic's `flowstone.key.partitioner` to the producer's (librdkafka: crc32; sarama and kafka-go: fnv1a; Java: \
+         murmur2)",
+        .partitioner.client_settings()
     )]
     MisplacedKey {
         /// Index of the record within the batch, from 0.
         record: i32,
         /// Partition of the record's key.
         partition: PartitionId,
+        /// The topic's partitioner.
+        partitioner: KeyPartitioner,
     },
     /// A mirror cannot store a batch of its source.
     #[error("the record batch cannot be copied: {what}")]

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use flowstone_protocol::batch::{COPIED_OFFSETS_MAX, CopyLimits, crc_of, split_copied, validate_copied};
 use flowstone_protocol::control::{encode_control, encode_marker};
-use flowstone_protocol::murmur2::{murmur2, partition_for_key, placed_key_hashes};
+use flowstone_protocol::murmur2::{murmur2, partition_for_key};
+use flowstone_protocol::partitioner::KeyPartitioner;
 use flowstone_protocol::record::cleaning::{Cleaned, Horizon, clean, empty_batch};
 use flowstone_protocol::record::{RecordError, records};
 use flowstone_protocol::rewrite::{with_last_offset_delta, with_log_append_time};
@@ -147,11 +148,15 @@ fn null_key_and_key_of_another_partition_are_named() {
     let hashes = |keys: &[Option<&[u8]>], partition, partitions| {
         let mut batch = RecordBatchBuilder::new(Compression::Gzip);
         keys.iter().for_each(|key| batch.append(Timestamp::new(1), *key, None, []).expect("small"));
-        placed_key_hashes(batch.build(), MAX, partition, partitions)
+        KeyPartitioner::Murmur2.placed_key_hashes(batch.build(), MAX, partition, partitions)
     };
     let (ada, empty, first) = (&b"ada"[..], &b""[..], PartitionId::new(0));
     assert_eq!(hashes(&[Some(ada), Some(ada), Some(empty)], first, 1), Ok(vec![murmur2(ada), murmur2(empty)]));
     assert_eq!(hashes(&[Some(ada), None], first, 1), Err(BatchError::UnkeyedRecord { record: 1 }));
-    let misplaced = BatchError::MisplacedKey { record: 1, partition: partition_for_key(empty, 1_000) };
+    let misplaced = BatchError::MisplacedKey {
+        record: 1,
+        partition: partition_for_key(empty, 1_000),
+        partitioner: KeyPartitioner::Murmur2,
+    };
     assert_eq!(hashes(&[Some(ada), Some(empty)], partition_for_key(ada, 1_000), 1_000), Err(misplaced));
 }

@@ -2,7 +2,6 @@
 
 use std::fmt::{self, Write};
 
-use flowstone_client::Partitioner;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -33,7 +32,7 @@ pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Ou
         let message = format!("`{key}` is no key of store `{store_name}`, whose keys are `{key_type}`; write {form}");
         return Err(Failure::new(Exit::Usage, message));
     };
-    let partition = Partitioner::partition_for_key(&bytes, access.client.partition_count(&store.changelog).await?);
+    let partition = store.partitioner().partition(&bytes, access.client.partition_count(&store.changelog).await?);
     let stored = access.value(&store.changelog, partition, &value_key(&bytes)).await?;
     let place = format!("key {} in store `{store_name}`", key::shown(&bytes));
     match stored.map_or(Ok(None), |stored| decode(&store.kind, &stored)) {

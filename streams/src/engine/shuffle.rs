@@ -5,8 +5,6 @@
 //!   mark:   1 | time, 8 bytes | MessagePack of (the writer's input, its partition, its partition count)
 //! ```
 
-use flowstone_client::Partitioner;
-
 use super::{Destination, Moment, RECORD_BYTES_MAX, Raw, Scope};
 use crate::error::{BoxError, Result};
 use crate::key::{self, Key};
@@ -62,7 +60,7 @@ pub(crate) fn write<K: Key, V: Data>(scope: &mut Scope, topic: InputId, key: &K,
             format!("key {} has {} bytes, and a shuffle takes {RECORD_BYTES_MAX}", key::shown(key), buffer.len());
         return scope.reject(reason);
     }
-    let partition = Partitioner::partition_for_key(key, scope.layout.partitions[topic]);
+    let partition = scope.layout.partition_for(topic, key);
     scope.outbox.push(Destination::Shuffle { topic, partition }, key, Some(value));
     Ok(())
 }

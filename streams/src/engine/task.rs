@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use flowstone_client::{Cursor, Partitioner};
+use flowstone_client::Cursor;
 
 use super::injected_bugs::{Bug, is_injected};
 use super::input::{self, Input, Writers};
@@ -277,12 +277,12 @@ impl Task {
             }
         }
         if self.is_meeting && !plan.is_shuffle() {
-            let wanted =
-                raw.key.map(|key| (key, Partitioner::partition_for_key(key, scope.layout.partitions[input.id])));
+            let wanted = raw.key.map(|key| (key, scope.layout.partition_for(input.id, key)));
             if let Some((key, wanted)) = wanted.filter(|(_, wanted)| *wanted != scope.number) {
+                let partitioner = scope.layout.partitioners[input.id];
                 return scope.reject(format_args!(
                     "its key {} belongs into partition {wanted}, where its partners are; its producer does not partition \
-                     by murmur2, so read this topic through `.shuffle()`",
+                     by {partitioner}, so set the topic's `flowstone.key.partitioner`, or read it through `.shuffle()`",
                     key::shown(key)
                 ));
             }

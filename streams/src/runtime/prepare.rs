@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_client::placement::KeyPartitioner;
 use flowstone_client::{AlterTopic, Client, ErrorCode, NewTopic, Record};
 
 use super::lookups::newest_records;
 use crate::engine::OwnedRecord;
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{Existing, Layout, Purpose};
-use crate::manifest::Manifest;
+use crate::manifest::{Manifest, StoreEntry};
 use crate::origins::Origins;
 use crate::plan::{Plan, manifest_topic};
 
@@ -25,8 +26,10 @@ const BATCH_BYTES: usize = 128;
 
 /// Returns `None` if there is no such topic.
 pub(super) async fn existing(client: &Client, topic: &str) -> Result<Option<Existing>> {
-    let found =
-        async { Ok(Existing { id: client.topic_id(topic).await?, partitions: client.partition_count(topic).await? }) };
+    let found = async {
+        let (id, partitions) = (client.topic_id(topic).await?, client.partition_count(topic).await?);
+        Ok(Existing { id, partitions, partitioner: client.admin().key_partitioner(topic).await? })
+    };
     match found.await {
         Err::<_, flowstone_client::Error>(error) if error.is_not_found() => Ok(None),
         found => Ok(Some(found?)),
@@ -50,14 +53,17 @@ async fn attempt(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
     for (topic, ..) in &internal {
         topics.extend(existing(client, topic).await?.map(|found| (topic.clone(), found)));
     }
-    let layout = Layout::new(plan.clone(), topics.clone(), 0)?;
+    let mut layout = Layout::new(plan.clone(), topics.clone(), 0)?;
     // The manifest names a topic before that exists, so that a reset finds them all.
-    let generation = update_manifest(client, &layout).await?;
+    let generation = update_manifest(client, &mut layout).await?;
     let wanted = layout.internal_topics();
-    let made = wanted.iter().map(|(topic, purpose, partitions)| ensure(client, topic, *purpose, *partitions));
+    let made = wanted.iter().map(|(topic, purpose, partitions)| {
+        let shuffle = plan.inputs.iter().position(|input| input.topic == *topic);
+        ensure(client, topic, *purpose, *partitions, shuffle.map(|id| layout.partitioners[id]).unwrap_or_default())
+    });
     let made = futures::future::try_join_all(made).await?;
     topics.extend(wanted.into_iter().map(|(topic, ..)| topic).zip(made));
-    let mut layout = Layout::new(plan.clone(), topics, generation)?;
+    let mut layout = Layout { partitioners: layout.partitioners, ..Layout::new(plan.clone(), topics, generation)? };
     layout.origins = origins(client, &layout).await?;
     for topic in plan.topics_written() {
         layout.record_bytes_max.extend(record_bytes_max(client, topic).await.map(|bytes| (topic.to_owned(), bytes)));
@@ -122,11 +128,12 @@ pub(super) fn quoted(word: &str) -> String {
     }
 }
 
-/// Compares the app with its manifest, and adds what is new. Returns the generation.
-async fn update_manifest(client: &Client, layout: &Layout) -> Result<u64> {
+/// Compares the app with its manifest, chooses its partitioners, and adds what is new. Returns the generation.
+async fn update_manifest(client: &Client, layout: &mut Layout) -> Result<u64> {
     let topic = manifest_topic(&layout.plan.name);
-    ensure(client, &topic, Purpose::Tasks, 1).await?;
+    ensure(client, &topic, Purpose::Tasks, 1, KeyPartitioner::default()).await?;
     let stored = Manifest::of(newest_records(client, &topic, 0).await?.iter().map(OwnedRecord::raw))?;
+    layout.place_keys(|store| stored.stores.get(store).map(StoreEntry::partitioner))?;
     let records = stored.with(layout)?.records_since(&stored);
     if !records.is_empty() {
         let producer = client.producer().build().await?;
@@ -139,9 +146,17 @@ async fn update_manifest(client: &Client, layout: &Layout) -> Result<u64> {
 }
 
 /// Creates an internal topic if it is missing. Another process may do the same at this moment.
-async fn ensure(client: &Client, topic: &str, purpose: Purpose, partitions: i32) -> Result<Existing> {
+async fn ensure(
+    client: &Client,
+    topic: &str,
+    purpose: Purpose,
+    partitions: i32,
+    partitioner: KeyPartitioner,
+) -> Result<Existing> {
     let changed = match existing(client, topic).await? {
-        None => client.admin().create_topic(new_topic(topic, purpose).partitions(partitions)).await.map(drop),
+        None => {
+            client.admin().create_topic(new_topic(topic, purpose, partitioner).partitions(partitions)).await.map(drop)
+        }
         Some(found) if found.partitions < partitions && purpose == Purpose::Tasks => {
             client.admin().alter_topic(AlterTopic::new(topic).partitions(partitions)).await.map(drop)
         }
@@ -152,19 +167,24 @@ async fn ensure(client: &Client, topic: &str, purpose: Purpose, partitions: i32)
             existing(client, topic).await?.ok_or_else(|| error.into())
         }
         Err(error) => Err(error.into()),
-        Ok(()) => Ok(Existing { id: client.topic_id(topic).await?, partitions }),
+        Ok(()) => Ok(Existing { id: client.topic_id(topic).await?, partitions, partitioner }),
     }
 }
 
 /// Sets what correctness needs, whatever the cluster's defaults are.
-fn new_topic(name: &str, purpose: Purpose) -> NewTopic {
+fn new_topic(name: &str, purpose: Purpose, partitioner: KeyPartitioner) -> NewTopic {
     // Only closed segments are compacted or trimmed. A task reads its partition of `APP.tasks` whole at each start.
     let (policy, segment_bytes) = match purpose {
         Purpose::Shuffle => ("delete", 64 << 20),
         Purpose::Changelog => ("compact", 64 << 20),
         Purpose::Tasks => ("compact", 1 << 20),
     };
-    NewTopic::new(name)
+    // Clusters below feature level 4 do not know this setting.
+    let topic = match partitioner {
+        KeyPartitioner::Murmur2 => NewTopic::new(name),
+        other => NewTopic::new(name).config("flowstone.key.partitioner", other.as_str()),
+    };
+    topic
         .config("cleanup.policy", policy)
         .config("segment.bytes", segment_bytes.to_string())
         .config("flowstone.flush", "quorum")

@@ -3,7 +3,7 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
-use flowstone_client::{Client, Partitioner};
+use flowstone_client::Client;
 use tokio::sync::watch;
 
 use super::board::{Board, TaskState, TaskStatus};
@@ -122,7 +122,7 @@ pub(crate) fn find_store<K: Key>(layout: &Layout, name: &str, key: &K) -> Result
     let stage = layout.stages.iter().position(|stage| stage.operators.contains(&operator)).unwrap_or_default();
     let mut bytes = Vec::new();
     key.encode(&mut bytes);
-    let number = Partitioner::partition_for_key(&bytes, layout.stages[stage].partitions);
+    let number = layout.partition_for(layout.stages[stage].inputs[0], &bytes);
     Ok((TaskId { stage, number }, operator, bytes))
 }
 

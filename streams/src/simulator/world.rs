@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flowstone_client::Partitioner;
+use flowstone_client::placement::KeyPartitioner;
 use flowstone_random::Random;
 
 use super::Fault;
@@ -52,7 +53,8 @@ pub(super) fn run(seed: u64) -> Result<u64, Fault> {
 impl<'a> World<'a> {
     fn new(program: &'a Program, mut random: Random) -> Result<Self, Fault> {
         let calls = Calls::default();
-        let existing = Existing { id: String::new(), partitions: program.partitions };
+        let existing =
+            Existing { id: String::new(), partitions: program.partitions, partitioner: KeyPartitioner::Murmur2 };
         let sources = program.sources().iter().map(|topic| (topic.to_string(), existing.clone()));
         let layout = Arc::new(Layout::new(Arc::new(program.app(&calls).into_plan()?), sources.collect(), 0)?);
         let mut cluster = Cluster::new(&layout);

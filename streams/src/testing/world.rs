@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use flowstone_client::placement::KeyPartitioner;
 use flowstone_client::{Cursor, Partitioner};
 use tokio::runtime::Runtime;
 
@@ -58,7 +59,9 @@ impl Drop for World {
 
 impl World {
     pub(super) fn new(plan: Plan, partitions: i32) -> Result<Self> {
-        let sources = plan.inputs.iter().map(|input| (input.topic.clone(), Existing { id: String::new(), partitions }));
+        let sources = plan.inputs.iter().map(|input| {
+            (input.topic.clone(), Existing { id: String::new(), partitions, partitioner: KeyPartitioner::Murmur2 })
+        });
         let (topics, has_calls) = (sources.collect(), plan.has_calls);
         let layout = Arc::new(Layout::new(Arc::new(plan), topics, 0)?);
         let runtime =

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_client::Record;
+use flowstone_client::{AlterTopic, Record};
 use flowstone_streams::{App, Found, TaskState, Topic, Window, Windowed, json, text};
 use flowstone_test_support::until;
 
@@ -41,6 +41,49 @@ async fn counts_go_on_after_restart_and_on_another_machine() {
             running.get::<_, u64>("counts", &"a".to_owned()).await.unwrap() == Found::Here(Some(2 * round))
         })
         .await;
+        running.stop().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn joins_and_queries_follow_the_partitioners_of_their_topics() {
+    const NAMES: Topic<String, String> = Topic::new("names", text());
+    const VISITS: Topic<String, String> = Topic::new("visits", text());
+    let brokers = Brokers::with(&[("names", 3), ("visits", 3), ("counts", 1)]).await;
+    for (topic, partitioner) in [("names", "crc32"), ("visits", "fnv1a")] {
+        let change = AlterTopic::new(topic).set("flowstone.key.partitioner", partitioner);
+        brokers.client.admin().alter_topic(change).await.unwrap();
+    }
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    let joining = |is_shuffled: bool| {
+        let app = App::new("joining").state_dir(brokers.path("joining"));
+        let visits = if is_shuffled { app.stream(VISITS).shuffle() } else { app.stream(VISITS) };
+        visits.lookup(&app.table(NAMES), |_, name| name.map_or(0, |name| name.len() as u64)).to(COUNTS);
+        app
+    };
+    let refusal = joining(false).start(&brokers.client).await.err().unwrap().to_string();
+    assert!(refusal.contains("crc32") && refusal.contains("fnv1a") && refusal.contains("shuffle"), "{refusal}");
+    let visit = async || brokers.send(keys.map(|key| Record::to("visits").key(key).value("visit"))).await;
+    brokers.send(keys.map(|key| Record::to("names").key(key).value("name").timestamp_millis(1))).await;
+    visit().await;
+    let running = joining(true).start(&brokers.client).await.unwrap();
+    expect_counts(&brokers, &keys.map(|key| (key, 4))).await;
+    running.stop().await.unwrap();
+
+    // Behind a shuffle, the state stays where the source's partitioner has put it.
+    for (count, is_shuffled) in [(2, false), (3, true)] {
+        visit().await;
+        let app = App::new("counting").state_dir(brokers.path("counting"));
+        let visits = if is_shuffled { app.stream(VISITS).shuffle() } else { app.stream(VISITS) };
+        visits.count("counts").to(COUNTS);
+        let running = app.start(&brokers.client).await.unwrap();
+        expect_counts(&brokers, &keys.map(|key| (key, count))).await;
+        for key in keys.map(str::to_owned) {
+            until("the query", async || {
+                running.get::<_, u64>("counts", &key).await.unwrap() == Found::Here(Some(count))
+            })
+            .await;
+        }
         running.stop().await.unwrap();
     }
 }

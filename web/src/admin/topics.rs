@@ -51,6 +51,12 @@ struct Topic {
     mirror: Option<MirrorOrigin>,
     frozen: bool,
     allowed: Vec<Operation>,
+    /// Only in the dry run of a change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    losses: Option<Vec<flowstone_client::RetentionLoss>>,
+    /// What a change does to the keys of the records.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl Topic {
@@ -66,6 +72,8 @@ impl Topic {
             origins: topic.origins,
             mirror: topic.mirror,
             frozen: topic.frozen,
+            losses: None,
+            warning: None,
         }
     }
 }
@@ -97,8 +105,14 @@ pub(super) async fn alter(call: Call) -> Answer {
     let change = partitions.into_iter().fold(change, AlterTopic::partitions);
     let change = set.into_iter().fold(change, |change, (key, value)| change.set(key, value));
     let change = unset.into_iter().fold(change, AlterTopic::unset);
-    let altered = call.admin()?.alter_topic(change).await?;
-    ok(&Topic::new(&call, altered))
+    let admin = call.admin()?;
+    let warning = admin.placement_warning(&change).await;
+    let altered = admin.alter_topic(change).await?;
+    let losses = match call.is_dry_run()? {
+        true => Some(admin.retention_loss(&altered).await.into_iter().collect()),
+        false => None,
+    };
+    ok(&Topic { warning, losses, ..Topic::new(&call, altered) })
 }
 
 pub(super) async fn delete(call: Call) -> Answer {

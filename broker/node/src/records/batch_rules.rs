@@ -4,7 +4,8 @@ use bytes::Bytes;
 use flowstone_coordination::config::topic::{CompressionPolicy, TimestampPolicy};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::batch::validate_produced;
-use flowstone_protocol::murmur2::placed_key_hashes;
+use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
+use flowstone_protocol::record::records;
 use flowstone_protocol::record::rules::bad_records;
 use flowstone_protocol::{
     BatchError, BatchHeader, Compression, Error, ErrorCode, PartitionId, ValidationLimits, rewrite,
@@ -52,13 +53,16 @@ pub(super) struct Rules {
     limits: ValidationLimits,
     codec: Option<Compression>,
     log_append_time: bool,
-    /// The partition to which all keys must belong, and the topic's number of partitions. `None` unless the topic has a
-    /// key index.
-    key_place: Option<(PartitionId, i32)>,
+    /// The partition to which all keys must belong, the topic's number of partitions, and its partitioner. `None` unless
+    /// the topic has a key index.
+    key_place: Option<(PartitionId, i32, KeyPartitioner)>,
+    /// The same for a client that cannot know the topic's partitioner, with or without an index.
+    old_client_place: Option<(PartitionId, i32, KeyPartitioner)>,
 }
 
 impl Rules {
-    pub(super) fn new(node: &Node, partition: &OpenPartition) -> Self {
+    /// `knows_only_murmur2` is set for a client that would move the keys of other topics without noticing.
+    pub(super) fn new(node: &Node, partition: &OpenPartition, knows_only_murmur2: bool) -> Self {
         let (config, topic, tp) = (&node.config, partition.config(), partition.tp);
         let level = node.table.with(MetadataTable::feature_level).unsigned_abs();
         let log_append_time = topic.timestamps == TimestampPolicy::LogAppendTime;
@@ -83,8 +87,11 @@ impl Rules {
             let topic = table.topic(tp.topic).filter(|topic| topic.live_mirror().is_none())?;
             i32::try_from(topic.partitions.len()).ok()
         };
-        let key_place = if topic.key_index { node.table.with(partitions).map(|all| (tp.partition, all)) } else { None };
-        Self { limits, codec, log_append_time, key_place }
+        let place = || node.table.with(partitions).map(|all| (tp.partition, all, topic.partitioner));
+        let key_place = topic.key_index.then(place).flatten();
+        let old_client_place =
+            (knows_only_murmur2 && topic.partitioner != KeyPartitioner::Murmur2).then(place).flatten();
+        Self { limits, codec, log_append_time, key_place, old_client_place }
     }
 
     /// Checks a batch like [`Self::check`], if that is quick. Returns `None` for slow work, which must be done on another
@@ -123,13 +130,29 @@ impl Rules {
         }
     }
 
+    fn check_old_client(&self, batch: &Bytes) -> Result<(), Error> {
+        let Some((partition, partitions, partitioner)) = self.old_client_place else { return Ok(()) };
+        let mut records = records(batch.clone(), self.limits.max_decompressed_bytes)?;
+        while let Some(record) = records.next_view().transpose()? {
+            if record.key.is_some_and(|key| partitioner.partition(key, partitions) != partition) {
+                let message = format!(
+                    "a key belongs in another partition, because the topic has `{KEY_PARTITIONER}={partitioner}`; \
+                     upgrade the client, which knows only murmur2"
+                );
+                return Err(Error::new(ErrorCode::InvalidRecord, message));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the keys of a well-formed batch, and gives it the compression and timestamps of its topic.
     fn rewritten(&self, mut batch: Bytes, header: BatchHeader) -> Result<Valid, Error> {
+        self.check_old_client(&batch)?;
         let keys = match self.key_place {
             None => None,
-            Some((partition, partitions)) => {
+            Some((partition, partitions, partitioner)) => {
                 let bytes_max = self.limits.max_decompressed_bytes;
-                let hashes = placed_key_hashes(batch.clone(), bytes_max, partition, partitions)?;
+                let hashes = partitioner.placed_key_hashes(batch.clone(), bytes_max, partition, partitions)?;
                 Some(Box::new(BatchKeys { hashes, unchanged_from: None }))
             }
         };
@@ -184,7 +207,13 @@ mod tests {
     }
 
     fn rules(codec: Option<Compression>, log_append_time: bool) -> Rules {
-        Rules { limits: ValidationLimits::new(1 << 20, Timestamp::new(2_000)), codec, log_append_time, key_place: None }
+        Rules {
+            limits: ValidationLimits::new(1 << 20, Timestamp::new(2_000)),
+            codec,
+            log_append_time,
+            key_place: None,
+            old_client_place: None,
+        }
     }
 
     #[test]
@@ -201,6 +230,19 @@ mod tests {
         assert!(!is_inline(rules(Some(Compression::Zstd), false), &small[0]), "it needs compression");
         assert!(is_inline(rules(Some(Compression::Zstd), false), &small[1]));
         assert!(is_inline(rules(None, false), &Bytes::from_static(b"no batch")), "it is refused");
+    }
+
+    #[test]
+    fn client_that_knows_only_murmur2_cannot_misplace_a_key() {
+        let mut keyed = RecordBatchBuilder::new(Compression::None);
+        keyed.append(Timestamp::new(1_000), Some(b"a"), None, []).expect("it fits");
+        let (keyed, keyless) = (keyed.build(), batch(Compression::None, 1));
+        let to = |partition| Rules {
+            old_client_place: Some((PartitionId::new(partition), 7, KeyPartitioner::Crc32)),
+            ..rules(None, false)
+        };
+        assert!(to(4).check(keyed.clone()).is_ok() && to(5).check(keyless).is_ok());
+        assert!(to(5).check(keyed).is_err_and(|refused| refused.error.message.contains("upgrade the client")));
     }
 
     #[test]

@@ -61,6 +61,7 @@ pub struct Writer<T> {
     node: Arc<Node>,
     caller: Caller,
     answer: Answer<T>,
+    knows_only_murmur2: bool,
     preparing: Option<Preparing<T>>,
     /// For each partition that is being added to a transaction: the batches that wait until it is added, in order of
     /// arrival.
@@ -114,11 +115,19 @@ impl<T: Send + 'static> Writer<T> {
             node,
             caller,
             answer,
+            knows_only_murmur2: false,
             preparing: None,
             adding: HashMap::new(),
             adding_count: 0,
             additions: FuturesUnordered::new(),
         }
+    }
+
+    /// Sets whether the client is one of Flowstone's that cannot know a topic's partitioner. Its misplaced keys are
+    /// refused.
+    #[must_use]
+    pub fn knowing_only_murmur2(self, knows_only_murmur2: bool) -> Self {
+        Self { knows_only_murmur2, ..self }
     }
 
     /// Returns whether the most recently received batch is still being validated, or is waiting for buffer space.
@@ -177,17 +186,18 @@ impl<T: Send + 'static> Writer<T> {
             Ok(partition) => partition,
             Err(error) => return self.refuse(sender, error),
         };
-        let rules = Rules::new(&self.node, &partition);
+        let rules = Rules::new(&self.node, &partition, self.knows_only_murmur2);
         match rules.check_inline(&batch) {
             Some(Ok(valid)) => {
                 self.admit(Checked { sender, transactional_id, version, received, acks, partition, valid });
             }
             Some(Err(error)) => {
+                self.node.refusals.note(&self.caller, &partition, &error);
                 let error = self.node.explain(error, &partition);
                 self.refuse(sender, error);
             }
             None => {
-                let node = Arc::clone(&self.node);
+                let (node, caller) = (Arc::clone(&self.node), self.caller.clone());
                 self.preparing = Some(Preparing::Check(Box::pin(async move {
                     match check_aside(&node, move || rules.check(batch)).await.unwrap_or_else(|error| Err(error.into()))
                     {
@@ -195,6 +205,7 @@ impl<T: Send + 'static> Writer<T> {
                             Ok(Checked { sender, transactional_id, version, received, acks, partition, valid })
                         }
                         Err(refused) => {
+                            node.refusals.note(&caller, &partition, &refused.error);
                             Err((sender, Refused { error: node.explain(refused.error, &partition), ..refused }))
                         }
                     }

@@ -2,6 +2,7 @@
 //! concurrently, so that it gets results even if many brokers are down.
 
 use super::certificates::{self, Expiry};
+use super::keys::{self, Samples};
 use crate::command_line::args::{Common, SOCKET_PREFIX};
 use crate::connect;
 use crate::connect::http::{self, Answer};
@@ -48,6 +49,8 @@ pub(crate) struct Facts {
     pub(crate) certificates: Vec<Expiry>,
     /// Names of the topics that have a partition with exactly two replicas, as far as they were found in time.
     pub(crate) two_replicas: Vec<String>,
+    /// How the keys of topics are placed.
+    pub(crate) keys: Samples,
 }
 
 /// What the controller knows about the cluster.
@@ -210,7 +213,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         let servers = join_all(servers.into_iter().map(|address| ask(&admin, address, timeout))).await;
         if servers.iter().all(|server| server.told.is_err()) {
             let why = why_not_reached(&servers);
-            return (servers, Vec::new(), Err(why.clone()), Err(why), Vec::new());
+            return (servers, Vec::new(), Err(why.clone()), Err(why), Vec::new(), Samples::default());
         }
         let brokers = known(&servers).into_iter().map(|(id, (address, version))| {
             probe_broker((&admin, &common.login), id, address, version, &servers, timeout)
@@ -221,10 +224,12 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
             Ok(found.into_iter().map(|transaction| transaction.transactional_id).collect())
         };
         let two_replicas = with_two_replicas(&admin, timeout);
-        let (brokers, health, hanging, two_replicas) = tokio::join!(join_all(brokers), health, hanging, two_replicas);
-        (servers, brokers, health, hanging, two_replicas)
+        let keys = keys::sample(&admin, timeout);
+        let (brokers, health, hanging, two_replicas, keys) =
+            tokio::join!(join_all(brokers), health, hanging, two_replicas, keys);
+        (servers, brokers, health, hanging, two_replicas, keys)
     };
-    let (servers, brokers, health, hanging, two_replicas) =
+    let (servers, brokers, health, hanging, two_replicas, keys) =
         status::during("waiting for the brokers' answers", asking).await;
     let credentials = &common.login.credentials;
     let presented = brokers.iter().filter(|broker| broker.asked.told.is_ok()).map(|broker| {
@@ -233,7 +238,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     });
     let certificates =
         join_all(presented).await.into_iter().flatten().chain(certificates::of_files(credentials)).collect();
-    Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging, certificates, two_replicas })
+    Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging, certificates, two_replicas, keys })
 }
 
 /// Returns the sorted names of the topics that have a partition with two replicas. Stops looking after `timeout`.

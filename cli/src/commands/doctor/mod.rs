@@ -3,6 +3,7 @@
 mod certificates;
 mod checks;
 pub(crate) mod facts;
+mod keys;
 
 use crate::command_line::args::Common;
 use crate::connect::wrong_port;

@@ -118,7 +118,7 @@ impl Sent {
         match result {
             Ok(at) => {
                 if ignored_partition.is_some_and(|partition| partition != at.partition) {
-                    self.warn_once(line, "was stored in another partition than its field `partition` names; --keep-partitions uses that field");
+                    self.warn_once(line, "was stored in another partition than its field `partition` names; --keep-partitions uses that field, and the original's `flowstone.key.partitioner` places keys as there");
                 }
                 self.acknowledged += 1;
                 self.bytes += bytes as u64;

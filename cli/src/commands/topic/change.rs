@@ -1,9 +1,10 @@
 //! Checks and carries out a change of an existing topic, for `topic alter` and `apply`.
 
 use super::replicas::{self, Host, Hosts, Placed};
-use super::retention::{self, Retention};
+use super::retention;
 use crate::failure::{Failure, Outcome};
 use crate::output::moves;
+use crate::output::stdio::say;
 use flowstone_client::{Admin, AlterTopic, BrokerState, ConfigSource, PlannedMove, TopicDescription};
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -41,6 +42,16 @@ pub(crate) async fn hosts(admin: &Admin) -> Outcome<Hosts> {
     Ok(brokers.collect())
 }
 
+/// Sends a change, and warns if it moves keys away from their records.
+pub(super) async fn alter_and_warn(admin: &Admin, request: AlterTopic) -> Outcome<TopicDescription> {
+    let warning = admin.placement_warning(&request).await;
+    let after = admin.alter_topic(request).await?;
+    if let Some(warning) = warning {
+        say(format_args!("warning: topic {}: {warning}", after.name));
+    }
+    Ok(after)
+}
+
 impl Change {
     /// Returns the request for the partitions and settings; `None` if neither changes.
     pub(super) fn request(&self) -> Option<AlterTopic> {
@@ -67,7 +78,7 @@ impl Change {
         let held_back = asked.set.iter().position(is_minimum).filter(|_| self.adds_replicas(&before));
         let held_back = held_back.map(|at| asked.set.remove(at).1);
         let mut after = match asked.request() {
-            Some(request) => admin.alter_topic(request.validate_only(true)).await?,
+            Some(request) => alter_and_warn(admin, request.validate_only(true)).await?,
             None => before.clone(),
         };
         if let Some(value) = held_back
@@ -115,7 +126,7 @@ async fn plan_moves(
 impl Checked {
     /// Prints how many records the topic would lose, if the change shortens its retention.
     pub(crate) async fn tell_loss(&self, admin: &Admin) {
-        retention::tell(admin, &self.before, Retention::of(&self.after.configs)).await;
+        retention::tell(admin, &self.after).await;
     }
 
     /// Returns whether a partition loses replicas.

@@ -1,10 +1,11 @@
-//! `flowstone topic describe`: a topic's description, with the state of its key index.
+//! `flowstone topic describe`: a topic's description, with the placement of its keys and the state of its key index.
 
 use crate::commands::key::warn_of_misplaced;
 use crate::failure::Outcome;
 use crate::output::stdio::say;
 use crate::output::{self, Row, Shown};
 use flowstone_client::keys::IndexStatus;
+use flowstone_client::placement::{Placement, Verdict};
 use flowstone_client::{Client, TopicDescription};
 use serde::Serialize;
 use std::time::Duration;
@@ -20,6 +21,10 @@ pub(super) struct Described {
     topic: TopicDescription,
     /// The index of each replica. Empty if the topic has no key index, or if the user may not see its settings.
     key_indexes: Vec<IndexStatus>,
+    /// `None` if the topic has one partition or no records, or if it could not be read.
+    placement: Option<Placement>,
+    #[serde(skip)]
+    why_not_sampled: Option<String>,
 }
 
 pub(super) async fn describe(client: &Client, name: &str) -> Outcome<Described> {
@@ -33,7 +38,16 @@ pub(super) async fn describe(client: &Client, name: &str) -> Outcome<Described> 
         }
     }
     warn_of_misplaced(name, &key_indexes);
-    Ok(Described { topic, key_indexes })
+    let has_choice = topic.partitions.len() > 1 && topic.partitions.iter().any(|partition| partition.records > 0);
+    let sampled = if has_choice && !topic.internal { Some(client.admin().placement(name).await) } else { None };
+    let (placement, why_not_sampled) = match sampled.transpose() {
+        Ok(placement) => (placement, None),
+        Err(error) => (None, Some(format!("not sampled: {}", error.message()))),
+    };
+    if let Some(placement) = placement.as_ref().filter(|placement| placement.verdict == Verdict::Other) {
+        say(format_args!("warning: topic {name}: {}", placement.advice()));
+    }
+    Ok(Described { topic, key_indexes, placement, why_not_sampled })
 }
 
 impl Shown for Described {
@@ -41,7 +55,8 @@ impl Shown for Described {
         // A follower's index matters only if it could not take over.
         let shown = self.key_indexes.iter().filter(|index| wide || index.is_leader || !index.is_ready);
         let shown: Vec<_> = shown.cloned().collect();
-        view::topic_tables(&self.topic, (!shown.is_empty()).then(|| output::table_of(&shown, wide)), wide)
+        let keys = self.placement.as_ref().map(|it| it.message.clone()).or_else(|| self.why_not_sampled.clone());
+        view::topic_tables(&self.topic, keys, (!shown.is_empty()).then(|| output::table_of(&shown, wide)), wide)
     }
 
     fn name(&self) -> String {

@@ -106,7 +106,7 @@ impl Row for ConfigValue {
 
 impl Shown for TopicDescription {
     fn table(&self, wide: bool) -> String {
-        topic_tables(self, None, wide)
+        topic_tables(self, None, None, wide)
     }
 
     fn name(&self) -> String {
@@ -114,8 +114,14 @@ impl Shown for TopicDescription {
     }
 }
 
-/// Formats a topic. `key_index` is a further table, which comes before the settings.
-pub(super) fn topic_tables(topic: &TopicDescription, key_index: Option<String>, wide: bool) -> String {
+/// Formats a topic. `keys` says how its keys are placed. `key_index` is a further table, which comes before the
+/// settings.
+pub(super) fn topic_tables(
+    topic: &TopicDescription,
+    keys: Option<String>,
+    key_index: Option<String>,
+    wide: bool,
+) -> String {
     let mut pairs = vec![("topic", topic.name.clone())];
     if wide {
         pairs.push(("id", topic.topic_id.clone()));
@@ -123,6 +129,7 @@ pub(super) fn topic_tables(topic: &TopicDescription, key_index: Option<String>, 
     }
     pairs.push(("partitions", topic.partitions.len().to_string()));
     pairs.push(("replicas", topic.replication_factor.to_string()));
+    pairs.extend(keys.map(|keys| ("keys", keys)));
     if let Some(origin) = topic.origins.first() {
         pairs.push(("restored", format!("from backup {} of cluster {}", origin.backup, origin.cluster_id)));
     }

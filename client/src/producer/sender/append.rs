@@ -50,7 +50,7 @@ impl ProducerCore {
         let count = topic.info.partition_count();
         let partition = match record.partition {
             Some(partition) => partition,
-            None => self.settings.partitioner.choose(record, count, &topic.sticky),
+            None => self.settings.partitioner.choose(record, count, topic.info.partitioner, &topic.sticky),
         };
         let queue = usize::try_from(partition).ok().and_then(|number| topic.queues.get(number));
         let Some(queue) = queue else { return Attempt::Refused(unknown_partition(record, partition, count)) };

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use flowstone_protocol::murmur2::partition_for_key;
+use flowstone_protocol::partitioner::KeyPartitioner;
 use flowstone_protocol::{ErrorCode, ErrorKind, Offset};
 use flowstone_replication::Role;
 use flowstone_storage::Disk;
@@ -221,9 +222,30 @@ fn records_outside_their_partition_are_counted_across_restarts() {
     world.pass(1000);
     let misplaced = (0..60).filter(|key| partition_for_key(format!("k{key}").as_bytes(), 2).get() != 0).count() as u64;
     assert_eq!((world.index.status().misplaced, world.verify().misplaced), (misplaced, misplaced));
-    world.index.set_topic(Topic { partitions: 8, is_compacted: false });
+    world.index.set_topic(Topic { partitions: 8, partitioner: KeyPartitioner::Murmur2, is_compacted: false });
     world.pass(5000);
     assert!(world.index.status().misplaced > misplaced);
+}
+
+#[test]
+fn strays_are_judged_again_by_a_new_partitioner_and_not_after_a_restart() {
+    let (before, after) = (KeyPartitioner::Murmur2, KeyPartitioner::Crc32);
+    let is_placed = |partitioner: KeyPartitioner, partitions| partitioner.partition(b"k0", partitions).get() == 0;
+    let partitions = (2..).find(|count| is_placed(after, *count) && !is_placed(before, *count)).unwrap();
+    let mut world = World::with(1, |parts| parts.topic.partitions = partitions);
+    world.fill(60, 1);
+    world.pass(1000);
+    assert!(world.index.has_judged_by(before) && world.index.may_have_strays());
+
+    world.parts.topic.partitioner = after;
+    world.index.set_topic(world.parts.topic);
+    assert!(!world.index.has_judged_by(after) && !world.index.has_judged_by(before));
+    world.pass(5000);
+    assert!(world.index.has_judged_by(after) && !world.index.may_have_strays() && world.index.status().runs > 0);
+    world.crash(Crash::Power, |_| {});
+    world.pass(1000);
+    assert!(world.index.has_judged_by(after) && !world.index.may_have_strays());
+    assert_eq!((world.index.status().rebuilds, world.index.status().misplaced), (0, 0));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use flowstone_coordination::config::archive::{ENABLE, LOCAL_BYTES, LOCAL_MS};
 use flowstone_coordination::config::cluster::{NUM_PARTITIONS, REPLICATION_FACTOR};
 use flowstone_coordination::config::topic::{KEY_INDEX, TOPIC_KEYS, TopicKey};
+use flowstone_protocol::partitioner::KEY_PARTITIONER;
 
 use super::ignored_keys::IGNORED_KEYS;
 use super::key::{Effect, Key, Place};
@@ -53,7 +54,7 @@ fn of_topics(key: &'static TopicKey) -> Key {
     Key {
         in_topic: Some(key.name),
         // Kafka has no default of brokers for archiving, and a client that replaces their settings must not stop it.
-        in_broker: (![ENABLE, KEY_INDEX].contains(&key.name)).then_some(in_broker),
+        in_broker: (![ENABLE, KEY_INDEX, KEY_PARTITIONER].contains(&key.name)).then_some(in_broker),
         value_type,
         default: Some(key.default),
         doc: key.doc,

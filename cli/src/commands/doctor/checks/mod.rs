@@ -4,6 +4,7 @@
 mod brokers;
 mod cluster;
 mod findings;
+mod keys;
 mod machines;
 mod reach;
 #[cfg(test)]
@@ -25,6 +26,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     cluster::controller(facts, &mut findings);
     cluster::partitions(facts, &mut findings);
     cluster::replicas(facts, &mut findings);
+    keys::partitioners(facts, &mut findings);
     cluster::backups(facts, &mut findings);
     brokers::restores(facts, &mut findings);
     brokers::readiness(facts, &mut findings);

@@ -7,6 +7,7 @@ use crate::commands::doctor::certificates::Expiry;
 use crate::commands::doctor::facts::{
     Broker, BrokerInfo, ControllerView, Facts, Health, Locality, Probe, ProbeFailure,
 };
+use crate::commands::doctor::keys::Samples;
 use crate::connect::http::Answer;
 
 fn told(id: i32) -> BrokerInfo {
@@ -53,6 +54,7 @@ fn sound() -> Facts {
         hanging: Ok(Vec::new()),
         certificates: Vec::new(),
         two_replicas: Vec::new(),
+        keys: Samples::default(),
     }
 }
 
@@ -84,6 +86,12 @@ fn check(change: impl FnOnce(&mut Facts), result: Verdict, name: &str, says: &[&
     for part in says {
         assert!(text.contains(part), "`{part}` is missing: {text}");
     }
+}
+
+#[test]
+fn topics_without_a_sample_are_unknown() {
+    let keys = Samples { left_out: 2, error: Some("denied".to_owned()), ..Samples::default() };
+    check(|facts| facts.keys = keys, Verdict::Unknown, "keys", &["2 topics were not sampled: denied"]);
 }
 
 #[test]
