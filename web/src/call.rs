@@ -3,17 +3,19 @@
 use std::error::Error as _;
 use std::fmt::Display;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use flowstone_client::{Client, ErrorCode};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, header};
 use http_body_util::LengthLimitError;
 use serde::de::DeserializeOwned;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::Limits;
 use crate::clients::{Clients, Connected};
+use crate::encoding::{self, BodySpace, SMALL_BYTES_MAX};
 use crate::failure::Failure;
 use crate::query::Query;
 use crate::records::state::State;
@@ -26,6 +28,7 @@ pub(crate) type Names = Vec<(&'static str, String)>;
 pub(crate) struct Shared {
     pub(crate) limits: Limits,
     pub(crate) clients: Clients,
+    pub(crate) bodies: BodySpace,
     pub(crate) records: State,
 }
 
@@ -38,6 +41,8 @@ pub(crate) struct Call {
     names: Names,
     /// The lock is never contended. It only lets handlers hold a `&Call` while they wait.
     body: parking_lot::Mutex<Body>,
+    /// The part of [`Shared::bodies`] that this request holds until it ends.
+    reserved: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl Call {
@@ -49,7 +54,7 @@ impl Call {
         body: Body,
         shared: Arc<Shared>,
     ) -> Self {
-        Self { visitor, query, headers, shared, names, body: body.into() }
+        Self { visitor, query, headers, shared, names, body: body.into(), reserved: OnceLock::new() }
     }
 
     /// Returns the text that the path has for a placeholder of its route.
@@ -74,24 +79,51 @@ impl Call {
         Ok(self.shared.clients.get(&*self.visitor, sharing)?)
     }
 
-    /// Reads the whole body. A second call finds it empty.
-    pub(crate) async fn bytes(&self) -> Result<Bytes, Failure> {
-        let limit = self.shared.limits.request_bytes;
-        let too_large = || {
-            let message = format!("the body is larger than {limit} bytes (limits.request_bytes); send less at once");
-            Failure::new(ErrorCode::MessageTooLarge, message)
-        };
-        if self.headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-            let failure = Failure::invalid("the body has a `Content-Encoding`; send it uncompressed");
-            return Err(failure.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+    /// Returns the media type of the body in lower case and without parameters; empty if there is none.
+    pub(crate) fn media_type(&self) -> String {
+        let given = self.headers.get(header::CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        given.unwrap_or_default().split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+    }
+
+    /// Counts a body of this size until the request ends, even if its connection is closed before.
+    pub(crate) async fn keep_body(&self, bytes: usize) -> Result<(), Failure> {
+        if self.reserved.get().is_none() {
+            let _ = self.reserved.set(self.shared.bodies.reserve(bytes).await?);
         }
+        Ok(())
+    }
+
+    /// Reads the whole body, and inflates it if it is compressed. A second call finds it empty.
+    pub(crate) async fn bytes(&self) -> Result<Bytes, Failure> {
+        let (is_gzip, limit) = (encoding::is_gzip(&self.headers)?, self.shared.limits.request_bytes);
+        let sent = self.sent_bytes().await?;
+        if !is_gzip || sent.is_empty() {
+            return Ok(sent);
+        }
+        if sent.len() <= SMALL_BYTES_MAX
+            && let Some(small) = encoding::inflate(&sent, SMALL_BYTES_MAX.min(limit))?
+        {
+            return Ok(small.into());
+        }
+        // The size shows only while inflating. The thread has the reservation, since it outlives a dropped request.
+        let reserved = self.shared.bodies.reserve(limit).await?;
+        let inflating = tokio::task::spawn_blocking(move || (encoding::inflate(&sent, limit), reserved));
+        let ended = |error| Failure::new(ErrorCode::Internal, format!("inflating the body ended early: {error}"));
+        let (inflated, mut reserved) = inflating.await.map_err(ended)?;
+        let inflated = inflated?.ok_or_else(|| too_large("inflated body", limit))?;
+        let _ = reserved.split(encoding::kib(inflated.len())).map(|needed| self.reserved.set(needed));
+        Ok(inflated.into())
+    }
+
+    async fn sent_bytes(&self) -> Result<Bytes, Failure> {
+        let limit = self.shared.limits.request_bytes;
         let body = std::mem::take(&mut *self.body.lock());
         if body.size_hint().lower() > limit as u64 {
-            return Err(too_large());
+            return Err(too_large("body", limit));
         }
         axum::body::to_bytes(body, limit).await.map_err(|error| {
             if error.source().is_some_and(|source| source.is::<LengthLimitError>()) {
-                return too_large();
+                return too_large("body", limit);
             }
             Failure::invalid(format!("the body did not arrive whole, so nothing was changed: {error}"))
         })
@@ -103,6 +135,11 @@ impl Call {
         let text = object_text(&bytes)?;
         serde_json::from_slice(text).map_err(|error| Failure::invalid(format!("the body is not valid: {error}")))
     }
+}
+
+fn too_large(what: &str, limit: usize) -> Failure {
+    let message = format!("the {what} is larger than {limit} bytes (limits.request_bytes); send less at once");
+    Failure::new(ErrorCode::MessageTooLarge, message)
 }
 
 /// Returns the text of the object in a body. serde would also read an array into a struct, field by field.

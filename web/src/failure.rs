@@ -118,7 +118,9 @@ fn status_of(code: ErrorCode, kind: ErrorKind) -> StatusCode {
         | OffsetMetadataTooLarge => StatusCode::BAD_REQUEST,
         Unauthenticated => StatusCode::UNAUTHORIZED,
         PermissionDenied | InternalTopic => StatusCode::FORBIDDEN,
-        UnknownTopic | UnknownPartition | UnknownGroup | UnknownTransaction | UnknownKey => StatusCode::NOT_FOUND,
+        UnknownTopic | UnknownPartition | UnknownGroup | UnknownTransaction | UnknownKey | UnknownBackup => {
+            StatusCode::NOT_FOUND
+        }
         TopicAlreadyExists | GroupNotEmpty | InvalidTransactionState | LogDiverged | TopicReadOnly | NotAMirror => {
             StatusCode::CONFLICT
         }

@@ -12,7 +12,9 @@
 mod admin;
 mod call;
 mod clients;
+mod encoding;
 mod failure;
+mod headers;
 mod pages;
 mod query;
 mod records;
@@ -28,8 +30,10 @@ use http::{Request, Response};
 
 use self::call::{Call, Shared};
 use self::clients::Clients;
+use self::encoding::BodySpace;
 use self::failure::Failure;
 use self::query::Query;
+use self::records::once::Scope;
 pub use self::route::Route;
 pub use self::visitor::{Sharing, Visitor};
 
@@ -57,7 +61,8 @@ pub struct Web {
 impl Web {
     /// Creates the API. It starts no task and opens no connection before the first request.
     pub fn new(limits: Limits) -> Self {
-        let shared = Shared { limits, clients: Clients::default(), records: records::state::State::new(&limits) };
+        let (bodies, records) = (BodySpace::new(limits.request_bytes), records::state::State::new(&limits));
+        let shared = Shared { limits, clients: Clients::default(), bodies, records };
         Self { routes: Self::routes().into(), shared: Arc::new(shared) }
     }
 
@@ -80,7 +85,15 @@ impl Web {
         };
         let mut query = Query::parse(head.uri.query().unwrap_or_default())?;
         let (route, names) = route::find(&self.routes, &head.method, path, &mut query)?;
-        query.refuse_all_but(route.parameters)?;
-        route.handle(Call::new(visitor, names, query, head.headers, body, Arc::clone(&self.shared))).await
+        if !route.takes_other_parameters {
+            query.refuse_all_but(route.parameters)?;
+        }
+        let wants_once = !head.method.is_safe() && Scope::is_asked_for(&head.headers);
+        let call = Call::new(visitor, names, query, head.headers, body, Arc::clone(&self.shared));
+        let mut response = route.handle(call).await?;
+        if wants_once {
+            Scope::None.tell(&mut response);
+        }
+        Ok(response)
     }
 }

@@ -24,8 +24,10 @@ pub struct Route {
     pub method: Method,
     /// The path below `/api/v1/`, with placeholders: `topics/{topic}/records`.
     pub path: &'static str,
-    /// The query parameters that the route accepts, apart from `name`. A request with another one is refused.
+    /// The query parameters that the route accepts, apart from `name`. A request with another one is refused, except
+    /// on the route for webhooks.
     pub parameters: &'static [&'static str],
+    pub(crate) takes_other_parameters: bool,
     handler: Box<dyn Fn(Call) -> BoxFuture<'static, Answer> + Send + Sync>,
 }
 
@@ -36,7 +38,18 @@ impl Route {
         parameters: &'static [&'static str],
         handler: fn(Call) -> F,
     ) -> Self {
-        Self { method, path, parameters, handler: Box::new(move |call| Box::pin(handler(call))) }
+        Self {
+            method,
+            path,
+            parameters,
+            takes_other_parameters: false,
+            handler: Box::new(move |call| Box::pin(handler(call))),
+        }
+    }
+
+    /// Leaves it to the handler to check the parameters that are not the route's.
+    pub(crate) fn taking_other_parameters(self) -> Self {
+        Self { takes_other_parameters: true, ..self }
     }
 
     pub(crate) fn handle(&self, call: Call) -> BoxFuture<'static, Answer> {

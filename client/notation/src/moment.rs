@@ -67,6 +67,8 @@ pub fn check_unit(number: i64) -> Result<(), String> {
 }
 
 /// Parses an RFC 3339 time, which must end in `Z` or an offset such as `+01:00`. Returns whole milliseconds since 1970.
+///
+/// The offset may also be `+0100` or `+01`, and may follow a space. A space may stand for its `+`, as in a URL.
 pub fn parse_rfc3339(text: &str) -> Option<i64> {
     // `time` would accept any character between the date and the time.
     if !matches!(text.get(10..11)?, "T" | "t" | " ") {
@@ -77,8 +79,21 @@ pub fn parse_rfc3339(text: &str) -> Option<i64> {
     if text.get(17..19)? == "60" {
         return Some(parse_rfc3339(&format!("{}59{}", &text[..17], &text[19..]))? + 1_000);
     }
-    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    let (local, zone) = text.split_at(19 + text.get(19..)?.find(|it: char| it != '.' && !it.is_ascii_digit())?);
+    let time = OffsetDateTime::parse(&format!("{local}{}", standard_zone(zone)?), &Rfc3339).ok()?;
     Some(time.unix_timestamp() * 1_000 + i64::from(time.millisecond()))
+}
+
+/// Returns a time's offset as RFC 3339 writes it. Does not check its digits.
+fn standard_zone(zone: &str) -> Option<String> {
+    let zone = zone.strip_prefix(' ').filter(|rest| rest.starts_with(['+', '-', ' '])).unwrap_or(zone);
+    let (sign, digits) = zone.split_at_checked(1)?;
+    let sign = if sign == " " { "+" } else { sign };
+    Some(match digits.len() {
+        2 => format!("{sign}{digits}:00"),
+        4 => format!("{sign}{}:{}", digits.get(..2)?, digits.get(2..)?),
+        _ => format!("{sign}{digits}"),
+    })
 }
 
 /// Formats a time in milliseconds since 1970 as RFC 3339 in UTC.
@@ -117,6 +132,13 @@ mod tests {
             ("2000-02-29T12:34:56.7891234Z", 951_827_696_789),
             ("2024-01-01T01:00:00+01:00", 1_704_067_200_000),
             ("2023-12-31 19:00:00-05:00", 1_704_067_200_000),
+            ("2024-01-01T00:00:00.000+0000", 1_704_067_200_000),
+            ("2024-01-01T05:30:00+0530", 1_704_067_200_000),
+            ("2023-12-31 19:00:00 -0500", 1_704_067_200_000),
+            ("2024-01-01 01:00:00+01", 1_704_067_200_000),
+            ("2024-01-01T01:00:00 01:00", 1_704_067_200_000),
+            ("2024-01-01T01:00:00.5 0100", 1_704_067_200_500),
+            ("2024-01-01 01:00:00  0100", 1_704_067_200_000),
             ("2024-01-01t00:00:00z", 1_704_067_200_000),
             ("2024-01-01T00:00:60.5Z", 1_704_067_260_500),
             ("1969-12-31T23:59:59.9995Z", -1),
@@ -139,7 +161,11 @@ mod tests {
             "2024-01-01T00:00:00+01:60",
             "2024-01-01T24:00:00Z",
             "2024-01-01T00:00:00.Z",
-            "2024-01-01T00:00:00+0100",
+            "2024-01-01T00:00:00+0160",
+            "2024-01-01T00:00:00+100",
+            "2024-01-01T00:00:00 ",
+            "2024-01-01T00:00:00 PM",
+            "2024-01-01T00:00:00Z01",
             "-1y",
             "-1M",
             "-1M2d",
@@ -197,6 +223,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn any_zone_is_refused_or_within_a_day(zone in "[-+ :.0-9Zä]{0,8}") {
+            let parsed = parse_rfc3339(&format!("1970-01-01T00:00:00{zone}"));
+            prop_assert!(parsed.is_none_or(|ms| ms.abs() < 86_400_000));
+        }
+
         #[test]
         fn printed_time_is_parsed_unchanged(ms in 0i64..253_402_300_799_999) {
             prop_assert_eq!(parse_moment(&rfc3339(ms), 0), Ok(ms));

@@ -30,7 +30,7 @@ pub(super) fn answer(reading: Reading, rate: Option<NonZero<u64>>, runner: Runne
         // Without an id, the reader keeps that of the event before.
         |failure| Ok(format!("event: error\ndata: {}\n\n", json!({"error": failure.to_json()})).into()),
     );
-    response(StatusCode::OK, "text/event-stream", body)
+    response(StatusCode::OK, "text/event-stream; charset=utf-8", body)
 }
 
 async fn send(mut reading: Reading, rate: u64, chunks: Chunks, _slot: Slot) -> Result<(), Failure> {

@@ -2,31 +2,29 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Error, ErrorCode, Producer, Record, RecordMetadata};
-use flowstone_notation::record_json::{self, Parsed};
-use http::{HeaderName, StatusCode, header};
+use flowstone_notation::record_json::Parsed;
+use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 
-use super::request::{RECORDS_MAX, items};
-use crate::call::{Call, object_text};
+use super::body::{DELIVERY_TIMEOUT, records_in, value_in};
+use super::copies::Copies;
+use super::keys::append_lone;
+use super::once::{Once, Results, Scope};
+use super::proxy::Embedded;
+use super::webhook;
+use crate::call::Call;
 use crate::clients::Connected;
 use crate::failure::Failure;
 use crate::response::json;
 use crate::route::Answer;
 use crate::visitor::Sharing;
 
-/// Time after which a record without an acknowledgement fails. It may still be stored.
-pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const BUFFER_BYTES_MIN: usize = 64 << 20;
-/// Size above which parsing a body would hold up the broker's other tasks on the thread.
-const PARSED_IN_PLACE_BYTES_MAX: usize = 256 << 10;
-const COPIED_HEADERS_MAX: usize = 64;
-const LINES_TYPES: [&str; 3] = ["application/x-ndjson", "application/jsonl", "application/x-jsonlines"];
 
 #[derive(Serialize)]
 struct Stored {
@@ -35,89 +33,114 @@ struct Stored {
     timestamp: i64,
 }
 
+/// The outcome of each record of a request, and who would recognize its repetition.
+struct Written {
+    results: Vec<Result<Stored, Error>>,
+    scope: Option<Scope>,
+}
+
 pub(super) async fn records(call: Call) -> Answer {
     #[derive(Serialize)]
-    struct AllStored {
-        results: Vec<Stored>,
+    struct AllStored<'a> {
+        results: &'a [&'a Stored],
+        /// Where programs for Confluent's REST proxy look for the results.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        offsets: Option<&'a [&'a Stored]>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        warning: Option<String>,
     }
 
     call.visitor.check(Operation::Write, &Resource::topic(call.name("topic")))?;
-    let records = records_in(&call, call.bytes().await?).await?;
-    let results = send(&call, records).await?;
-    let Some(first) = results.iter().find_map(|result| result.as_ref().err()) else {
-        let results = results.iter().flatten().map(Stored::from).collect();
-        return Ok(json(StatusCode::OK, &AllStored { results }));
+    let (body, is_for_proxy) = (call.bytes().await?, Embedded::of(&call.media_type())?.is_some());
+    let (bytes, mut records) = (body.len(), records_in(&call, body).await?);
+    let copies = Copies::of(&call, &mut records)?;
+    let once = Once::of(call.visitor.principal(), &call.headers, &records)?;
+    let Written { results, scope } = write(call, records, bytes, once).await?;
+    let warning = copies.warning(results.iter().map(|result| result.as_ref().ok().map(|stored| stored.partition)));
+    let mut response = match results.iter().find_map(|result| result.as_ref().err()) {
+        None => {
+            let results: &[_] = &results.iter().flatten().collect::<Vec<_>>();
+            json(StatusCode::OK, &AllStored { results, offsets: is_for_proxy.then_some(results), warning })
+        }
+        Some(first) => {
+            let failure = Failure::from(first.clone());
+            let results = results.into_iter().map(|result| match result {
+                Ok(stored) => json!(stored),
+                Err(error) => json!({"error": Failure::from(error).to_json()}),
+            });
+            let mut body = json!({"error": failure.to_json(), "results": results.collect::<Vec<_>>()});
+            if let Some(warning) = warning {
+                body["warning"] = warning.into();
+            }
+            failure.respond_with(&body)
+        }
     };
-    let failure = Failure::from(first.clone());
-    let results = results.into_iter().map(|result| match result {
-        Ok(stored) => json!(Stored::from(&stored)),
-        Err(error) => json!({"error": Failure::from(error).to_json()}),
-    });
-    let body = json!({"error": failure.to_json(), "results": results.collect::<Vec<_>>()});
-    Ok(failure.respond_with(&body))
+    if let Some(scope) = scope {
+        scope.tell(&mut response);
+    }
+    Ok(response)
 }
 
 pub(super) async fn value(call: Call) -> Answer {
+    #[derive(Serialize)]
+    struct ValueStored {
+        #[serde(flatten)]
+        stored: Stored,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        ignored_parameters: Vec<String>,
+    }
+
+    let ignored_parameters = webhook::ignored_parameters(&call.query)?;
     call.visitor.check(Operation::Write, &Resource::topic(call.name("topic")))?;
-    let record = Parsed {
+    let headers = [webhook::copied_headers(&call.query, &call.headers)?, webhook::copied_parameters(&call.query)?];
+    let mut records = vec![Parsed {
         partition: call.query.get("partition")?,
         key: call.query.text("key")?.map(|key| Bytes::copy_from_slice(key.as_bytes())),
-        headers: copied_headers(&call)?,
-        value: Some(call.bytes().await?),
+        value: Some(value_in(&call).await?),
         ..Parsed::default()
+    }];
+    // The headers are no part of the fingerprint: a sender signs and counts each attempt anew.
+    let (once, bytes) =
+        (Once::of(call.visitor.principal(), &call.headers, &records)?, records[0].value.as_ref().map_or(0, Bytes::len));
+    records[0].headers = headers.concat();
+    let Written { mut results, scope } = write(call, records, bytes, once).await?;
+    let stored = results.pop().expect("one result for each record")?;
+    let mut response = json(StatusCode::OK, &ValueStored { stored, ignored_parameters });
+    if let Some(scope) = scope {
+        scope.tell(&mut response);
+    }
+    Ok(response)
+}
+
+/// Writes the records of a body with this many `bytes`, but not those that an earlier request is known to have stored.
+async fn write(call: Call, records: Vec<Parsed>, bytes: usize, once: Option<Once>) -> Result<Written, Failure> {
+    let (results, scope) = match once {
+        None => (send(&call, records).await?, None),
+        Some(once) => match append_lone(&call, &once, &records).await? {
+            Some((partition, offset, timestamp)) => {
+                let results = vec![Ok(Stored { partition, offset, timestamp })];
+                return Ok(Written { results, scope: Some(Scope::Cluster) });
+            }
+            None => (send_and_remember(call, records, bytes, once).await?, Some(Scope::Broker)),
+        },
     };
-    let stored = send(&call, vec![record]).await?.pop().expect("one result for each record")?;
-    Ok(json(StatusCode::OK, &Stored::from(&stored)))
+    Ok(Written { results: results.into_iter().map(|result| result.map(|it| Stored::from(&it))).collect(), scope })
 }
 
-/// Parses the records in a request's body.
-pub(super) async fn records_in(call: &Call, body: Bytes) -> Result<Vec<Parsed>, Failure> {
-    let media_type = call.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
-    let has_lines = media_type.is_some_and(|given| LINES_TYPES.iter().any(|it| given.trim().eq_ignore_ascii_case(it)));
-    if body.len() <= PARSED_IN_PLACE_BYTES_MAX {
-        return parse(&body, has_lines);
-    }
-    let parsed = tokio::task::spawn_blocking(move || parse(&body, has_lines)).await;
-    parsed.map_err(|error| Failure::new(ErrorCode::Internal, format!("parsing the body ended early: {error}")))?
-}
-
-fn parse(body: &[u8], has_lines: bool) -> Result<Vec<Parsed>, Failure> {
-    let records: Result<Vec<_>, _> = if has_lines {
-        let lines = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-        record_json::parse_lines(lines).take(RECORDS_MAX + 1).collect()
-    } else {
-        record_json::parse_list(object_text(body)?).and_then(|records| records.take(RECORDS_MAX + 1).collect())
-    };
-    let records = records.map_err(|error| Failure::invalid(format!("the body is not valid: {error}")))?;
-    match records.len() {
-        0 => Err(Failure::invalid("the body has no records; send at least one")),
-        1..=RECORDS_MAX => Ok(records),
-        _ => {
-            let message = format!("the body has more than {RECORDS_MAX} records; send them in several requests");
-            Err(Failure::new(ErrorCode::MessageTooLarge, message))
-        }
-    }
-}
-
-/// Returns the request's headers that the parameter `header` names. A missing one is left out.
-fn copied_headers(call: &Call) -> Result<Vec<(Bytes, Option<Bytes>)>, Failure> {
-    let mut names: Vec<HeaderName> = Vec::new();
-    let mut copied = Vec::new();
-    for text in items(&call.query, "header") {
-        let mistake = |why: &str| Err(Failure::invalid(format!("the parameter `header` is not valid: `{text}` {why}")));
-        let Ok(name) = HeaderName::try_from(text) else { return mistake("is not the name of a header") };
-        if [header::AUTHORIZATION, header::PROXY_AUTHORIZATION, header::COOKIE].contains(&name) {
-            return mistake("holds credentials, which every reader of the topic would get");
-        }
-        if names.contains(&name) || names.len() == COPIED_HEADERS_MAX {
-            return mistake(&format!("is one too many; name {COPIED_HEADERS_MAX} headers at most, each once"));
-        }
-        for value in call.headers.get_all(&name) {
-            copied.push((Bytes::copy_from_slice(text.as_bytes()), Some(Bytes::copy_from_slice(value.as_bytes()))));
-        }
-        names.push(name);
-    }
-    Ok(copied)
+async fn send_and_remember(call: Call, records: Vec<Parsed>, bytes: usize, once: Once) -> Result<Results, Failure> {
+    let topic_id = call.connected(Sharing::User)?.client.topic_id(call.name("topic")).await?;
+    let request = call.shared.records.remembered.find(&once, &topic_id, records.len());
+    let mut request = tokio::time::timeout(DELIVERY_TIMEOUT, request.lock_owned()).await.map_err(|_| {
+        Failure::new(ErrorCode::Overloaded, "an earlier request with this `Idempotency-Key` is under way; try again")
+    })?;
+    let unsent = request.begin(&once, records)?;
+    call.keep_body(bytes).await?;
+    // A sender that gives up closes its connection, which drops this future. Its records may be stored all the same.
+    let sending = tokio::spawn(async move {
+        let sent = if unsent.is_empty() { Vec::new() } else { send(&call, unsent).await? };
+        Ok::<_, Failure>(request.end(&once, sent))
+    });
+    sending.await.map_err(|error| Failure::new(ErrorCode::Internal, format!("sending ended early: {error}")))?
 }
 
 /// Sends the records in their order, and returns a result for each. An outer error means that none was sent.

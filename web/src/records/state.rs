@@ -1,16 +1,18 @@
-//! [`State`]: the limits and threads that all reads share.
+//! [`State`]: the limits and threads that all reads share, and the requests that writes remember.
 
 use super::memory;
+use super::once::Remembered;
 use super::slots::Slots;
 use super::tasks::SearchThreads;
 use crate::Limits;
 
-/// What all reads on one broker share.
+/// What all reads and writes on one broker share.
 pub(crate) struct State {
     pub(super) streams: Slots,
     pub(super) searches: Slots,
     pub(super) memory: Slots,
     pub(super) search_threads: SearchThreads,
+    pub(super) remembered: Remembered,
 }
 
 impl State {
@@ -20,6 +22,7 @@ impl State {
             searches: Slots::new("searches (limits.http_searches)", limits.searches),
             memory: memory::budget(),
             search_threads: SearchThreads::default(),
+            remembered: Remembered::default(),
         }
     }
 }

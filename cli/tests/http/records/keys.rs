@@ -13,7 +13,7 @@ use crate::support::{Answer, Api, Cluster};
 /// The `Idempotency-Key`, the method, the body, and a header with a condition.
 type Repeatable = (&'static str, &'static str, &'static str, Option<(&'static str, String)>);
 
-async fn indexed(api: &Api, partitions: i32) -> String {
+pub(super) async fn indexed(api: &Api, partitions: i32) -> String {
     topic_with(api, partitions, json!({"flowstone.key.index": "true", "retention.ms": "-1"})).await
 }
 
@@ -25,6 +25,24 @@ fn tag(answer: &Answer) -> &str {
 async fn values(api: &Api, key: &str) -> Value {
     let history = api.get(&format!("{key}/history")).await.ok();
     history["records"].as_array().expect("records").iter().map(|record| record["value"].clone()).collect()
+}
+
+#[tokio::test]
+async fn condition_behind_another_keys_transaction_waits_for_its_end() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let topic = indexed(&api, 1).await;
+    let (key, client) = (format!("{topic}/keys/ada"), cluster.client().await);
+    let mut producer = client.producer().transactional_id(name(&topic)).build().await.expect("a producer");
+    let transaction = producer.begin().await.expect("begun");
+    let other = flowstone_client::Record::to(name(&topic)).key("bob").value("open");
+    transaction.send(other).await.expect("queued").await.expect("stored");
+    api.send("PUT", &key, "hidden").await.ok();
+    let present = api.header("if-match", "*");
+    let mut put = std::pin::pin!(present.send("PUT", &key, "next"));
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(300), &mut put).await.is_err(), "it has not waited");
+    transaction.commit().await.expect("committed");
+    put.await.ok();
 }
 
 #[tokio::test]
@@ -102,7 +120,7 @@ async fn repeated_request_gets_its_first_answer_and_is_stored_once() {
         ("new", "PUT", "a", Some(("if-none-match", "*"))),
         ("tagged", "POST", r#"{"records":[{"value":"b"},{"value":"c"}]}"#, Some(("if-match", "TAG"))),
         ("any", "PUT", "d", None),
-        ("any", "PUT", "another body", None),
+        ("another", "PUT", "another body", None),
         ("present", "PUT", "e", Some(("if-match", "*"))),
         ("gone", "DELETE", "", None),
     ] {
@@ -115,6 +133,17 @@ async fn repeated_request_gets_its_first_answer_and_is_stored_once() {
     for (request, first) in &sent {
         assert_eq!(send(2, request).await, *first, "{request:?}");
     }
+    // Neither another spelling nor a newer tag makes it another change. Other records are refused.
+    let newest = Some(("if-match", tag(&api.get(&key).await).to_owned()));
+    let spelled = r#"{ "records": [{"key": "ada", "value": "\u0062"}, {"value": {"base64": "Yw=="}}] }"#;
+    for condition in [sent[1].0.3.clone(), newest.clone(), None] {
+        assert_eq!(send(3, &("tagged", "POST", spelled, condition.clone())).await, sent[1].1);
+        let reused = api.header("idempotency-key", "tagged");
+        let reused = condition.iter().fold(reused, |api, (name, value)| api.header(name, value));
+        reused.send("PUT", &key, "other").await.fails(422, "offset 2");
+    }
+    api.header("idempotency-key", "any").delete(&key).await.fails(422, "offset 3");
+    assert_eq!(send(1, &("gone", "DELETE", "", newest)).await, sent[5].1);
     assert_eq!(values(&api, &key).await, json!(["a", "b", "c", "d", "another body", "e", null]));
 
     // Once the first request's record is gone, a conflict could be wrong.
@@ -126,6 +155,38 @@ async fn repeated_request_gets_its_first_answer_and_is_stored_once() {
     repeated.send("POST", &key, sent[1].0.2).await.fails(409, "TIMED_OUT");
     let history = api.get(&format!("{key}/history")).await.ok();
     assert_eq!((&history["complete"], &history["complete_from"]), (&json!(false), &json!(7)));
+}
+
+#[tokio::test]
+async fn repetition_is_found_behind_a_full_page_of_later_records() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let key = format!("{}/keys/ada", indexed(&api, 1).await);
+    let pay = async || api.header("idempotency-key", "payment").send("PUT", &key, "paid").await.ok();
+    let first = pay().await;
+    for _ in 0..3 {
+        api.send("PUT", &key, vec![0; 600_000]).await.ok();
+    }
+    assert_eq!(pay().await, first);
+}
+
+#[tokio::test]
+async fn of_simultaneous_requests_with_one_idempotency_key_one_is_stored() {
+    let cluster = Cluster::open();
+    let topic = indexed(&cluster.api(1), 1).await;
+    for (key, is_tagged) in [("ada", true), ("bob", false)] {
+        let key = format!("{topic}/keys/{key}");
+        let opened = cluster.api(1).send("PUT", &key, "opened").await;
+        let send = async |number: usize| {
+            let api = cluster.api(number % 3 + 1).header("idempotency-key", "payment");
+            let api = if is_tagged { api.header("if-match", tag(&opened)) } else { api };
+            api.send("PUT", &key, format!("{{\"paid\":{}{}}}", " ".repeat(number), number % 2)).await.status
+        };
+        let mut statuses = join_all((0..6).map(send)).await;
+        statuses.sort_unstable();
+        assert_eq!(statuses, [200, 200, 200, 422, 422, 422]);
+        assert_eq!(values(&cluster.api(1), &key).await.as_array().map(Vec::len), Some(2));
+    }
 }
 
 #[tokio::test]

@@ -1,11 +1,33 @@
-//! Runs the commands of docs/http.md, and parses its filters.
+//! Runs the commands of docs/http.md, and parses its filters. Runs the Python of docs/event-sourcing.md.
 
 use std::process::Command;
 
+use serde_json::json;
+
+use super::keys::indexed;
+use super::name;
 use crate::support::running::Running;
 use crate::support::{Cluster, encoded};
 
 const MANUAL: &str = include_str!("../../../../docs/http.md");
+const EVENT_SOURCING: &str = include_str!("../../../../docs/event-sourcing.md");
+/// Continues the page's program. Six threads withdraw from a history of several pages, and every first answer is lost.
+const RACE: &str = r#"
+import concurrent.futures, threading
+update(TOPIC, "b/ü", lambda events: [{"cents": cents} for cents in (0, 0, 0, 100)])
+real_urlopen, own, time.sleep = urllib.request.urlopen, threading.local(), lambda _: None
+def lossy_urlopen(request, **more):
+    request.full_url += "&limit=3" * (request.data is None)
+    answer = real_urlopen(request, **more)
+    own.is_lost = request.data is not None and not getattr(own, "is_lost", False)
+    if own.is_lost:
+        raise ConnectionResetError()
+    return answer
+urllib.request.urlopen = lossy_urlopen
+with concurrent.futures.ThreadPoolExecutor(6) as threads:
+    tries = [threads.submit(update, TOPIC, "b/ü", lambda events: withdraw(events, 30)) for _ in range(6)]
+print([type(it.exception()) for it in tries].count(ValueError), [it["cents"] for it in read(key_path(TOPIC, "b/ü"))[0]])
+"#;
 
 #[tokio::test]
 async fn commands_and_filters_of_the_manual_work() {
@@ -32,4 +54,26 @@ async fn commands_and_filters_of_the_manual_work() {
     for filter in filters {
         api.get(&format!("topics/orders/records?filter={}", encoded(filter))).await.ok();
     }
+}
+
+#[tokio::test]
+async fn python_of_the_page_on_event_sourcing_never_spends_money_twice() {
+    let python = || Command::new("python3");
+    if !python().args(["-c", "import sys; sys.exit(sys.version_info < (3, 9))"]).status().is_ok_and(|it| it.success()) {
+        eprintln!("SKIPPED: the program of docs/event-sourcing.md needs Python 3.9 or later");
+        return;
+    }
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let topic = indexed(&api, 1).await;
+    let program = EVENT_SOURCING.split("```python\n").nth(1).and_then(|rest| rest.split("```").next()).expect("Python");
+    let quoted = json!(name(&topic)).to_string();
+    let program = program.replace("localhost:7073", &api.address).replace("\"wallets\"", &quoted);
+    let mut command = python();
+    command.env("no_proxy", "*").env("PYTHONUTF8", "1").arg("-c").arg(format!("{program}TOPIC = {quoted}{RACE}"));
+    let printed = Running::spawn(command).end().text();
+    assert_eq!(
+        printed.lines().collect::<Vec<_>>(),
+        ["[{'cents': 500}, {'cents': -120}]", "3 [0, 0, 0, 100, -30, -30, -30]"]
+    );
 }

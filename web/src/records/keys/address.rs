@@ -9,7 +9,7 @@ use crate::query::Query;
 use crate::route::NAMED_IN_QUERY;
 
 /// Returns the key. `segment` is its part of the path, still encoded.
-pub(super) fn key(segment: &str, query: &Query) -> Result<Vec<u8>, Failure> {
+pub(in crate::records) fn key(segment: &str, query: &Query) -> Result<Vec<u8>, Failure> {
     match (query.text("key")?, query.text("key_base64")?) {
         (None, None) => Ok(percent_decode_str(segment).collect()),
         (Some(text), None) if segment == NAMED_IN_QUERY => Ok(text.into()),

@@ -1,9 +1,10 @@
 //! Turns a key's version into an `ETag`, and the headers of a request into a condition.
 
 use flowstone_client::Version;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderValue, header};
 
 use crate::failure::Failure;
+use crate::headers::single;
 
 /// What a request demands of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,16 +62,6 @@ pub(super) fn tag(version: Version, complete_from: i64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{}\"", version.at(version.last_offset(), since))).expect("a version is ASCII")
 }
 
-/// Returns the text of a header that may be given once.
-pub(super) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Failure> {
-    let mut values = headers.get_all(name).iter().map(|value| value.to_str().map(str::trim));
-    match (values.next(), values.next()) {
-        (None, _) => Ok(None),
-        (Some(Ok(text)), None) if !text.is_empty() => Ok(Some(text)),
-        _ => Err(Failure::invalid(format!("the header `{name}` is not valid; send it once, with a text in ASCII"))),
-    }
-}
-
 /// A proxy that compresses marks tags as weak, and a shell may take the quotes. Neither changes the version.
 fn version_in(tag: &str) -> Option<Version> {
     tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"').parse().ok()
@@ -78,6 +69,7 @@ fn version_in(tag: &str) -> Option<Version> {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderName;
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 

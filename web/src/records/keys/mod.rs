@@ -1,7 +1,9 @@
 //! The routes of one key in a topic with the key index: its newest record, its history, and appends on a condition.
 
-mod address;
+pub(super) mod address;
 mod condition;
+mod erase;
+mod lone;
 mod read;
 mod write;
 
@@ -9,6 +11,7 @@ use flowstone_client::Keys;
 use flowstone_client::security::{Operation, Resource};
 use http::Method;
 
+pub(super) use self::lone::append_lone;
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Route;
@@ -29,6 +32,8 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(Method::PUT, KEY, key![], write::put),
         Route::new(Method::DELETE, KEY, key!["dry_run"], write::delete),
         Route::new(Method::GET, HISTORY, key!["from", "limit", "decode", "cut"], read::history),
+        Route::new(Method::POST, "topics/{topic}/keys/{key}/erase", key!["dry_run"], erase::erase),
+        Route::new(Method::GET, "topics/{topic}/keys/{key}/erasure", key![], erase::erasure),
     ]
 }
 

@@ -42,10 +42,11 @@ pub(super) async fn newest(call: Call) -> Answer {
 }
 
 pub(super) async fn history(call: Call) -> Answer {
-    let from = call.query.get::<i64>("from")?.unwrap_or(0);
+    let from = call.query.text("from")?.map_or(Ok(0), flowstone_notation::position::offset);
+    let from = from.map_err(|why| Failure::invalid(format!("the parameter `from` is not valid: {why}")))?;
     let limit = call.query.get("limit")?.map_or(RECORDS_MAX as u32, NonZero::get);
-    if from < 0 || limit as usize > RECORDS_MAX {
-        return Err(Failure::invalid(format!("`from` takes an offset of 0 or more, and `limit` 1 to {RECORDS_MAX}")));
+    if limit as usize > RECORDS_MAX {
+        return Err(Failure::invalid(format!("`limit` takes 1 to {RECORDS_MAX}")));
     }
     let (shown, target) = (shown(&call.query)?, Target::open(&call, &[Operation::Read])?);
     let slot = take_slot(&call)?;
@@ -56,8 +57,12 @@ pub(super) async fn history(call: Call) -> Answer {
         record_json::write_shown(&record.into(), shown, &mut text);
     }
     let (next, complete, complete_from) = (json!(page.next()), page.is_complete(), page.complete_from());
+    let doubt = json!(page.doubt().map(flowstone_client::Error::message));
     // Writing to memory cannot fail.
-    let _ = writeln!(text, "],\"next\":{next},\"complete\":{complete},\"complete_from\":{complete_from}}}");
+    let _ = writeln!(
+        text,
+        "],\"next\":{next},\"complete\":{complete},\"complete_from\":{complete_from},\"doubt\":{doubt}}}"
+    );
     // With a tag of an earlier page, a caller could append without having seen the newest records.
     answer(&call, text, page.next().is_none().then(|| tag(page.version(), complete_from)), slot)
 }

@@ -1,49 +1,56 @@
 //! The routes that append to a key. A request is stored whole or not at all, and with an `Idempotency-Key` only once.
 
-use std::hash::Hasher;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use flowstone_backoff::Backoff;
 use flowstone_client::keys::{HistoryPage, append_id};
 use flowstone_client::security::Operation;
-use flowstone_client::{Condition, Error, ErrorCode, Event, Version};
+use flowstone_client::{Condition, ConsumerRecord, Error, ErrorCode, Event, Version};
 use flowstone_notation::record_json::Parsed;
-use http::{HeaderName, StatusCode, header};
+use http::{StatusCode, header};
 use serde_json::json;
-use siphasher::sip128::{Hasher128, SipHasher24};
 use tokio::time::{sleep, timeout};
 
 use super::Target;
-use super::condition::{Wanted, single, tag};
+use super::condition::{Wanted, tag};
 use super::read::unknown_key;
 use crate::admin::read;
 use crate::call::Call;
 use crate::failure::Failure;
-use crate::records::produce::{DELIVERY_TIMEOUT, records_in};
+use crate::records::body::{DELIVERY_TIMEOUT, records_in, value_in};
+use crate::records::once::{MARK_HEADER, Once, Scope, has_same_key, reused};
 use crate::response::json;
 use crate::route::Answer;
 
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The answer to an append reveals the key's state.
 const NEEDS: &[Operation] = &[Operation::Write, Operation::Read];
 /// Upper limits of the random pauses after another writer was faster.
 const PAUSES: RangeInclusive<Duration> = Duration::from_millis(2)..=Duration::from_millis(100);
 
 /// The records of one request, and its condition.
-struct Append {
+pub(super) struct Append {
     target: Target,
     wanted: Wanted,
     events: Vec<Event<'static>>,
     /// Set if the request may have been sent before.
-    id: Option<[u8; 16]>,
+    repeatable: Option<Repeatable>,
     /// Whether the request fails with 404 if the key is absent.
     needs_key: bool,
+    /// Number of the key's newest records among which an earlier request is searched.
+    pub(super) searched_max: u32,
+}
+
+/// What the last record of a request with an `Idempotency-Key` is recognized by.
+struct Repeatable {
+    /// The append's id. It is the same only for the same bytes of a request, and is all that release 0.2 knows.
+    id: [u8; 16],
+    mark: String,
 }
 
 /// What a look at the key has found.
 enum Seen {
-    /// An earlier request with the same id was stored, and gave the key this version.
+    /// An earlier request with the same `Idempotency-Key` and records was stored, and gave the key this version.
     Stored(Version),
     /// `is_certain` is false if retention or compaction may have removed an earlier request's records.
     Key { version: Version, is_certain: bool },
@@ -52,84 +59,143 @@ enum Seen {
 pub(super) async fn append(call: Call) -> Answer {
     let target = Target::open(&call, NEEDS)?;
     let body = call.bytes().await?;
-    let event = |(index, record): (usize, Parsed)| {
-        let event = match record.partition {
-            Some(_) => Err("the key decides the partition; leave `partition` out".to_owned()),
-            None => record.into_event(&target.key),
-        };
-        event.map_err(|mistake| Failure::invalid(format!("the body is not valid: records[{index}]: {mistake}")))
-    };
-    let events = records_in(&call, body.clone()).await?.into_iter().enumerate().map(event).collect::<Result<_, _>>()?;
-    Append::new(&call, target, events, ("POST", &body))?.answer().await
+    let records = records_in(&call, body.clone()).await?;
+    Append::of(&call, target, records, [b"POST", &body])?.answer().await
 }
 
 pub(super) async fn put(call: Call) -> Answer {
     let target = Target::open(&call, NEEDS)?;
-    let body = call.bytes().await?;
-    Append::new(&call, target, vec![Event::new(body.clone())], ("PUT", &body))?.answer().await
+    let body = value_in(&call).await?;
+    let record = Parsed { value: Some(body.clone()), has_value: true, ..Parsed::default() };
+    Append::of(&call, target, vec![record], [b"PUT", &body])?.answer().await
 }
 
 pub(super) async fn delete(call: Call) -> Answer {
     let (target, dry_run) = (Target::open(&call, NEEDS)?, call.query.flag("dry_run")?);
     call.has_no_body().await?;
-    let mut append = Append::new(&call, target, vec![Event::new(None::<Vec<u8>>)], ("DELETE", b""))?;
+    let tombstone = Parsed { has_value: true, ..Parsed::default() };
+    let mut append = Append::of(&call, target, vec![tombstone], [b"DELETE", b""])?;
     append.needs_key = true;
     if !dry_run {
         return append.answer().await;
     }
-    append.check(read(append.target.keys.get(&append.target.key)).await?.version(), true)?;
+    read(append.target.keys.get_current(&append.target.key)).await?;
+    if let Seen::Key { version, is_certain } = append.look(0).await? {
+        append.check(version, is_certain)?;
+    }
     Ok(json(StatusCode::OK, &json!({"offset": null, "dry_run": true})))
 }
 
 impl Append {
-    /// `request` is the method and the body. They and the user are part of the id, so that another request with the
-    /// same `Idempotency-Key` is not taken for a repetition, and lost.
-    fn new(call: &Call, target: Target, events: Vec<Event<'static>>, request: (&str, &[u8])) -> Result<Self, Failure> {
-        let id = single(&call.headers, &IDEMPOTENCY_KEY)?.map(|text| {
-            // Brokers of any release and architecture must compute the same id, which `Hash` of a slice would not do.
-            let mut hasher = SipHasher24::new();
-            for part in [call.visitor.principal().as_bytes(), text.as_bytes(), request.0.as_bytes(), request.1] {
-                hasher.write(&(part.len() as u64).to_le_bytes());
-                hasher.write(part);
-            }
-            hasher.finish128().as_bytes()
-        });
-        let target = Target { keys: target.keys.timeout(DELIVERY_TIMEOUT), ..target };
-        Ok(Self { target, wanted: Wanted::of(&call.headers)?, events, id, needs_key: false })
+    /// `request` is the method and the body.
+    fn of(call: &Call, target: Target, mut records: Vec<Parsed>, request: [&[u8]; 2]) -> Result<Self, Failure> {
+        // Whether a record names its key is a matter of spelling.
+        for record in &mut records {
+            record.key.take_if(|key| *key == target.key);
+        }
+        let once = Once::of(call.visitor.principal(), &call.headers, &records)?;
+        Self::new(target, Wanted::of(&call.headers)?, records, once.as_ref().map(|once| (once, once.id(&request))))
     }
 
-    async fn answer(mut self) -> Answer {
-        let Target { keys, key } = &self.target;
-        let stored = match (self.wanted, self.id) {
-            (Wanted::Unchanged(version), _) if version.last_offset().is_some() || !self.needs_key => {
-                let events = std::mem::take(&mut self.events);
-                self.send(version, events).await.map_err(refusal)
-            }
-            (Wanted::Any, None) if !self.needs_key => {
-                keys.append(key, Condition::Any, std::mem::take(&mut self.events)).await.map_err(refusal)
-            }
-            _ => timeout(DELIVERY_TIMEOUT, self.look_and_send()).await.unwrap_or_else(|_| {
-                let message = format!("no result after {DELIVERY_TIMEOUT:?}; the records may be stored");
-                Err(Failure::new(ErrorCode::TimedOut, message))
-            }),
-        }?;
+    /// `once` comes with the append's id.
+    pub(super) fn new(
+        target: Target,
+        wanted: Wanted,
+        records: Vec<Parsed>,
+        once: Option<(&Once, [u8; 16])>,
+    ) -> Result<Self, Failure> {
+        let (repeatable, count) = (once.map(|(once, id)| Repeatable { id, mark: once.mark() }), records.len());
+        let event = |(index, mut record): (usize, Parsed)| {
+            // A copy loses the mark of the request that it came from.
+            record.headers.retain(|(name, _)| name != MARK_HEADER);
+            let own = repeatable.as_ref().filter(|_| index + 1 == count);
+            record.headers.extend(own.map(|own| (MARK_HEADER.into(), Some(own.mark.clone().into()))));
+            let event = match record.partition {
+                Some(_) => Err("the key decides the partition; leave `partition` out".to_owned()),
+                None => record.into_event(&target.key),
+            };
+            event.map_err(|mistake| Failure::invalid(format!("the body is not valid: records[{index}]: {mistake}")))
+        };
+        let events = records.into_iter().enumerate().map(event).collect::<Result<_, _>>()?;
+        let target = Target { keys: target.keys.timeout(DELIVERY_TIMEOUT), ..target };
+        Ok(Self { target, wanted, events, repeatable, needs_key: false, searched_max: u32::MAX })
+    }
+
+    async fn answer(self) -> Answer {
+        let is_repeatable = self.repeatable.is_some();
+        let stored = self.store().await?;
         let mut response = json(StatusCode::OK, &json!({"offset": stored.since() - 1, "dry_run": false}));
         response.headers_mut().insert(header::ETAG, tag(stored, 0));
+        if is_repeatable {
+            Scope::Cluster.tell(&mut response);
+        }
         Ok(response)
+    }
+
+    /// Stores the records, unless an earlier request has. Returns the version that they gave the key.
+    pub(super) async fn store(mut self) -> Result<Version, Failure> {
+        if self.wanted == Wanted::Any && !self.needs_key {
+            // Without a condition, records of the key in other partitions do not matter.
+            self.target.keys = self.target.keys.clone().own_partition_only();
+        }
+        let tagged = match self.wanted {
+            Wanted::Unchanged(version) if version.last_offset().is_some() || !self.needs_key => Some(version),
+            _ => None,
+        };
+        let stored = match (tagged, &self.repeatable) {
+            (Some(version), None) => {
+                let events = std::mem::take(&mut self.events);
+                return self.send(version, events).await.map_err(refusal);
+            }
+            (None, None) if self.wanted == Wanted::Any && !self.needs_key => {
+                return self.target.keys.append(&self.target.key, Condition::Any, self.events).await.map_err(refusal);
+            }
+            (Some(version), Some(_)) => timeout(DELIVERY_TIMEOUT, self.look_and_send_on(version)).await,
+            (None, _) => timeout(DELIVERY_TIMEOUT, self.look_and_send()).await,
+        };
+        stored.unwrap_or_else(|_| {
+            let message = format!("no result after {DELIVERY_TIMEOUT:?}; the records may be stored");
+            Err(Failure::new(ErrorCode::TimedOut, message))
+        })
     }
 
     async fn send(&self, version: Version, events: Vec<Event<'static>>) -> Result<Version, Error> {
         let Target { keys, key } = &self.target;
-        match self.id {
-            Some(id) => keys.append_with_id(key, version, events, id).await,
+        match &self.repeatable {
+            Some(Repeatable { id, .. }) => keys.append_with_id(key, version, events, *id).await,
             None => keys.append(key, version, events).await,
         }
     }
 
+    /// Appends on the caller's version. The broker alone would miss a repetition that has read the key anew, and one
+    /// that is spelled differently.
+    async fn look_and_send_on(&self, tagged: Version) -> Result<Version, Failure> {
+        let mut seen = self.look(0).await?;
+        if let Seen::Key { version, .. } = seen
+            && version.since() < tagged.since()
+        {
+            // An open transaction hides records that the tag covers.
+            read(self.target.keys.get_current(&self.target.key)).await?;
+            seen = self.look(version.since()).await?;
+        }
+        let looked_to = match seen {
+            Seen::Stored(version) => return Ok(version),
+            Seen::Key { version, .. } => version.since(),
+        };
+        match self.send(tagged, self.events.clone()).await {
+            Err(error) if error.code() == ErrorCode::KeyChanged => match self.look(looked_to).await? {
+                Seen::Stored(version) => Ok(version),
+                Seen::Key { .. } => Err(refusal(error)),
+            },
+            result => result.map_err(refusal),
+        }
+    }
+
     /// Appends on the version that it has read, until no other writer comes in between. So a copy of the request that
-    /// runs at the same time is either found by the look, or is found by the broker after the conflict.
+    /// runs at the same time is found by this look, or by the next one after the conflict.
     async fn look_and_send(&self) -> Result<Version, Failure> {
         let (mut from, mut is_all_certain, mut backoff) = (0, true, Backoff::default());
+        let mut is_current = false;
         loop {
             let version = match self.look(from).await? {
                 Seen::Stored(version) => return Ok(version),
@@ -138,6 +204,11 @@ impl Append {
                     version
                 }
             };
+            if self.check(version, is_all_certain).is_err() && !std::mem::replace(&mut is_current, true) {
+                // An open transaction may hide the record that meets the condition.
+                read(self.target.keys.get_current(&self.target.key)).await?;
+                continue;
+            }
             self.check(version, is_all_certain)?;
             match self.send(version, self.events.clone()).await {
                 Err(error) if error.code() == ErrorCode::KeyChanged => from = version.since(),
@@ -147,21 +218,29 @@ impl Append {
         }
     }
 
-    /// Reads the key's version, and searches its records from the offset `from` on for the request's id.
-    async fn look(&self, mut from: i64) -> Result<Seen, Failure> {
+    /// Reads the key's version, and searches its records from the offset `from` on for an earlier request.
+    async fn look(&self, from: i64) -> Result<Seen, Failure> {
         let Target { keys, key } = &self.target;
-        if self.id.is_none() {
+        let Some(repeatable) = &self.repeatable else {
             return Ok(Seen::Key { version: read(keys.get(key)).await?.version(), is_certain: true });
-        }
-        let mut is_certain = true;
+        };
+        let mut wanted = HistoryPage::new().from(from).newest_first(true);
+        let (mut first_version, mut is_certain, mut left) = (None, true, self.searched_max);
         loop {
-            let page = read(keys.history_page(key, HistoryPage::new().from(from))).await?;
-            if let Some(own) = page.records().iter().find(|record| append_id(record) == self.id) {
-                return Ok(Seen::Stored(page.version().at(own.value.as_ref().map(|_| own.offset), own.offset + 1)));
+            let page = read(keys.history_page(key, wanted.limit(left))).await?;
+            // Later pages may have a newer version, whose records were not searched.
+            let version = *first_version.get_or_insert(page.version());
+            for record in page.records() {
+                if repeatable.has_written(record)? {
+                    return Ok(Seen::Stored(
+                        version.at(record.value.as_ref().map(|_| record.offset), record.offset + 1),
+                    ));
+                }
             }
             is_certain &= page.is_complete();
-            let Some(next) = page.next() else { return Ok(Seen::Key { version: page.version(), is_certain }) };
-            from = next;
+            left = left.saturating_sub(page.records().len() as u32);
+            let Some(next) = page.next().filter(|_| left > 0) else { return Ok(Seen::Key { version, is_certain }) };
+            wanted = wanted.until(next);
         }
     }
 
@@ -180,6 +259,20 @@ impl Append {
              retention or compaction has removed older records; read the key"
         );
         Err(Failure::new(ErrorCode::TimedOut, message).with_status(StatusCode::CONFLICT))
+    }
+}
+
+impl Repeatable {
+    /// Returns whether `record` ends an earlier attempt. Fails if it ends another change with this `Idempotency-Key`.
+    fn has_written(&self, record: &ConsumerRecord) -> Result<bool, Failure> {
+        let mark = record.headers.iter().rfind(|(name, _)| name == MARK_HEADER).and_then(|(_, mark)| mark.as_deref());
+        if append_id(record) == Some(self.id) || mark == Some(self.mark.as_bytes()) {
+            return Ok(true);
+        }
+        if mark.is_some_and(|mark| has_same_key(mark, self.mark.as_bytes())) {
+            return Err(reused(&format!("which end at offset {}", record.offset)));
+        }
+        Ok(false)
     }
 }
 

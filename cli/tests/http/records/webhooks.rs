@@ -1,0 +1,139 @@
+//! Tests requests as other programs send them: compressed, with their own parameters, repeated, or meant for
+//! Confluent's REST proxy.
+
+use std::io::Write;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use futures::future::join_all;
+use serde_json::{Value, json};
+
+use super::keys::indexed;
+use super::{name, read, topic, topic_with};
+use crate::support::{Api, Cluster};
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(bytes).expect("in memory");
+    encoder.finish().expect("in memory")
+}
+
+async fn values(api: &Api, topic: &str) -> Value {
+    let page = read(api, topic, "").await;
+    page["records"].as_array().expect("records").iter().map(|record| record["value"].clone()).collect()
+}
+
+#[tokio::test]
+async fn gzip_is_inflated_up_to_the_limit_and_other_encodings_are_named() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let (topic, compressed) = (topic(&api, 1).await, api.header("content-encoding", "gzip"));
+    let (value, large) = (format!("{topic}/value"), "x".repeat(200_000));
+    compressed.send("POST", &value, gzip(large.as_bytes())).await.ok();
+    compressed.send("POST", &format!("{topic}/records"), gzip(br#"{"records":[{"value":"a"}]}"#)).await.ok();
+    compressed.send("POST", &value, gzip(&[0; 1 << 16]).repeat(257)).await.fails(413, "inflated body");
+    compressed.send("POST", &value, "plain").await.fails(400, "not valid gzip");
+    let refused = api.header("content-encoding", "zstd").send("POST", &value, "x").await;
+    refused.fails(415, "`zstd`");
+    assert_eq!(refused.header("accept-encoding"), Some("gzip"));
+    assert_eq!(values(&api, &topic).await, json!([large, "a"]));
+}
+
+#[tokio::test]
+async fn parameters_and_times_of_other_programs_are_understood() {
+    let cluster = Cluster::open();
+    let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 1).await);
+    let old = json!({"records": [{"value": "old", "timestamp": "2024-01-01T00:00:00.000+0000"}]});
+    api.post(&format!("{topic}/records"), old).await.ok();
+    let path = format!("{topic}/value?key=k&parameter=data.id&data.id=17&token=secret");
+    assert_eq!(api.send("POST", &path, "new").await.ok()["ignored_parameters"], json!(["token"]));
+    api.send("POST", &format!("{topic}/value?kye=k"), "no").await.fails(400, "did you mean `key`");
+    api.send("POST", &format!("{topic}/value?dry_run=true"), "no").await.fails(400, "has no `dry_run`");
+
+    assert_eq!(values(&api, &topic).await, json!(["old", "new"]));
+    let since = async |time: &str| read(&api, &topic, &format!("from=@{time}")).await["records"][0].take();
+    assert_eq!(since("2024-01-01T01:00:00+0100").await["value"], "old");
+    assert_eq!(since("2024-01-01T01:00:01+01:00").await["headers"], json!([{"key": "data.id", "value": "17"}]));
+    let stream = api.header("accept", "text/event-stream").get(&format!("{topic}/records?limit=1")).await;
+    assert_eq!(stream.header("content-type"), Some("text/event-stream; charset=utf-8"));
+}
+
+#[tokio::test]
+async fn repeated_webhook_is_stored_once_within_the_scope_that_its_answer_names() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    for (topic, brokers, scope) in
+        [(indexed(&api, 3).await, [1, 2, 3], "cluster"), (topic(&api, 3).await, [2, 2, 2], "broker")]
+    {
+        let path = format!("{topic}/value?key=k&header=X-Signature");
+        let send = async |broker: usize, id: &str, body: &str| {
+            let api = cluster.api(broker).header("idempotency-key", id).header("x-signature", &body.len().to_string());
+            api.send("POST", &path, body.to_owned()).await
+        };
+        let answers = join_all(brokers.map(|broker| send(broker, "a", r#"{"a":1,"b":2}"#))).await;
+        send(2, "b", "second").await.ok();
+        let later = send(brokers[2], "a", r#"{"b": 2, "a": 1}"#).await;
+        let first = read(&api, &topic, "").await["records"][0].take();
+        let wanted =
+            json!({"partition": first["partition"], "offset": first["offset"], "timestamp": first["timestamp"]});
+        for answer in answers.iter().chain([&later]) {
+            assert_eq!((answer.ok(), answer.header("idempotency-scope")), (wanted.clone(), Some(scope)));
+        }
+        send(brokers[0], "a", "other").await.fails(422, "offset 0");
+        assert_eq!(values(&api, &topic).await, json!([r#"{"a":1,"b":2}"#, "second"]));
+
+        let changed =
+            api.header("idempotency-key", "a").send_json("PATCH", &topic, json!({"unset": ["segment.ms"]})).await;
+        assert_eq!((changed.status, changed.header("idempotency-scope")), (200, Some("none")));
+    }
+}
+
+#[tokio::test]
+async fn repetition_sends_only_the_records_that_failed() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1).header("idempotency-key", "batch");
+    let topic = topic_with(&api, 1, json!({"max.message.bytes": "2000"})).await;
+    let (path, large) = (format!("{topic}/records"), "x".repeat(3_000));
+    // A request that has stored nothing leaves its key free.
+    api.post(&path, json!({"records": [{"value": large}]})).await.fails(413, "max.message.bytes");
+    let body = json!({"records": [{"value": "a"}, {"value": large}, {"value": "b"}]});
+    for _ in 0..2 {
+        api.post(&path, body.clone()).await.fails(413, "max.message.bytes");
+    }
+    cluster.run(&["topic", "alter", name(&topic), "-c", "max.message.bytes=9000"]).ok();
+    flowstone_test_support::until("the new limit", async || api.post(&path, body.clone()).await.status == 200).await;
+    assert_eq!(values(&api, &topic).await, json!(["a", "b", large]));
+}
+
+#[tokio::test]
+async fn body_for_the_rest_proxy_is_decoded_or_refused_on_every_route() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1);
+    let topic = indexed(&api, 1).await;
+    let [records, key, value] = ["records", "keys/k", "value?key=k"].map(|route| format!("{topic}/{route}"));
+    let routes = [("POST", &records), ("POST", &key), ("POST", &value), ("PUT", &key)];
+    let typed =
+        |format: &str| api.header("content-type", &format!("application/vnd.kafka{format}+json; charset=UTF-8"));
+    let body = r#"{"records":[{"key":"aw==","value":"cGFpZA=="}]}"#;
+    assert_eq!(typed(".binary.v2").send("POST", &records, body).await.ok()["offsets"][0]["offset"], 0);
+    typed(".binary.v1").send("POST", &key, body).await.ok();
+    typed(".json.v2").send("POST", &key, r#"{"records":[{"value":"text"},{"value":{"a": 1}}]}"#).await.ok();
+
+    let v3 = r#"{"key":{"type":"BINARY","data":"aw=="},"value":{"type":"BINARY","data":"cGFpZA=="}}"#;
+    for (method, path) in routes {
+        for format in [".avro.v2", ".jsonschema.v2", ".protobuf.v2"] {
+            typed(format).send(method, path, body).await.fails(415, "schema registry");
+        }
+        for format in [".v2", ""] {
+            typed(format).send(method, path, body).await.fails(415, "base64 or JSON");
+        }
+        for media_type in ["application/json", "application/x-ndjson"] {
+            api.header("content-type", media_type).send(method, path, v3).await.fails(400, "version 3");
+        }
+    }
+    for (method, path) in &routes[2..] {
+        typed(".binary.v2").send(method, path, body).await.fails(415, "list of records");
+    }
+    api.header("content-type", "application/octet-stream").send("POST", &value, v3).await.ok();
+    assert_eq!(values(&api, &topic).await, json!(["paid", "paid", "\"text\"", "{\"a\":1}", v3]));
+}
