@@ -7,8 +7,12 @@ use super::{file, run, sync};
 use crate::support::{assert_refused, client, cluster, records};
 use crate::world::until;
 
-async fn erase(keys: &Keys, state: fn(&Erasure) -> ErasureState) {
+async fn erase(keys: &Keys) {
     keys.erase("ada").await.unwrap();
+    done(keys, |it| it.records).await;
+}
+
+async fn done(keys: &Keys, state: fn(&Erasure) -> ErasureState) {
     until("the end of the erasure", async || match keys.erasure("ada").await {
         Ok(Some(erasure)) if state(&erasure) == ErasureState::Done => Ok(()),
         other => Err(format!("{other:#?}")),
@@ -24,7 +28,7 @@ async fn values(keys: &Keys, key: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mirror_goes_on_after_each_side_has_erased_its_last_record() {
-    let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let (mut source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
     let producer = from.producer().build().await.unwrap();
     let fill = async |topic: &str| {
@@ -53,7 +57,7 @@ async fn mirror_goes_on_after_each_side_has_erased_its_last_record() {
 
     // The topic `late` is erased before its first copy.
     let late = fill("late").await;
-    tokio::join!(erase(&original, |it| it.records), erase(&late, |it| it.records));
+    tokio::join!(erase(&original), erase(&late));
     let mut copier = run(&file);
     sync(&to).await;
     copier.shutdown().await;
@@ -63,7 +67,11 @@ async fn mirror_goes_on_after_each_side_has_erased_its_last_record() {
 
     // The mirror's last record is the tombstone, which the source loses too.
     from.admin().alter_topic(AlterTopic::new("t").set("delete.retention.ms", "0")).await.unwrap();
-    tokio::join!(erase(&original, |it| it.tombstone), erase(&copy, |it| it.records));
+    original.erase("ada").await.unwrap();
+    // A start begins a round of retention, which would otherwise take up to 30 seconds.
+    source.kill(1).await;
+    source.start(1).await;
+    tokio::join!(done(&original, |it| it.tombstone), erase(&copy));
     assert_eq!(values(&copy, "ada").await, Vec::<String>::new());
     copy_on("paid").await;
     assert!(records(&to, "t", 0).await.iter().all(|record| record.1 != "secret"));
