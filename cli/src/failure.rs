@@ -105,6 +105,7 @@ pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
         ErrorCode::UnknownTopic
         | ErrorCode::UnknownPartition
         | ErrorCode::UnknownGroup
+        | ErrorCode::UnknownBackup
         | ErrorCode::UnknownTransaction => Exit::NotFound,
         ErrorCode::PermissionDenied | ErrorCode::Unauthenticated | ErrorCode::InternalTopic => Exit::Denied,
         ErrorCode::InvalidTopicName

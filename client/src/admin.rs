@@ -6,6 +6,8 @@ pub(crate) mod fields;
 mod groups;
 mod history;
 mod operations;
+mod placement;
+mod retention;
 mod survey;
 mod transactions;
 
@@ -28,6 +30,7 @@ pub use crate::offsets::{OffsetInfo, OffsetSpec};
 pub use ask::BrokerAnswer;
 pub use cluster_config::AlterClusterConfig;
 pub use groups::{
+    Boundary, SeekPlan, SeekTo,
     CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, MemberPartition, OffsetChange,
     PartitionLag, ResetTo, TopicLag,
 };
@@ -36,6 +39,7 @@ pub use operations::{
     BrokerHealth, BrokerState, ClusterHealth, HealthCause, MoveDescription, PartitionHealth, PartitionProblem,
     PlannedMove, RebalancePlan, RecoveredPartition,
 };
+pub use retention::RetentionLoss;
 pub use survey::Gathered;
 pub use transactions::{TransactionDescription, TransactionState, TransactionSummary};
 
@@ -194,6 +198,8 @@ pub struct PartitionDescription {
 pub struct ClusterDescription {
     /// Id of the cluster.
     pub cluster_id: String,
+    /// The setting `cluster.name`; `None` if it is not set.
+    pub cluster_name: Option<String>,
     /// Broker id of the controller; `None` if no controller is elected.
     pub controller: Option<i32>,
     /// The cluster's brokers.
@@ -324,6 +330,10 @@ impl AlterTopic {
 impl Admin {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self { cluster }
+    }
+
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
     }
 
     /// Creates a topic. This client can use it as soon as this returns.
@@ -480,13 +490,13 @@ impl Admin {
     #[inline(never)]
     fn alter_topic_boxed(&self, change: AlterTopic) -> BoxFuture<'_, Result<TopicDescription>> {
         Box::pin(async move {
-            let request = change.request;
+            let request = &change.request;
             let mut retried = false;
-            let altered = self
-                .cluster
-                .call_admin_once(&request, &mut retried)
-                .await
-                .map_err(|error| error.at_topic(&request.name));
+            let altered =
+                self.cluster.call_admin_once(request, &mut retried).await.map_err(|error| error.at_topic(&request.name));
+            if altered.is_ok() {
+                self.learn_partitioner(&change).await;
+            }
             match altered {
                 // The topic already has the requested number if the first attempt added the partitions but its answer
                 // was lost.

@@ -316,14 +316,14 @@ fn invalid(message: String) -> Error {
 }
 
 fn user_agent(client_id: &str) -> Result<String> {
-    const PROGRAM: &str = concat!("flowstone-client/", env!("CARGO_PKG_VERSION"));
+    let program = format!("flowstone-client/{} {}", env!("CARGO_PKG_VERSION"), flowstone_protocol::partitioner::USER_AGENT_WORD);
     if client_id.is_empty() {
-        return Ok(PROGRAM.to_owned());
+        return Ok(program);
     }
     if client_id.len() > 256 || !client_id.bytes().all(|byte| (0x20..0x7f).contains(&byte)) {
         return Err(invalid("a client id is up to 256 printable ASCII characters".to_owned()));
     }
-    Ok(format!("{PROGRAM} ({client_id})"))
+    Ok(format!("{program} ({client_id})"))
 }
 
 #[cfg(test)]
@@ -333,6 +333,7 @@ mod tests {
     #[test]
     fn client_id_with_invalid_header_characters_is_refused() {
         assert!(user_agent("").unwrap().starts_with("flowstone-client/"));
+        assert!(!flowstone_protocol::partitioner::knows_only_murmur2(&user_agent("billing").unwrap()));
         assert!(user_agent("billing").unwrap().ends_with(" (billing)"));
         for bad in ["two\nlines", "ä", &"x".repeat(257)] {
             assert_eq!(user_agent(bad).unwrap_err().code(), ErrorCode::InvalidRequest);

@@ -96,10 +96,13 @@ pub mod keys;
 mod login;
 pub mod mirror;
 mod offsets;
+pub mod placement;
 pub mod producer;
 mod quota_kind;
 mod record;
+pub mod resend;
 mod retry;
+mod scan;
 mod secret;
 pub mod security;
 #[cfg(feature = "testkit")]
@@ -109,6 +112,7 @@ pub mod transaction;
 mod waiting;
 
 pub use admin::{
+    Boundary, RetentionLoss, SeekPlan, SeekTo,
     Admin, AlterClusterConfig, AlterTopic, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerStart, BrokerState,
     ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered, GroupDescription,
     GroupMember, GroupState, GroupSummary, HealthCause, History, HistoryItem, HistoryOf, HistorySpan, MemberPartition,

@@ -124,7 +124,17 @@ tests:
       - { series: 'flowstone_mirror_synced_age_seconds{instance="b", mirror="edge"}', values: _x7 420+60x3 5x10 }
       - { series: 'flowstone_mirror_synced_age_seconds{instance="a", mirror="standby"}', values: 5x20 }
       - { series: 'flowstone_mirror_partitions_stopped{instance="a", mirror="standby"}', values: 0x14 2x5 }
+      - { series: 'flowstone_mirror_access_problems{instance="a", mirror="standby"}', values: 1 1 0x7 2x10 }
     alert_rule_test:
+      - { eval_time: 6m, alertname: FlowstoneMirrorAccessDiffers }
+      - eval_time: 17m
+        alertname: FlowstoneMirrorAccessDiffers
+        exp_alerts:
+          - exp_labels: { severity: warning, mirror: standby }
+            exp_annotations:
+              summary: The users, ACLs or quotas of mirror standby are out of step
+              description: After a promotion, clients may be allowed more or less than at the source.
+              command: flowstone mirror describe NAME
       - { eval_time: 7m, alertname: FlowstoneMirrorBehind }
       - eval_time: 8m
         alertname: FlowstoneMirrorBehind

@@ -233,6 +233,14 @@ groups:
           summary: "Mirror {{ $labels.mirror }} has {{ $value }} stopped partitions"
           description: They stay readable, but get no more records until an operator acts.
           command: flowstone mirror describe NAME
+      - alert: FlowstoneMirrorAccessDiffers
+        expr: max by (mirror) (flowstone_mirror_access_problems) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The users, ACLs or quotas of mirror {{ $labels.mirror }} are out of step"
+          description: After a promotion, clients may be allowed more or less than at the source.
+          command: flowstone mirror describe NAME
 
   - name: flowstone-load
     rules:

@@ -92,6 +92,7 @@ impl ErrorCode {
             | Self::UnexpectedOffset
             | Self::KeyChanged
             | Self::UnknownKey
+            | Self::UnknownBackup
             | Self::CorruptBatch
             | Self::InvalidRecord
             | Self::BatchTooLarge

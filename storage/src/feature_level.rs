@@ -82,3 +82,13 @@ pub const ARCHIVE_LOSSES: u32 = 4;
 /// Minimum feature level at which a mirror stores more about its source and its topics than release 0.2.0 does, and a
 /// frozen topic becomes a mirror topic. Older brokers cannot read these records.
 pub const MIRROR_REPAIRS: u32 = 4;
+
+/// Minimum feature level for the topic setting `flowstone.key.partitioner`. Older brokers would place keys by murmur2.
+pub const KEY_PARTITIONER: u32 = 4;
+
+/// Minimum feature level at which keys are erased: `Erasure` entries, and checkpoints and files `compacted` with their
+/// state. Older brokers cannot read them.
+pub const ERASURE: u32 = 4;
+
+/// Minimum feature level for the cluster's setting `cluster.name`. Older brokers refuse keys that they do not know.
+pub const CLUSTER_NAME: u32 = 4;

@@ -125,7 +125,7 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::UnknownTransaction if api == ApiKey::DescribeTransactions => Code::TRANSACTIONAL_ID_NOT_FOUND,
         E::UnknownTransaction => Code::INVALID_PRODUCER_ID_MAPPING,
         E::InvalidTransactionTimeout => Code::INVALID_TRANSACTION_TIMEOUT,
-        E::InvalidTransactionalId | E::InvalidRequest => Code::INVALID_REQUEST,
+        E::InvalidTransactionalId | E::InvalidRequest | E::UnknownBackup => Code::INVALID_REQUEST,
         E::UnknownMember => Code::UNKNOWN_MEMBER_ID,
         E::FencedInstance => Code::FENCED_INSTANCE_ID,
         E::GroupFull => Code::GROUP_MAX_SIZE_REACHED,

@@ -39,9 +39,10 @@ impl Indexes {
 
     /// Follows the metadata and the replicas until the broker stops.
     pub(crate) async fn run(mut self) {
-        let mut stops = self.keys.node.stops.clone();
+        let (mut stops, keys) = (self.keys.node.stops.clone(), Arc::clone(&self.keys));
         tokio::select! {
             () = self.follow() => {}
+            () = crate::placement::follow(&keys) => {}
             _ = stops.wait_for(|stops| *stops) => {}
         }
         let all = self.keys.all();
@@ -111,7 +112,7 @@ impl Indexes {
             // The replicas of a topic with invalid settings are not opened.
             let Ok(config) = TopicConfig::resolve(inherited, &topic.overrides) else { continue };
             let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-            let shape = Topic { partitions, is_compacted: config.compaction.is_some() };
+            let shape = Topic { partitions, partitioner: config.partitioner, is_compacted: config.compaction.is_some() };
             for (tp, _) in topic.entries() {
                 if let Some(LocalReplica::Open(partition)) = node.replicas.get(tp) {
                     wanted.insert(tp, (partition, shape));

@@ -20,6 +20,7 @@ use crate::cluster::controller_client::ControllerClient;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::metrics::Metrics;
+use crate::records::refusals::RefusalLog;
 use crate::metrics::topics::TopicCounters;
 use crate::partitions::open::{LocalReplicas, OpenPartition};
 use crate::partitions::restored::BackupRecovery;
@@ -61,6 +62,7 @@ pub struct Node {
     /// Limits how many extra threads check batches at the same time. They validate large produced batches, which may
     /// decompress and recompress them, and verify the checksums of large fetch responses.
     pub checks: Arc<Semaphore>,
+    pub refusals: RefusalLog,
     /// Keeps a socket thread awake between small writes; `None` if `storage.busy_poll` is off.
     pub poller: Option<Arc<Poller>>,
     /// Supplies the state of the archive for the cluster's health. Set during the start.

@@ -249,6 +249,7 @@ impl Starting {
             stops: self.life.drain.subscribe(),
             metrics: Arc::clone(&self.metrics),
             disk_space,
+            refusals: Default::default(),
             checks: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             poller: busy_poll.then(Arc::default),
             archive_watch: std::sync::OnceLock::new(),

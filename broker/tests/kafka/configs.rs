@@ -129,7 +129,14 @@ async fn broker_shows_the_settings_that_tools_read() {
         let shown: Vec<_> = configs.iter().map(|config| (config.value.as_deref(), config.config_source)).collect();
         assert_eq!(shown, [(Some(value), source)], "{key}");
     }
+    let metadata = client.call(12, &MetadataRequest::default()).await;
+    let address = format!("PLAINTEXT://{}:{}", metadata.brokers[0].host, metadata.brokers[0].port);
+    let keys = ["advertised.listeners", "listener.security.protocol.map", "listeners"];
+    let configs = describe(client, BROKER, &keys).await.configs;
+    let shown: Vec<_> = configs.iter().filter_map(|config| config.value.as_deref()).collect();
+    assert!(matches!(shown[..], [told, "PLAINTEXT:PLAINTEXT", own] if told == address && own.starts_with("PLAINTEXT://")));
     for (key, code, hint) in [
+        ("listeners", Code::INVALID_REQUEST, "`listen.kafka`"),
         ("transaction.max.timeout.ms", Code::INVALID_REQUEST, "`transaction.max_timeout`"),
         ("log.roll.ms", Code::INVALID_CONFIG, "all brokers"),
     ] {

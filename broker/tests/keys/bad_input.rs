@@ -47,7 +47,7 @@ async fn bad_appends_are_refused_and_store_nothing() {
     let partition = accounts.partition("ada").await.expect("a partition");
     let topic_id = world.any().describe("accounts").await.expect("described").topic_id;
     let request =
-        |call| pb::KeyRequest { topic_id: topic_id.clone(), partition, key: "ada".into(), call, request_id: 0 };
+        |call| pb::KeyRequest { topic_id: topic_id.clone(), partition, key: "ada".into(), call, ..Default::default() };
     let get = || request(Some(Call::Get(Get {})));
     let append = Append {
         version: Some(pb::KeyVersion { last_offset: version.last_offset(), since: version.since() }),

@@ -160,7 +160,7 @@ const TIPS: &[Tip] = &[
         &["--to-datetime", "--to-timestamp", "--by-duration"],
         "--to @TIME, as in `--to @2026-01-31T12:00:00Z` or `--to @-1h`",
     ),
-    Tip("group seek", &["--shift-by"], "--to -N goes N records back from the end"),
+    Tip("group seek", &["--to-group", "--from-group"], "--to group:NAME"),
     Tip("group seek", &["--execute"], "no flag is needed: the change is applied unless --dry-run is given"),
     Tip("group seek", &["--all-topics"], "without --topic it seeks in all topics that the group has committed"),
     Tip(

@@ -24,12 +24,18 @@ POST   topics/guarded/value             | v | topic write | 200
 GET    topics/guarded/value?partition=0&offset=0 | | topic read | 200
 GET    topics/guarded/key?partition=0&offset=0   | | topic read | 200
 GET    topics/guarded/offsets?at=end    | | topic describe | 200
+GET    topics/guarded/placement         | | topic read | 200
+GET    topics/guarded/placement?key=k   | | topic describe | 200
 GET    topics/indexed/keys/k            | | indexed read | 200
 GET    topics/indexed/keys/k/history    | | indexed read | 200
 POST   topics/indexed/keys/k            | {"records":[{"value":"v"}]} | indexed write & indexed read | 200
 PUT    topics/indexed/keys/k            | v | indexed write & indexed read | 200
 DELETE topics/indexed/keys/k?dry_run=true | | indexed write & indexed read | 200
+POST   topics/indexed/keys/k/erase?dry_run=true | | indexed delete | 200
+GET    topics/indexed/keys/k/erasure    | | indexed delete | 404
 GET    topics/indexed/index             | | indexed describe | 200
+POST   topics/guarded/resend/preview    | {"to":"indexed","filter":"key = k"} | topic read & indexed write | 200
+POST   topics/guarded/resend            | {"ticket":"TICKET"} | topic read & indexed write | 200
 POST   groups/guarded/commit            | {"cursor":"CURSOR"} | group read & topic read | 200
 GET    topics?match=guarded             | | topic describe | *
 POST   topics                           | {"name":"guarded"} | topic create | 409
@@ -70,6 +76,7 @@ POST   cluster/restore                  | {"cluster":"00000000-0000-0000-0000-00
 POST   topics/guarded/restore           | {"as":"other"} | role admin | 400
 GET    archive                          | | cluster describe | 200
 POST   archive/enable                   | | role admin | 400
+POST   archive/afresh                   | | role admin | 400
 POST   archive/adopt?dry_run=true       | {"cluster":"00000000-0000-0000-0000-000000000001"} | role admin | 400
 GET    backups                          | | cluster describe | 400
 POST   backups                          | | cluster alter | 400
@@ -124,8 +131,8 @@ fn requests() -> impl Iterator<Item = Request> {
 }
 
 impl Request {
-    async fn send(&self, api: &Api, cursor: &str) -> Answer {
-        api.send(self.method, self.path, self.body.replace("CURSOR", cursor)).await
+    async fn send(&self, api: &Api, (cursor, ticket): (&str, &str)) -> Answer {
+        api.send(self.method, self.path, self.body.replace("CURSOR", cursor).replace("TICKET", ticket)).await
     }
 
     #[track_caller]
@@ -203,21 +210,22 @@ async fn every_route_needs_exactly_its_permissions() {
     client.mirrors().copying().create_topic(copy).await.expect("a mirror topic");
     let _producer = client.producer().transactional_id(NAME).build().await.expect("an id");
     let page = admin.get("topics/guarded/records").await.ok();
-    let cursor = page["cursor"].as_str().expect("a cursor");
+    let plan = admin.post("topics/guarded/resend/preview", json!({"to": "indexed"})).await.ok();
+    let tokens = (page["cursor"].as_str().expect("a cursor"), plan["ticket"].as_str().expect("a ticket"));
 
     let mut users = Users { admin: admin.clone(), anonymous: anonymous.clone(), known: BTreeMap::new() };
     for request in requests() {
-        request.send(&anonymous, cursor).await.fails(401, "UNAUTHENTICATED");
-        request.is_refused("no permission", &request.send(&users.with(&[], &[]).await, cursor).await);
+        request.send(&anonymous, tokens).await.fails(401, "UNAUTHENTICATED");
+        request.is_refused("no permission", &request.send(&users.with(&[], &[]).await, tokens).await);
         if request.needs == ["role admin"] {
-            request.is_refused("every ACL", &request.send(&users.with(EVERYTHING, &[]).await, cursor).await);
+            request.is_refused("every ACL", &request.send(&users.with(EVERYTHING, &[]).await, tokens).await);
         } else {
             for need in &request.needs {
-                request.is_refused(need, &request.send(&users.with(EVERYTHING, &[need]).await, cursor).await);
+                request.is_refused(need, &request.send(&users.with(EVERYTHING, &[need]).await, tokens).await);
             }
-            request.passes("exact", &request.send(&users.with(&request.needs, &[]).await, cursor).await);
+            request.passes("exact", &request.send(&users.with(&request.needs, &[]).await, tokens).await);
         }
-        request.passes("admin", &request.send(&admin, cursor).await);
+        request.passes("admin", &request.send(&admin, tokens).await);
     }
 
     let reader = users.with(&["topic read"], &[]).await;

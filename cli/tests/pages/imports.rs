@@ -16,9 +16,10 @@ const ALLOWED: [(&str, &str); 4] = [
     // to `Log`, or take its configuration, because one step of a log changes several parts.
     (
         "storage/src/lib.rs",
-        "catalog checkpoint compaction compaction::cleaner compaction::state compaction::writer journal journal::entry
-         journal::files journal::segment log log::age log::config log::create log::epochs log::flush log::journaled
-         log::offload log::retention read read::archived read::lookup repair::incoming segment segment::slots",
+        "catalog checkpoint compaction compaction::cleaner compaction::erasing compaction::state compaction::writer erasure
+         journal journal::entry journal::files journal::segment log log::age log::config log::create log::epochs
+         log::flush log::journaled log::offload log::retention read read::archived read::lookup repair::incoming segment
+         segment::slots",
     ),
     // The types are recursive: a plan holds the functions that a task calls, and they get a `Scope`, which reads the
     // plan.

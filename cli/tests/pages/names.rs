@@ -38,7 +38,7 @@ const CLUSTER_KEYS: [&str; 6] = [
     "archive.sweep_interval",
 ];
 /// Settings of a topic for which a broker has no default.
-const OWN_TOPIC_KEYS: [&str; 1] = ["flowstone.key.index"];
+const OWN_TOPIC_KEYS: [&str; 2] = ["flowstone.key.index", "flowstone.key.partitioner"];
 
 /// Returns all keys of a broker's configuration.
 pub(crate) fn settings() -> BTreeSet<String> {

@@ -93,6 +93,7 @@ impl ClusterDescription {
         };
         Self {
             cluster_id: answer.cluster_id,
+            cluster_name: Some(answer.cluster_name).filter(|name| !name.is_empty()),
             controller: (answer.controller_id >= 0).then_some(answer.controller_id),
             brokers: answer.brokers.into_iter().map(broker).collect(),
             topics: answer.topics,

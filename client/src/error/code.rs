@@ -214,6 +214,8 @@ error_codes! {
     IndexNotReady = 91,
     /// The key has no record, or is deleted. Only the HTTP API returns this code.
     UnknownKey = 92,
+    /// The archive has no such backup, hold or cluster.
+    UnknownBackup = 110,
 }
 
 impl ErrorCode {

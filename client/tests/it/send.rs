@@ -226,6 +226,11 @@ fn groups_and_transactions(admin: Admin) {
         admin.survey_transactions(None).await?;
         admin.read_history(flowstone_client::HistoryOf::Cluster, flowstone_client::HistorySpan::Hour).await?;
         admin.plan_reset(&name, flowstone_client::ResetTo::End, &[], &[]).await?;
+        admin.plan_seek(&name, &flowstone_client::SeekTo::Shift(1), &[], &[]).await?;
+        admin.retention_losses(&[]).await?;
+        if let Some(ticket) = admin.plan_resend(&flowstone_client::resend::Resend::of(&name), |_| true).await?.ticket {
+            admin.resend(&ticket, |_| true).await?;
+        }
         admin.reset_offsets(&name, &[Position::new("t", 0, 1)], true).await?;
         admin.delete_group(&name).await?;
         admin.list_transactions(None).await?;

@@ -39,6 +39,7 @@ impl ErrorCode {
             | Self::UnknownGroup
             | Self::UnknownMember
             | Self::UnknownKey
+            | Self::UnknownBackup
             | Self::UnknownTransaction => Code::NotFound,
             Self::TopicAlreadyExists | Self::DuplicateSequence => Code::AlreadyExists,
             Self::PermissionDenied | Self::InternalTopic => Code::PermissionDenied,

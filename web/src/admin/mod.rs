@@ -79,6 +79,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::POST, "cluster/restore", DRY_RUN, archive::restore_cluster),
         Route::new(Method::GET, "archive", NONE, archive::status),
         Route::new(Method::POST, "archive/enable", DRY_RUN, archive::enable),
+        Route::new(Method::POST, "archive/afresh", DRY_RUN, archive::start_afresh),
         Route::new(Method::POST, "archive/adopt", DRY_RUN, archive::adopt),
         Route::new(Method::GET, "backups", &["cluster", "topic", "retention"], archive::list),
         Route::new(Method::POST, "backups", NONE, archive::create),

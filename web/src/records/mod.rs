@@ -9,7 +9,9 @@
 //!
 //! The broker keeps nothing between two requests of a reader: a [`cursor::Cursor`] holds all of its positions.
 
+mod body;
 mod commit;
+mod copies;
 mod csv;
 mod cursor;
 mod download;
@@ -22,17 +24,22 @@ mod keys;
 mod memory;
 mod merge;
 mod offsets;
+pub(crate) mod once;
 mod page;
+mod placement;
 mod produce;
+mod proxy;
 mod range;
 mod read;
 mod reading;
 mod request;
+mod resend;
 mod scan;
 mod slots;
 pub(crate) mod state;
 mod tasks;
 mod topic;
+mod webhook;
 mod windows;
 
 use http::Method;
@@ -42,11 +49,14 @@ use crate::route::Route;
 pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![
         Route::new(Method::GET, "topics/{topic}/records", request::PARAMETERS, read::records),
-        Route::new(Method::POST, "topics/{topic}/records", &[], produce::records),
+        Route::new(Method::POST, "topics/{topic}/records", &["keep_partitions"], produce::records),
+        Route::new(Method::GET, "topics/{topic}/placement", &["key", "key_base64"], placement::placement),
         Route::new(Method::GET, "topics/{topic}/value", download::PARAMETERS, download::value),
-        Route::new(Method::POST, "topics/{topic}/value", &["key", "partition", "header"], produce::value),
+        Route::new(Method::POST, "topics/{topic}/value", webhook::PARAMETERS, produce::value).taking_other_parameters(),
         Route::new(Method::GET, "topics/{topic}/key", download::PARAMETERS, download::key),
         Route::new(Method::GET, "topics/{topic}/offsets", &["at", "partition"], offsets::find),
+        Route::new(Method::POST, "topics/{topic}/resend/preview", &[], resend::preview),
+        Route::new(Method::POST, "topics/{topic}/resend", &[], resend::send),
         Route::new(Method::POST, "groups/{group}/commit", &[], commit::cursor),
     ];
     routes.extend(keys::routes());

@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use flowstone_coordination::config::topic::TOPIC_KEYS;
+use flowstone_coordination::config::topic::{TOPIC_KEYS, partitioner_for_clients};
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{being_restored, unknown_topic};
 use flowstone_coordination::metadata::table::Topic;
@@ -133,6 +133,7 @@ fn without_configs(
         origins: Vec::new(),
         mirror: topic.mirror.as_ref().map(|mirror| mirror.to_pb()),
         frozen: topic.is_frozen,
+        key_partitioner: partitioner_for_clients(&topic.overrides),
     }
 }
 

@@ -103,7 +103,7 @@ impl Runs<calls::RecoverPartition> for Node {
                 lost.known_lost.extend(places.map(|place| place.replica));
                 let recovered = if is_archived { from_backup(self, lost).await.map_err(in_partition)? } else { None };
                 let text = "no backup has the records of this partition; name a broker that has a replica";
-                return recovered.ok_or_else(|| in_partition(Error::new(ErrorCode::InvalidRequest, text)));
+                return recovered.ok_or_else(|| in_partition(Error::new(ErrorCode::UnknownBackup, text)));
             };
             if self.table.with(|table| table.broker(from).is_some_and(|it| it.directory != survivor.directory)) {
                 let or = if is_archived { ", or use `--from-backup`" } else { "" };

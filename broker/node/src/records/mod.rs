@@ -12,5 +12,6 @@ pub mod offsets;
 pub mod poll;
 pub mod preferred_replica;
 pub mod read;
+pub mod refusals;
 pub mod resent;
 pub mod write;

@@ -6,6 +6,7 @@ mod describe;
 mod freeze;
 mod remove;
 mod replicas;
+mod resend;
 pub(crate) mod retention;
 mod view;
 
@@ -89,6 +90,8 @@ pub(crate) enum TopicCommand {
     Delete(DeleteArgs),
     /// Remove the oldest records of partitions
     Trim(TrimArgs),
+    /// Send records of a topic again, such as dead letters to the topic that they came from
+    Resend(Box<resend::ResendArgs>),
     /// Make topics read-only, as before their mirrors are promoted
     #[command(after_help = freeze::FREEZE_EXAMPLES)]
     Freeze(freeze::FreezeArgs),
@@ -232,6 +235,7 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
         TopicCommand::Alter(args) => alter::run(&client, &args, common.output).await,
         TopicCommand::Delete(args) => remove::delete(&client, &args, common.output).await,
         TopicCommand::Trim(args) => remove::trim(&client, &args, common.output).await,
+        TopicCommand::Resend(args) => resend::run(&client.admin(), *args, common.output).await,
         TopicCommand::Freeze(args) => freeze::run(&client, &args, true, common.output).await,
         TopicCommand::Unfreeze(args) => freeze::run(&client, &args, false, common.output).await,
         TopicCommand::Restore(args) => restore::topic(&client, args, common.output).await,

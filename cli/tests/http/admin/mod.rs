@@ -5,6 +5,7 @@ mod archive;
 mod cluster;
 mod groups;
 mod mirrors;
+mod repairs;
 mod topics;
 
 use flowstone_test_support::until;

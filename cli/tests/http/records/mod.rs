@@ -1,13 +1,16 @@
 //! Tests the routes that write and read records.
 
 mod cursors;
+mod erasure;
 mod faults;
 mod keys;
 mod limits;
 mod manual;
+mod placement;
 mod produce;
 mod read;
 mod streams;
+mod webhooks;
 
 use std::ops::Range;
 

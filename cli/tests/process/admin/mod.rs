@@ -8,6 +8,7 @@ mod doctor;
 mod groups;
 mod mirrors;
 mod operations;
+mod repairs;
 mod replicas;
 mod retention;
 mod security;

@@ -20,6 +20,8 @@ type Header = (Bytes, Option<Bytes>);
 pub struct Parsed {
     /// Partition that the record was read from, if the line has a valid one.
     pub partition: Option<i32>,
+    /// In a request, the partition of a record that is a copy. `partition` is then `None`.
+    pub copied_from: Option<i32>,
     /// Milliseconds since 1970.
     pub timestamp: Option<i64>,
     /// `None` if the key is missing or `null`.
@@ -129,9 +131,10 @@ pub(super) fn parse_object(object: &[u8], origin: Origin) -> Result<Parsed, Stri
         moment::check_unit(*ms).map_err(|error| format!("timestamp {error}"))?;
     }
     let mut partition = fields.partition.and_then(|json| serde_json::from_slice(json).ok()).filter(|it: &i32| *it >= 0);
+    let mut copied_from = None;
     if origin == Origin::Request {
         if is_copy {
-            partition = None;
+            copied_from = partition.take();
         } else if partition.is_none() && !matches!(fields.partition, None | Some(b"null")) {
             return Err("`partition`: expected a whole number, 0 or more".to_owned());
         }
@@ -142,6 +145,7 @@ pub(super) fn parse_object(object: &[u8], origin: Origin) -> Result<Parsed, Stri
     };
     Ok(Parsed {
         partition,
+        copied_from,
         timestamp: timestamp.map(|Timestamp(ms)| ms).filter(|ms| *ms >= 0),
         key: fields.key.map_or(Ok(None), content).map_err(|error| in_field("key", &error))?,
         value: fields.value.map_or(Ok(None), content).map_err(|error| in_field("value", &error))?,
@@ -166,6 +170,8 @@ impl<'a> Fields<'a> {
                 "value" | "payload" => &mut fields.value,
                 "headers" => &mut fields.headers,
                 "topic" | "tstype" | "broker" => continue,
+                // The mark in an export of uncommitted records.
+                "transaction" if matches!(json, b"\"aborted\"" | b"\"undecided\"") => continue,
                 "key_schema_id" | "value_schema_id" => {
                     fields.is_decoded = true;
                     continue;

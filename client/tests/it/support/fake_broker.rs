@@ -503,8 +503,7 @@ impl State {
                     alive: part.replicas.iter().copied().filter(alive).collect(),
                 })
                 .collect(),
-            internal: false,
-            error: None,
+            ..Default::default()
         };
         let topics = if names.is_empty() {
             self.topics.iter().map(described).collect()

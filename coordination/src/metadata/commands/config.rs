@@ -2,6 +2,7 @@
 
 use flowstone_protocol::internal::ClusterConfigChanged;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::partitioner::KEY_PARTITIONER;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_storage::feature_level;
 
@@ -11,7 +12,7 @@ use super::replica_count::{default_replicas, fewest_replicas, replicas_under};
 use super::{AlterClusterConfig, Decided, MetadataReply};
 use crate::access;
 use crate::config::cluster::{
-    ClusterConfig, NUM_PARTITIONS, SECURITY_ACCESS, SIZES, TOPIC, canonical_value, check_key,
+    ClusterConfig, NAME, NUM_PARTITIONS, SECURITY_ACCESS, SIZES, TOPIC, canonical_value, check_key,
 };
 use crate::config::topic::{KEY_INDEX, TopicConfig, TopicOverrides, is_archived};
 use crate::config::{archive, given};
@@ -135,6 +136,8 @@ fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
     let is_of_topics = archive::OF_TOPICS.contains(&key.strip_prefix(TOPIC).unwrap_or(key));
     let level = match key {
         KEY_INDEX => feature_level::KEY_INDEX,
+        NAME => feature_level::CLUSTER_NAME,
+        KEY_PARTITIONER => feature_level::KEY_PARTITIONER,
         _ if is_of_topics || archive::Interval::named(key).is_some() => feature_level::ARCHIVE,
         _ => return Ok(()),
     };

@@ -19,6 +19,7 @@ mod entry;
 mod ignored_keys;
 mod key;
 mod lineage;
+mod listeners;
 pub(super) mod new_topic;
 pub(super) mod resources;
 mod stored;
