@@ -61,6 +61,11 @@ fn run(cli: Cli) -> Outcome {
     command.check_login_flags(&common)?;
     let asks_cluster = command.asks_cluster();
     let common = if asks_cluster { profile::settle(common)? } else { common };
+    match &common.expect_cluster {
+        Some(expected) if asks_cluster => ask(connect::expected::check(expected, &common))?,
+        Some(_) => return Err(Failure::usage("--expect-cluster is for commands that take --server; leave it out")),
+        None => {}
+    }
     match dispatch(command, &common) {
         Err(Failure::Error { exit: Exit::NotFound, mut message }) if !names.is_empty() && asks_cluster => ask(async {
             if let Some(name) = similar_names::meant(&common, &names, &message).await {

@@ -76,6 +76,8 @@ pub struct Consumer {
     of_group: bool,
     /// Whether this consumer belongs to a [`Reader`]. If so, it also returns answers without records, and never ends.
     of_reader: bool,
+    /// Set by [`Reader::keep_aborted`].
+    keeps_aborted: bool,
     /// Slots in `partitions` that were vacated by unassigned partitions and can be reused.
     free: Vec<usize>,
     /// Indexes of the partitions whose position advanced without yielding a record, for example past control or aborted
@@ -238,6 +240,7 @@ impl Consumer {
             by_name: HashMap::new(),
             of_group: false,
             of_reader: false,
+            keeps_aborted: false,
             free: Vec::new(),
             passed_over: Vec::new(),
             streams: Vec::new(),
@@ -501,7 +504,7 @@ impl Consumer {
                     if let Some(address) = self.streams[at].address().filter(|_| response.throttled_ms > 0) {
                         self.settings.cluster.waits().throttled(address, QuotaKind::BytesOut, response.throttled_ms);
                     }
-                    let aborted = Aborted::new(&response.aborted);
+                    let aborted = Aborted::new(&response.aborted).kept(self.keeps_aborted);
                     if let Some(fetched) = self.handle_response(response, aborted) {
                         return Poll::Ready(Some(Ok(fetched)));
                     }

@@ -5,6 +5,7 @@ import { execFileSync } from 'node:child_process';
 
 import { href, parseAddress } from '../../web/console/src/kit/address.js';
 import { route } from '../../web/console/src/kit/api.js';
+import { setCluster } from '../../web/console/src/kit/cluster.js';
 import * as format from '../../web/console/src/kit/format.js';
 import { parseExact, stringifyExact } from '../../web/console/src/kit/json.js';
 import { paths, runs, scaleTop, valueAt } from '../../web/console/src/kit/plot.js';
@@ -114,4 +115,16 @@ unit('a refusal names user and resource, and its command grants to that user', (
   assert.equal(aclCommand({ operation: 'read', group: 'b' }, '*'), undefined);
   setSession({ principal: 'User:Role:admin' });
   assert.equal(aclCommand({ operation: 'read', group: 'a b' }), "flowstone acl allow User:Role:admin read --group 'a b'");
+});
+
+unit('a command names its cluster in one word before the names, whatever the name holds', () => {
+  for (const name of [HOSTILE, '--yes', '$(id) !!', 'a@b']) {
+    setCluster({ cluster: '3f2a9c1e-77', cluster_name: name });
+    const line = commandLine('group delete', ['--all']).replace('flowstone', String.raw`printf '%s\n'`);
+    const named = name.startsWith('-') ? [`--expect-cluster=${name}@3f2a9c1e`] : ['--expect-cluster', `${name}@3f2a9c1e`];
+    assert.deepEqual(execFileSync('bash', ['-c', line]).toString().trimEnd().split('\n'), ['group', 'delete', ...named, '--', '--all']);
+  }
+  setCluster({ cluster: '3f2a9c1e-77' });
+  assert.equal(commandLine('topic list', []), 'flowstone topic list --expect-cluster 3f2a9c1e');
+  setCluster({});
 });

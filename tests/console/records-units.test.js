@@ -11,6 +11,7 @@ import { contentOf, fieldsOf, normalized } from '../../web/console/src/pages/rec
 import { indent, tokenize } from '../../web/console/src/pages/records/json.js';
 import { Listing, ROWS_MAX } from '../../web/console/src/pages/records/listing.js';
 import { spansInWhole, termsOf } from '../../web/console/src/pages/records/matches.js';
+import { encoded, readingOf } from '../../web/console/src/pages/records/readings.js';
 import { unit } from './support/harness.js';
 
 const SAMPLE = String.raw`{"id":7331451071417548801,"2":[1.50,-0,1E+400,true,null],"1":{},"id":"a\"\u00fc\n😀","a b":{"c":[[]]}}`;
@@ -176,4 +177,24 @@ unit('a draft keeps the bytes of what was not edited', () => {
   });
   assert.throws(() => recordOf({ form: 'hex', value: 'f' }, draft), /not hex/);
   assert.equal(hexDump(Uint8Array.of(104, 105, 0, 255, 1, 2, 3, 4, 60)), `0000  68 69 00 ff 01 02 03 04  hi......\n0008  3c${' '.repeat(23)}<`);
+});
+
+unit('binary numbers are read exactly, and written back to the same bytes', () => {
+  const content = (form, text) => ({ base64: Buffer.from(encoded(form, text)).toString('base64') });
+  for (const [form, text, isGuessed] of [
+    ['long', '-9223372036854775808', true], ['long', '7331451071417548801', true], ['int', '-1', true], ['short', '7', true],
+    ['uuid', '123e4567-e89b-12d3-a456-426614174000', true], ['double', '-2.5e-7'], ['float', '0.1'],
+  ]) assert.deepEqual(readingOf(content(form, text), isGuessed ? '' : form), { form, text });
+  assert.deepEqual(content('long', '70131'), { base64: 'AAAAAAABEfM=' });
+  assert.deepEqual(readingOf('\0\0\0\u0007'), { form: 'int', text: '7' });
+  assert.deepEqual([readingOf('12').form, readingOf('12', 'short').text, readingOf('123', 'short').form], ['text', '12594', 'text']);
+  assert.equal(readingOf('\0\0', '', true).form, 'text', 'a beginning is no number');
+  for (const [form, text] of [['short', '32768'], ['long', '9223372036854775808'], ['int', '1.5'], ['float', '1e39'], ['uuid', 'x'], ['int', '']]) {
+    assert.throws(() => encoded(form, text), /cannot be stored/, `${form} ${text}`);
+  }
+  const original = { key: '\0\0\0\u0007', value: null, headers: [{ key: 'n', value: '\0\u0001' }] };
+  const draft = draftOf(original);
+  assert.deepEqual([draft.key, draft.type, draft.headers], ['7', 'int', 'n=1 (short)']);
+  assert.deepEqual(recordOf({ ...draft, key: '8', headers: 'n=2 (short)' }, draft, original),
+    { key: content('int', '8'), value: null, headers: [{ key: 'n', value: content('short', '2') }] });
 });

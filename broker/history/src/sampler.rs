@@ -42,7 +42,9 @@ impl Sampler {
         let p99 = latencies.quantile_since(&self.latencies, 0.99).map_or(f32::NAN, |it| it.as_secs_f32());
         self.latencies = latencies;
         // `max` ignores NaN, so the result is unknown only if the lag of all groups is.
-        let lag_seconds = groups.iter().map(|(_, values)| values[1]).reduce(f32::max).unwrap_or(0.0);
+        let lag_seconds = groups.iter().map(|(_, values)| values[1]).reduce(f32::max);
+        // Without a majority, a broker has no groups because it cannot coordinate them.
+        let lag_seconds = lag_seconds.unwrap_or(if node.control.controller().is_some() { 0.0 } else { f32::NAN });
         Sample { broker: [total(0), total(1), total(2), total(3), p99, lag_seconds], topics, groups }
     }
 

@@ -39,6 +39,10 @@ pub(crate) struct Common {
     #[arg(long, global = true, value_name = "NAME", env = "FLOWSTONE_PROFILE", help_heading = "Common options")]
     pub(crate) profile: Option<String>,
 
+    /// Do nothing unless the cluster has this name or id. The console writes NAME@ID, of which the id counts
+    #[arg(long, global = true, value_name = "CLUSTER", help_heading = "Common options")]
+    pub(crate) expect_cluster: Option<String>,
+
     /// How long to try before giving up: 10s, 500ms, 1m
     #[arg(long, global = true, value_name = "SPAN", default_value = "10s", value_parser = moment::parse_span,
           help_heading = "Common options")]
@@ -147,7 +151,17 @@ impl Common {
     pub(crate) fn new(server: &str, timeout: Duration, output: Format) -> Self {
         let (given, origin) = (Given::default(), Origin::Default);
         let (typed, login) = (Credentials::default(), Prepared::default());
-        Common { server: server.to_owned(), profile: None, timeout, output, typed, login, given, origin }
+        Common {
+            server: server.to_owned(),
+            profile: None,
+            expect_cluster: None,
+            timeout,
+            output,
+            typed,
+            login,
+            given,
+            origin,
+        }
     }
 
     /// Returns whether the command connects to a broker's local socket, which needs neither TLS nor a login.

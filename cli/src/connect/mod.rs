@@ -1,6 +1,7 @@
 //! Creates the client through which a command reaches the cluster.
 
 pub(crate) mod credentials;
+pub(crate) mod expected;
 pub(crate) mod health_file;
 pub(crate) mod http;
 pub(crate) mod login;

@@ -1,8 +1,9 @@
 //! The template of `consume -f`. It can contain `%t` topic, `%p` partition, `%o` offset, `%k` key, `%v` value, `%h`
 //! headers, `%T` timestamp in milliseconds, `%%`, and the escapes of [`crate::values::escape`]. No line end is added.
+//! `%K`, `%V` and `%H` write binary numbers and UUIDs as text.
 
 use crate::values::escape::escape;
-use flowstone_notation::RecordView;
+use flowstone_notation::{RecordView, binary};
 use std::io::Write;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,10 +12,25 @@ enum Piece {
     Topic,
     Partition,
     Offset,
-    Key,
-    Value,
-    Headers,
+    Key(Written),
+    Value(Written),
+    Headers(Written),
     Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Written {
+    AsStored,
+    /// Bytes that seem to be a number or a UUID become its text.
+    Readable,
+}
+
+impl Written {
+    fn append(self, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
+        let bytes = bytes.unwrap_or_default();
+        let text = if self == Self::Readable { binary::guess(bytes) } else { None };
+        out.extend_from_slice(text.as_ref().map_or(bytes, String::as_bytes));
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,12 +67,17 @@ impl std::str::FromStr for Template {
                         Some('t') => Piece::Topic,
                         Some('p') => Piece::Partition,
                         Some('o') => Piece::Offset,
-                        Some('k') => Piece::Key,
-                        Some('v') => Piece::Value,
-                        Some('h') => Piece::Headers,
+                        Some('k') => Piece::Key(Written::AsStored),
+                        Some('K') => Piece::Key(Written::Readable),
+                        Some('v') => Piece::Value(Written::AsStored),
+                        Some('V') => Piece::Value(Written::Readable),
+                        Some('h') => Piece::Headers(Written::AsStored),
+                        Some('H') => Piece::Headers(Written::Readable),
                         Some('T') => Piece::Timestamp,
                         Some(other) => {
-                            return Err(format!("unknown %{other}; valid placeholders are %t %p %o %k %v %h %T %%"));
+                            return Err(format!(
+                                "unknown %{other}; valid placeholders are %t %p %o %k %v %h %T %% %K %V %H"
+                            ));
                         }
                         None => return Err("it ends with a lone %; write %% for a per cent sign".to_owned()),
                     }
@@ -88,16 +109,16 @@ impl Template {
                 Piece::Topic => out.extend_from_slice(record.topic.as_bytes()),
                 Piece::Partition => number(out, i64::from(record.partition)),
                 Piece::Offset => number(out, record.offset),
-                Piece::Key => out.extend_from_slice(record.key.unwrap_or_default()),
-                Piece::Value => out.extend_from_slice(record.value.unwrap_or_default()),
-                Piece::Headers => {
+                Piece::Key(written) => written.append(record.key, out),
+                Piece::Value(written) => written.append(record.value, out),
+                Piece::Headers(written) => {
                     for (at, (key, value)) in record.headers.iter().enumerate() {
                         if at > 0 {
                             out.push(b',');
                         }
                         out.extend_from_slice(key);
                         out.push(b'=');
-                        out.extend_from_slice(value.unwrap_or_default());
+                        written.append(*value, out);
                     }
                 }
                 Piece::Timestamp => number(out, record.timestamp),
@@ -120,6 +141,13 @@ mod tests {
         let mut out = Vec::new();
         template.parse::<Template>().expect("a valid template").render(record, &mut out);
         String::from_utf8(out).expect("text")
+    }
+
+    #[test]
+    fn capitals_write_binary_numbers_as_text() {
+        let (key, value, headers) = (Some(&[0, 7][..]), Some(&b"text"[..]), vec![(&b"n"[..], Some(&[0, 0, 1, 0][..]))]);
+        let record = RecordView { topic: "t", partition: 0, offset: 0, timestamp: 0, key, value, headers };
+        assert_eq!(rendered("%K %V %H %k", &record), "7 text n=256 \0\x07");
     }
 
     #[test]

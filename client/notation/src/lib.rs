@@ -5,12 +5,15 @@
 
 #![forbid(unsafe_code)]
 
+pub mod binary;
 mod filter;
 pub mod moment;
 pub mod name_pattern;
 pub mod position;
+pub mod preview;
 pub mod record_json;
 mod record_view;
+pub mod resend;
 
 pub use filter::{Filter, FilterError, Verdict};
 pub use record_view::RecordView;

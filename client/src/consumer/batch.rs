@@ -75,6 +75,8 @@ struct RecordLocation {
     value_bytes: i32,
     headers_at: u32,
     header_count: u32,
+    is_transactional: bool,
+    is_aborted: bool,
 }
 
 /// A record borrowed from its [`RecordBatch`].
@@ -204,6 +206,17 @@ impl<'a> RecordRef<'a> {
         self.batch.slice(self.place.chunk, self.place.value_at, self.place.value_bytes)
     }
 
+    /// Returns whether the record was written in a transaction.
+    pub fn is_transactional(&self) -> bool {
+        self.place.is_transactional
+    }
+
+    /// Returns whether the record is known to be aborted. Only a reader that
+    /// [keeps aborted records](crate::Reader::keep_aborted) knows that.
+    pub fn is_aborted(&self) -> bool {
+        self.place.is_aborted
+    }
+
     /// Returns the record's headers as (key, value) pairs, in order. A key may occur more than once.
     pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         let chunk = &self.batch.chunks[self.place.chunk as usize];
@@ -293,13 +306,19 @@ pub(crate) struct Aborted {
     ahead: Vec<(i64, i64)>,
     /// Ids of the producers whose aborted transaction spans the offset being decoded.
     within: Vec<i64>,
+    /// Whether aborted records are marked instead of skipped.
+    are_kept: bool,
 }
 
 impl Aborted {
     pub(crate) fn new(told: &[pb::AbortedTransaction]) -> Self {
         let mut ahead: Vec<_> = told.iter().map(|aborted| (aborted.first_offset, aborted.producer_id)).collect();
         ahead.sort_unstable_by(|a, b| b.cmp(a));
-        Self { ahead, within: Vec::new() }
+        Self { ahead, ..Self::default() }
+    }
+
+    pub(crate) fn kept(self, are_kept: bool) -> Self {
+        Self { are_kept, ..self }
     }
 
     /// Returns whether this batch is part of an aborted transaction. Must be called for all batches in the order of the
@@ -379,8 +398,8 @@ pub(crate) fn decode(
                 if is_aborted && is_abort_marker(bytes, wanted.decompressed_bytes_max)? {
                     aborted.ended(header.producer_id.get());
                 }
-            } else if !is_aborted {
-                add_records(&mut batch, bytes, wanted)?;
+            } else if !is_aborted || aborted.are_kept {
+                add_records(&mut batch, bytes, wanted, is_aborted)?;
                 decoded_bytes += batch.chunks.last().map_or(0, Bytes::len);
             }
             last_epoch = header.leader_epoch.get();
@@ -397,8 +416,14 @@ pub(crate) fn decode(
     Decoded { batch, last_epoch, failure, rest: None }
 }
 
-fn add_records(into: &mut RecordBatch, bytes: Bytes, wanted: WantedOffsets) -> std::result::Result<(), BatchError> {
+fn add_records(
+    into: &mut RecordBatch,
+    bytes: Bytes,
+    wanted: WantedOffsets,
+    is_aborted: bool,
+) -> std::result::Result<(), BatchError> {
     let mut iter = records(bytes, wanted.decompressed_bytes_max)?;
+    let is_transactional = iter.header().attributes.is_transactional();
     let chunk = into.chunks.len() as u32;
     let first = into.places.len();
     // A record has at least 7 bytes. This limits the reserved memory if the record count is wrong.
@@ -430,6 +455,8 @@ fn add_records(into: &mut RecordBatch, bytes: Bytes, wanted: WantedOffsets) -> s
             value_bytes,
             headers_at: layout.headers_at as u32,
             header_count: layout.header_count as u32,
+            is_transactional,
+            is_aborted,
         });
     }
     into.chunks.push(iter.record_bytes().clone());

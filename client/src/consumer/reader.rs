@@ -54,6 +54,14 @@ impl ConsumerBuilder {
 }
 
 impl Reader {
+    /// Makes a reader with `read_committed` return aborted records too, which
+    /// [`is_aborted`](super::RecordRef::is_aborted) tells from the others. It still stops before an open transaction.
+    #[must_use]
+    pub fn keep_aborted(mut self) -> Self {
+        self.consumer.keeps_aborted = true;
+        self
+    }
+
     /// Starts reading a partition at `from`. If the partition is being read already, moves its position.
     ///
     /// # Errors

@@ -21,6 +21,9 @@ const LOG_LEVEL: &str = "log.level";
 /// Config key that sets whether brokers skip permission checks, only record violations, or deny requests. Its values
 /// are the names of [`Mode`].
 pub const SECURITY_ACCESS: &str = "security.access";
+/// Config key for the name by which people tell the cluster from others.
+pub const NAME: &str = "cluster.name";
+const NAME_CHARS_MAX: usize = 64;
 /// Config key for the number of partitions of a topic that is created without one.
 pub const NUM_PARTITIONS: &str = "num.partitions";
 /// Config key for the number of replicas of a topic that is created without one.
@@ -66,6 +69,11 @@ impl ClusterConfig {
         self.settings.get(LOG_LEVEL).map(String::as_str)
     }
 
+    /// Returns the cluster's name; `None` if it has none.
+    pub fn name(&self) -> Option<&str> {
+        self.settings.get(NAME).map(String::as_str)
+    }
+
     /// Returns the value of the setting `security.access`. An unknown value, which a newer release may have written, is
     /// treated as `enforce`.
     pub fn access_mode(&self) -> Mode {
@@ -102,10 +110,10 @@ impl ClusterConfig {
     }
 
     /// Returns all cluster settings, sorted by key. Each item holds the key, its effective value, and whether it is set
-    /// explicitly. The value of an unset `log.level` is empty. `security.access` and [`SIZES`] are listed only if they
-    /// are set.
+    /// explicitly. The value of an unset `log.level` is empty. `security.access`, [`NAME`] and [`SIZES`] are listed only
+    /// if they are set.
     pub fn entries(&self) -> impl Iterator<Item = (String, &str, bool)> {
-        let is_optional = |key: &str| key == SECURITY_ACCESS || SIZES.contains(&key);
+        let is_optional = |key: &str| key == SECURITY_ACCESS || key == NAME || SIZES.contains(&key);
         let mut listed: Vec<_> =
             keys().filter(|(key, _)| !is_optional(key) || self.settings.contains_key(key)).collect();
         listed.sort_unstable();
@@ -141,6 +149,7 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
         .chain(topics)
         .chain(SIZES.map(|key| (key.to_owned(), "")))
         .chain(INTERVALS.iter().map(|key| (key.name.to_owned(), key.default)))
+        .chain([(NAME.to_owned(), "")])
 }
 
 /// Checks that `key` is a setting of the cluster.
@@ -156,6 +165,9 @@ pub fn check_key(key: &str, broker_keys: &[&str]) -> Result<(), Error> {
     let refuse = |text: String| Err(Error::new(ErrorCode::InvalidConfig, text));
     if key.strip_prefix(TOPIC).unwrap_or(key) == topic::KEY_INDEX {
         return Err(topic::key_index_as_default());
+    }
+    if key.strip_prefix(TOPIC).unwrap_or(key) == flowstone_protocol::partitioner::KEY_PARTITIONER {
+        return Err(topic::partitioner_as_default());
     }
     if broker_keys.contains(&key) {
         return refuse(format!(
@@ -186,6 +198,9 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     if key == SECURITY_ACCESS {
         return canonical_mode(value.trim());
     }
+    if key == NAME {
+        return canonical_name(value.trim());
+    }
     if SIZES.contains(&key) {
         return canonical_size(key, value.trim());
     }
@@ -205,6 +220,19 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     let invalid =
         |why: String| Error::new(ErrorCode::InvalidConfig, format!("cluster config {key} = `{level}`: {why}"));
     checked.map(|()| level.to_owned()).map_err(invalid)
+}
+
+fn canonical_name(name: &str) -> Result<String, Error> {
+    let why = if name.is_empty() {
+        format!("is empty; to remove the name: flowstone cluster config unset {NAME}")
+    } else if name.chars().count() > NAME_CHARS_MAX {
+        format!("has more than {NAME_CHARS_MAX} characters; shorten it")
+    } else if name.contains(char::is_control) {
+        "has a control character, such as a line break; remove it".to_owned()
+    } else {
+        return Ok(name.to_owned());
+    };
+    Err(Error::new(ErrorCode::InvalidConfig, format!("cluster config {NAME} {why}")))
 }
 
 fn canonical_size(key: &str, value: &str) -> Result<String, Error> {
@@ -303,6 +331,10 @@ mod tests {
         check("num.partition", "4", "did you mean `num.partitions`?");
         check("num.partitions", "0", "a number from 1");
         check("default.replication.factor", "40000", "from 1 to 32767");
+        assert_eq!(canonical_value(NAME, " Zürich 2 ", &[]).as_deref(), Ok("Zürich 2"));
+        check(NAME, " ", "unset cluster.name");
+        check(NAME, "a\nb", "control character");
+        check(NAME, &"ü".repeat(65), "more than 64");
         check("backup.interval", "999ms", "at least 1s");
         check("backup.retention", "5", "not a duration");
         check("archive.sweep_interval", "9999999w", "at most 36500d");

@@ -31,7 +31,8 @@ pub(super) struct Setting {
 }
 
 /// Key, default and description of the cluster's settings that brokers list only while they are set.
-const OPTIONAL: [(&str, &str, &str); 3] = [
+const OPTIONAL: [(&str, &str, &str); 4] = [
+    ("cluster.name", "", "Name by which people tell this cluster from others. It is shown before a login too."),
     ("default.replication.factor", "", "Number of replicas of a topic that is created without one. If unset: up to 3."),
     ("num.partitions", "1", "Number of partitions of a topic that is created without one."),
     ("security.access", "open", "`open` ignores permissions, `observe` records denials, `enforce` refuses."),

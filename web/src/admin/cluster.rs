@@ -1,6 +1,8 @@
 //! Describes the cluster, its health and its brokers, and changes its settings.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
 
 use flowstone_client::security::Resource;
 use flowstone_client::{
@@ -9,13 +11,16 @@ use flowstone_client::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::answers::{cluster_settings, ok};
+use super::answers::{Totals, cluster_settings, ok};
 use super::asking::{if_known, read};
 use super::history::{Latest, Rates};
 use super::list::{Listed, Listing};
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Answer;
+
+/// Time for the controller's answer, after which the partitions' replicas are asked too.
+const HEAD_START: Duration = Duration::from_millis(500);
 
 #[derive(Default, Serialize)]
 struct Broker {
@@ -125,18 +130,43 @@ pub(super) async fn brokers(call: Call) -> Answer {
     ok(&listing.page(brokers, missing)?.allowing(call.allowed(&Resource::Cluster)))
 }
 
+/// What the replicas say of the partitions of users' topics. They need no controller for that.
+#[derive(Clone, Copy, Serialize)]
+struct Surveyed {
+    partitions: usize,
+    unavailable: usize,
+}
+
+async fn survey(call: &Call) -> Result<Surveyed, Failure> {
+    tokio::time::sleep(HEAD_START).await;
+    let topics = read(call.admin()?.survey_topics(false)).await?.items;
+    Ok(Surveyed {
+        partitions: topics.iter().map(|topic| topic.partitions.len()).sum(),
+        unavailable: topics.iter().map(|topic| Totals::of(&topic.partitions).leaderless).sum(),
+    })
+}
+
 pub(super) async fn health(call: Call) -> Answer {
-    let Seen { controller, health, brokers, missing } = look(&call).await?;
-    let mut answer = match health {
-        Some(health) => json!(health),
-        None => unknown_health(controller),
+    let (mut looking, mut surveying) = (pin!(look(&call)), pin!(survey(&call)));
+    let (seen, surveyed) = tokio::select! {
+        seen = &mut looking => (seen, None),
+        surveyed = &mut surveying => (looking.await, Some(surveyed)),
     };
-    (answer["brokers"], answer["missing"]) = (json!(brokers), json!(missing));
+    let Seen { controller, health, brokers, mut missing } = seen?;
+    let (mut answer, surveyed) = match health {
+        Some(health) => (json!(health), None),
+        None => {
+            let surveyed = if let Some(surveyed) = surveyed { surveyed } else { surveying.await };
+            let surveyed = if_known("the replicas' reports", surveyed, &mut missing);
+            (unknown_health(controller, surveyed), surveyed)
+        }
+    };
+    (answer["brokers"], answer["surveyed"], answer["missing"]) = (json!(brokers), json!(surveyed), json!(missing));
     ok(&answer)
 }
 
 /// Returns what can be said of the health if the controller, which judges it, has not answered.
-fn unknown_health(controller: Option<i32>) -> Value {
+fn unknown_health(controller: Option<i32>, surveyed: Option<Surveyed>) -> Value {
     let (what, remedy) = match controller {
         Some(id) => (
             format!("broker {id}, the controller, has not answered in time, so the cluster's health is not known"),
@@ -147,9 +177,15 @@ fn unknown_health(controller: Option<i32>) -> Value {
             "a controller needs a majority: start the brokers that are down, and check the network between them",
         ),
     };
+    let (what, unavailable) = match surveyed {
+        Some(Surveyed { partitions, unavailable: unavailable @ 1.. }) => {
+            (format!("{unavailable} of {partitions} partitions cannot be written or read; {what}"), unavailable)
+        }
+        _ => (what, 0),
+    };
     json!({
         "healthy": false,
-        "causes": [{ "what": what, "remedy": remedy, "broker": controller, "partitions": 0 }],
+        "causes": [{ "what": what, "remedy": remedy, "broker": controller, "partitions": unavailable }],
         "controller": controller,
         "partitions_total": null,
         "under_replicated": null,
@@ -185,6 +221,17 @@ pub(super) async fn alter_config(call: Call) -> Answer {
     let change = set.into_iter().fold(change, |change, (key, value)| change.set(key, value));
     let change = unset.into_iter().fold(change, AlterClusterConfig::unset);
     let configs = call.admin()?.alter_cluster_config(change).await?;
+    if call.is_dry_run()? {
+        let losses = match call.admin()?.retention_losses(&configs).await {
+            Ok(losses) => json!(losses),
+            Err(error) => {
+                let message = format!("it is not known which topics would lose records: {error}");
+                json!([{ "topic": "", "lost": null, "message": message }])
+            }
+        };
+        let allowed = call.allowed(&Resource::Cluster);
+        return ok(&json!({ "configs": cluster_settings(configs), "allowed": allowed, "losses": losses }));
+    }
     configured(&call, configs)
 }
 

@@ -4,11 +4,14 @@ use std::io::Write as _;
 
 use flowstone_notation::{RecordView, moment, record_json};
 
-/// The byte order mark makes spreadsheets read the file as UTF-8.
-pub(super) const HEADING: &str = "\u{feff}partition,offset,timestamp,key,value,headers\r\n";
+/// Returns the first row. The byte order mark makes spreadsheets read the file as UTF-8.
+pub(super) fn heading(has_marks: bool) -> String {
+    format!("\u{feff}partition,offset,timestamp,key,value,headers{}\r\n", if has_marks { ",transaction" } else { "" })
+}
 
-/// Appends one row. Null is an empty cell. Headers, and bytes that are not UTF-8, look as they do in JSON.
-pub(super) fn write(record: &RecordView<'_>, out: &mut Vec<u8>) {
+/// Appends one row. Null is an empty cell. Headers, and bytes that are not UTF-8, look as they do in JSON. `mark` is the
+/// cell of the column `transaction`, if there is one.
+pub(super) fn write(record: &RecordView<'_>, mark: Option<&str>, out: &mut Vec<u8>) {
     // Writing to memory cannot fail.
     let _ = write!(out, "{},{},{},", record.partition, record.offset, moment::rfc3339(record.timestamp));
     for bytes in [record.key, record.value] {
@@ -21,6 +24,9 @@ pub(super) fn write(record: &RecordView<'_>, out: &mut Vec<u8>) {
     }
     if !record.headers.is_empty() {
         json_cell(|json| record_json::write_headers(&record.headers, json), out);
+    }
+    if let Some(mark) = mark {
+        let _ = write!(out, ",{mark}");
     }
     out.extend_from_slice(b"\r\n");
 }
@@ -75,7 +81,11 @@ mod tests {
     fn null_is_empty_and_binary_is_base64() {
         let (value, headers) = (Some(&b"\xff"[..]), vec![(&b"h"[..], None)]);
         let mut out = Vec::new();
-        write(&RecordView { topic: "t", partition: 1, offset: 2, timestamp: 3, key: None, value, headers }, &mut out);
+        write(
+            &RecordView { topic: "t", partition: 1, offset: 2, timestamp: 3, key: None, value, headers },
+            None,
+            &mut out,
+        );
         let row = r#"1,2,1970-01-01T00:00:00.003Z,,"{""base64"":""/w==""}","[{""key"":""h"",""value"":null}]""#;
         assert_eq!(String::from_utf8_lossy(&out), format!("{row}\r\n"));
     }

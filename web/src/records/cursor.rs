@@ -13,8 +13,8 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 
-/// Maximum number of partitions in one read.
-pub(super) const PARTITIONS_MAX: usize = 1_000;
+/// Maximum number of partitions in one read. It is the default of `limits.partitions_per_topic`.
+pub(super) const PARTITIONS_MAX: usize = 10_000;
 const VERSION: u64 = 1;
 
 /// A cut through a topic. It has no direction: the offsets and later ones lie on one side, earlier ones on the other.
@@ -154,7 +154,7 @@ mod tests {
         assert!(text.len() < 7_000, "{}", text.len());
         assert!(text.parse::<Cursor>().is_ok());
         assert!(
-            cursor(true, (0..1_001).map(|partition| (partition, 0)).collect()).to_string().parse::<Cursor>().is_err()
+            cursor(true, (0..10_001).map(|partition| (partition, 0)).collect()).to_string().parse::<Cursor>().is_err()
         );
     }
 

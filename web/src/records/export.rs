@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
 use super::csv;
 use super::download::attach;
+use super::range::LeftOut;
 use super::reading::{Reading, Taken};
 use super::scan::Form;
 use super::slots::Slot;
@@ -25,10 +26,16 @@ pub(super) fn answer(reading: Reading, form: Form, file: Option<&str>, runner: R
         Form::Lines => ("application/x-ndjson", "jsonl"),
         Form::Csv => ("text/csv; charset=utf-8", "csv"),
     };
+    let left_out = reading.progress().left_out;
     // These formats have no place for an error. A broken connection keeps a part from passing for the whole.
     let break_off = |failure: Failure| Err(std::io::Error::other(failure.message()));
     let body = runner.stream(reading.memory.another(), |chunks| send(reading, form, chunks, slot), break_off);
     let mut response = response(StatusCode::OK, media_type, body);
+    if left_out != LeftOut::default() {
+        let LeftOut { after_until, behind_transaction } = left_out;
+        let counts = format!("after_until={after_until}, behind_transaction={behind_transaction}");
+        response.headers_mut().insert("flowstone-left-out", HeaderValue::try_from(counts).expect("the text is ASCII"));
+    }
     if let Some(file) = file {
         attach(&mut response, &format!("{file}.{extension}"));
     }
@@ -39,7 +46,7 @@ async fn send(mut reading: Reading, form: Form, chunks: Chunks, _slot: Slot) -> 
     match form {
         Form::Json => chunks.send(b"[".into()).await?,
         Form::Lines => {}
-        Form::Csv => chunks.send(csv::HEADING.into()).await?,
+        Form::Csv => chunks.send(csv::heading(reading.has_marks()).into()).await?,
     }
     let (mut taken, mut due) = (Taken::default(), Instant::now() + CHUNK_TIME);
     let mut drops_comma = form == Form::Json;

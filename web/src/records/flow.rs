@@ -90,7 +90,7 @@ impl Flow {
         let span = &mut self.spans[self.current];
         let end = if self.follows { i64::MAX } else { span.offsets.end };
         for record in slice.records().take_while(|record| record.offset() < end) {
-            let scanned = scanner.scan(record.into());
+            let scanned = scanner.scan(record.into(), slice.mark_of(record));
             tally += scanned.tally;
             self.time = Some(scanned.timestamp);
             if !scanned.text.is_empty() {

@@ -37,14 +37,18 @@ pub(super) struct Indexed {
 impl Indexed {
     /// Returns `None` unless the index gives the same records as a search of the whole range.
     pub(super) async fn start(topic: &Topic, spans: &[Span], request: &ReadRequest) -> Option<Self> {
-        let key = request.scanner.filter.as_ref()?.only_key()?.to_vec();
+        let candidates = request.scanner.filter.as_ref()?.only_keys()?;
         if request.isolation != Isolation::ReadCommitted || request.scanner.wanted != Verdict::Match {
             return None;
         }
         let keys = topic.client.keys(&topic.name);
-        let (asked, of) = (keys.clone().timeout(STATUS_WITHIN / 2), key.clone());
-        let state = topic.at_home(async move { Ok((asked.status().await?, asked.partition(of).await?)) });
-        let (replicas, partition) = timeout(STATUS_WITHIN, state).await.ok()?.ok()?;
+        let asked = keys.clone().timeout(STATUS_WITHIN / 2);
+        let state = topic.at_home(async move {
+            let replicas = asked.status().await?;
+            let Some(key) = only_stored(&asked, candidates).await? else { return Ok(None) };
+            Ok(Some((replicas, asked.partition(key.clone()).await?, key)))
+        });
+        let (replicas, partition, key) = timeout(STATUS_WITHIN, state).await.ok()?.ok()??;
         // The index does not find records that lie outside their key's partition.
         let usable = replicas.iter().filter(|it| it.is_leader && it.is_ready && it.misplaced == 0);
         let usable: Vec<_> = usable.map(|it| it.partition).collect();
@@ -99,7 +103,7 @@ impl Indexed {
             let history = history.await?;
             self.topic.check_id(&self.topic.id).await?;
             for record in history.records() {
-                let scanned = scanner.scan(record.into());
+                let scanned = scanner.scan(record.into(), None);
                 tally += scanned.tally;
                 self.time = Some(scanned.timestamp);
                 self.found.extend(Some(scanned).filter(|scanned| !scanned.text.is_empty()));
@@ -116,4 +120,19 @@ impl Indexed {
         }
         Ok(tally)
     }
+}
+
+/// Returns the one of `candidates` that may have records; `None` if several have some.
+async fn only_stored(keys: &Keys, mut candidates: Vec<Vec<u8>>) -> Result<Option<Vec<u8>>, Failure> {
+    if candidates.len() == 1 {
+        return Ok(candidates.pop());
+    }
+    let mut stored = Vec::new();
+    for key in &candidates {
+        let first = keys.history_page(key.clone(), HistoryPage::new().limit(1)).await?;
+        if !first.records().is_empty() || first.next().is_some() {
+            stored.push(key.clone());
+        }
+    }
+    Ok(if stored.len() > 1 { None } else { stored.pop().or(candidates.pop()) })
 }

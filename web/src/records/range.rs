@@ -6,6 +6,7 @@ use std::ops::Range;
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{ErrorCode, Isolation, OffsetInfo, OffsetSpec};
 use flowstone_notation::position::{self, Until};
+use serde::Serialize;
 
 use super::request::{From, Order, ReadRequest};
 use super::topic::{Topic, check_within};
@@ -19,8 +20,25 @@ pub(super) struct Span {
     pub(super) offsets: Range<i64>,
 }
 
-/// Returns one span for each partition, in ascending order of partitions.
-pub(super) async fn find(call: &Call, topic: &Topic, request: &ReadRequest) -> Result<Vec<Span>, Failure> {
+/// Numbers of offsets that a read does not cover, although the reader may expect records among them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct LeftOut {
+    /// Those from the first record with the time `until` on. A record that has arrived late may be among them.
+    pub(super) after_until: u64,
+    /// Those from the first record of an open transaction on.
+    pub(super) behind_transaction: u64,
+}
+
+/// What a read covers.
+pub(super) struct Covered {
+    /// One for each partition, in ascending order of partitions.
+    pub(super) spans: Vec<Span>,
+    pub(super) left_out: LeftOut,
+    /// The last stable offset of each partition.
+    pub(super) stable_ends: HashMap<i32, i64>,
+}
+
+pub(super) async fn find(call: &Call, topic: &Topic, request: &ReadRequest) -> Result<Covered, Failure> {
     let partitions = partitions(topic, request).await?;
     let logs = topic.look_up(&partitions, OffsetSpec::End).await?;
     let is_backwards = request.order == Order::Newest;
@@ -35,11 +53,13 @@ pub(super) async fn find(call: &Call, topic: &Topic, request: &ReadRequest) -> R
         }
         None => None,
     };
-    let (starts, ends) = match continued {
-        Some(ends) if is_backwards => (starts(call, topic, request, &logs).await?, ends),
-        Some(starts) => (starts, ends(topic, request, &logs).await?),
-        None => (starts(call, topic, request, &logs).await?, ends(topic, request, &logs).await?),
+    let (starts, continued_ends) = match continued {
+        Some(starts) if !is_backwards => (starts, None),
+        ends => (starts(call, topic, request, &logs).await?, ends),
     };
+    let ends = ends(topic, request, &logs).await?;
+    let left_out = left_out(request, &logs, &starts, &ends);
+    let ends = continued_ends.unwrap_or(ends);
     let span = |((log, start), end): ((&OffsetInfo, i64), i64)| {
         let end = end.min(readable_end(log, request.isolation));
         Span {
@@ -47,7 +67,25 @@ pub(super) async fn find(call: &Call, topic: &Topic, request: &ReadRequest) -> R
             offsets: if is_backwards { start.min(end)..end } else { start..end.max(start) },
         }
     };
-    Ok(logs.iter().zip(starts).zip(ends).map(span).collect())
+    let spans = logs.iter().zip(starts).zip(ends).map(span).collect();
+    Ok(Covered {
+        spans,
+        left_out,
+        stable_ends: logs.iter().map(|log| (log.partition, log.last_stable_offset)).collect(),
+    })
+}
+
+fn left_out(request: &ReadRequest, logs: &[OffsetInfo], starts: &[i64], ends: &[i64]) -> LeftOut {
+    let between = |from: i64, until: i64| u64::try_from(until - from).unwrap_or(0);
+    let mut left_out = LeftOut::default();
+    for ((log, &start), &end) in logs.iter().zip(starts).zip(ends) {
+        let end = end.min(log.high_watermark);
+        left_out.behind_transaction += between(readable_end(log, request.isolation).max(start), end);
+        if matches!(request.until, Some(Until::Time(_))) {
+            left_out.after_until += between(end.max(start), log.high_watermark);
+        }
+    }
+    left_out
 }
 
 /// Returns the offset after the last record that a reader with this isolation can get now.
@@ -88,6 +126,7 @@ async fn ends(topic: &Topic, request: &ReadRequest, logs: &[OffsetInfo]) -> Resu
     match request.until {
         None | Some(Until::End) => Ok(nearest(i64::MAX, logs)),
         Some(Until::Offset(offset)) => Ok(nearest(offset, logs)),
+        Some(Until::Time(_)) if request.scanner.times.is_some() => Ok(nearest(i64::MAX, logs)),
         Some(Until::Time(ms)) => offsets_at(topic, logs, OffsetSpec::Timestamp(ms)).await,
     }
 }

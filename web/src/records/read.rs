@@ -26,12 +26,15 @@ pub(super) async fn records(call: Call) -> Answer {
             request.scanner.filter = Some(filter);
             (Some(search), threads)
         }
+        None if request.scanner.is_search() => {
+            (Some(state.searches.take(principal, 1)?), state.search_threads.handle()?)
+        }
         None => (None, Handle::current()),
     };
-    let spans = range::find(&call, &topic, &request).await?;
+    let covered = range::find(&call, &topic, &request).await?;
     let (output, form) = (request.output, request.scanner.form);
     let memory = Memory(state.memory.take(principal, 0)?);
-    let reading = Reading::start(topic, spans, request, search, memory).await?;
+    let reading = Reading::start(topic, covered, request, search, memory).await?;
     let runner = Runner { threads, revoked: call.visitor.revoked(Operation::Read, Resource::topic(name)) };
     match output {
         Output::Page { wait } => page::answer(reading, wait, runner, slot).await,

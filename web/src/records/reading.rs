@@ -11,7 +11,7 @@ use super::flow::{self, Flow};
 use super::indexed::Indexed;
 use super::memory::{Memory, READ_BYTES_MIN};
 use super::merge::Merge;
-use super::range::Span;
+use super::range::{Covered, LeftOut, Span};
 use super::request::{Order, ReadRequest};
 use super::scan::{Scanned, Scanner, Tally};
 use super::slots::Slot;
@@ -55,6 +55,7 @@ pub(super) struct Progress {
     time: Option<i64>,
     caught_up: bool,
     indexed: bool,
+    pub(super) left_out: LeftOut,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) start: Option<String>,
 }
@@ -79,7 +80,7 @@ pub(super) struct Taken {
 impl Reading {
     pub(super) async fn start(
         topic: Topic,
-        spans: Vec<Span>,
+        Covered { spans, left_out, stable_ends }: Covered,
         request: ReadRequest,
         search: Option<Slot>,
         mut memory: Memory,
@@ -93,12 +94,15 @@ impl Reading {
             memory.admit().await?;
         }
         let mut feed = Feed::new(topic, isolation)?;
-        let progress = Progress { total, indexed: indexed.is_some(), ..Progress::default() };
+        if scanner.has_marks {
+            feed.mark_aborted(stable_ends)?;
+        }
+        let progress = Progress { total, indexed: indexed.is_some(), left_out, ..Progress::default() };
         let source = if let Some(indexed) = indexed.filter(|_| filled > 0) {
             Source::Indexed(indexed)
         } else if order == Order::Newest || order == Order::Oldest && filled > 1 {
             // Without a filter, twice a partition's share of the limit is mostly enough.
-            let width = if scanner.filter.is_some() { u64::MAX } else { (limit / filled.max(1)).saturating_add(4) };
+            let width = if scanner.is_search() { u64::MAX } else { (limit / filled.max(1)).saturating_add(4) };
             let width = width.saturating_mul(2).min(FIRST_WIDTH_MAX);
             Source::Merge(Merge::new(spans, order == Order::Newest, width, MERGED_BYTES_MAX))
         } else {
@@ -185,6 +189,10 @@ impl Reading {
     /// Returns whether the range is read, as it was at the start.
     pub(super) fn is_caught_up(&self) -> bool {
         self.progress.caught_up
+    }
+
+    pub(super) fn has_marks(&self) -> bool {
+        self.scanner.has_marks
     }
 
     /// Returns the progress as of the last [`Self::take`].

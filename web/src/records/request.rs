@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZero;
+use std::ops::Range;
 use std::time::Duration;
 
 use flowstone_client::Isolation;
@@ -17,6 +18,7 @@ use crate::query::Query;
 pub(super) const PARAMETERS: &[&str] = &[
     "from",
     "until",
+    "late",
     "partition",
     "order",
     "cursor",
@@ -94,7 +96,8 @@ impl ReadRequest {
             ),
             None => query.get("cursor")?,
         };
-        let scanner = scanner(query)?;
+        let until = query.get("until")?;
+        let scanner = Scanner { times: times(query, &from, until)?, ..scanner(query)? };
         let output = output(query, headers, scanner.form)?;
         let limit = match (query.get::<NonZero<u64>>("limit")?.map(NonZero::get), output) {
             (Some(limit), Output::Page { .. }) if limit > RECORDS_MAX as u64 => {
@@ -107,7 +110,7 @@ impl ReadRequest {
         };
         let request = Self {
             from,
-            until: query.get("until")?,
+            until,
             partitions: partitions(query)?,
             order: order.unwrap_or(Order::Oldest),
             cursor,
@@ -149,7 +152,19 @@ pub(super) fn shown(query: &Query) -> Result<Shown, Failure> {
     })
 }
 
-/// Returns a scanner without the filter.
+/// Returns the timestamps that `late` selects; `None` without that parameter.
+fn times(query: &Query, from: &From, until: Option<position::Until>) -> Result<Option<Range<i64>>, Failure> {
+    match (query.flag("late")?, from, until) {
+        (false, ..) => Ok(None),
+        (true, From::Position(position::From::Time(from)), Some(position::Until::Time(until))) => {
+            Ok(Some(*from..until))
+        }
+        (true, _, Some(position::Until::Time(until))) => Ok(Some(i64::MIN..until)),
+        (true, ..) => Err(Failure::invalid("`late` needs a time in `until`, such as `until=@-1h`")),
+    }
+}
+
+/// Returns a scanner without the filter and the times.
 fn scanner(query: &Query) -> Result<Scanner, Failure> {
     let shown = shown(query)?;
     let form = one_of(query, "format", &[("json", Form::Json), ("jsonl", Form::Lines), ("csv", Form::Csv)])?;
@@ -157,7 +172,8 @@ fn scanner(query: &Query) -> Result<Scanner, Failure> {
         return Err(Failure::invalid("`decode` and `cut` do not apply to `format=csv`; leave them out"));
     }
     let wanted = if query.flag("not_decoded")? { Verdict::NotDecoded } else { Verdict::Match };
-    Ok(Scanner { filter: None, wanted, form: form.unwrap_or(Form::Json), shown })
+    let has_marks = query.get("isolation")? == Some(Isolation::ReadUncommitted);
+    Ok(Scanner { filter: None, times: None, wanted, form: form.unwrap_or(Form::Json), shown, has_marks })
 }
 
 fn output(query: &Query, headers: &HeaderMap, form: Form) -> Result<Output, Failure> {

@@ -1,6 +1,7 @@
 //! Tests one record against the filter, and writes it as text if the reader wants it.
 
-use std::ops::{AddAssign, Sub};
+use std::io::Write as _;
+use std::ops::{AddAssign, Range, Sub};
 
 use flowstone_client::RecordRef;
 use flowstone_notation::record_json::{self, Shown};
@@ -17,6 +18,14 @@ pub(super) enum Form {
     /// A line of JSON.
     Lines,
     Csv,
+}
+
+/// Why a reader of committed records does not get a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mark {
+    Aborted,
+    /// The record's transaction, or an earlier one, had not ended when the read began.
+    Undecided,
 }
 
 /// What has been read.
@@ -40,10 +49,14 @@ pub(super) struct Scanned {
 
 pub(super) struct Scanner {
     pub(super) filter: Option<Filter>,
+    /// The wanted timestamps, if late records are searched for.
+    pub(super) times: Option<Range<i64>>,
     /// The verdict of the records that the reader wants.
     pub(super) wanted: Verdict,
     pub(super) form: Form,
     pub(super) shown: Shown,
+    /// Whether records may have a [`Mark`]. CSV then has a column for it.
+    pub(super) has_marks: bool,
 }
 
 impl Scanned {
@@ -53,30 +66,48 @@ impl Scanned {
 }
 
 impl Scanner {
-    pub(super) fn scan(&self, record: RecordView<'_>) -> Scanned {
+    /// Returns whether most of what is read may be unwanted.
+    pub(super) fn is_search(&self) -> bool {
+        self.filter.is_some() || self.times.is_some()
+    }
+
+    pub(super) fn scan(&self, record: RecordView<'_>, mark: Option<Mark>) -> Scanned {
         let bytes = size_of_parts(record.key, record.value, record.headers.iter().copied());
-        let verdict = self.filter.as_ref().map_or(Verdict::Match, |filter| filter.test(&record));
+        let verdict = match &self.times {
+            Some(times) if !times.contains(&record.timestamp) => Verdict::NoMatch,
+            _ => self.filter.as_ref().map_or(Verdict::Match, |filter| filter.test(&record)),
+        };
         let tally = Tally { searched: 1, bytes: bytes as u64, not_decoded: (verdict == Verdict::NotDecoded).into() };
-        let text = if verdict == self.wanted { self.text(&record, bytes) } else { Vec::new() };
+        let text = if verdict == self.wanted { self.text(&record, mark, bytes) } else { Vec::new() };
         Scanned { offset: record.offset, timestamp: record.timestamp, tally, text }
     }
 
-    fn text(&self, record: &RecordView<'_>, bytes: usize) -> Vec<u8> {
+    fn text(&self, record: &RecordView<'_>, mark: Option<Mark>, bytes: usize) -> Vec<u8> {
         let bytes = bytes.min(self.shown.cut_bytes.unwrap_or(usize::MAX));
         // This has room for the names of the members and for some escapes, so that most texts are never moved.
         let mut text = Vec::with_capacity(bytes + bytes / 4 + record.topic.len() + 192);
+        let mark = mark.map(|mark| if mark == Mark::Aborted { "aborted" } else { "undecided" });
         match self.form {
             Form::Json => {
                 text.push(b',');
-                record_json::write_shown(record, self.shown, &mut text);
+                self.write_json(record, mark, &mut text);
             }
             Form::Lines => {
-                record_json::write_shown(record, self.shown, &mut text);
+                self.write_json(record, mark, &mut text);
                 text.push(b'\n');
             }
-            Form::Csv => csv::write(record, &mut text),
+            Form::Csv => csv::write(record, self.has_marks.then(|| mark.unwrap_or_default()), &mut text),
         }
         text
+    }
+
+    fn write_json(&self, record: &RecordView<'_>, mark: Option<&str>, out: &mut Vec<u8>) {
+        record_json::write_shown(record, self.shown, out);
+        if let Some(mark) = mark {
+            // The member goes before the closing brace. Writing to memory cannot fail.
+            out.pop();
+            let _ = write!(out, ",\"transaction\":\"{mark}\"}}");
+        }
     }
 }
 

@@ -22,7 +22,10 @@ pub(super) async fn advance(
         Ok(None) => return Ok(Tally::default()),
         Ok(Some(slice)) => {
             let partition = slice.partition();
-            let records = slice.records().map(|record| (record.offset(), move || scanner.scan(record.into())));
+            let records = slice.records().map(|record| {
+                let mark = slice.mark_of(record);
+                (record.offset(), move || scanner.scan(record.into(), mark))
+            });
             let closed = merge.add(partition, records, slice.next_offset());
             return Ok(closed.inspect(|_| feed.stop(partition)).unwrap_or_default());
         }

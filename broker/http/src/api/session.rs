@@ -86,6 +86,7 @@ fn describe(port: &Port, visit: &Visit<'_>, caller: &Caller) -> Value {
     let (server, has_audit) = node.table.with(|table| {
         (table.broker(node.id).map(|broker| broker.client_address.clone()), table.topic_named(AUDIT_TOPIC).is_some())
     });
+    let name = node.table.with(|table| table.config().name().map(str::to_owned));
     let features = [
         ("history", port.config.history.bytes > 0),
         ("kafka", !port.config.kafka.listen.is_empty()),
@@ -105,6 +106,7 @@ fn describe(port: &Port, visit: &Visit<'_>, caller: &Caller) -> Value {
         "ended": null,
         "allowed": allowed.map(|operation| operation.to_string()).collect::<Vec<_>>(),
         "cluster": node.cluster.to_string(),
+        "cluster_name": name,
         "broker": node.id.get(),
         "server": server.filter(|_| !login_needed),
         "version": env!("CARGO_PKG_VERSION"),

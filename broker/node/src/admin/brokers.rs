@@ -36,6 +36,7 @@ pub async fn describe(
         recoveries: table.recoveries().map(|recovery| show_recovery(table, recovery)).collect(),
         admin_address: node.admin_address.clone(),
         clock_ms: now().get(),
+        cluster_name: table.config().name().unwrap_or_default().to_owned(),
     }))
 }
 

@@ -124,6 +124,9 @@ impl Shown for ClusterDescription {
             ("topics", self.topics.to_string()),
             ("partitions", self.partitions.to_string()),
         ];
+        if let Some(name) = &self.cluster_name {
+            pairs.insert(1, ("name", name.clone()));
+        }
         if wide {
             pairs.push(("feature level", self.feature_level.to_string()));
             pairs.push(("answered by", format!("broker {}, up {}", self.answered_by, moment::span(self.uptime_ms))));

@@ -2,6 +2,7 @@
 
 mod ends;
 mod group;
+mod left_out;
 mod reader;
 
 use crate::command_line::args::Common;
@@ -19,8 +20,10 @@ use ends::{Ends, Goal};
 use flowstone_client::{Client, Isolation, OffsetSpec, Position, RecordBatch, RecordRef, StartAt, StopAt};
 use flowstone_notation::{Filter, RecordView, Verdict};
 use futures::FutureExt;
+use left_out::LeftOut;
 use reader::Reader;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// Size at which the output buffer is flushed to stdout, even if more records are ready to print.
@@ -70,6 +73,10 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "POSITION")]
     until: Option<Until>,
 
+    /// With --until @TIME: read to the end, and print exactly the records of these times, also those that arrived late
+    #[arg(long, requires = "until", conflicts_with = "group")]
+    late: bool,
+
     /// Print only the records that match: a word, or comparisons such as "key = o-17" or "value.total > 100 and not
     /// header.source ~ '^test'". -n counts these. With -g, the others are committed too
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true)]
@@ -92,7 +99,7 @@ pub(crate) struct ConsumeArgs {
     isolation: IsolationArg,
 
     /// What to print of a record: %t topic, %p partition, %o offset, %k key, %v value, %h headers, %T timestamp in
-    /// ms, %% a per cent sign, and \n \t \xNN. No line end is added
+    /// ms, %% a per cent sign, and \n \t \xNN. No line end is added. %K, %V and %H write binary numbers as text
     #[arg(short, long, value_name = "TEMPLATE")]
     format: Option<Template>,
 }
@@ -124,18 +131,47 @@ impl IsolationArg {
 pub(crate) async fn run(args: ConsumeArgs, common: &Common) -> Outcome {
     let form = Form::choose("consume", args.format.clone(), common.output)?;
     let topics = Topics::parse(&args.topics)?;
+    let times = match (args.late, args.from, args.until) {
+        (false, ..) => None,
+        (true, From::Time(from), Some(Until::Time(until))) => Some(from..until),
+        (true, _, Some(Until::Time(until))) => Some(i64::MIN..until),
+        (true, ..) => return Err(Failure::usage("--late needs a time in --until, such as --until @-1h")),
+    };
     let client = connect(common).await?;
-    let mut printing =
-        Printing { form, filter: args.filter.clone(), has_met_undecoded: false, left: args.count, printed: Vec::new() };
-    if let Some(group) = &args.group {
-        return group::run(&client, &args, group, &topics, printing, common).await;
+    let filter = args.filter.clone();
+    let printing = Printing { form, filter, times, has_met_undecoded: false, left: args.count, printed: Vec::new() };
+    // The lookup runs beside the read, so that it delays no record. Both see about the same ends.
+    let mut looking = std::pin::pin!(futures::future::maybe_done(LeftOut::look_up(&client, &args, &topics)));
+    let mut reading = std::pin::pin!(read(&client, &args, &topics, printing, common));
+    tokio::select! {
+        biased;
+        done = &mut reading => done?,
+        () = &mut looking => reading.await?,
     }
-    let (reader, ends) = build(&client, &args, &topics).await?;
+    if tokio::time::timeout(PATIENCE, &mut looking).await.is_ok()
+        && let Some(Ok(left_out)) = looking.take_output()
+    {
+        left_out.report();
+    }
+    Ok(())
+}
+
+async fn read(
+    client: &Client,
+    args: &ConsumeArgs,
+    topics: &Topics,
+    mut printing: Printing,
+    common: &Common,
+) -> Outcome {
+    if let Some(group) = &args.group {
+        return group::run(client, args, group, topics, printing, common).await;
+    }
+    let (reader, ends) = build(client, args, topics).await?;
     tokio::select! {
         biased;
         // Ctrl-C is the usual way to end reading without a limit. With a limit, wanted records are missing, so it is a
         // failure.
-        _ = tokio::signal::ctrl_c() => match (args.count, Goal::new(&args)) {
+        _ = tokio::signal::ctrl_c() => match (args.count, Goal::new(args)) {
             (None, Goal::Never) => Ok(()),
             _ => Err(Failure::failed("interrupted before the end")),
         },
@@ -290,7 +326,9 @@ async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, 
 struct Printing {
     form: Form,
     filter: Option<Filter>,
-    /// Whether a record was left out because the filter asks for a field and the record is not JSON.
+    /// The timestamps that `--late` selects.
+    times: Option<Range<i64>>,
+    /// Whether a record was left out because the filter could not decode it.
     has_met_undecoded: bool,
     /// Number of records left to print before the limit of `-n`; `None` without a limit.
     left: Option<u64>,
@@ -315,18 +353,22 @@ impl Printing {
             }
         }
         // Rare matches would otherwise wait in the buffer until a long search ends.
-        if self.filter.is_some() {
+        if self.filter.is_some() || self.times.is_some() {
             self.flush()?;
         }
         Ok(None)
     }
 
     fn selects(&mut self, record: RecordRef<'_>) -> bool {
+        if self.times.as_ref().is_some_and(|times| !times.contains(&record.timestamp())) {
+            return false;
+        }
         let Some(filter) = &self.filter else { return true };
         let verdict = filter.test(&RecordView::from(record));
         if verdict == Verdict::NotDecoded && !std::mem::replace(&mut self.has_met_undecoded, true) {
             let (topic, partition, offset) = (record.topic(), record.partition(), record.offset());
-            say(format_args!("--filter leaves out records that are not JSON, first {topic}/{partition} at {offset}"));
+            let what = if filter.has_types() { "that it cannot decode" } else { "that are not JSON" };
+            say(format_args!("--filter leaves out records {what}, first {topic}/{partition} at {offset}"));
         }
         verdict == Verdict::Match
     }

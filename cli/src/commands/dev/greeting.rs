@@ -96,10 +96,12 @@ impl Greeting {
             }
             (None, _) => None,
         };
+        // The local socket needs no login.
+        let socket = brokers.iter().find_map(|broker| broker.socket.as_deref()).filter(|_| secure.is_some());
+        let reached_at = socket.map_or_else(|| server.clone(), |socket| format!("unix:{socket}"));
+        super::name::give(&reached_at).await;
         if self.archive.is_some() {
-            // The local socket needs no login.
-            let socket = brokers.iter().find_map(|broker| broker.socket.as_deref()).filter(|_| secure.is_some());
-            super::archive::enable(&socket.map_or_else(|| server.clone(), |socket| format!("unix:{socket}"))).await?;
+            super::archive::enable(&reached_at).await?;
         }
         let ready = Ready {
             server,

@@ -5,6 +5,7 @@ mod cluster;
 mod greeting;
 mod http_port;
 mod kafka_port;
+mod name;
 mod secure;
 
 use crate::command_line::args::Common;

@@ -46,8 +46,13 @@ async fn setting_of_the_cluster_reaches_topics_and_a_large_map_is_by_topic() {
     let cluster = Cluster::start(&[]);
     let api = cluster.api(1);
     let change = json!({"set": {"topic.retention.ms": "1h", "num.partitions": "500"}});
-    let changed =
-        |of: &Value| of["configs"].as_array().expect("a list").iter().filter(|it| it["source"] == "cluster").count();
+    let is_changed = |it: &&Value| it["source"] == "cluster" && it["key"] != "cluster.name";
+    let changed = |of: &Value| of["configs"].as_array().expect("a list").iter().filter(is_changed).count();
+    let exported = String::from_utf8(cluster.run(&["export"]).stdout).expect("text");
+    assert!(exported.contains("[topics]") && !exported.contains("dev"), "{exported}");
+    let pruning = cluster.begin(&["apply", "-f", "-", "--prune", "topics,settings,roles,acls,quotas", "--yes"]);
+    pruning.with_input(exported.as_bytes()).ok();
+    assert_eq!(api.get("cluster").await.ok()["cluster_name"], "dev", "a file neither carries nor prunes the name");
     assert_eq!(changed(&api.send_json("PATCH", "cluster/config?dry_run=true", change.clone()).await.ok()), 2);
     let unchanged = api.get("cluster/config").await.ok();
     assert!(changed(&unchanged) == 0 && unchanged.to_string().contains("num.partitions"), "{unchanged}");
@@ -127,4 +132,6 @@ async fn read_without_a_controller(api: &Api) {
     let health = get("cluster/health").await;
     assert_eq!(column(&health["brokers"], "state"), json!(["unknown", "unknown", "unknown"]));
     assert!(health["causes"][0]["what"].as_str().is_some_and(|what| what.contains("no controller")), "{health}");
+    let what = health["causes"][0]["what"].as_str().unwrap_or_default();
+    assert!(health["surveyed"]["unavailable"].as_u64() > Some(0) && what.contains("cannot be written"), "{health}");
 }

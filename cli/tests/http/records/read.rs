@@ -146,9 +146,43 @@ async fn aborted_and_open_transactions_are_left_out_unless_asked_for() {
             let committed = read(&api, &topic, "cut=9&wait=30s").await;
             assert_eq!(numbers(&committed), [0, 2]);
             assert_eq!(numbers(&read(&api, &topic, "cut=9&order=newest").await), [2, 0]);
-            assert_eq!(numbers(&read(&api, &topic, "cut=9&isolation=read_uncommitted").await), [1, 0, 2, 3]);
+            assert_eq!(committed["progress"]["left_out"], json!({"after_until": 0, "behind_transaction": 1}));
+            let mut marks = [json!("aborted"), json!(null), json!(null), json!("undecided")];
+            let mut values = [1, 0, 2, 3];
+            for order in ["oldest", "newest"] {
+                let all = read(&api, &topic, &format!("cut=9&isolation=read_uncommitted&order={order}")).await;
+                let found: Vec<_> = (0..4).map(|at| all["records"][at]["transaction"].clone()).collect();
+                assert_eq!((numbers(&all), found), (values.to_vec(), marks.to_vec()), "{order}");
+                assert_eq!(all["progress"]["left_out"]["behind_transaction"], 0);
+                marks.reverse();
+                values.reverse();
+            }
+            let csv = api.get(&format!("{topic}/records?format=csv&isolation=read_uncommitted&limit=1")).await;
+            let csv = csv.text();
+            assert!(csv.contains("headers,transaction\r\n") && csv.ends_with(",\"1\",,aborted\r\n"), "{csv}");
             transaction.commit().await.expect("committed");
             assert_eq!(numbers(&read(&api, &topic, &format!("wait=30s&cursor={}", cursor(&committed))).await), [3]);
         }
     }
+}
+
+#[tokio::test]
+async fn range_of_times_counts_what_it_does_not_search_and_late_searches_it() {
+    let cluster = Cluster::open();
+    let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 1).await);
+    let records = [10, 99, 11, 1, 12].map(|ms| json!({"value": ms, "timestamp": ms}));
+    api.post(&format!("{topic}/records"), json!({"records": records})).await.ok();
+    for (query, values, after_until) in [
+        ("", &[10][..], 4),
+        ("order=newest", &[10], 4),
+        ("late=true", &[10, 11, 12], 0),
+        ("late=true&order=newest", &[12, 11, 10], 0),
+    ] {
+        let page = read(&api, &topic, &format!("from=@5&until=@20&{query}")).await;
+        assert_eq!(numbers(&page), values, "{query}");
+        assert_eq!(page["progress"]["left_out"]["after_until"], after_until, "{query}");
+    }
+    let export = api.get(&format!("{topic}/records?until=@20&format=jsonl")).await;
+    assert_eq!(export.header("flowstone-left-out"), Some("after_until=4, behind_transaction=0"));
+    api.get(&format!("{topic}/records?late=true")).await.fails(400, "needs a time");
 }

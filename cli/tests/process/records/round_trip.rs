@@ -181,6 +181,18 @@ fn consume_starts_and_stops_at_given_positions() {
     assert_eq!(consume(&["-e", "--from", "@-1h"]), "");
     assert_eq!(consume(&["--from", "@1700000002000", "--until", "@1700000005000"]), "2 3 4 ");
     assert_eq!(consume(&["--from", &(first + 5).to_string(), "--until", &(first + 3).to_string()]), "");
+
+    broker.feed(&["produce", "t", "--input", "json"], br#"{"value":"late","timestamp":1700000003500}"#).ok();
+    let between = ["--from", "@1700000002000", "--until", "@1700000005000"];
+    let cut = broker.run(&[&["consume", "t"], &between[..]].concat());
+    assert!(cut.stderr.contains("among the 6 after it; without -g, --late"), "{}", cut.stderr);
+    assert_eq!(consume(&[&between[..], &["--late"]].concat()), "2 3 4 late ");
+
+    broker.run(&["cluster", "config", "set", "cluster.name=prod"]).ok();
+    broker
+        .run(&["topic", "delete", "t", "--yes", "--expect-cluster", "test"])
+        .fails(1, &["nothing was done", "`prod`"]);
+    assert_eq!(consume(&["-n", "1", "--expect-cluster", "prod"]), "0 ");
 }
 
 #[test]

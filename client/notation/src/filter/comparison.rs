@@ -6,6 +6,7 @@ use regex::bytes::Regex;
 
 use super::decimal::Decimal;
 use super::field::Found;
+use crate::binary;
 
 #[derive(Clone, Debug)]
 pub(super) enum Comparison {
@@ -18,6 +19,13 @@ pub(super) enum Comparison {
 impl Comparison {
     pub(super) fn holds(&self, found: Found<'_>) -> bool {
         match (self, found) {
+            (Self::Ordered(_, limit), Found::Bytes(bytes)) if Decimal::parse(limit.as_bytes()).is_none() => {
+                self.holds(Found::Text(bytes))
+            }
+            (_, Found::Bytes(bytes)) => {
+                self.holds(Found::Text(bytes))
+                    || binary::guess(bytes).is_some_and(|text| self.holds(Found::Text(text.as_bytes())))
+            }
             (Self::Equals(wanted), Found::Null) => wanted == "null",
             (_, Found::Null) => false,
             // The text "007" is not 7, but the number 7.0 is.

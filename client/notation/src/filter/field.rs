@@ -1,11 +1,12 @@
 //! The left side of a comparison: finds a field in a record.
 
 use std::borrow::Cow;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 
 use serde::de::IgnoredAny;
 
 use crate::RecordView;
+use crate::binary::Type;
 use crate::record_json::parts::{members, parts};
 
 #[derive(Clone, Debug)]
@@ -14,6 +15,8 @@ pub(super) enum Field {
     Key(Vec<Step>),
     Value(Vec<Step>),
     Header(String),
+    /// A whole key, value or header, read as this type.
+    As(Box<Field>, Type),
     Partition,
     Offset,
     Timestamp,
@@ -33,7 +36,9 @@ pub(super) enum Found<'a> {
     /// The field is null or missing.
     Null,
     Number(&'a [u8]),
-    /// Bytes, a JSON string without its quotes and escapes, or other JSON as it was written.
+    /// A whole key, value or header. If it is not text, it may be a number or a UUID.
+    Bytes(&'a [u8]),
+    /// A JSON string without its quotes and escapes, or other JSON as it was written.
     Text(&'a [u8]),
 }
 
@@ -59,12 +64,14 @@ impl<'a> Subject<'a> {
 }
 
 impl Field {
-    /// Returns whether `test` accepts one of the field's occurrences, or `None` if the field is in text that is not JSON.
+    /// Returns whether `test` accepts one of the field's occurrences, or `None` if the field is in text that is not JSON,
+    /// or has another length than its type.
     pub(super) fn any(&self, subject: &Subject<'_>, test: Test<'_>) -> Option<bool> {
         let record = subject.record;
         let number = |number: i64| Some(test(Found::Number(number.to_string().as_bytes())));
-        let whole = |bytes: Option<&[u8]>| test(bytes.map_or(Found::Null, Found::Text));
+        let whole = |bytes: Option<&[u8]>| test(bytes.map_or(Found::Null, Found::Bytes));
         let (bytes, json, path) = match self {
+            Self::As(field, read_as) => return field.any_as(*read_as, subject, test),
             Self::Partition => return number(record.partition.into()),
             Self::Offset => return number(record.offset),
             Self::Timestamp => return number(record.timestamp),
@@ -78,6 +85,30 @@ impl Field {
         match bytes.filter(|_| !path.is_empty()) {
             Some(bytes) => json.get_or_init(|| as_json(bytes)).map(|json| any_at(json, path, test)),
             None => Some(whole(bytes)),
+        }
+    }
+
+    fn any_as(&self, read_as: Type, subject: &Subject<'_>, test: Test<'_>) -> Option<bool> {
+        let has_misfit = Cell::new(false);
+        let holds = self.any(subject, &|found| {
+            let Found::Bytes(bytes) = found else { return test(found) };
+            match read_as.read(bytes) {
+                Some(text) if read_as == Type::Uuid => test(Found::Text(text.as_bytes())),
+                Some(text) => test(Found::Number(text.as_bytes())),
+                None => {
+                    has_misfit.set(true);
+                    false
+                }
+            }
+        })?;
+        (holds || !has_misfit.get()).then_some(holds)
+    }
+
+    /// Returns whether this is a whole key, value or header.
+    pub(super) fn is_bytes(&self) -> bool {
+        match self {
+            Self::Key(path) | Self::Value(path) => path.is_empty(),
+            other => matches!(other, Self::Header(_)),
         }
     }
 }

@@ -6,12 +6,14 @@
 //! value.total > 100               a field of a JSON value; also key.id, value.items[0], value.items[*].sku, value."a b"
 //! header.source ~ '^test'         a regular expression; !~ is its opposite
 //! value.note contains ring        a word in one field, in any case
+//! value as double > 1.5           bytes as a short, int, long, float, double or uuid
 //! timestamp >= -1h                also partition and offset
 //! a b or not (c and d)            words side by side mean `and`, which binds more tightly than `or`
 //! ```
 //!
 //! - Quotes only hold a text together. Within them, a quote is written twice, and `\` is an ordinary character.
 //! - Numbers are compared exactly, whatever their length. If the right side of `<` is not a number, texts are compared.
+//! - A key, value or header that is not text also counts as [the number or UUID](crate::binary::guess) of its length.
 //! - What is missing equals `null`. `a != b` is `not a = b`.
 //! - A comparison with `[*]`, or with a header that occurs several times, holds if it holds for one of them.
 //!
@@ -32,7 +34,7 @@ use regex::bytes::Regex;
 
 use self::comparison::Comparison;
 use self::field::{Field, Subject};
-use crate::RecordView;
+use crate::{RecordView, binary};
 
 /// A parsed filter.
 #[derive(Clone, Debug)]
@@ -43,7 +45,8 @@ pub struct Filter(Condition);
 pub enum Verdict {
     /// The filter does not select the record.
     NoMatch,
-    /// The answer depends on a field of a key or value that is not JSON. The record is not selected.
+    /// The answer depends on a field of a key or value that is not JSON, or on bytes of another length than the type
+    /// after `as` has. The record is not selected.
     NotDecoded,
     /// The filter selects the record.
     Match,
@@ -70,7 +73,12 @@ enum Condition {
 impl Filter {
     /// Parses a filter of at most 4 KiB, 32 levels and 64 words and comparisons. An empty one selects every record.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
-        parse::parse(text).map(Self)
+        Self::parse_at(text, crate::moment::now_ms())
+    }
+
+    /// Like [`Self::parse`], but a time such as `-1h` counts from `now_ms`.
+    pub fn parse_at(text: &str, now_ms: i64) -> Result<Self, FilterError> {
+        parse::parse(text, now_ms).map(Self)
     }
 
     /// Tests a record.
@@ -78,28 +86,48 @@ impl Filter {
         self.0.test(&Subject::new(record))
     }
 
-    /// Returns a key that every selected record has, as for `key = ada and paid`.
-    pub fn only_key(&self) -> Option<&[u8]> {
-        self.0.only_key()
+    /// Returns keys of which every selected record has one, as for `key = ada and paid`. `key = 17` gives that text,
+    /// and the number in each length.
+    pub fn only_keys(&self) -> Option<Vec<Vec<u8>>> {
+        self.0.only_keys()
+    }
+
+    /// Returns whether the filter reads bytes as a type, with `as`.
+    pub fn has_types(&self) -> bool {
+        self.0.has_types()
     }
 }
 
 impl Condition {
-    fn only_key(&self) -> Option<&[u8]> {
+    fn has_types(&self) -> bool {
+        match self {
+            Self::Word(_) => false,
+            Self::Compare(field, _) => matches!(field, Field::As(..)),
+            Self::Not(condition) => condition.has_types(),
+            Self::All(conditions) | Self::Any(conditions) => conditions.iter().any(Self::has_types),
+        }
+    }
+
+    fn only_keys(&self) -> Option<Vec<Vec<u8>>> {
         match self {
             // `key = null` also selects records without a key.
             Self::Compare(Field::Key(path), Comparison::Equals(key)) if path.is_empty() && key != "null" => {
-                Some(key.as_bytes())
+                Some(std::iter::once(key.as_bytes().to_vec()).chain(binary::guessed_as(key)).collect())
             }
-            Self::All(conditions) => conditions.iter().find_map(Self::only_key),
-            Self::Any(conditions) if conditions.len() == 1 => conditions[0].only_key(),
+            Self::Compare(Field::As(field, read_as), Comparison::Equals(key)) if matches!(**field, Field::Key(_)) => {
+                Some(vec![read_as.write(key)?])
+            }
+            Self::All(conditions) => conditions.iter().find_map(Self::only_keys),
+            Self::Any(conditions) if conditions.len() == 1 => conditions[0].only_keys(),
             _ => None,
         }
     }
 
     fn test(&self, subject: &Subject<'_>) -> Verdict {
         match self {
-            Self::Word(word) => Verdict::of(subject.texts().any(|text| word.is_match(text))),
+            Self::Word(word) => Verdict::of(subject.texts().any(|bytes| {
+                word.is_match(bytes) || binary::guess(bytes).is_some_and(|text| word.is_match(text.as_bytes()))
+            })),
             Self::Compare(field, comparison) => {
                 let holds = field.any(subject, &|found| comparison.holds(found));
                 holds.map_or(Verdict::NotDecoded, Verdict::of)

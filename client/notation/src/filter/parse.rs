@@ -3,7 +3,7 @@
 //! ```text
 //! any    = all { "or" all }
 //! all    = single { ["and"] single }
-//! single = "not" single | "(" any ")" | field operator text | text
+//! single = "not" single | "(" any ")" | field ["as" type] operator text | text
 //! ```
 
 use std::cmp::Ordering;
@@ -12,6 +12,7 @@ use super::comparison::Comparison;
 use super::decimal::Decimal;
 use super::field::{Field, Step};
 use super::{Condition, FilterError, text};
+use crate::binary::{TYPES, Type};
 use crate::moment;
 
 const BYTES_MAX: usize = 4 << 10;
@@ -28,8 +29,8 @@ const AND: [&str; 2] = ["and", "&&"];
 
 type Parsed<T> = Result<T, FilterError>;
 
-pub(super) fn parse(whole: &str) -> Parsed<Condition> {
-    let mut parser = Parser { whole, rest: whole, levels: 0, conditions: 0 };
+pub(super) fn parse(whole: &str, now_ms: i64) -> Parsed<Condition> {
+    let mut parser = Parser { whole, now_ms, rest: whole, levels: 0, conditions: 0 };
     if whole.len() > BYTES_MAX {
         return Err(parser.mistake(format!("the filter has {} bytes; at most {BYTES_MAX} are allowed", whole.len())));
     }
@@ -43,6 +44,8 @@ pub(super) fn parse(whole: &str) -> Parsed<Condition> {
 /// A copy remembers a position, to return to it or to report a mistake there.
 #[derive(Clone, Copy)]
 struct Parser<'a> {
+    /// The time from which `-1h` counts.
+    now_ms: i64,
     whole: &'a str,
     rest: &'a str,
     levels: usize,
@@ -95,6 +98,7 @@ impl<'a> Parser<'a> {
         }
         if let Some(field) = self.field()? {
             let name = &start.rest[..start.rest.len() - self.rest.len()];
+            let field = self.typed(field)?;
             if let Some(operator) = self.operator() {
                 return self.comparison(field, operator);
             }
@@ -115,6 +119,29 @@ impl<'a> Parser<'a> {
         text::word(&word).map(Condition::Word).map_err(|message| start.mistake(message))
     }
 
+    /// Takes `as TYPE` if an operator follows it. Otherwise these are words to search for.
+    fn typed(&mut self, field: Field) -> Parsed<Field> {
+        let mut after = *self;
+        after.skip_space();
+        if !after.keyword(&["as"]) {
+            return Ok(field);
+        }
+        after.skip_space();
+        let start = after;
+        let name = after.take_until(|next| !next.starts_with(|letter: char| letter.is_ascii_alphanumeric()));
+        if { after }.operator().is_none() {
+            return Ok(field);
+        }
+        let Some(&(_, read_as)) = TYPES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) else {
+            return Err(start.mistake("write short, int, long, float, double or uuid after `as`"));
+        };
+        if !field.is_bytes() {
+            return Err(start.mistake("`as` reads the bytes of a whole key, value or header; leave it out here"));
+        }
+        *self = after;
+        Ok(Field::As(Box::new(field), read_as))
+    }
+
     fn operator(&mut self) -> Option<&'static str> {
         self.skip_space();
         if self.keyword(&["contains"]) { Some("contains") } else { OPERATORS.into_iter().find(|it| self.symbol(it)) }
@@ -127,7 +154,8 @@ impl<'a> Parser<'a> {
             return Err(start.mistake(format!("a text or a number is missing after `{operator}`; quote this one")));
         }
         let right = self.text(|_| false, "a text or a number")?;
-        let comparison = compare_with(&field, operator, right, self.whole).map_err(|message| start.mistake(message))?;
+        let comparison =
+            compare_with(&field, operator, right, self.whole, self.now_ms).map_err(|message| start.mistake(message))?;
         let condition = Condition::Compare(field, comparison);
         Ok(if matches!(operator, "!=" | "<>" | "!~") { Condition::Not(Box::new(condition)) } else { condition })
     }
@@ -244,12 +272,16 @@ fn is_separator(letter: char) -> bool {
 }
 
 /// For `!=` and `!~`, returns the comparison of which they are the opposite.
-fn compare_with(field: &Field, operator: &str, right: String, filter: &str) -> Result<Comparison, String> {
+fn compare_with(field: &Field, operator: &str, right: String, filter: &str, now_ms: i64) -> Result<Comparison, String> {
     let right = match (field, operator) {
         (_, "~" | "=~" | "!~") => return text::pattern(&right, filter).map(Comparison::Matches),
         (_, "contains") => return text::word(&right).map(Comparison::Matches),
-        (Field::Timestamp, _) => moment::parse_moment(right.trim_start_matches('@'), moment::now_ms())?.to_string(),
+        (Field::Timestamp, _) => moment::parse_moment(right.trim_start_matches('@'), now_ms)?.to_string(),
         (Field::Partition | Field::Offset, _) if Decimal::parse(right.as_bytes()).is_none() => {
+            return Err(format!("`{right}` is not a number"));
+        }
+        (Field::As(_, Type::Uuid), _) => right.to_ascii_lowercase(),
+        (Field::As(..), _) if right != "null" && Decimal::parse(right.as_bytes()).is_none() => {
             return Err(format!("`{right}` is not a number"));
         }
         _ => right,

@@ -19,10 +19,17 @@ fn verdict(filter: &str, value: Option<&[u8]>) -> Verdict {
 
 #[test]
 fn only_key_is_named_if_no_other_key_can_match() {
-    let only_key = |text: &str| Filter::parse(text).expect(text).only_key().map(<[u8]>::to_vec);
+    let only_key = |text: &str| Filter::parse(text).expect(text).only_keys();
     for text in ["key = 'a b'", "paid and (offset > 1 key='a b')"] {
-        assert_eq!(only_key(text), Some(b"a b".to_vec()), "{text}");
+        assert_eq!(only_key(text), Some(vec![b"a b".to_vec()]), "{text}");
     }
+    let long = vec![0, 0, 0, 0, 0, 1, 0, 0];
+    assert_eq!(only_key("key = 65536"), Some(vec![b"65536".to_vec(), vec![0, 1, 0, 0], long.clone()]));
+    assert_eq!(only_key("key as long = 65536"), Some(vec![long]));
+    assert_eq!(
+        [only_key("key as double = 0"), only_key("key as int = 1.0"), only_key("value as int = 1")],
+        [None, None, None]
+    );
     for text in ["", "key != a", "not key = a", "key = a or b", "key.id = a", "key = null", "key > a", "value = a"] {
         assert_eq!(only_key(text), None, "{text}");
     }
@@ -67,6 +74,34 @@ fn first_filter_of_each_pair_selects_the_order_and_second_does_not() {
 }
 
 #[test]
+fn numbers_stored_as_bytes_are_compared_exactly() {
+    let (key, value, id) =
+        (7_331_451_071_417_548_801_i64.to_be_bytes(), 2.5_f64.to_be_bytes(), 0xab_u128.to_be_bytes());
+    let headers: Vec<(&[u8], _)> =
+        vec![(b"dlt-offset", Some(&[0, 0, 1, 0][..])), (b"id", Some(&id)), (b"text", Some(b"12")), (b"none", None)];
+    let record =
+        RecordView { topic: "t", partition: 0, offset: 0, timestamp: 0, key: Some(&key), value: Some(&value), headers };
+    for (filter, expected) in [
+        ("key = 7331451071417548801", Match),
+        ("key = 7331451071417548800", NoMatch),
+        ("key > 7331451071417548800 key as LONG <= 7331451071417548801", Match),
+        ("7331451071417548801", Match),
+        ("header.dlt-offset = 256 header.dlt-offset ~ ^25 header.dlt-offset as int>255", Match),
+        ("header.dlt-offset != 256", NoMatch),
+        ("header.id = 00000000-0000-0000-0000-0000000000ab", Match),
+        ("header.id as uuid = 00000000-0000-0000-0000-0000000000AB", Match),
+        ("header.text = 12594", NoMatch),
+        ("header.text as short = 12594", Match),
+        ("value as double = 2.50 value as double < 3", Match),
+        ("header.none as long = null", Match),
+        ("key as int = 1", NotDecoded),
+        ("key as long", NoMatch),
+    ] {
+        assert_eq!(Filter::parse(filter).expect(filter).test(&record), expected, "{filter}");
+    }
+}
+
+#[test]
 fn value_that_is_not_json_counts_only_where_it_would_decide() {
     for (filter, expected) in [
         ("value.a = 1", NotDecoded),
@@ -104,6 +139,9 @@ fn mistakes_have_a_position_and_a_remedy() {
         ("key ~ a(b|c)", 6, "quote a text"),
         (r"key ~ '(\w{99}){99}'", 6, "too large"),
         (&r"key ~ '\w{9}' ".repeat(9), 6, "too large"),
+        ("key as number = 1", 7, "write short, int"),
+        ("value.a as long = 1", 11, "whole key"),
+        ("key as long = x", 14, "not a number"),
         ("offset = x", 9, "not a number"),
         ("timestamp > 1700000000", 12, "in seconds"),
         (&"(".repeat(33), 32, "32 levels"),
@@ -136,7 +174,7 @@ proptest! {
 
     #[test]
     fn any_filter_on_any_damaged_value_ends_without_a_panic(
-        filter in r#"(value|key|header|offset|\.items|\.name|\.|\[\*]|\[1]|\[| = |<|!|~| and | or |not |\(|\)|'|"|“|ü|1e| ){0,9}"#,
+        filter in r#"(value|key|header|offset|\.items|\.name|\.|\[\*]|\[1]|\[| = |<|!|~| and | or | as |long|not |\(|\)|'|"|“|ü|1e| ){0,9}"#,
         at in 0..ORDER.len(),
         byte: u8,
     ) {

@@ -2,7 +2,7 @@
 
 import { href } from '../kit/address.js';
 import { h } from '../kit/dom.js';
-import { flag } from '../kit/layout.js';
+import { clusterMark, flag } from '../kit/layout.js';
 import { Polled } from '../kit/poll.js';
 import { session, userName } from '../kit/session.js';
 import { shown } from '../kit/text.js';
@@ -37,7 +37,8 @@ export function navigation(current, access) {
       /** @type {HTMLElement | null} */ (document.querySelector('.side .narrow'))?.focus();
     },
   },
-  h('a.brand', { href: href([]) }, logo(), h('b', 'Flowstone')),
+  h('a.brand', { href: href([]), 'aria-label': 'Flowstone' }, logo(), h('b.wide', 'Flowstone')),
+  clusterMark(),
   h('button.goto', { onclick: openPalette }, 'Go to…', h('kbd.end', { 'aria-hidden': true }, 'Ctrl K')),
   h('button.narrow', { 'aria-expanded': menuIsOpen, onclick: () => (menuIsOpen = !menuIsOpen) },
     'Menu', levels.length > 0 && flag(levels.includes('bad') ? 'bad' : 'warn')),

@@ -4,11 +4,11 @@ import { href, parseAddress } from '../kit/address.js';
 import { asError } from '../kit/api.js';
 import { button } from '../kit/controls.js';
 import { closeDialogs } from '../kit/dialog.js';
-import { h, redraw } from '../kit/dom.js';
+import { h, redraw, View } from '../kit/dom.js';
 import { card, header } from '../kit/layout.js';
 import { Page } from '../kit/page.js';
 import { session } from '../kit/session.js';
-import { empty, loading } from '../kit/states.js';
+import { empty, gatherMissing, loading } from '../kit/states.js';
 import { sentence } from '../kit/text.js';
 import { PAGES } from '../pages.js';
 
@@ -36,7 +36,7 @@ export class Router {
     /** @type {Child} */
     let content;
     try {
-      content = this.#view();
+      content = withNotice(...gatherMissing(this.#view));
     } catch (error) {
       reportError(error);
       content = broken(error);
@@ -74,6 +74,13 @@ export class Router {
     this.#view = opening;
     this.page = undefined;
   }
+}
+
+/** Puts `notice` below a page's header, its tabs and what is wrong. @param {Child} content @param {Child} notice */
+function withNotice(content, notice) {
+  const parts = /** @type {Child[]} */ (Array.isArray(content) ? content : [content]);
+  const body = parts.findIndex((part) => part && !(part instanceof View && /^header|\.(tabs|causes)$/.test(part.selector)));
+  return parts.toSpliced(body < 0 ? parts.length : body, 0, notice);
 }
 
 function opening() {

@@ -4,6 +4,7 @@ import { asError } from './api.js';
 import { button, command } from './controls.js';
 import { h, mount, redraw } from './dom.js';
 import { field } from './fields.js';
+import { clusterMark } from './layout.js';
 import { refreshAll } from './poll.js';
 import { failure, loading } from './states.js';
 import { shown } from './text.js';
@@ -122,6 +123,7 @@ class Steps {
     h('div.form.foot',
       this.#error && failure(this.#error),
       h('div.row.buttons',
+        clusterMark(),
         button('Cancel', close),
         h('button.main', { type: 'submit', class: spec.danger && !needsPlan && 'danger', 'aria-disabled': blocked, 'aria-busy': Boolean(this.#busy) },
           needsPlan && (spec.fields || refusal || this.#error) ? 'Preview' : spec.verb))));

@@ -39,6 +39,12 @@ export function plural(amount, one, many = `${one}s`) {
   return `${count(amount)} ${Number(amount) === 1 ? one : many}`;
 }
 
+/** 3 groups, for a list of the API. An incomplete one may have more. @param {{ total: number, missing: string[] }} list @param {string} one */
+export function listed({ total, missing }, one) {
+  if (missing.length === 0) return plural(total, one);
+  return total > 0 && `At least ${plural(total, one)}`;
+}
+
 /** 6.2 ms, 48 s, 4 min 10 s, 7 d @param {Amount} milliseconds @returns {string} */
 export function duration(milliseconds) {
   if (!isKnown(milliseconds)) return UNKNOWN;

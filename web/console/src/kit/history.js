@@ -54,6 +54,11 @@ export function latest(series) {
   return series.at(-1)?.[1] ?? series.at(-2)?.[1] ?? null;
 }
 
+/** Returns the present value of a sum over brokers. If one is missing, 0 proves nothing. @param {History} history @param {ReturnType<typeof points>} series */
+export function latestSum(history, series) {
+  return history.missing.length > 0 ? latest(series) || null : latest(series);
+}
+
 /** @param {History} history */
 function lastTime({ first_ms, step_ms, points: length }) {
   return first_ms + (length - 1) * step_ms;

@@ -1,5 +1,6 @@
 // The parts that pages are made of: header, cards, tabs, and marks of state.
 
+import { cluster, setTitle } from './cluster.js';
 import { h, redraw } from './dom.js';
 import { ago } from './format.js';
 import { shown } from './text.js';
@@ -15,12 +16,18 @@ import { shown } from './text.js';
  * @param {...Child} actions
  */
 export function header(title, { parent, facts } = {}, ...actions) {
-  const tab = `${shown(title)} · Flowstone`;
-  if (document.title !== tab) document.title = tab;
+  setTitle(shown(title));
   return h('header.row',
     h('h1', parent && h('span.parent', h('a', { href: parent[1] }, parent[0]), ' / '), shown(title)),
     facts && h('span.dim.wide', facts),
     h('div.row.end.actions', actions));
+}
+
+/** The cluster's name and the beginning of its id. Names need not differ, but ids do. */
+export function clusterMark() {
+  const { id, name } = cluster();
+  const title = name ? `Cluster ${shown(name)}, whose id begins with ${id}` : 'The setting cluster.name gives this cluster a name';
+  return h('span.cluster', { title }, h('b.name', shown(name) || 'Cluster'), ' ', h('small.dim.m', id));
 }
 
 /** @param {Child} title @param {...Child} body */
@@ -54,6 +61,11 @@ export function causes(list) {
       h('p', h('b', title), ' ', text),
       action && h('a.button.end', { href: action[1] }, action[0]))
   )));
+}
+
+/** A warning above a page's content, or in a form. @param {...Child} content */
+export function warning(...content) {
+  return h('div.notice.is-warn', flag('warn'), h('div', content));
 }
 
 /** A state that is not healthy. The shape tells the level to those who do not see the colour. @param {Level} level @param {Child} [text] */

@@ -1,6 +1,6 @@
-// The user's choices of colours and time zone, which the browser keeps.
+// The user's choices of colours, time zone and how each topic is read, which the browser keeps.
 
-/** @typedef {'theme' | 'zone'} Name */
+/** @typedef {'theme' | 'zone' | `read.${string}`} Name */
 
 /** @type {Map<Name, string>} */
 const chosen = new Map();
@@ -14,7 +14,7 @@ export function preference(name) {
 /** @param {Name} name @param {string} value */
 export function prefer(name, value) {
   chosen.set(name, value);
-  stored((storage) => storage.setItem(`flowstone.${name}`, value));
+  stored((storage) => (value ? storage.setItem(`flowstone.${name}`, value) : storage.removeItem(`flowstone.${name}`)));
 }
 
 /** Uses the browser's storage. If that is turned off, choices last as long as the tab. @template T @param {(storage: Storage) => T} use */

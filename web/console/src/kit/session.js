@@ -1,5 +1,6 @@
 // Who the user is, and the words for what the user may not do.
 
+import { setCluster } from './cluster.js';
 import { commandLine } from './shell.js';
 import { shown } from './text.js';
 
@@ -33,6 +34,7 @@ export function session() {
 /** @param {Schemas['Session']} answer */
 export function setSession(answer) {
   current = answer;
+  setCluster(answer);
 }
 
 /** Returns the user's name without `User:`. */

@@ -1,5 +1,7 @@
-// Writes commands that are safe to paste into bash or zsh, whatever the names in them hold.
+// Writes commands that are safe to paste into bash or zsh, whatever the names in them hold. A `flowstone` command names
+// this cluster, and refuses to run against another.
 
+import { cluster } from './cluster.js';
 import { INVISIBLE } from './text.js';
 
 /** @typedef {string | number | bigint} Word */
@@ -15,7 +17,11 @@ export function quote(word) {
 
 /** Returns the `flowstone` command of these words. False, null and undefined are left out. @param {...(Word | false | null | undefined)} words */
 export function flowstone(...words) {
-  return ['flowstone', ...words.flatMap((word) => (isGiven(word) ? [quote(word)] : []))].join(' ');
+  const given = words.filter(isGiven);
+  const { id, name } = cluster();
+  const end = given.includes('--') ? given.indexOf('--') : given.length;
+  if (id) given.splice(end, 0, ...option('expect-cluster', name ? `${name}@${id}` : id));
+  return ['flowstone', ...given.map(quote)].join(' ');
 }
 
 /**
@@ -28,10 +34,15 @@ export function commandLine(subcommand, names, flags = {}) {
   const options = Object.entries(flags).flatMap(([name, values]) => [values].flat().flatMap((value) => {
     if (value === true) return [`--${name}`];
     if (!isGiven(value) || value === '') return [];
-    return String(value).startsWith('-') ? [`--${name}=${value}`] : [`--${name}`, value];
+    return option(name, value);
   }));
   const rest = names.some((name) => String(name).startsWith('-')) ? [...options, '--', ...names] : [...names, ...options];
   return flowstone(...subcommand.split(' '), ...rest);
+}
+
+/** @param {string} name @param {Word} value */
+function option(name, value) {
+  return String(value).startsWith('-') ? [`--${name}=${value}`] : [`--${name}`, value];
 }
 
 /** @param {Word | false | null | undefined} word @returns {word is Word} */

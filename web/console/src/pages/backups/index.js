@@ -6,6 +6,7 @@ import { h } from '../../kit/dom.js';
 import { bytes, count, duration, plural, time } from '../../kit/format.js';
 import { card, causes, facts, flag, header, updated } from '../../kit/layout.js';
 import { isRestricted, refusal, session } from '../../kit/session.js';
+import { commandLine } from '../../kit/shell.js';
 import { empty, loaded } from '../../kit/states.js';
 import { localTable, table } from '../../kit/table.js';
 import { sentence, shown } from '../../kit/text.js';
@@ -61,8 +62,8 @@ function enableButton() {
 /** @param {Archive} archive */
 function notEnabled({ url }) {
   return url === null
-    ? empty('This cluster takes no backups', 'Set archive.url to a directory or a bucket on every broker, restart them, and run:', 'flowstone archive enable')
-    : empty('This cluster takes no backups yet', 'Enable the archive. To fill this cluster from a backup instead, list those in the archive:', 'flowstone cluster restore');
+    ? empty('This cluster takes no backups', 'Set archive.url to a directory or a bucket on every broker, restart them, and run:', commandLine('archive enable', []))
+    : empty('This cluster takes no backups yet', 'Enable the archive. To fill this cluster from a backup instead, list those in the archive:', commandLine('cluster restore', []));
 }
 
 /** @param {Archive} archive */

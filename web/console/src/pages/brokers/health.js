@@ -20,6 +20,17 @@ export function diskUse({ disk_free_bytes: free, disk_total_bytes: total }) {
 export function healthCauses(health) {
   /** @type {Cause[]} */
   const found = [];
+  const { partitions: all = 0, unavailable = 0 } = health.surveyed ?? {};
+  if (unavailable > 0) {
+    found.push({
+      level: 'bad',
+      title: unavailable === all ? 'Records cannot be written or read.' : `${count(unavailable)} of ${plural(all, 'partition')} cannot be written or read.`,
+      text: `${unavailable === all ? 'No partition has a' : unavailable === 1 ? 'It has no' : 'They have no'} leader that answers. A partition needs most of its replicas.`,
+      action: ['Show replicas', href(['replicas'])],
+    });
+  } else if (health.controller === null && !health.surveyed) {
+    found.push({ level: 'bad', title: 'It is not known whether records can be written or read.' });
+  }
   if (health.controller === null) {
     found.push({
       level: 'bad',

@@ -2,9 +2,11 @@
 
 import { logo } from '../../frame/appearance.js';
 import { asError } from '../../kit/api.js';
+import { setTitle } from '../../kit/cluster.js';
 import { button } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
 import { field } from '../../kit/fields.js';
+import { clusterMark } from '../../kit/layout.js';
 import { session } from '../../kit/session.js';
 import { failure } from '../../kit/states.js';
 
@@ -16,11 +18,11 @@ let busy = false;
 export function loginForm(access) {
   const { logins, login_needed: needed } = session();
   const [password, oidc] = [logins.includes('password'), logins.includes('oidc')];
-  document.title = 'Log in · Flowstone';
+  setTitle('Log in');
   return h('main.alone',
     h('p.brand', logo(), h('b', 'Flowstone')),
     h('form.card.form', { onsubmit: (event) => submit(event, access) },
-      h('h1', 'Log in'),
+      h('div.row', h('h1', 'Log in'), clusterMark()),
       access.notice && failure(new Error(access.notice)),
       oidc && button('Log in with single sign-on', () => access.logInWithOidc(), { main: true }),
       oidc && password && h('p.or.dim', 'or'),

@@ -102,11 +102,14 @@ function lagChart(history, times, groups) {
   const series = points(history, 'cluster', 'lag_seconds', 1000);
   const worst = groups.data?.items.toSorted((a, b) => Number(b.lag_seconds) - Number(a.lag_seconds))[0];
   const seconds = worst?.lag_seconds ?? null;
+  // A group that is missing, or whose lag is not known, may be further behind.
+  const isKnown = !groups.error && groups.data?.missing.length === 0 && groups.data.items.every(({ lag }) => lag !== null);
+  const largest = seconds === null ? latest(series) : Number(seconds) * 1000;
   return chart({
     ...times,
     title: 'Largest lag',
-    value: duration(seconds === null ? latest(series) : Number(seconds) * 1000),
-    unit: worst && Boolean(seconds) && shown(worst.group),
+    value: duration(isKnown || seconds ? largest : null),
+    unit: worst && Boolean(seconds) && [!isKnown && 'or more · ', shown(worst.group)],
     format: duration,
     scale: 'time',
     series: [{ points: series, tone: worst && isTrouble(worst.outlook) ? 'warn' : 'accent' }],

@@ -6,6 +6,7 @@ import { button, filterBox } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
 import { ago, count, plural } from '../../kit/format.js';
 import { card, causes, header, tabs } from '../../kit/layout.js';
+import { commandLine } from '../../kit/shell.js';
 import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
@@ -45,7 +46,7 @@ export default function permissions(page) {
       card(null, loaded(acls, (list) => list && listTable(page, list, {
         ...aclSpec(mayNotAdminister()),
         sort: 'principal',
-        empty: empty('No ACLs yet', 'Where permissions are enforced, nothing is allowed without an ACL or a built-in role:', 'flowstone acl allow billing consume --topic orders --group billing'),
+        empty: empty('No ACLs yet', 'Where permissions are enforced, nothing is allowed without an ACL or a built-in role:', commandLine('acl allow', ['billing', 'consume'], { topic: 'orders', group: 'billing' })),
       }), { need })),
     ],
     tab() === 'denials' && [filter(), card(null, loaded(denials, (list) => list && listTable(page, list, denialSpec()), { need }))],

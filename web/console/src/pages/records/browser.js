@@ -9,6 +9,8 @@ import { denied, empty, failure, loading } from '../../kit/states.js';
 import { shown } from '../../kit/text.js';
 import { columnsOf, SAMPLE_ROWS } from './columns.js';
 import { filterView, mistakeIn, mistakeView } from './filter.js';
+import { formsMenu, formsOf } from './forms.js';
+import { LeftOut } from './left-out.js';
 import { RecordList } from './list.js';
 import { placeOf } from './listing.js';
 import { termsOf } from './matches.js';
@@ -19,7 +21,7 @@ import { seekMenu } from './seek.js';
 import { isFollowing, positionAt, selectionOf } from './selection.js';
 import { readingButton, statusView } from './status.js';
 import { countRecords, Timeline } from './timeline.js';
-import { columnMenu, exportMenu, orderControls, partitionMenu } from './tools.js';
+import { columnMenu, exportMenu, orderControls, partitionMenu, resendButton } from './tools.js';
 
 /** @import { Child } from '../../kit/dom.js' */
 /** @import { Page } from '../../kit/page.js' */
@@ -46,6 +48,7 @@ export class RecordBrowser {
   #timeline;
   #counted;
   #groups;
+  #leftOut;
   /** @type {RecordPanel | undefined} */
   #panel;
   /** @type {{listing: Listing, key: string, look: Look, menu: Child} | undefined} */
@@ -67,12 +70,13 @@ export class RecordBrowser {
     this.#reader = new Reader(topic, selectionOf(page));
     this.#list = new RecordList({ open: (row) => this.#open(row), scrolled: () => this.#scrolled() }, page.signal);
     this.#timeline = new Timeline((from, until) => {
-      page.set({ from: positionAt(from), until: positionAt(until), follow: null, record: null }, { push: true });
+      page.set({ from: positionAt(from), until: positionAt(until), late: null, follow: null, record: null }, { push: true });
     });
     page.onQuery(() => this.#applyAddress());
     this.#applyAddress();
     page.whileVisible((visible) => this.#reader.run(visible));
     this.#counted = this.#pollTimeline();
+    this.#leftOut = new LeftOut(page, topic);
     this.#groups = page.poll(
       async (signal) => (this.#panel ? api.get('/groups', { query: { topic, sort: '-lag' }, signal }) : null),
       { key: () => `${Boolean(this.#panel)}` },
@@ -84,7 +88,7 @@ export class RecordBrowser {
 
   /** Opens the dialog that writes a record, and then lists that record. @param {Row} [original] */
   async produce(original) {
-    const stored = await produce(this.#topic, original);
+    const stored = await produce(this.#topic, original, formsOf(this.#page, this.#topic));
     if (stored?.topic === this.#topic && !isFollowing(this.#page)) this.reload();
   }
 
@@ -115,11 +119,13 @@ export class RecordBrowser {
         this.#partitionMenu.view,
         orderControls(page, selection)),
       mistake !== undefined ? mistakeView(selection.filter ?? '', mistake, error?.message ?? '') : [
+        this.#leftOut.view(listing),
         !this.#isTopicEmpty() && h('section.card.timeline',
           h('div.row', statusView(page, reader), h('span.row.end',
             readingButton(reader, { resume: () => this.#resume(), reload: () => this.reload() }),
             menu,
-            exportMenu(this.#topic, selection))),
+            exportMenu(this.#topic, selection),
+            !this.#options.preset && resendButton(this.#topic, selection))),
           h('div.timeline-plot', this.#counted.data
             ? this.#timeline.view(this.#counted.data, listing)
             : !error && this.#counted.error && h('p.dim', `No timeline: ${shown(this.#counted.error.message)}`))),
@@ -129,6 +135,7 @@ export class RecordBrowser {
             listing.rows.length > 0 ? this.#list.view(listing, look) : !error && this.#nothing()),
           this.#panel?.view({
             terms: look.terms,
+            forms: look.forms,
             groups: this.#groups.data,
             step: (by) => this.#step(by),
             close: () => this.#close(),
@@ -203,8 +210,8 @@ export class RecordBrowser {
   /** The timeline is a picture of the moment at which the list was read. It moves on only while the list follows. */
   #pollTimeline() {
     const key = () => {
-      const { from, until, partition } = selectionOf(this.#page);
-      return JSON.stringify([from, until, partition, isFollowing(this.#page)]);
+      const { from, until, partition, isolation } = selectionOf(this.#page);
+      return JSON.stringify([from, until, partition, isolation, isFollowing(this.#page)]);
     };
     /** @type {{key: string, listing: Listing, counted: Awaited<ReturnType<typeof countRecords>>} | undefined} */
     let last;
@@ -224,21 +231,26 @@ export class RecordBrowser {
     const chosen = this.#page.get('columns');
     const today = day(Date.now());
     const hasDays = [rows[0], rows.at(-1)].some((row) => row && day(row.timestamp) !== today);
-    const key = JSON.stringify([chosen, Math.min(rows.length, SAMPLE_ROWS), hasDays, zone()]);
+    const forms = formsOf(this.#page, this.#topic);
+    const key = JSON.stringify([chosen, forms, Math.min(rows.length, SAMPLE_ROWS), hasDays, zone()]);
     if (this.#layout?.listing !== listing || this.#layout.key !== key) {
       const { preset } = this.#options;
       const terms = this.#layout?.listing === listing ? this.#layout.look.terms : termsOf(selection.filter ?? '');
       const filtered = terms.flatMap((term) => term.field ?? []);
-      const { columns, offered } = columnsOf(rows.slice(0, SAMPLE_ROWS), chosen, filtered, preset);
-      const menu = columnMenu(this.#page, columns.map((column) => column.name), offered);
-      this.#layout = { listing, key, look: { columns, terms, hasDays, preset }, menu };
+      const { columns, offered } = columnsOf(rows.slice(0, SAMPLE_ROWS), chosen, filtered, preset, forms);
+      const menu = [
+        !preset && formsMenu(this.#page, this.#topic, forms),
+        columnMenu(this.#page, columns.map((column) => column.name), offered),
+      ];
+      this.#layout = { listing, key, look: { columns, terms, hasDays, forms, preset }, menu };
     }
     return this.#layout;
   }
 
   #isTopicEmpty() {
     const { rows, isComplete, selection: { filter, from, until, partition } } = this.#reader.listing;
-    return isComplete && rows.length === 0 && !(filter || from || until || partition);
+    return isComplete && rows.length === 0 && !(filter || from || until || partition)
+      && this.#leftOut.behindTransaction(this.#reader.listing) === 0;
   }
 
   /** Explains why the list has no rows. */

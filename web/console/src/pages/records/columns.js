@@ -1,9 +1,11 @@
 // Chooses the list's columns from the fields of its first records, and finds the content of each cell.
 
 import { contentOf, normalized, SYNTAX } from './fields.js';
-import { headersOf, lineOf, partOf } from './parts.js';
+import { headersOf, partOf } from './parts.js';
 
+/** @import { Forms } from './forms.js' */
 /** @import { Row } from './listing.js' */
+/** @import { Reading } from './readings.js' */
 
 /**
  * @typedef {object} Column
@@ -16,6 +18,7 @@ import { headersOf, lineOf, partOf } from './parts.js';
  * @typedef {object} Cell
  * @property {string} text
  * @property {'text' | 'number' | 'other'} kind `other` is an object, an array, null, or bytes in hex.
+ * @property {string} [type] The type as which bytes were read, if they are a number or a UUID.
  */
 /**
  * @typedef {object} Preset The columns of a topic whose records are known.
@@ -29,30 +32,37 @@ const FIELDS_AT_FIRST = 8;
 const COLUMNS_MAX = 32;
 const OFFERED_MAX = 200;
 const OFFERED_DEPTH_MAX = 3;
-const WIDTH_MAX = 40;
+const WIDTH_MAX = 44;
+/** Width of the tag that names a type. */
+const TAG_CHARS = 8;
 
 /**
  * Returns the key, the value and all fields of a record, by name. Of fields with one name, the first counts.
  * @param {Row} row
+ * @param {Forms} [forms]
  */
-export function cellsOf(row) {
+export function cellsOf(row, forms) {
   /** @type {Map<string, Cell>} */
   const cells = new Map();
   /** @type {(name: string, cell: Cell) => unknown} */
   const add = (name, cell) => cells.has(name) || cells.set(name, cell);
-  const parts = { key: partOf(row, 'key'), value: partOf(row, 'value') };
-  for (const [root, { content, text, fields }] of Object.entries(parts)) {
-    add(root, { text: lineOf(content), kind: typeof content === 'string' ? 'text' : 'other' });
+  const parts = { key: partOf(row, 'key', forms?.key), value: partOf(row, 'value', forms?.value) };
+  for (const [root, { reading, text, fields }] of Object.entries(parts)) {
+    add(root, cellOf(reading));
     for (const field of fields ?? []) {
       const content = contentOf(text, field);
       const isOther = field.kind === 'open' || (field.kind === 'word' && content === 'null');
       add(field.name, { text: content, kind: field.kind === 'number' ? 'number' : isOther ? 'other' : 'text' });
     }
   }
-  for (const { name, value } of headersOf(row)) {
-    add(name, { text: lineOf(value), kind: typeof value === 'string' ? 'text' : 'other' });
-  }
+  for (const { name, reading } of headersOf(row)) add(name, cellOf(reading));
   return { cells, ...parts };
+}
+
+/** @param {Reading} reading @returns {Cell} */
+function cellOf({ form, text }) {
+  if (form === 'null' || form === 'hex') return { text, kind: 'other' };
+  return { text, kind: 'text', type: form === 'text' ? undefined : form };
 }
 
 /**
@@ -61,15 +71,16 @@ export function cellsOf(row) {
  * @param {string} chosen The names in the page's address. If there are none, they come from the sample.
  * @param {string[]} filtered The fields that the filter names.
  * @param {Preset} [preset]
+ * @param {Forms} [forms]
  */
-export function columnsOf(sample, chosen, filtered, preset) {
-  const records = sample.map(cellsOf);
+export function columnsOf(sample, chosen, filtered, preset, forms) {
+  const records = sample.map((row) => cellsOf(row, forms));
   const asked = Array.from(chosen.matchAll(new RegExp(SYNTAX.field, 'g')), ([name]) => normalized(name));
   const names = [...new Set(chosen ? asked : (preset?.titles.keys() ?? fitting(records, filtered)))].slice(0, COLUMNS_MAX);
   const columns = names.map((name) => {
     const title = preset?.titles.get(name) ?? titleOf(name);
     const cells = records.flatMap((record) => record.cells.get(name) ?? []);
-    const width = Math.min(WIDTH_MAX, Math.max(4, title.length, ...cells.map((cell) => cell.text.length)));
+    const width = Math.min(WIDTH_MAX, Math.max(4, title.length, ...cells.map((cell) => cell.text.length + (cell.type ? TAG_CHARS : 0))));
     const kinds = new Set(cells.map((cell) => cell.kind));
     return { name, title, width, isNumber: kinds.has('number') && !kinds.has('text') };
   });

@@ -3,22 +3,50 @@
 
 import { shown } from '../../kit/text.js';
 import { base64Of, bytesOf, hexOf, parseHex, textOf } from './bytes.js';
+import { encoded, readingOf, TYPES } from './readings.js';
 
 /** @import { Content } from './bytes.js' */
+/** @import { Forms } from './forms.js' */
 /** @import { Row } from './listing.js' */
 
 /** A text area is slow with more. */
 const EDITED_BYTES_MAX = 64 << 10;
 
-/** @param {Row} [original] */
-export function draftOf(original) {
+/** @param {Row} [original] @param {Forms} [forms] How the user reads the topic. */
+export function draftOf(original, forms = { key: '', value: '' }) {
   const content = original ? /** @type {Content} */ (original.value) : '';
   const size = bytesOf(content ?? '').length;
-  const draft = { key: lineOf(original?.key), headers: (original?.headers ?? []).map(headerLine).join('\n'), size };
+  const draft = { ...keyDraft(original?.key ?? null, forms.key), headers: (original?.headers ?? []).map(headerLine).join('\n'), size };
+  const { form, text } = readingOf(content, forms.value);
+  if (TYPES.has(form)) return { ...draft, form, value: text };
+  if (!original && TYPES.has(forms.value)) return { ...draft, form: forms.value, value: '' };
   if (size > EDITED_BYTES_MAX) return { ...draft, form: 'large', value: '' };
   if (content === null) return { ...draft, form: 'null', value: '' };
   if (typeof content !== 'string') return { ...draft, form: 'hex', value: hexOf(bytesOf(content)) };
   return { ...draft, form: 'text', value: content.replace(/\r\n?/g, '\n') };
+}
+
+/** @param {Content} key @param {string} asked */
+function keyDraft(key, asked) {
+  if (key === null) return { key: '', type: asked || 'text' };
+  const { form, text } = readingOf(key, asked);
+  return { key: form === 'hex' ? hexOf(bytesOf(key)) : shown(text), type: form };
+}
+
+/** Returns whether the form still has the original's key. @param {Record<string, string>} values @param {ReturnType<typeof draftOf>} draft */
+export function isKeyKept({ key = '', type }, draft) {
+  return key === draft.key && (key === '' || !type || type === draft.type);
+}
+
+/**
+ * Returns the key that the form describes. Throws an error that tells the user what to mend.
+ * @param {Record<string, string>} values
+ * @param {ReturnType<typeof draftOf>} draft
+ * @param {Row} [original]
+ */
+export function keyOf(values, draft, original) {
+  if (original && isKeyKept(values, draft)) return original.key;
+  return values.key ? contentOf(values.type ?? 'text', values.key, 'key') : null;
 }
 
 /**
@@ -27,11 +55,12 @@ export function draftOf(original) {
  * @param {ReturnType<typeof draftOf>} draft
  * @param {Row} [original]
  */
-export function recordOf({ key = '', value = '', form = '', headers = '' }, draft, original) {
+export function recordOf(values, draft, original) {
+  const { value = '', form = '', headers = '' } = values;
   const isValueKept = draft.form === 'large' || (form === draft.form && value === draft.value);
   return {
-    key: original && key === draft.key ? original.key : key || null,
-    value: original && isValueKept ? original.value : contentOf(form, value),
+    key: keyOf(values, draft, original),
+    value: original && isValueKept ? original.value : contentOf(form, value, 'value'),
     headers: original && headers === draft.headers ? original.headers : headersOf(headers, original?.headers ?? []),
   };
 }
@@ -39,12 +68,14 @@ export function recordOf({ key = '', value = '', form = '', headers = '' }, draf
 /**
  * @param {string} form
  * @param {string} text
+ * @param {'key' | 'value'} root
  * @returns {Content}
  */
-function contentOf(form, text) {
+function contentOf(form, text, root) {
+  if (TYPES.has(form)) return { base64: base64Of(encoded(form, text)) };
   if (form !== 'hex') return form === 'null' ? null : text;
   const bytes = parseHex(text);
-  if (!bytes) throw new Error('The value is not hex. Write two digits for each byte, as in 00 ff 1a.');
+  if (!bytes) throw new Error(`The ${root} is not hex. Write two digits for each byte, as in 00 ff 1a.`);
   return { base64: base64Of(bytes) };
 }
 
@@ -56,7 +87,9 @@ function headersOf(text, originals) {
   const known = new Map(originals.map((header) => [headerLine(header), header]));
   return text.split('\n').filter((line) => line.trim()).map((line) => {
     const equals = line.indexOf('=');
-    const header = known.get(line) ?? (equals >= 0 && { key: line.slice(0, equals), value: line.slice(equals + 1) });
+    const [, number = '', form = ''] = /^(\S+) \((\w+)\)$/.exec(line.slice(equals + 1)) ?? [];
+    const value = () => (TYPES.has(form) ? contentOf(form, number, 'value') : line.slice(equals + 1));
+    const header = known.get(line) ?? (equals >= 0 && { key: line.slice(0, equals), value: value() });
     if (!header) throw new Error(`The header “${line}” has no value. Write name=value.`);
     return header;
   });
@@ -64,7 +97,8 @@ function headersOf(text, originals) {
 
 /** @param {Row['headers'][number]} header */
 function headerLine({ key, value }) {
-  return value === null ? lineOf(key) : `${lineOf(key)}=${lineOf(value)}`;
+  const { form, text } = readingOf(value);
+  return value === null ? lineOf(key) : `${lineOf(key)}=${TYPES.has(form) ? `${text} (${form})` : lineOf(value)}`;
 }
 
 /** @param {Content | undefined} content */

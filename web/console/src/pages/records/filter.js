@@ -11,6 +11,8 @@ import { sentence, shown } from '../../kit/text.js';
 const EXAMPLES = [
   ['declined', 'a word in the key, the value or a header, in any case'],
   ['key = o-17', 'also != < <= > >='],
+  ['key = 70131', 'that text, or a short, int or long in bytes'],
+  ['value as double > 1.5', 'bytes as a short, int, long, float, double or uuid'],
   ['value.total > 100', 'a field of a JSON value'],
   ['value.items[*].sku = a7', 'any element of an array'],
   ['value.note contains ring', 'a word in one field'],

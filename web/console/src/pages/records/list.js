@@ -10,6 +10,7 @@ import { spansIn, spansInWhole } from './matches.js';
 
 /** @import { Child, View } from '../../kit/dom.js' */
 /** @import { Column, Preset } from './columns.js' */
+/** @import { Forms } from './forms.js' */
 /** @import { Listing, Row } from './listing.js' */
 /** @import { Term } from './matches.js' */
 
@@ -18,6 +19,7 @@ import { spansIn, spansInWhole } from './matches.js';
  * @property {Column[]} columns
  * @property {Term[]} terms
  * @property {boolean} hasDays Whether times need their date.
+ * @property {Forms} forms
  * @property {Preset} [preset]
  */
 /**
@@ -30,6 +32,8 @@ import { spansIn, spansInWhole } from './matches.js';
 const NARROW = matchMedia('(width < 720px)');
 const ROW_PX = 28;
 const NARROW_ROW_PX = 52;
+/** Width of the tag of a record that is aborted or undecided. */
+const MARK_CHARS = 12;
 /** Time, partition and offset. */
 const PLACE_COLUMNS = 3;
 /** Rows that are drawn above and below those in view, so that scrolling shows no gap before the next draw. */
@@ -133,6 +137,7 @@ export class RecordList {
       role: 'row',
       'aria-rowindex': first + at + 2,
       'aria-selected': row === active,
+      class: row.transaction === 'aborted' && 'is-aborted',
       onclick: () => getSelection()?.isCollapsed && this.#events.open(row),
     }, cells.get(row)))));
   }
@@ -174,7 +179,7 @@ function rowPx() {
 function widths({ columns, hasDays }, rows) {
   /** @param {number} chars */
   const fixed = (chars) => `calc(${chars}ch + var(--cell-gap))`;
-  const offsets = Math.max(6, ...rows.map((row) => `${row.offset}`.length));
+  const offsets = Math.max(6, ...rows.map((row) => `${row.offset}`.length + (row.transaction ? MARK_CHARS : 0)));
   const fields = columns.map(({ width, isNumber }, at) => {
     if (isNumber) return fixed(width);
     return at === columns.length - 1 ? `minmax(${fixed(6)}, 1fr)` : `minmax(${fixed(Math.min(width, 16))}, ${fixed(width)})`;
@@ -196,8 +201,8 @@ function headView({ columns }) {
  * @param {Row} row
  * @param {Look} look
  */
-function cellsView(row, { columns, terms, hasDays, preset }) {
-  const { cells, ...parts } = cellsOf(row);
+function cellsView(row, { columns, terms, hasDays, forms, preset }) {
+  const { cells, ...parts } = cellsOf(row, forms);
   const [seconds, millis] = clock(row.timestamp, 'millis').split('.');
   // A value without fields, such as a damaged one, takes the place of the fields' columns.
   const firstField = columns.findIndex(({ name }) => name.startsWith('value'));
@@ -207,21 +212,23 @@ function cellsView(row, { columns, terms, hasDays, preset }) {
     h('div', { role: 'gridcell' }, hasDays && millis && h('span.dim', `${day(row.timestamp)} `), seconds,
       millis && h('span.dim', `.${millis}`)),
     h('div.r.dim', { role: 'gridcell', 'data-name': 'part.' }, row.partition),
-    h('div.r.dim', { role: 'gridcell', 'data-name': 'offset' }, row.offset),
+    h('div.r.dim', { role: 'gridcell', 'data-name': 'offset' },
+      row.transaction && h('span.record-size', { class: row.transaction === 'aborted' ? 'bad' : 'warn' }, row.transaction), row.offset),
     ...drawn.map(({ name, width, isNumber }) => {
       const cell = cells.get(name);
       const isLeftOut = preset?.titles.has(name) && cell?.kind === 'other' && cell.text === 'null';
       if (!cell || isLeftOut) return h('div.dim', { role: 'gridcell', class: isNumber && 'r' }, parts.value.isCut && '…');
       const root = name === 'key' || name === 'value' ? name : null;
       const whole = root && parts[root];
-      const spans = whole && !whole.isBinary
+      const spans = root && whole?.reading.form === 'text'
         ? spansInWhole(terms, root, whole.text, whole.fields)
         : spansIn(terms, name, cell.text);
       const isSpanning = isRaw && root === 'value';
       const classes = [isNumber && 'r', cell.kind === 'other' && 'dim', isSpanning && 'raw', preset?.tone(name, cell.text)];
       const style = { '--from': isSpanning ? PLACE_COLUMNS + firstField + 1 : undefined };
       return h('div', { role: 'gridcell', class: classes.filter(Boolean).join(' '), style },
-        whole && (whole.isBinary || whole.isCut) && h('span.record-size', bytes(whole.size)),
+        whole && (whole.reading.form === 'hex' || whole.isCut) && h('span.record-size', bytes(whole.size)),
+        cell.type && h('span.record-size', cell.type),
         markedLine(cell.text, spans, width));
     }),
   ];

@@ -36,11 +36,14 @@ export class Listing {
   followed = { searched: 0, matches: 0, notDecoded: 0, skipped: 0 };
   /** Whether the pages come from the key index, so that other keys are not searched. */
   isIndexed = false;
+  /** Offsets that the range does not cover, although records that the user expects may be among them. */
+  leftOut = { after_until: 0, behind_transaction: 0 };
   /** About how many records of the range the pages have not read yet. */
   remaining = 0;
   /** @type {number | null} Timestamp that the pages have reached. */
   reached = null;
   #rowsWanted = PAGE_ROWS;
+  #hasBegun = false;
   /** @type {Record<Direction, string | undefined>} */
   #cursors = { page: undefined, follow: undefined };
   /** The sums when the current request began. Its progress counts from there. */
@@ -75,11 +78,11 @@ export class Listing {
    * @param {Direction} direction
    */
   request(direction) {
-    const { filter, not_decoded, partition, isolation, from, until, order } = this.selection;
+    const { filter, not_decoded, partition, isolation, from, until, late, order } = this.selection;
     const shared = { filter, not_decoded, partition, isolation, cut: ROW_BYTES, cursor: this.#cursors[direction] };
     this.#before = { ...this.#sums(direction) };
     if (direction === 'follow') return { ...shared, rate: FOLLOW_RATE };
-    return { ...shared, from, until: until ?? 'end', order, limit: this.#rowsWanted };
+    return { ...shared, from, until: until ?? 'end', late, order, limit: this.#rowsWanted };
   }
 
   /**
@@ -127,6 +130,9 @@ export class Listing {
     sums.skipped = this.#before.skipped + progress.skipped;
     if (direction === 'follow') return;
     this.isIndexed = progress.indexed;
+    // The newest records were left out when the first page was read, whatever has become of them since.
+    if (!this.#hasBegun || this.selection.order !== 'newest') this.leftOut = progress.left_out;
+    this.#hasBegun = true;
     this.remaining = Math.max(0, progress.total - progress.searched);
     this.reached = progress.time ?? this.reached;
     if (this.selection.order === 'newest') this.#cursors.follow ??= progress.start;

@@ -2,11 +2,12 @@
 
 import { h } from '../../kit/dom.js';
 import { shown } from '../../kit/text.js';
-import { indent } from './json.js';
+import { indent, unquote } from './json.js';
+import { spansIn } from './matches.js';
 
 /** @import { Child } from '../../kit/dom.js' */
 /** @import { Token } from './json.js' */
-/** @import { Span } from './matches.js' */
+/** @import { Span, Term } from './matches.js' */
 
 /** No cell is wider than this many characters. */
 const LINE_CHARS = 300;
@@ -36,11 +37,13 @@ export function markedLine(text, spans, width) {
 }
 
 /**
- * Draws JSON. Only strings and numbers get elements, so that a large value stays cheap.
+ * Draws JSON. Only strings and numbers get elements, so that a large value stays cheap. Escapes are shown as the
+ * characters that they stand for.
  * @param {Token[]} tokens
  * @param {Span[]} spans
+ * @param {Term[]} terms
  */
-export function markedJson(tokens, spans) {
+export function markedJson(tokens, spans, terms) {
   /** @type {Child[]} */
   const drawn = [];
   let plain = '';
@@ -50,7 +53,10 @@ export function markedJson(tokens, spans) {
     const at = 'at' in piece ? piece.at : -Infinity;
     while ((spans[next]?.[1] ?? Infinity) <= at) next += 1;
     const isMarked = (spans[next]?.[0] ?? Infinity) < at + text.length;
-    if (isMarked || kind === 'string' || kind === 'number') {
+    if ((kind === 'string' || kind === 'name') && text.includes('\\')) {
+      drawn.push(plain, unescaped(kind, text, isMarked, terms));
+      plain = '';
+    } else if (isMarked || kind === 'string' || kind === 'number') {
       const content = isMarked ? marked(text, at, spans.slice(next, next + text.length), false) : shown(text);
       drawn.push(plain, h(`span.json-${kind}`, content));
       plain = '';
@@ -59,6 +65,20 @@ export function markedJson(tokens, spans) {
     }
   }
   return [drawn, plain];
+}
+
+/**
+ * @param {'string' | 'name'} kind
+ * @param {string} quoted
+ * @param {boolean} isMarked Whether a match lies in the text as it was written. Its position does not hold here.
+ * @param {Term[]} terms
+ */
+function unescaped(kind, quoted, isMarked, terms) {
+  const text = unquote(quoted);
+  const words = spansIn(terms, '', text);
+  const hasLines = kind === 'string' && text.includes('\n');
+  return h(`span.json-${kind}`, { class: hasLines && 'lines' },
+    '"', marked(text, 0, isMarked && words.length === 0 ? [[0, text.length]] : words, hasLines), '"');
 }
 
 /**

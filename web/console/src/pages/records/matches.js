@@ -12,7 +12,7 @@ import { contentOf, literalOf, normalized, SYNTAX } from './fields.js';
  * @property {(text: string) => Span[]} find
  */
 
-const COMPARISON = String.raw`(?<field>${SYNTAX.field}|partition|offset|timestamp)\s*(?<operator>[=!<>~]{1,2}|contains\s)\s*`;
+const COMPARISON = String.raw`(?<field>${SYNTAX.field}|partition|offset|timestamp)(?:\s+as\s+\w+)?\s*(?<operator>[=!<>~]{1,2}|contains\s)\s*`;
 const PART = new RegExp(String.raw`(?<parenthesis>[()])|(?:${COMPARISON})?(?<text>${SYNTAX.quoted}|[^\s()]+)`, 'gi');
 const SPANS_MAX = 1000;
 /** The browser's regular expressions backtrack, so a user's pattern sees only this many characters. */

@@ -6,7 +6,7 @@ import { copy } from '../../kit/clipboard.js';
 import { button, menu } from '../../kit/controls.js';
 import { h, redraw } from '../../kit/dom.js';
 import { bytes, count, time } from '../../kit/format.js';
-import { facts } from '../../kit/layout.js';
+import { facts, flag } from '../../kit/layout.js';
 import { isRestricted } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { failure, loading } from '../../kit/states.js';
@@ -17,20 +17,24 @@ import { literal } from './fields.js';
 import { tokenize } from './json.js';
 import { markedJson, markedText } from './marked.js';
 import { spansIn, spansInWhole } from './matches.js';
-import { headersOf, lineOf, partOf } from './parts.js';
+import { headersOf, partOf } from './parts.js';
 import { readFirst } from './reader.js';
+import { likelyDouble, readingOf, titleOf, TYPES } from './readings.js';
 import { download } from './tools.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Child } from '../../kit/dom.js' */
 /** @import { Page } from '../../kit/page.js' */
+/** @import { Forms } from './forms.js' */
 /** @import { Row } from './listing.js' */
 /** @import { Term } from './matches.js' */
 /** @import { Part } from './parts.js' */
+/** @import { Reading } from './readings.js' */
 
 /**
  * @typedef {object} Around What the panel needs of the browser around it.
  * @property {Term[]} terms
+ * @property {Forms} forms
  * @property {Schemas['GroupList'] | null | undefined} groups The groups that read the topic, if they are known.
  * @property {(by: number) => void} step Opens a neighbour in the list.
  * @property {() => void} close
@@ -42,6 +46,10 @@ export const SHOWN_BYTES = 64 << 10;
 /** Records before this one that Neighbours lists. */
 const NEIGHBOURS = 10;
 const GROUPS_SHOWN = 12;
+const TRANSACTIONS = {
+  aborted: flag('bad', 'Aborted. Readers of committed records never get it.'),
+  undecided: flag('warn', 'Undecided. It, or an earlier one, had not ended when reading began.'),
+};
 /** The same as in records.css. */
 const COVERS_LIST = matchMedia('(width < 1280px)');
 
@@ -102,41 +110,46 @@ export class RecordPanel {
    * @param {Row} row
    * @param {Around} around
    */
-  #content(row, { terms, groups }) {
-    const form = this.#page.get('as');
+  #content(row, { terms, forms, groups }) {
+    const asked = this.#page.get('as');
+    const form = JSON.stringify([asked, forms]);
     // A large value has thousands of elements, which are not described again for every draw.
     if (this.#drawn.row !== row || this.#drawn.terms !== terms || this.#drawn.form !== form) {
-      this.#drawn = {
-        row, terms, form, about: this.#about(row, terms), value: this.#value(partOf(row, 'value'), terms, form),
-      };
+      const about = this.#about(row, partOf(row, 'key', forms.key), terms);
+      this.#drawn = { row, terms, form, about, value: this.#value(partOf(row, 'value', forms.value), terms, asked) };
     }
     return [
-      facts([['Time', time(row.timestamp)], ...(this.#drawn.about ?? []), groups && unreadBy(groups, row)]),
+      facts([
+        ['Time', time(row.timestamp)],
+        row.transaction && ['Transaction', TRANSACTIONS[row.transaction]],
+        ...(this.#drawn.about ?? []),
+        groups && row.transaction !== 'aborted' && unreadBy(groups, row),
+      ]),
       this.#drawn.value,
     ];
   }
 
   /**
    * @param {Row} row
+   * @param {Part} key
    * @param {Term[]} terms
    * @returns {[Child, Child][]}
    */
-  #about(row, terms) {
-    const key = partOf(row, 'key');
-    const keyText = typeof key.content === 'string'
-      ? markedText(key.text, spansInWhole(terms, 'key', key.text, key.fields))
-      : null;
-    const headers = headersOf(row).map(({ key, value, name }) => {
-      return h('div.m', h('span.dim', shown(lineOf(key))), ' ',
-        markedText(lineOf(value), spansIn(terms, name, lineOf(value))));
+  #about(row, key, terms) {
+    const { form, text } = key.reading;
+    const spans = form === 'text' ? spansInWhole(terms, 'key', text, key.fields) : spansIn(terms, 'key', text);
+    const headers = headersOf(row).map(({ key, value, reading, name }) => {
+      const double = reading.form === 'long' && likelyDouble(value);
+      return h('div.m.record-header', h('span.dim', shown(key)), ' ',
+        h('span', reading.text.includes('\n') ? { class: 'lines', tabindex: 0 } : {}, markedText(reading.text, spansIn(terms, name, reading.text))),
+        typeTag(reading), double && [' ', h('span.dim', `or ${double}`), typeTag({ form: 'double', text: double })]);
     });
-    const sameKey = href(['topics', this.#topic], { filter: `key = ${literal(key.text)}` });
-    const isFindable = keyText && !key.isCut && key.size < 1024 && shown(key.text) === key.text;
+    const filter = sameKey(key);
     return [
       ['Key', h('div.record-key',
-        keyText ? h('span.m', keyText) : h('span.m.dim', lineOf(key.content)),
-        (key.isCut || key.isBinary) && h('span.dim', bytes(key.size)),
-        isFindable && h('a.link', { href: sameKey }, 'Same key'))],
+        h('span.m', { class: (form === 'null' || form === 'hex') && 'dim' }, markedText(text, spans), typeTag(key.reading)),
+        (key.isCut || form === 'hex') && h('span.dim', bytes(key.size)),
+        filter && h('a.link', { href: href(['topics', this.#topic], { filter }) }, 'Same key'))],
       ['Headers', headers.length === 0 ? h('span.dim', 'None') : h('div', headers,
         row.cut?.includes('headers') && h('span.dim', `Cut short. The record has ${count(row.size?.headers)}.`))],
     ];
@@ -152,27 +165,30 @@ export class RecordPanel {
       return h('div.record-value', h('h3', 'Value'),
         h('p.dim', 'Null. In a compacted topic this tombstone deletes its key.'));
     }
-    const tokens = value.isBinary ? null : tokenize(value.text, value.isCut);
-    const forms = [...(tokens ? ['decoded'] : []), 'text', 'hex'];
-    const fitting = value.isBinary ? 'hex' : forms[0];
+    const { content, reading } = value;
+    const tokens = reading.form === 'text' ? tokenize(value.text, value.isCut) : null;
+    const types = TYPES.has(reading.form) ? [...TYPES].flatMap(([name, { size }]) => (size === value.size ? [name] : [])) : [];
+    const forms = [...(tokens ? ['decoded'] : []), ...types, 'text', 'hex'];
+    const fitting = tokens ? 'decoded' : reading.form;
     const form = forms.includes(asked) ? asked : fitting;
     const spans = spansInWhole(terms, 'value', value.text, value.fields);
     return h('div.record-value',
       h('div.row', h('h3', 'Value'), h('span.dim', bytes(value.size)), h('span.end.forms', forms.map((name) => (
-        button(name.replace(/^./, (first) => first.toUpperCase()),
+        button(titleOf(name),
           () => this.#page.set({ as: name !== fitting && name }), { pressed: name === form })
       )))),
       value.isCut && h('p.warn', `Only the first ${SHOWN_BYTES >> 10} KiB are shown. A download has all.`),
       form === 'hex'
-        ? h('pre.hex', hexDump(bytesOf(value.content)))
-        : h('pre', tokens && form === 'decoded' ? markedJson(tokens, spans) : markedText(value.text, spans)));
+        ? h('pre.hex', hexDump(bytesOf(content)))
+        : h('pre', tokens && form === 'decoded' ? markedJson(tokens, spans, terms)
+          : form === 'text' ? markedText(value.text, spans) : readingOf(content, form).text));
   }
 
   /**
    * @param {Row} row
    * @param {Around} around
    */
-  #actions(row, { produce }) {
+  #actions(row, { produce, forms }) {
     const [topic, partition, offset] = [this.#topic, this.#partition, this.#offset];
     const isolation = this.#page.get('isolation');
     /** @param {(whole: Row) => unknown} use */
@@ -180,10 +196,14 @@ export class RecordPanel {
     /** @param {(whole: Row) => string} text */
     const copying = (text) => withWhole((whole) => copy(text(whole)));
     /** @param {'key' | 'value'} root @returns {[string, () => unknown] | false} */
-    const copyPart = (root) => row[root] !== null && [
-      `Copy ${root}${typeof row[root] === 'string' ? '' : ' as base64'}`,
-      copying((whole) => (typeof whole[root] === 'string' ? whole[root] : /** @type {{base64: string}} */ (whole[root]).base64)),
-    ];
+    const copyPart = (root) => {
+      const { form, text } = partOf(row, root, forms[root]).reading;
+      if (TYPES.has(form)) return [`Copy ${root} as ${form}`, () => copy(text)];
+      return row[root] !== null && [
+        `Copy ${root}${typeof row[root] === 'string' ? '' : ' as base64'}`,
+        copying((whole) => (typeof whole[root] === 'string' ? whole[root] : /** @type {{base64: string}} */ (whole[root]).base64)),
+      ];
+    };
     /** @param {'key' | 'value'} root @returns {[string, () => unknown] | false} */
     const downloadPart = (root) => row[root] !== null && [
       `Download ${root}`,
@@ -223,6 +243,18 @@ export class RecordPanel {
     if (row?.offset === offset) return row;
     throw new Error('There is no record at this offset. It was deleted, or its transaction was not committed.');
   }
+}
+
+/** @param {Reading} reading */
+function typeTag({ form }) {
+  return TYPES.has(form) && [' ', h('span.record-size', form)];
+}
+
+/** Returns the filter that selects a key, if it can be written. @param {Part} key */
+function sameKey({ content, reading: { form, text }, isCut, size }) {
+  if (TYPES.has(form)) return !/^-?(NaN|Infinity)$/.test(text) && `key as ${form} = ${text}`;
+  const isPlain = typeof content === 'string' && !isCut && size < 1024 && shown(content) === content;
+  return isPlain && `key = ${literal(content)}`;
 }
 
 /** A list that is covered cannot keep the focus. @param {HTMLElement} body */

@@ -25,7 +25,7 @@ const RANGES = [
   ['@-7d', 'Last 7 days'],
 ];
 /** A jump lists the records from its position on. */
-const JUMP = { until: null, order: 'oldest', follow: null };
+const JUMP = { until: null, late: null, order: 'oldest', follow: null };
 
 /**
  * @param {Page} page

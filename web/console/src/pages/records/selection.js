@@ -10,13 +10,15 @@ import { millisecondsOf } from '../../kit/units.js';
 export function selectionOf(page) {
   const follows = isFollowing(page);
   const filter = page.get('filter').trim() ? page.get('filter') : undefined;
+  const until = (!follows && page.get('until')) || undefined;
   return {
     filter,
     not_decoded: (filter && page.get('not_decoded') === 'true') || undefined,
     partition: page.get('partition') || undefined,
     isolation: page.get('isolation') || undefined,
     from: page.get('from') || undefined,
-    until: (!follows && page.get('until')) || undefined,
+    until,
+    late: (until?.startsWith('@') && page.get('late') === 'true') || undefined,
     order: !follows && page.get('order') === 'oldest' ? 'oldest' : 'newest',
   };
 }

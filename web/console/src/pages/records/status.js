@@ -22,6 +22,8 @@ export function statusView(page, reader) {
   const found = paged.matches + followed.matches;
   const notDecoded = paged.notDecoded + followed.notDecoded;
   const isSearch = selection.filter && !selection.not_decoded;
+  // Nothing was found, but nothing could be read either.
+  if (reader.error && found === 0) return h('b.found', { role: 'status' }, 'Not read');
   return [
     // Screen readers get the result, not five updates a second.
     h('b.found', { role: 'status', 'aria-busy': reader.direction !== undefined },
@@ -30,7 +32,7 @@ export function statusView(page, reader) {
     h('span.dim.progress', reader.following === 'off' ? pagesText(reader) : followText(reader)),
     isSearch && notDecoded > 0 && h('a', {
       href: page.href({ not_decoded: true, record: null }),
-      title: 'The filter names a field, but these records are not JSON',
+      title: 'The filter names a field, but these records are not JSON, or have another size than its type',
     }, flag('warn', `${count(notDecoded)} not decoded`)),
     selection.not_decoded && h('a.link', { href: page.href({ not_decoded: null, record: null }) }, 'Show the matches'),
   ];
@@ -44,7 +46,7 @@ export function statusView(page, reader) {
 export function readingButton(reader, { resume, reload }) {
   const { listing } = reader;
   if (reader.hasFailed) return button('Try again', reload);
-  if (reader.direction === 'page' && listing.selection.filter) return button('Stop', () => reader.stop(), { key: 'Esc' });
+  if (reader.direction === 'page' && (listing.selection.filter || listing.selection.late)) return button('Stop', () => reader.stop(), { key: 'Esc' });
   if (reader.following === 'paused') return button('Resume', resume, { main: true });
   if (reader.following === 'on') return null;
   const continues = listing.hasMore && (listing.selection.filter || listing.isStopped);
@@ -56,11 +58,11 @@ function pagesText({ listing, direction, speed }) {
   const { paged, remaining, reached, selection } = listing;
   const total = paged.searched + remaining;
   const dropped = listing.droppedFirst > 0 && ` · The list keeps the last ${count(ROWS_MAX)}`;
-  if (!selection.filter) {
+  if (!selection.filter && !selection.late) {
     return [!listing.isComplete && total > 0 && ['of ', h('span.wide', 'about '), compact(total)], dropped];
   }
   if (listing.isIndexed) return ['From the key index', !listing.isComplete && !direction && ' · There may be more', dropped];
-  if (listing.isComplete) return [`Searched ${plural(paged.searched, 'record')}`, dropped];
+  if (listing.isComplete) return [`Searched ${plural(paged.searched, 'record')}`, selection.late && ', for late ones too', dropped];
   if (reached === null) return direction ? 'Searching…' : 'Stopped';
   const left = direction && speed.milliseconds > ESTIMATE_AFTER_MS && speed.records > 0
     && ` · ${duration(Math.ceil((remaining * speed.milliseconds) / speed.records / 1000) * 1000)} left`;

@@ -29,7 +29,7 @@ const TICK_MARGIN = 0.14;
  * @returns {Promise<Counted | null>}
  */
 export async function countRecords(topic, selection, follows, signal) {
-  const { from, until = 'end' } = selection;
+  const { from, until = 'end', isolation } = selection;
   const partition = partitionsOf(selection);
   /** @param {string[]} at */
   const offsets = (at) => {
@@ -38,7 +38,7 @@ export async function countRecords(topic, selection, follows, signal) {
     return api.get('/topics/{topic}/offsets', { path: { topic }, query, signal });
   };
   /** @param {'oldest' | 'newest'} order */
-  const firstTime = async (order) => (await readFirst(topic, { from, until, partition, order, cut: 1 }, signal))?.timestamp;
+  const firstTime = async (order) => (await readFirst(topic, { from, until, partition, isolation, order, cut: 1 }, signal))?.timestamp;
   const now = Date.now();
   const [stored, begin, end] = await Promise.all([
     offsets(['@0']),
@@ -48,6 +48,7 @@ export async function countRecords(topic, selection, follows, signal) {
   const oldest = stored.items[0]?.timestamp;
   if (oldest === null || oldest === undefined || end === undefined) return null;
   const lengthMax = Math.min(BINS_MAX, Math.floor(LOOKUPS_MAX / stored.partitions.length) - 1);
+  if (lengthMax < 2) throw new Error('it would take too many lookups; choose some partitions');
   const bins = binsOf(typeof begin === 'number' ? begin : Number(oldest), end, lengthMax);
   const edges = await offsets(Array.from({ length: bins.length + 1 }, (_, at) => positionAt(edgeOf(bins, at))));
   return { bins, counts: countsOf(edges.items.map((item) => Number(item.sum))) };

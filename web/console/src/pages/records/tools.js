@@ -7,6 +7,7 @@ import { h } from '../../kit/dom.js';
 import { session, userName } from '../../kit/session.js';
 import { commandLine, quote } from '../../kit/shell.js';
 import { shown } from '../../kit/text.js';
+import { openResend } from '../resend/index.js';
 import { isFollowing, partitionsOf } from './selection.js';
 
 /** @import { Child } from '../../kit/dom.js' */
@@ -76,13 +77,13 @@ export function columnMenu(page, names, offered) {
  * @param {Selection} selection
  */
 export function exportMenu(topic, selection) {
-  const query = { ...selection, until: selection.until ?? 'end' };
+  const query = wholeRange(selection);
   /** @param {Record<string, unknown>} more */
   const url = (more) => api.url('/topics/{topic}/records', { path: { topic }, query: { ...query, ...more } });
   // `produce --input json` reads these lines, and must write each key's records in their original order.
   const lines = { format: 'jsonl', order: 'oldest' };
-  const { filter, from, isolation } = selection;
-  const flags = { partition: partitionsOf(selection), from, until: query.until, filter, isolation, output: 'json' };
+  const { filter, from, late, isolation } = selection;
+  const flags = { partition: partitionsOf(selection), from, until: query.until, late, filter, isolation, output: 'json' };
   // `consume` has no way to ask for these.
   const hasCommand = !from?.startsWith('group:') && !selection.not_decoded;
   return menu('Export', [
@@ -91,6 +92,29 @@ export function exportMenu(topic, selection) {
     hasCommand && ['Copy flowstone command', () => copy(commandLine('consume', [topic], flags))],
     ['Copy curl command', () => copy(curl(url(lines)))],
   ]);
+}
+
+/**
+ * Returns the button that sends the selected records to a topic again.
+ * @param {string} topic
+ * @param {Selection} selection
+ */
+export function resendButton(topic, selection) {
+  const query = selection.late ? lateAsFilter(selection) : wholeRange(selection);
+  const { search } = new URL(api.url('/topics/{topic}/records', { path: { topic }, query }));
+  return button('Send again…', () => openResend({ topic, query: new URLSearchParams(search) }), { wide: true });
+}
+
+/** Selects the same records as `late` does, which only a read takes. @param {Selection} selection */
+function lateAsFilter(selection) {
+  const { from, until, filter } = selection;
+  const conditions = [from?.startsWith('@') && `timestamp >= ${from.slice(1)}`, `timestamp < ${until?.slice(1)}`, filter && `(${filter})`];
+  return { ...selection, until: 'end', late: undefined, filter: conditions.filter(Boolean).join(' and ') };
+}
+
+/** @param {Selection} selection */
+function wholeRange(selection) {
+  return { ...selection, until: selection.until ?? 'end' };
 }
 
 /** Returns a curl command that logs in as the user does. @param {...string} words */

@@ -11,12 +11,14 @@ import { empty, failure, loaded } from '../../kit/states.js';
 import { sentence } from '../../kit/text.js';
 import { addPartitions, deleteTopic, trimTopic } from './changes.js';
 import { hasKeyIndex } from './key-index.js';
+import { placementFact, placementNotice, pollPlacement } from './placement.js';
 import { freezeTopic, isWritable, liveMirror, readOnlyNotice } from './writers.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Child } from '../../kit/dom.js' */
 /** @import { Page } from '../../kit/page.js' */
 /** @import { Polled } from '../../kit/poll.js' */
+/** @import { Placement } from './placement.js' */
 
 /** @typedef {Schemas['Topic']} Topic */
 
@@ -35,14 +37,14 @@ export function pollTopic(page, topic) {
 }
 
 /**
- * @param {string} name
- * @param {string} tab
+ * @param {Page} page
  * @param {Polled<Topic>} described
  * @param {(topic: Topic) => Child} view The content of the tab.
  * @param {{action?: (topic: Topic) => Child, changed?: () => void}} [options] The tab's main button, and what it does
  *   after the user has changed the topic.
  */
-export function topicPage(name, tab, described, view, { action, changed } = {}) {
+export function topicPage(page, described, view, { action, changed } = {}) {
+  const [name = '', tab = ''] = page.path;
   const { data: topic, error } = described;
   const parent = ['Topics', href(['topics'])];
   const status = error instanceof ApiError ? error.status : 0;
@@ -54,20 +56,22 @@ export function topicPage(name, tab, described, view, { action, changed } = {}) 
     const need = { operation: tab ? 'describe' : 'read', topic: name };
     return [header(name, { parent }), card(null, loaded(described, () => null, { need }))];
   }
+  const placement = pollPlacement(page, topic)?.data;
   return [
-    header(name, { parent, facts: factsOf(topic) }, !topic.internal && changeMenu(topic, changed), action?.(topic)),
+    header(name, { parent, facts: factsOf(topic, placement) }, !topic.internal && changeMenu(topic, changed), action?.(topic)),
     tabs('Topic', TABS.map(([segment, title]) => (
       [title, href(['topics', name, ...(segment ? [segment] : [])]), segment === tab]))),
     // The record browser reports a lost connection itself.
     error && tab && failure(error, 'The page shows older data.'),
     causes(troubles(topic, tab)),
+    placementNotice(topic, placement),
     readOnlyNotice(topic),
     view(topic),
   ];
 }
 
-/** @param {Topic} topic */
-function factsOf(topic) {
+/** @param {Topic} topic @param {Placement | undefined} placement */
+function factsOf(topic, placement) {
   const { partitions, configs } = topic;
   /** @param {'records' | 'log_bytes'} figure */
   const sum = (figure) => partitions.reduce((total, partition) => total + partition[figure], 0);
@@ -82,6 +86,7 @@ function factsOf(topic) {
     policy.includes('compact') && 'compacted',
     policy.includes('delete') && (retention < 0 ? 'no age limit' : `kept ${duration(retention)}`),
     hasKeyIndex(topic) && 'key index',
+    placementFact(placement),
     topic.mirror && !liveMirror(topic) && 'promoted mirror',
   ].filter(Boolean).join(' · ');
 }

@@ -22,5 +22,5 @@ export default function topics(page) {
   if (name === undefined) return topicList(page);
   const described = pollTopic(page, name);
   const view = TABS.get(tab)?.(page, name) ?? (() => card(null, empty('A topic has no such tab')));
-  return () => topicPage(name, tab, described, view);
+  return () => topicPage(page, described, view);
 }

@@ -38,7 +38,8 @@ function indexTable(page, replicas) {
   const misplaced = replicas.reduce((sum, index) => sum + (index.is_leader ? index.misplaced : 0), 0);
   return [
     misplaced > 0 && h('p.notice.is-warn', flag('warn'), h('span', h('b', `${plural(misplaced, 'record is', 'records are')} misplaced. `),
-      'Reads by key do not find a record that has no key, or lies outside its key’s partition.')),
+      'Reads by key do not find a record that has no key, or lies outside its key’s partition. ',
+      'A filter such as key = ada searches all records instead.')),
     localTable(page, replicas.filter((index) => index.is_leader || !index.is_ready), {
       label: 'Key index',
       prefix: 'index-',

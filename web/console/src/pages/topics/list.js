@@ -7,6 +7,7 @@ import { h, styles } from '../../kit/dom.js';
 import { bytes, compact, count, plural, rate } from '../../kit/format.js';
 import { card, flag, header, updated } from '../../kit/layout.js';
 import { isRestricted } from '../../kit/session.js';
+import { commandLine } from '../../kit/shell.js';
 import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
@@ -19,8 +20,8 @@ import { createTopic } from './changes.js';
 
 await styles(new URL('topics.css', import.meta.url));
 
-/** @type {Column<Schemas['TopicSummary']>[]} */
-const COLUMNS = [
+/** @type {(isIncomplete: boolean) => Column<Schemas['TopicSummary']>[]} A topic of an incomplete list may have unknown groups. */
+const columns = (isIncomplete) => [
   { title: 'Topic', sort: 'name', cell: nameCell },
   { title: 'Partitions', sort: 'partitions', right: true, wide: true, cell: (topic) => count(topic.partitions) },
   { title: 'Replicas', right: true, wide: true, cell: (topic) => topic.replication_factor },
@@ -28,10 +29,10 @@ const COLUMNS = [
   { title: 'Size', sort: 'bytes', right: true, cell: (topic) => bytes(topic.bytes) },
   { title: 'Written', sort: 'bytes_in', right: true, cell: (topic) => rateCell(topic.rates.bytes_in) },
   { title: 'Read', sort: 'bytes_out', right: true, wide: true, cell: (topic) => rateCell(topic.rates.bytes_out) },
-  { title: 'Groups', wide: true, cell: groupsCell },
+  { title: 'Groups', wide: true, cell: (topic) => groupsCell(topic) ?? (isIncomplete && count(null)) },
   {
     title: 'Largest lag', sort: 'lag_seconds', right: true, wide: true,
-    cell: ({ groups: [worst] }) => worst && lagTime(worst),
+    cell: ({ groups: [worst] }) => (worst ? lagTime(worst) : isIncomplete && count(null)),
   },
 ];
 
@@ -52,11 +53,11 @@ export function topicList(page) {
     card(null, loaded(list, (data) => listTable(page, data, {
       label: 'Topics',
       sort: 'name',
-      columns: COLUMNS,
+      columns: columns(data.missing.length > 0),
       key: (topic) => topic.name,
       href: (topic) => href(['topics', topic.name]),
       empty: empty(isRestricted() ? 'No topics that you may see' : 'No topics yet', 'Use Create topic, or run:',
-        'flowstone topic create orders'),
+        commandLine('topic create', ['orders'])),
     }))),
   ];
 }

@@ -4,7 +4,7 @@ import { href } from '../../kit/address.js';
 import { chart } from '../../kit/chart.js';
 import { h } from '../../kit/dom.js';
 import { bytes, compact, count, rate } from '../../kit/format.js';
-import { axis, latest, points, pollHistory, rangePicker } from '../../kit/history.js';
+import { axis, latestSum, points, pollHistory, rangePicker } from '../../kit/history.js';
 import { bar, cardWith, flag } from '../../kit/layout.js';
 import { loaded } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
@@ -48,7 +48,7 @@ function charts(page, name, history) {
     const values = points(history, name, series);
     const scale = format === rate ? 'bytes' : undefined;
     return chart({
-      title, value: format(latest(values)), series: [{ points: values }], format, scale, ...axis(page, history),
+      title, value: format(latestSum(history, values)), series: [{ points: values }], format, scale, ...axis(page, history),
     });
   }));
 }
@@ -86,8 +86,10 @@ function partitionTable(page, { name, partitions }) {
 }
 
 /** @param {Schemas['Partition']} partition */
-function leaderCell({ leader }) {
-  return leader === null ? flag('bad', 'None') : h('a', { href: href(['brokers', leader]) }, `Broker ${leader}`);
+function leaderCell({ leader, error }) {
+  if (leader === null) return flag('bad', 'None');
+  const link = h('a', { href: href(['brokers', leader]) }, `Broker ${leader}`);
+  return error === null ? link : flag('bad', ['Last known: ', link]);
 }
 
 /** @param {Schemas['Partition']} partition */

@@ -13,6 +13,7 @@ import { judged } from '../groups/load.js';
 import { GROUP_ROWS, groupColumns } from '../groups/table.js';
 import { accessNotice, aclSpec, grant, mayNotAdminister } from '../permissions/acls.js';
 import { settingsTable } from '../settings/table.js';
+import { PARTITIONER, placementRemark, pollPlacement } from './placement.js';
 
 /** @import { Child } from '../../kit/dom.js' */
 /** @import { Page } from '../../kit/page.js' */
@@ -49,11 +50,12 @@ export function groupsTab(page, topic) {
 /** @type {Tab} */
 export function settingsTab(page, topic) {
   const need = { operation: 'describe-configs', topic };
-  return ({ configs, allowed, internal }) => (refusal(allowed, need) ? card(null, denied(need)) : [
+  return (described) => (refusal(described.allowed, need) ? card(null, denied(need)) : [
     h('div.row', filterBox(page, { placeholder: 'Part of a name or of its description' })),
-    card(null, settingsTable(page, configs, {
+    card(null, settingsTable(page, described.configs, {
       source: 'topic',
-      refusal: internal ? 'The cluster sets up its own topics.' : refusal(allowed, { operation: 'alter-configs', topic }),
+      refusal: described.internal ? 'The cluster sets up its own topics.' : refusal(described.allowed, { operation: 'alter-configs', topic }),
+      remark: (key) => ['flowstone.key.index', PARTITIONER].includes(key) && placementRemark(topic, pollPlacement(page, described)),
       save: (body, dryRun) => api.patch('/topics/{topic}', { path: { topic }, query: { dry_run: dryRun }, body }),
       command: ({ set = {}, unset }) => {
         return commandLine('topic alter', [topic],

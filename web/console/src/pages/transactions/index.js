@@ -5,7 +5,7 @@ import { api } from '../../kit/api.js';
 import { button, filterBox, select } from '../../kit/controls.js';
 import { change } from '../../kit/dialog.js';
 import { h } from '../../kit/dom.js';
-import { count, duration, plural, time } from '../../kit/format.js';
+import { count, duration, listed, plural, time } from '../../kit/format.js';
 import { grouped } from '../../kit/grouped.js';
 import { card, causes, facts, flag, header, updated } from '../../kit/layout.js';
 import { refusal, session } from '../../kit/session.js';
@@ -38,7 +38,7 @@ export default function transactions(page) {
 function listPage(page) {
   const list = page.poll((signal) => api.get('/transactions', { query: { ...listQuery(page, 'started_at'), open: page.get('open') ? true : undefined }, signal }));
   return () => [
-    header('Transactions', { facts: list.data && plural(list.data.total, 'transactional id') }, updated(list)),
+    header('Transactions', { facts: list.data && listed(list.data, 'transactional id') }, updated(list)),
     causes(transactionCauses(list.data?.items ?? [])),
     h('div.row',
       filterBox(page, { placeholder: 'Part of an id' }),
@@ -50,7 +50,7 @@ function listPage(page) {
       href: (row) => href(['transactions', row.transactional_id]),
       empty: data.missing.length > 0 || page.get('open')
         ? empty('No transactions to show')
-        : empty('No transactions yet', 'A producer with a transactional id writes records that readers see all or not at all:', 'echo hello | flowstone produce TOPIC --transactional-id ID'),
+        : empty('No transactions yet', 'A producer with a transactional id writes records that readers see all or not at all:', `echo hello | ${commandLine('produce', ['TOPIC'], { 'transactional-id': 'ID' })}`),
       columns: [
         { title: 'Transactional id', sort: 'transactional_id', cell: (row) => shown(row.transactional_id) },
         { title: 'State', cell: state },

@@ -6,6 +6,7 @@ import { button, filterBox, menu } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
 import { card, header, tabs } from '../../kit/layout.js';
 import { session } from '../../kit/session.js';
+import { commandLine } from '../../kit/shell.js';
 import { empty, loaded } from '../../kit/states.js';
 import { listQuery, listTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
@@ -54,7 +55,7 @@ function userSpec() {
     sort: 'user',
     key: ({ principal }) => principal,
     href: ({ user }) => href(['users', user]),
-    empty: empty('No users yet', 'Create the first administrator before you enforce permissions:', 'flowstone user create ann --role admin'),
+    empty: empty('No users yet', 'Create the first administrator before you enforce permissions:', commandLine('user create', ['ann'], { role: 'admin' })),
     columns: [
       { title: 'User', sort: 'user', cell: ({ user, principal }) => [shown(user), principal === session().principal && h('span.dim', ' you')] },
       { title: 'State', cell: userState },

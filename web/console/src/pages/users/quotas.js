@@ -31,7 +31,7 @@ export function quotaSpec() {
     label: 'Quotas',
     sort: 'entity',
     key: ({ entity }) => entity,
-    empty: empty('No quotas', 'A client above its rate is slowed down, and gets no error:', 'flowstone quota set billing --in 10MB --out 50MB'),
+    empty: empty('No quotas', 'A client above its rate is slowed down, and gets no error:', commandLine('quota set', ['billing'], { in: '10MB', out: '50MB' })),
     columns: [
       { title: 'Who', sort: 'entity', cell: ({ entity }) => [h('b', shown(entity)), ' ', h('span.dim.wide', DEFAULTS.get(entity))] },
       ...LIMITS.map(({ name, title, isBytes }) => ({
