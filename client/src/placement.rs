@@ -84,6 +84,9 @@ pub struct Placement {
     pub message: String,
     /// The command that makes the setting fit the records, if there is one.
     pub command: Option<String>,
+    /// Another partitioner that explains most sampled keys, and more of them than the setting does.
+    #[serde(skip)]
+    pub(crate) prevailing: Option<KeyPartitioner>,
 }
 
 /// Whether a topic's records follow its setting.

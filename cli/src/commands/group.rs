@@ -8,7 +8,8 @@ use crate::output::{self, Done, Format, List, OneOrMore, Row, Shown};
 use crate::values::{moment, name_pattern, position, topics};
 use clap::{Args, Subcommand};
 use flowstone_client::{
-    Admin, CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, OffsetChange, PartitionLag, SeekTo,
+    Admin, CommittedOffset, ErrorCode, GroupDescription, GroupMember, GroupState, GroupSummary, OffsetChange,
+    PartitionLag, SeekTo,
 };
 use flowstone_notation::preview;
 use serde::Serialize;
@@ -557,7 +558,11 @@ async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format)
     let changes = plan.changes;
     let positions: Vec<_> = changes.iter().map(OffsetChange::position).collect();
     // Do a dry run first, so that a group with members is refused before the user is asked.
-    admin.reset_offsets(&args.group, &positions, true).await?;
+    let refusal = match admin.reset_offsets(&args.group, &positions, true).await {
+        // People look at the plan before they decide to stop the members.
+        Err(error) if args.dry_run && error.code() == ErrorCode::GroupNotEmpty => Some(error),
+        checked => checked.map(|()| None)?,
+    };
     plan.skipped.iter().for_each(|record| say(format_args!("to skip: {}", preview::line(record))));
     plan.notes.iter().for_each(|note| say(format_args!("note: {note}")));
     if !args.dry_run {
@@ -566,6 +571,9 @@ async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format)
         admin.reset_offsets(&args.group, &positions, false).await?;
     }
     output::print(format, &List(changes))?;
+    if let Some(error) = refusal {
+        return Err(error.into());
+    }
     let verb = if args.dry_run { "would resume" } else { "resumes" };
     say(format_args!("group {} {verb} at the listed offsets", args.group));
     Ok(())

@@ -68,7 +68,7 @@ pub fn guess(bytes: &[u8]) -> Option<String> {
 }
 
 /// Returns all bytes that [`guess`] turns into `text`.
-pub(crate) fn guessed_as(text: &str) -> impl Iterator<Item = Vec<u8>> {
+pub fn guessed_as(text: &str) -> impl Iterator<Item = Vec<u8>> {
     GUESSED.into_iter().filter_map(move |guessed| guessed.write(text)).filter(|bytes| guess(bytes).is_some())
 }
 

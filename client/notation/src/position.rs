@@ -1,5 +1,5 @@
 //! Parses the positions at which reading of a partition begins and ends: `start`, `end`, an offset, `-N`, `@TIME`.
-//! A consumer group can also be moved to `+N` and to `group:NAME`.
+//! A consumer group can also be moved to `group:NAME`, and shifted by `+N`. Elsewhere `+N` is offset N.
 
 use flowstone_client::{ResetTo, SeekTo};
 
@@ -49,7 +49,7 @@ impl std::str::FromStr for From {
         match text {
             _ if is_one_of(text, START) => Ok(From::Start),
             _ if is_one_of(text, END) => Ok(From::End),
-            _ => unsigned(text).map(From::Offset).ok_or_else(|| invalid(text, "start, end, an offset, -N or @TIME")),
+            _ => offset(text).ok().map(From::Offset).ok_or_else(|| invalid(text, "start, end, an offset, -N or @TIME")),
         }
     }
 }
@@ -63,7 +63,7 @@ impl std::str::FromStr for Until {
         }
         match text {
             _ if is_one_of(text, END) => Ok(Until::End),
-            _ => unsigned(text).map(Until::Offset).ok_or_else(|| invalid(text, "end, an offset or @TIME")),
+            _ => offset(text).ok().map(Until::Offset).ok_or_else(|| invalid(text, "end, an offset or @TIME")),
         }
     }
 }
@@ -89,12 +89,12 @@ pub fn seek_to(text: &str) -> Result<SeekTo, String> {
     }))
 }
 
-/// Parses an offset. `+N` is refused, because it would be meant as a step from somewhere.
+/// Parses an offset, which may begin with `+`.
 ///
 /// # Errors
 /// A text that says what to write instead.
 pub fn offset(text: &str) -> Result<i64, String> {
-    unsigned(text).ok_or_else(|| invalid(text, "an offset, without a sign"))
+    unsigned(text.strip_prefix('+').unwrap_or(text)).ok_or_else(|| invalid(text, "an offset of 0 or more"))
 }
 
 fn is_one_of(text: &str, words: &[&str]) -> bool {
@@ -127,13 +127,14 @@ mod tests {
         assert_eq!("EARLIEST".parse(), Ok(From::Start));
         assert_eq!("latest".parse(), Ok(From::End));
         assert_eq!("latest".parse(), Ok(Until::End));
-        for text in ["", "begin", "-", "--5", "-x", "@", "@x", "1.5", "+-1", "+1", "-+1", "@+1"] {
+        for text in ["", "begin", "-", "--5", "-x", "@", "@x", "1.5", "+-1", "++1", "-+1", "@+1"] {
             assert!(text.parse::<From>().is_err(), "{text}");
         }
-        for text in ["start", "-5", "", "+1"] {
+        for text in ["start", "-5", "", "+"] {
             assert!(text.parse::<Until>().is_err(), "{text}");
         }
-        assert!(offset("7") == Ok(7) && offset("+7").is_err() && offset("-7").is_err());
+        assert_eq!(("+7".parse(), "+7".parse()), (Ok(From::Offset(7)), Ok(Until::Offset(7))));
+        assert!(offset("7") == Ok(7) && offset("+7") == Ok(7) && offset("-7").is_err());
     }
 
     #[test]

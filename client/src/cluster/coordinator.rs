@@ -105,10 +105,7 @@ impl Coordinator {
                     let error = match unless_moved(answer, share, deadline, || self.has_left(&address)).await {
                         Ok(Ok(response)) => return Ok(response),
                         Ok(Err(status)) => Error::from_status(&address, status),
-                        Err(waited) => Error::unreachable(format!(
-                            "the coordinator at {address} did not answer in {:?}",
-                            rounded(waited)
-                        )),
+                        Err(waited) => unanswered(&format!("the coordinator at {address}"), waited, share),
                     };
                     self.failed(&address, &error);
                     *retried |= error.may_have_taken_effect();
@@ -183,6 +180,13 @@ async fn unless_moved<T, M: Future<Output = bool>>(
     }
 }
 
+/// A wait that is shorter than `share` was cut by the call's deadline, so its length says nothing about the broker.
+fn unanswered(who: &str, waited: Duration, share: Duration) -> Error {
+    let when =
+        if waited < share { "before the call's timeout".to_owned() } else { format!("in {:?}", rounded(waited)) };
+    Error::unreachable(format!("{who} did not answer {when}"))
+}
+
 /// Sends a request to all group coordinators or to all transaction coordinators, depending on `kind`. Returns one
 /// response per broker. Failed calls are retried until the request timeout, following coordinators that move.
 pub(crate) async fn ask_all_coordinators<R: Unary>(
@@ -248,9 +252,7 @@ async fn ask_all(cluster: &Arc<Cluster>, kind: CoordinatorKind, call: &AnyCall) 
                     continue;
                 }
                 Ok(Err(status)) => Error::from_status(&address, status),
-                Err(waited) => {
-                    Error::unreachable(format!("the broker at {address} did not answer in {:?}", rounded(waited)))
-                }
+                Err(waited) => unanswered(&format!("the broker at {address}"), waited, share),
             };
             if !error.is_retriable() {
                 return Err(error);

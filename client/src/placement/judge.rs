@@ -67,7 +67,20 @@ impl Sample {
             _ => None,
         };
         message += &self.gaps();
-        Placement { partitioner, sampled, misplaced, follows, earlier_partitions, verdict, message, command }
+        let misses = KeyPartitioner::ALL.map(|partitioner| (partitioner, self.misplaced(Rule { partitioner, ..rule })));
+        let fewest = misses.into_iter().min_by_key(|(_, missed)| *missed);
+        let prevailing = fewest.filter(|(_, missed)| *missed < misplaced && 2 * missed < sampled).map(|(it, _)| it);
+        Placement {
+            partitioner,
+            sampled,
+            misplaced,
+            follows,
+            earlier_partitions,
+            verdict,
+            message,
+            command,
+            prevailing,
+        }
     }
 
     /// Returns a warning if keys lie elsewhere than the rule `after` puts them, or if that is not known. The topic has

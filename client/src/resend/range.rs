@@ -21,14 +21,28 @@ pub(super) async fn find(admin: &Admin, resend: &Resend, topic: &TopicInfo) -> R
     }
     let queries: Vec<_> = partitions.into_iter().map(|partition| (&*topic.name, partition, OffsetSpec::End)).collect();
     let logs = admin.list_offsets_linearizable(&queries).await?;
-    let starts = match (&resend.group, resend.start_at) {
-        (Some(group), _) => committed(admin, group, &logs).await?,
-        (None, StartAt::Earliest) => vec![0; logs.len()],
+    let mut warnings = Vec::new();
+    let starts: Vec<i64> = match (&resend.group, resend.start_at) {
+        (Some(group), _) => {
+            let offsets = committed(admin, group, &logs).await?;
+            let missing = offsets.iter().filter(|offset| offset.is_none()).count();
+            if missing > 0 {
+                let partitions = counted(missing, "partition");
+                warnings
+                    .push(format!("group {group} has no offset in {partitions}; there the range begins at the start"));
+            }
+            offsets.into_iter().zip(&logs).map(|(offset, log)| offset.unwrap_or(log.log_start)).collect()
+        }
+        (None, StartAt::Earliest) => logs.iter().map(|log| log.log_start).collect(),
         (None, StartAt::Latest) => vec![i64::MAX; logs.len()],
         (None, StartAt::Offset(offset)) => vec![offset; logs.len()],
         (None, StartAt::FromEnd(records)) => look_up(admin, &logs, OffsetSpec::FromEnd(records)).await?,
         (None, StartAt::Timestamp(ms)) => look_up(admin, &logs, OffsetSpec::Timestamp(ms)).await?,
     };
+    let trimmed = logs.iter().zip(&starts).filter(|(log, start)| **start < log.log_start).count();
+    if trimmed > 0 {
+        warnings.push(format!("in {}, the first records of the range were deleted", counted(trimmed, "partition")));
+    }
     let ends = match resend.stop_at {
         StopAt::Never | StopAt::End => vec![i64::MAX; logs.len()],
         StopAt::Offset(offset) => vec![offset; logs.len()],
@@ -48,7 +62,6 @@ pub(super) async fn find(admin: &Admin, resend: &Resend, topic: &TopicInfo) -> R
             "the range has about {searched} records, and at most {SEARCHED_MAX} are searched; choose a smaller range"
         )));
     }
-    let mut warnings = Vec::new();
     if held_up > 0 {
         let partitions = counted(held_up, "partition");
         warnings.push(format!("in {partitions}, the records from an open transaction on are left out"));
@@ -66,8 +79,8 @@ async fn look_up(admin: &Admin, logs: &[OffsetInfo], at: OffsetSpec) -> Result<V
 }
 
 /// Fails for an unknown group: a mistyped name must not select everything.
-async fn committed(admin: &Admin, group: &str, logs: &[OffsetInfo]) -> Result<Vec<i64>> {
+async fn committed(admin: &Admin, group: &str, logs: &[OffsetInfo]) -> Result<Vec<Option<i64>>> {
     let offsets = admin.describe_group(group).await?.offsets;
     let offsets: HashMap<_, _> = offsets.iter().map(|it| ((it.topic.as_str(), it.partition), it.offset)).collect();
-    Ok(logs.iter().map(|log| offsets.get(&(log.topic.as_str(), log.partition)).copied().unwrap_or(0)).collect())
+    Ok(logs.iter().map(|log| offsets.get(&(log.topic.as_str(), log.partition)).copied()).collect())
 }

@@ -7,7 +7,7 @@ use super::{PartitionChoice, counted, invalid};
 use crate::admin::{Admin, TopicDescription};
 use crate::consumer::ConsumerRecord;
 use crate::error::{Error, ErrorCode, Result};
-use crate::placement::Verdict;
+use crate::placement::{Placement, Verdict};
 
 /// Size of a full batch.
 const BATCH_BYTES: u32 = 256 << 10;
@@ -84,9 +84,16 @@ impl Target {
             return Ok(None);
         }
         let name = &self.0.name;
+        let is_unasked = placed.uses_keys() && choice == PartitionChoice::Auto;
         match admin.placement(name).await {
-            Ok(found) if found.verdict == Verdict::Other && placed.uses_keys() && choice == PartitionChoice::Auto => {
+            Ok(found) if found.verdict == Verdict::Other && is_unasked => {
                 Err(invalid(format!("keys would move: in {name}, {}; or choose a placement", found.advice())))
+            }
+            Ok(Placement { verdict: Verdict::Mixed, prevailing: Some(other), partitioner, .. }) if is_unasked => {
+                Err(invalid(format!(
+                    "keys would move: most sampled keys of {name} follow {other}, but the topic is set to \
+                     {partitioner}; set its flowstone.key.partitioner, or choose a placement"
+                )))
             }
             Ok(found) => Ok(matches!(found.verdict, Verdict::Other | Verdict::Mixed)
                 .then(|| format!("in {name}, {}", found.advice()))),

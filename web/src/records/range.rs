@@ -153,6 +153,6 @@ async fn committed(call: &Call, topic: &Topic, group: &str, logs: &[OffsetInfo])
     let starts: Vec<_> = logs.iter().map(|log| offsets.get(&log.partition).copied().unwrap_or(log.log_start)).collect();
     // A member may have committed an offset beyond the end that was looked up a moment ago.
     let deleted = starts.iter().copied().zip(logs).filter(|(offset, log)| *offset < log.log_start);
-    check_within(deleted, "move the group's offsets with `flowstone group reset`")?;
+    check_within(deleted, "move the group's offsets with `flowstone group seek`")?;
     Ok(starts)
 }

@@ -138,6 +138,9 @@ pub(crate) async fn run(args: ConsumeArgs, common: &Common) -> Outcome {
         (true, ..) => return Err(Failure::usage("--late needs a time in --until, such as --until @-1h")),
     };
     let client = connect(common).await?;
+    if !args.isolation.is_committed() {
+        say(format_args!("note: records of aborted and open transactions are printed too, and are not marked"));
+    }
     let filter = args.filter.clone();
     let printing = Printing { form, filter, times, has_met_undecoded: false, left: args.count, printed: Vec::new() };
     // The lookup runs beside the read, so that it delays no record. Both see about the same ends.

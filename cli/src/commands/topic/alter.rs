@@ -6,9 +6,29 @@ use super::{AlterArgs, as_asked, warn_of_two_replicas};
 use crate::failure::Outcome;
 use crate::output::moves::{self, Awaited};
 use crate::output::stdio::{confirm, say};
-use crate::output::{self, Format, List};
+use crate::output::{self, Format, List, Shown};
 use crate::values::topics;
-use flowstone_client::{Admin, Client};
+use flowstone_client::{Admin, Client, RetentionLoss, TopicDescription};
+use serde::Serialize;
+
+#[derive(Serialize)]
+struct Altered {
+    #[serde(flatten)]
+    after: TopicDescription,
+    /// Only a dry run has them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    losses: Option<Vec<RetentionLoss>>,
+}
+
+impl Shown for Altered {
+    fn table(&self, wide: bool) -> String {
+        Shown::table(&self.after, wide)
+    }
+
+    fn name(&self) -> String {
+        Shown::name(&self.after)
+    }
+}
 
 pub(super) async fn run(client: &Client, args: &AlterArgs, format: Format) -> Outcome {
     let change = |name: String| Change {
@@ -59,9 +79,7 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
         if format == Format::Table {
             say(format_args!("topic {} {}", after.name, if args.dry_run { "would be changed" } else { "changed" }));
         }
-        if args.dry_run {
-            retention::tell(admin, &after).await;
-        }
+        let losses = if args.dry_run { Some(retention::tell(admin, &after).await) } else { None };
         let has_settings = !args.config.is_empty() || !args.unset.is_empty();
         if let Some(origin) = after.mirror.as_ref().filter(|origin| origin.promoted_at_ms.is_none() && has_settings) {
             say(format_args!(
@@ -71,7 +89,7 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
             ));
         }
         retention::warn_of_small_local_limit(&after);
-        altered.push(after);
+        altered.push(Altered { after, losses });
     }
     output::print_done(format, &as_asked(&args.names, altered))
 }

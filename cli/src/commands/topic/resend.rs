@@ -1,8 +1,9 @@
 //! `flowstone topic resend`: sends records of a topic again, after a preview.
 
+use crate::command_line::args::{Common, FlagSource};
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::{confirm, say, waiting_for};
-use crate::output::{self, Format, Shown, counted};
+use crate::output::{self, Format, Shown, counted, shell};
 use crate::values::moment;
 use crate::values::position::Until;
 use clap::Args;
@@ -108,7 +109,8 @@ impl Shown for Resent {
     }
 }
 
-pub(super) async fn run(admin: &Admin, args: ResendArgs, format: Format) -> Outcome {
+pub(super) async fn run(admin: &Admin, args: ResendArgs, common: &Common) -> Outcome {
+    let format = common.output;
     if let Some(ticket) = &args.ticket {
         if ticket.topic() != args.name {
             return Err(Failure::usage(format!("the ticket belongs to topic {}; name that one", ticket.topic())));
@@ -127,7 +129,7 @@ pub(super) async fn run(admin: &Admin, args: ResendArgs, format: Format) -> Outc
         return Ok(());
     };
     let name = if args.name.starts_with('-') { format!("-- {}", args.name) } else { args.name.clone() };
-    let command = format!("flowstone topic resend --ticket {ticket} {name}");
+    let command = format!("flowstone topic resend {}--ticket {ticket} {name}", cluster_flags(common));
     if args.dry_run {
         say(format_args!("dry run: this sends exactly these records, once: {command}"));
         return Ok(());
@@ -136,6 +138,16 @@ pub(super) async fn run(admin: &Admin, args: ResendArgs, format: Format) -> Outc
     // This comes first, so that it is also there if the process is killed.
     say(format_args!("after a failure, this goes on without duplicates: {command}"));
     send(admin, ticket, format).await
+}
+
+/// Returns the typed flags that choose the cluster, each with a space after it.
+fn cluster_flags(common: &Common) -> String {
+    let flags = [
+        ("server", Some(&common.server).filter(|_| common.given.server == FlagSource::Flag)),
+        ("profile", common.profile.as_ref().filter(|_| common.given.profile == FlagSource::Flag)),
+        ("expect-cluster", common.expect_cluster.as_ref()),
+    ];
+    flags.into_iter().filter_map(|(name, value)| Some(shell::flag(name, value?) + " ")).collect()
 }
 
 async fn plan(admin: &Admin, args: &ResendArgs) -> Outcome<ResendPlan> {

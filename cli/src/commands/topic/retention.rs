@@ -32,9 +32,9 @@ pub(crate) async fn tell_for_cluster(admin: &Admin, after: &[ConfigValue]) -> Ou
     Ok(())
 }
 
-/// Prints how many records a topic would lose with the settings of `after`, if any.
-pub(super) async fn tell(admin: &Admin, after: &TopicDescription) {
-    admin.retention_loss(after).await.iter().for_each(print);
+/// Prints and returns how many records a topic would lose with the settings of `after`, if any.
+pub(super) async fn tell(admin: &Admin, after: &TopicDescription) -> Vec<RetentionLoss> {
+    admin.retention_loss(after).await.into_iter().inspect(print).collect()
 }
 
 fn print(loss: &RetentionLoss) {

@@ -83,10 +83,15 @@ async fn shift_and_resend_count_only_what_a_committed_reader_gets() {
     api.post(&dry, json!({"shift_by": 1_000_001})).await.fails(400, "1000000 records at most");
     api.post(&dry, json!({"shift_by": 1, "to": "+1"})).await.fails(400, "either");
     api.post(&dry, json!({"to": "+1", "partitions": [1]})).await.fails(404, "no committed offset");
-    api.post(&format!("topics/{topic}/trim"), json!({"to": "+1"})).await.fails(400, "not a position");
-    for path in ["records?from=%2B1", "records?until=%2B1", "records?from=+1"] {
-        api.get(&format!("topics/{topic}/{path}")).await.fails(400, "not a position");
+    for (range, values) in [("from=%2B1", json!(["b", "c"])), ("until=%2B1", json!(["a"]))] {
+        let read = api.get(&format!("topics/{topic}/records?partition=0&{range}")).await.ok();
+        assert_eq!(column(&read["records"], "value"), values, "{range}");
     }
+    for (to, note) in [("end", "skips records of an open transaction"), ("@20261231", "in 1970")] {
+        let plan = api.post(&dry, json!({"to": to})).await.ok();
+        assert!(plan["notes"].to_string().contains(note), "{plan}");
+    }
+    assert_eq!(api.post(&dry, json!({"to": "7"})).await.ok()["notes"], json!([]));
 
     let plan = api.post(&format!("topics/{topic}/resend/preview"), json!({"to": topic})).await.ok();
     assert_eq!(column(&plan["sample"], "value"), json!(["a", "b", "c"]));
@@ -101,6 +106,12 @@ async fn offsets_are_copied_from_a_group_that_exists() {
     let at = |partition, offset| json!({"topic": topic, "partition": partition, "offset": offset});
     api.post(&format!("groups/{old}/reset"), json!({"offsets": [at(0, 3), at(1, 1)]})).await.ok();
     api.post(&format!("topics/{topic}/trim"), json!({"to": "2", "partitions": [1]})).await.ok();
+    let from = format!("group:{old}");
+    api.get(&format!("topics/{topic}/records?from={from}")).await.fails(410, "flowstone group seek");
+    let plan = api.post(&format!("topics/{topic}/resend/preview"), json!({"from": from, "to": topic})).await.ok();
+    for warning in ["no offset in 1 partition", "in 1 partition, the first records of the range were deleted"] {
+        assert!(plan["warnings"].to_string().contains(warning), "{plan}");
+    }
     let reset = format!("groups/{new}/reset");
     api.post(&reset, json!({"to": format!("group:{old}x"), "topics": [topic]})).await.fails(404, "UNKNOWN_GROUP");
     api.post(&reset, json!({"to": format!("group:{new}")})).await.fails(400, "another group");
@@ -226,6 +237,11 @@ async fn no_key_moves_silently_when_it_is_sent_again() {
     assert!(itself["warnings"].to_string().contains("crc32"), "{itself}");
     send(&python, &itself).await;
     assert_eq!(contents(&api, &python).await, twice(&placed, 4));
+
+    // A few records follow the setting.
+    write(&api, &python, (0..4).map(|number| json!({"key": format!("k{number}"), "value": "v"})).collect()).await;
+    preview(&single, json!({"to": python})).await.fails(400, "follow crc32");
+    preview(&single, json!({"to": python, "placement": "key"})).await.ok();
 }
 
 #[tokio::test]

@@ -32,6 +32,8 @@ fn cluster_follows_file_and_loses_only_what_is_pruned() {
     let export = || broker.run(&["export"]).text();
     let prune = ["--prune", "topics,settings,roles,acls,quotas"];
     let empty = export();
+    broker.run(&["cluster", "config", "set", "cluster.name=prod"]).ok();
+    assert_eq!(export(), empty, "a file does not carry the name to another cluster");
 
     let planned = apply(&broker, FILE, &["--dry-run"]).text();
     assert!(planned.contains("+ acl: allow Role:analysts read on topic `orders*`\n"), "{planned}");
@@ -46,6 +48,7 @@ fn cluster_follows_file_and_loses_only_what_is_pruned() {
     for unchanged in [FILE, &exported] {
         assert_eq!(apply(&broker, unchanged, &prune).text(), "");
     }
+    broker.run(&["topic", "list", "--expect-cluster", "prod"]).ok();
 
     let changed = FILE.replace("= 2", "= 3").replace("30d", "1s").replace("= 100", "= 5");
     assert_eq!(

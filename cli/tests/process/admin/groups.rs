@@ -127,6 +127,9 @@ fn two_members_share_partitions() {
     assert_eq!(each, ["0 c", "1 d"]);
     // Commands refuse to change a group that has members.
     broker.run(&["group", "seek", "g", "--to", "start"]).fails(1, &["member"]);
+    let preview = broker.run(&["group", "seek", "g", "--to", "start", "--dry-run"]);
+    assert!(!preview.stdout.is_empty(), "the move is shown");
+    preview.fails(1, &["member"]);
     broker.run(&["group", "delete", "g"]).fails(1, &["members; stop them first"]);
     for member in [first, second] {
         member.signal(Signal::TERM).expect("it runs");

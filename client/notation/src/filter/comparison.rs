@@ -22,6 +22,10 @@ impl Comparison {
             (Self::Ordered(_, limit), Found::Bytes(bytes)) if Decimal::parse(limit.as_bytes()).is_none() => {
                 self.holds(Found::Text(bytes))
             }
+            // The digits of a UUID have no case.
+            (Self::Equals(wanted), Found::Bytes(bytes)) => {
+                bytes == wanted.as_bytes() || binary::guess(bytes).is_some_and(|text| text.eq_ignore_ascii_case(wanted))
+            }
             (_, Found::Bytes(bytes)) => {
                 self.holds(Found::Text(bytes))
                     || binary::guess(bytes).is_some_and(|text| self.holds(Found::Text(text.as_bytes())))

@@ -112,7 +112,8 @@ impl Condition {
         match self {
             // `key = null` also selects records without a key.
             Self::Compare(Field::Key(path), Comparison::Equals(key)) if path.is_empty() && key != "null" => {
-                Some(std::iter::once(key.as_bytes().to_vec()).chain(binary::guessed_as(key)).collect())
+                let lower_case = key.to_ascii_lowercase();
+                Some(std::iter::once(key.as_bytes().to_vec()).chain(binary::guessed_as(&lower_case)).collect())
             }
             Self::Compare(Field::As(field, read_as), Comparison::Equals(key)) if matches!(**field, Field::Key(_)) => {
                 Some(vec![read_as.write(key)?])

@@ -81,6 +81,8 @@ fn numbers_stored_as_bytes_are_compared_exactly() {
         vec![(b"dlt-offset", Some(&[0, 0, 1, 0][..])), (b"id", Some(&id)), (b"text", Some(b"12")), (b"none", None)];
     let record =
         RecordView { topic: "t", partition: 0, offset: 0, timestamp: 0, key: Some(&key), value: Some(&value), headers };
+    let upper_case = Filter::parse("key = 00000000-0000-0000-0000-0000000000AB").expect("valid");
+    assert!(upper_case.only_keys().is_some_and(|keys| keys.contains(&id.to_vec())));
     for (filter, expected) in [
         ("key = 7331451071417548801", Match),
         ("key = 7331451071417548800", NoMatch),
@@ -90,6 +92,7 @@ fn numbers_stored_as_bytes_are_compared_exactly() {
         ("header.dlt-offset != 256", NoMatch),
         ("header.id = 00000000-0000-0000-0000-0000000000ab", Match),
         ("header.id as uuid = 00000000-0000-0000-0000-0000000000AB", Match),
+        ("header.id = 00000000-0000-0000-0000-0000000000AB", Match),
         ("header.text = 12594", NoMatch),
         ("header.text as short = 12594", Match),
         ("value as double = 2.50 value as double < 3", Match),

@@ -171,7 +171,13 @@ impl<'a> Fields<'a> {
                 "headers" => &mut fields.headers,
                 "topic" | "tstype" | "broker" => continue,
                 // The mark in an export of uncommitted records.
-                "transaction" if matches!(json, b"\"aborted\"" | b"\"undecided\"") => continue,
+                "transaction" if matches!(json, b"\"aborted\"" | b"\"undecided\"") => {
+                    return Err(format!(
+                        "the record's transaction is {}, and a copy would count as committed; export with the \
+                         isolation read_committed, or remove the field `transaction` to store it all the same",
+                        String::from_utf8_lossy(json).trim_matches('"')
+                    ));
+                }
                 "key_schema_id" | "value_schema_id" => {
                     fields.is_decoded = true;
                     continue;

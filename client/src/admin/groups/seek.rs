@@ -39,7 +39,7 @@ pub struct SeekPlan {
     pub untouched: Vec<MemberPartition>,
     /// The first ten records that a shift skips.
     pub skipped: Vec<ConsumerRecord>,
-    /// Sentences that name the untouched partitions, and those where the move stops early.
+    /// Sentences that name the untouched partitions, those where the move stops early, and other surprises.
     pub notes: Vec<String>,
 }
 
@@ -71,7 +71,8 @@ impl Admin {
             let (source, shift) = match to {
                 SeekTo::Position(to) => {
                     let changes = self.plan_reset(group, *to, topics, partitions).await?;
-                    return Ok(SeekPlan { changes, ..SeekPlan::default() });
+                    let notes = self.position_notes(*to, &changes).await?;
+                    return Ok(SeekPlan { changes, notes, ..SeekPlan::default() });
                 }
                 SeekTo::Shift(by) if by.unsigned_abs() > SHIFT_MAX => {
                     return invalid(format!(
@@ -100,6 +101,21 @@ impl Admin {
             plan.notes = notes(&plan, source);
             Ok(plan)
         })
+    }
+
+    /// Says where moving to a position does something that its user may not expect.
+    async fn position_notes(&self, to: ResetTo, changes: &[OffsetChange]) -> Result<Vec<String>> {
+        let mut notes = Vec::new();
+        // Eight digits are more likely a date.
+        if let ResetTo::Timestamp(ms @ 10_000_000..100_000_000) = to {
+            notes.push(format!("{ms} counts as milliseconds, and is in 1970; write a date as 2026-01-31T00:00:00Z"));
+        }
+        let queries: Vec<_> = changes.iter().map(|it| (it.topic.as_str(), it.partition, OffsetSpec::End)).collect();
+        let logs = self.list_offsets_linearizable(&queries).await?;
+        let passed = changes.iter().zip(&logs).filter(|(change, log)| change.to > log.last_stable_offset);
+        let passed = named(passed.map(|(it, _)| format!("{}/{}", it.topic, it.partition)).collect());
+        notes.extend(passed.map(|names| format!("the group skips records of an open transaction in {names}")));
+        Ok(notes)
     }
 
     async fn committed_by(&self, group: &str) -> Result<Committed> {

@@ -24,11 +24,12 @@ export function statusView(page, reader) {
   const isSearch = selection.filter && !selection.not_decoded;
   // Nothing was found, but nothing could be read either.
   if (reader.error && found === 0) return h('b.found', { role: 'status' }, 'Not read');
+  const isWaiting = found === 0 && reader.direction !== undefined;
   return [
     // Screen readers get the result, not five updates a second.
     h('b.found', { role: 'status', 'aria-busy': reader.direction !== undefined },
       selection.filter && h('i.match-sign'),
-      isSearch ? plural(found, 'match', 'matches') : plural(found, 'record'), selection.not_decoded && ' not decoded'),
+      isSearch ? plural(found, 'match', 'matches') : isWaiting ? 'Reading records' : plural(found, 'record'), selection.not_decoded && ' not decoded'),
     h('span.dim.progress', reader.following === 'off' ? pagesText(reader) : followText(reader)),
     isSearch && notDecoded > 0 && h('a', {
       href: page.href({ not_decoded: true, record: null }),
