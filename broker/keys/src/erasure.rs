@@ -16,7 +16,7 @@ use flowstone_broker_node::routing::{find, parse_tp};
 use flowstone_coordination::config::topic::TimestampPolicy;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{
-    BatchHeader, Compression, Error, ErrorCode, Offset, RecordBatchBuilder, TopicPartition, Writers, pb, rewrite,
+    BatchHeader, Compression, Error, ErrorCode, Offset, RecordBatchBuilder, Writers, pb, rewrite,
 };
 use flowstone_replication::{Acks, BatchKeys, Erased, Produce, Reply};
 use flowstone_storage::data_dir::SET_ASIDE_NAME;
@@ -160,7 +160,7 @@ pub fn describe<'a>(
         let replicas = open.map(|partition| async move {
             let silent = |_| Err(Error::new(ErrorCode::TimedOut, "the replica does not answer"));
             let erased = tokio::time::timeout(ANSWER_WITHIN, partition.replica.erased()).await.unwrap_or_else(silent);
-            let status = erased.map(|erased| status(keys, partition.tp, &erased, key, set_aside));
+            let status = erased.map(|erased| status(keys, &partition, &erased, key, set_aside));
             let status =
                 status.unwrap_or_else(|error| pb::ErasureStatus { problem: error.message, ..Default::default() });
             pb::ErasureStatus { partition: partition.tp.partition.get(), ..status }
@@ -176,8 +176,14 @@ fn names_in(folder: &std::path::Path) -> io::Result<Vec<String>> {
     }
 }
 
-fn status(keys: &Keys, tp: TopicPartition, erased: &Erased, key: KeyHash, set_aside: &[String]) -> pb::ErasureStatus {
-    let Erased { erasures, disk_to, is_archived } = erased;
+fn status(
+    keys: &Keys,
+    partition: &OpenPartition,
+    erased: &Erased,
+    key: KeyHash,
+    set_aside: &[String],
+) -> pb::ErasureStatus {
+    let (tp, Erased { erasures, disk_to, is_archived }) = (partition.tp, erased);
     let Some(erasure) = erasures.of(key) else { return pb::ErasureStatus { is_known: true, ..Default::default() } };
     let prefix = format!("{}-{}-", tp.topic, tp.partition);
     let folder = set_aside.iter().find(|name| name.starts_with(&prefix));
@@ -187,16 +193,28 @@ fn status(keys: &Keys, tp: TopicPartition, erased: &Erased, key: KeyHash, set_as
         Some(indexed) => indexed.index.erased_to() >= erasure.index,
         None => !keys.has_index(tp.topic),
     };
+    let has_done_pass = *disk_to >= erasure.index;
     let delete = |name| format!("the folder {SET_ASIDE_NAME}/{name} may have the records; delete it");
+    let obstacle = || if has_done_pass { None } else { obstacle(keys, partition, erasure.end) };
     pb::ErasureStatus {
         partition: tp.partition.get(),
         is_known: true,
         end: Some(erasure.end.get()),
-        is_disk_done: *disk_to >= erasure.index && folder.is_none(),
+        is_disk_done: has_done_pass && folder.is_none(),
         is_index_done,
         is_archive_done: archive_to.map(|to| to >= erasure.index),
         tombstone_until: erasure.tombstone_until.map(|until| until.get()),
         is_tombstone_gone: erasure.tombstone_until.is_none() && has_done(erasure.last_index),
-        problem: folder.map(delete).unwrap_or_default(),
+        problem: folder.map(delete).or_else(obstacle).unwrap_or_default(),
     }
+}
+
+/// Returns what keeps a replica from beginning the pass that erases records below `end`.
+fn obstacle(keys: &Keys, partition: &OpenPartition, end: Offset) -> Option<String> {
+    if keys.node.config.limits.compaction_bytes_per_second == 0 {
+        return Some("nothing is erased while `limits.compaction_bytes_per_second` is 0".to_owned());
+    }
+    let status = partition.replica.status();
+    let open = status.last_stable_offset;
+    (open < end.min(status.high_watermark)).then(|| format!("the transaction at offset {} is still open", open.get()))
 }

@@ -29,7 +29,8 @@ const OTHER_PREFIXES: [&str; 10] =
 const FILE_ENDINGS: [&str; 11] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
-const CLUSTER_KEYS: [&str; 6] = [
+const CLUSTER_KEYS: [&str; 7] = [
+    "cluster.name",
     "security.access",
     "num.partitions",
     "default.replication.factor",

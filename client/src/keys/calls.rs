@@ -123,7 +123,9 @@ async fn attempt(
         }
         if Instant::now() >= deadline {
             let message = format!("the broker at {address} did not answer in {:?}", rounded(target.timeout));
-            return Err(Error::unreachable(message + "; is it overloaded, or cut off from the others?"));
+            return Err(Error::unreachable(
+                message + "; it may wait for an open transaction, or be overloaded or cut off",
+            ));
         }
         if leader(target, partition).is_some_and(|leader| leader != *address) {
             return Err(Error::new(ErrorCode::NotLeader, "the partition has got another leader; try again"));

@@ -20,7 +20,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Erased {
-    /// Whether the key had a record. If not, check its spelling.
+    /// Whether the key had a record. If not, it was erased before, or is spelled differently.
     pub had_records: bool,
 }
 
@@ -105,15 +105,25 @@ pub(super) fn erase(target: &Target, key: Bytes, validate_only: bool) -> BoxFutu
             let request =
                 pb::EraseKeyRequest { topic_id: topic.id.clone(), partition, key: key.clone(), validate_only };
             let leader = cluster.snapshot().leader(name, partition).and_then(|id| address_of(target, id).ok());
-            async move { cluster.call(leader.as_ref(), &request).await.map_err(|error| error.at(name, partition)) }
+            async move {
+                match cluster.call(leader.as_ref(), &request).await {
+                    Ok(erased) => Ok(erased),
+                    Err(error) => Err(naming_the_down(target, partition, error).await.at(name, partition)),
+                }
+            }
         };
         let own = topic.partitioner.partition(&key, topic.partition_count().max(1));
-        let mut had_records = erase_in(own).await?.had_records;
+        let failed = |error: Error| match (error.is_retriable(), validate_only) {
+            (false, _) => error,
+            (true, true) => error.adding("nothing was erased"),
+            (true, false) => error.adding("whether the key is erased is unknown: erase it again"),
+        };
+        let mut had_records = erase_in(own).await.map_err(failed)?.had_records;
         if topic.partition_count() == 1 {
             return Ok(Erased { had_records });
         }
         let unfinished = |error: Error| match validate_only {
-            true => error,
+            true => failed(error),
             false => {
                 error.adding("the key is erased from its own partition, but others may have it too: erase it again")
             }
@@ -127,6 +137,28 @@ pub(super) fn erase(target: &Target, key: Bytes, validate_only: bool) -> BoxFutu
         }
         Ok(Erased { had_records })
     })
+}
+
+/// Replaces the refusal of a broker that does not lead `partition`, if brokers of that partition are down.
+async fn naming_the_down(target: &Target, partition: i32, error: Error) -> Error {
+    if !matches!(error.code(), ErrorCode::NotLeader | ErrorCode::NoLeader) {
+        return error;
+    }
+    let Ok(Ok(topic)) = tokio::time::timeout(ANSWER_WITHIN, topic_with_replicas(target)).await else { return error };
+    let Some(of) = topic.partitions.iter().find(|of| of.partition == partition) else { return error };
+    // The metadata keeps the address of a broker that is down, so only a call can tell.
+    let request = pb::DescribeErasureRequest { topic_id: topic.topic_id.clone(), key: Bytes::new() };
+    let answers = join_all(of.replicas.iter().map(|broker| describe(target, *broker, &request))).await;
+    let mut down = Vec::new();
+    for (broker, answer) in of.replicas.iter().zip(answers) {
+        if answer.is_err_and(|error| error.is_retriable()) {
+            down.push(format!("broker {broker} is down or cut off"));
+        }
+    }
+    match down.is_empty() {
+        true => error,
+        false => Error::new(ErrorCode::NoLeader, format!("no leader of the partition answers: {}", down.join(", "))),
+    }
 }
 
 /// Asks every broker of the topic how far it has erased `key`.

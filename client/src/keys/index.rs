@@ -115,6 +115,8 @@ pub(super) fn status(target: &Target) -> BoxFuture<'_, Result<Vec<IndexStatus>>>
 /// Asks a broker for the topic, because the client's own metadata has only the replicas that are alive.
 pub(super) async fn topic_with_replicas(target: &Target) -> Result<pb::TopicMetadata> {
     let Target { cluster, topic: name, .. } = target;
+    // Callers go on to the replicas, whose addresses a new client does not have yet.
+    cluster.reached().await?;
     let request = pb::MetadataRequest { topics: vec![name.to_string()], include_internal: true };
     let answer = cluster.call(cluster.controller().as_ref(), &request).await?;
     let missing = || Error::new(ErrorCode::UnknownTopic, "there is no such topic; create it first").at_topic(name);

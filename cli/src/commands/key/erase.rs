@@ -5,7 +5,7 @@ use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::status::LongWait;
-use crate::output::stdio::{confirm, say};
+use crate::output::stdio::{confirm, say, would_ask};
 use crate::output::{self, Row, Shown, counted, table_of};
 use clap::Args;
 use flowstone_client::Keys;
@@ -17,8 +17,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 const EXAMPLES: &str = "\
 Examples:
-  flowstone key erase accounts ada --wait      Until every replica and the archive have removed the records
-  flowstone key erase accounts ada --status    How far an earlier erasure has got";
+  flowstone key erase accounts ada --wait             Until every replica and the archive have removed the records
+  flowstone key erase accounts ada --status           How far an earlier erasure has got
+  flowstone key erase accounts ada --status --wait    Until an earlier erasure is done";
 
 /// Erase all records of a key for good: from every replica, the index and the archive
 ///
@@ -43,7 +44,7 @@ pub(crate) struct EraseArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation. Required without a terminal
     #[arg(short, long)]
     yes: bool,
 }
@@ -101,31 +102,77 @@ pub(super) async fn erase(args: EraseArgs, common: &Common) -> Outcome {
     let (target, key) = (&args.target, args.target.key()?);
     let keys = connect(common).await?.keys(&target.topic);
     let (shown, topic) = (target.shown(), &target.topic);
+    let mut had_records = None;
     if !args.status {
-        let had_records = keys.check_erase(&key).await?.had_records;
-        if !had_records {
-            say(format_args!("warning: reads by key find no record of {shown} in {topic}; check its spelling"));
-        }
+        let found = check(&keys, &key, target).await?;
         if args.dry_run {
-            say(format_args!("{shown} would be erased from {topic}"));
-            return output::print_done(common.output, &Begun { topic, had_records, dry_run: true });
+            if found {
+                say(format_args!("{shown} would be erased from {topic}"));
+            }
+            return output::print_done(common.output, &Begun { topic, had_records: found, dry_run: true });
+        }
+        if !args.yes && !would_ask(args.yes) {
+            return Err(Failure::usage(
+                "nothing was erased: that cannot be undone, so without a terminal it needs --yes",
+            ));
         }
         confirm(&format!("Erase all records of {shown} from {topic} permanently?"), args.yes)?;
-        keys.erase(&key).await?;
+        let found = keys.erase(&key).await?.had_records;
         if !args.wait {
-            say(format_args!("{shown} is being erased from {topic}; --status shows how far that has got"));
-            return output::print_done(common.output, &Begun { topic, had_records, dry_run: false });
+            let begun = match found {
+                true => format!("{shown} is being erased from {topic}"),
+                false => format!("no record of {shown} was found; any aborted or trimmed ones are being removed"),
+            };
+            say(format_args!("{begun}; --status shows how far that has got"));
+            return output::print_done(common.output, &Begun { topic, had_records: found, dry_run: false });
         }
+        had_records = Some(found);
     }
     let erasure = look(&keys, &key, &args).await?;
     let (records, tombstone) = (erasure.records, erasure.tombstone);
     output::print(common.output, &Evidence(erasure))?;
     if records != ErasureState::Done {
-        return Err(Failure::failed(format!("the erasure of {shown} is {}; --wait waits for it", records.as_str())));
+        let state = records.as_str();
+        return Err(Failure::failed(format!("the erasure of {shown} is {state}; --status --wait waits for it")));
     }
+    let done = match had_records {
+        Some(true) => format!("the records of {shown} are erased"),
+        Some(false) => format!("no record of {shown} was found, and no aborted or trimmed one is left"),
+        None => format!("the erasure of {shown} is done"),
+    };
     let rest = if tombstone == ErasureState::Done { "" } else { "; its tombstone goes after delete.retention.ms" };
-    say(format_args!("the records of {shown} are erased{rest}; earlier backups keep them until they expire"));
+    say(format_args!("{done}{rest}; earlier backups keep erased records until they expire"));
+    if args.status
+        && let Some(forms) = binary_forms(&keys, target).await
+    {
+        say(format_args!("warning: {forms}"));
+    }
     Ok(())
+}
+
+/// Returns whether the key has records, and warns if not. Fails if only a binary key that reads like it has some.
+async fn check(keys: &Keys, key: &[u8], target: &Target) -> Outcome<bool> {
+    let has_records = keys.check_erase(key).await?.had_records;
+    let none = format!("no record of {} was found in {}", target.shown(), target.topic);
+    match (has_records, binary_forms(keys, target).await) {
+        (true, None) => {}
+        (true, Some(forms)) => say(format_args!("warning: this erases only the text, but {forms}")),
+        (false, Some(forms)) => {
+            return Err(Failure::new(Exit::NotFound, format!("{none}, so nothing was erased; {forms}")));
+        }
+        (false, None) => match keys.erasure(key).await {
+            Ok(Some(erasure)) if erasure.replicas.iter().any(|replica| replica.end.is_some()) => {
+                say(format_args!("warning: {none}; an erasure of it was begun before"));
+            }
+            _ => say(format_args!("warning: {none}; check its spelling")),
+        },
+    }
+    Ok(has_records)
+}
+
+async fn binary_forms(keys: &Keys, target: &Target) -> Option<String> {
+    let has_records = async |form: Vec<u8>| keys.check_erase(form).await.is_ok_and(|erased| erased.had_records);
+    target.binary_forms("erase", has_records).await
 }
 
 /// Returns the state of the erasure; with `--wait`, not before it is done.

@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::{Args, Subcommand};
 use flowstone_client::keys::IndexStatus;
+use flowstone_notation::binary;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -60,6 +61,21 @@ impl Target {
     /// Returns the key for a message, without characters that a terminal would act on.
     fn shown(&self) -> String {
         format!("key `{}`", self.key.to_string_lossy().escape_debug())
+    }
+
+    /// Names the binary numbers and UUIDs that read like the key's text, and for which `has_records` holds. Each comes
+    /// with the `command` for it.
+    async fn binary_forms(&self, command: &str, has_records: impl AsyncFn(Vec<u8>) -> bool) -> Option<String> {
+        let text = self.key.to_str().filter(|_| !self.base64)?.to_ascii_lowercase();
+        let mut found = Vec::new();
+        for form in binary::guessed_as(&text).collect::<Vec<_>>() {
+            let (bytes, encoded) = (form.len(), BASE64.encode(&form));
+            if has_records(form).await {
+                let topic = &self.topic;
+                found.push(format!("as {bytes} bytes, use `flowstone key {command} {topic} {encoded} --base64`"));
+            }
+        }
+        (!found.is_empty()).then(|| format!("{text} has records under a binary key: for it {}", found.join("; ")))
     }
 
     fn not_found(&self) -> Failure {

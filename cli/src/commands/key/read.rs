@@ -74,6 +74,9 @@ pub(super) async fn get(args: GetArgs, common: &Common) -> Outcome {
     let keys = connect(common).await?.keys(&args.target.topic);
     let (newest, ()) = tokio::join!(keys.get(&key), look_for_misplaced(&keys));
     let newest = newest?;
+    if newest.record().is_none() {
+        look_for_binary_forms(&keys, &args.target, "get").await;
+    }
     print(&form, &[newest.into_record().ok_or_else(|| args.target.not_found())?])
 }
 
@@ -81,7 +84,7 @@ pub(super) async fn history(args: HistoryArgs, common: &Common) -> Outcome {
     let (form, key) = (Form::choose("key history", args.format, common.output)?, args.target.key()?);
     let keys = connect(common).await?.keys(&args.target.topic);
     let (mut page, mut left) = (HistoryPage::new().from(args.from).newest_first(args.reverse), args.count);
-    let mut is_warned = false;
+    let (mut is_warned, mut is_empty) = (false, true);
     while left != Some(0) {
         let history = keys.history_page(&key, left.into_iter().fold(page, HistoryPage::limit)).await?;
         if !history.is_complete() && !std::mem::replace(&mut is_warned, true) {
@@ -94,6 +97,7 @@ pub(super) async fn history(args: HistoryArgs, common: &Common) -> Outcome {
             }
         }
         print(&form, history.records())?;
+        is_empty &= history.records().is_empty();
         left = left.map(|left| left.saturating_sub(history.records().len() as u32));
         match history.next() {
             Some(next) if args.reverse => page = page.until(next),
@@ -101,8 +105,21 @@ pub(super) async fn history(args: HistoryArgs, common: &Common) -> Outcome {
             None => break,
         }
     }
+    if is_empty && args.from == 0 {
+        look_for_binary_forms(&keys, &args.target, "history").await;
+    }
     look_for_misplaced(&keys).await;
     Ok(())
+}
+
+async fn look_for_binary_forms(keys: &Keys, target: &Target, command: &str) {
+    let keys = keys.clone().timeout(STATUS_WITHIN);
+    let has_records = async |form: Vec<u8>| {
+        keys.history_page(form, HistoryPage::new().limit(1)).await.is_ok_and(|page| !page.records().is_empty())
+    };
+    if let Some(forms) = target.binary_forms(command, has_records).await {
+        say(format_args!("warning: {forms}"));
+    }
 }
 
 async fn look_for_misplaced(keys: &Keys) {

@@ -17,7 +17,9 @@ async fn erased_key_is_hidden_and_its_replicas_report() {
         api.send("POST", &format!("{erase}?dry_run=true"), "").await.ok(),
         json!({"had_records": true, "dry_run": true})
     );
+    api.header("if-match", "*").send("POST", &erase, "").await.fails(400, "no condition");
     api.get(&erasure).await.fails(404, "never erased");
+    cluster.api(2).get(&erasure).await.fails(404, "never erased");
 
     assert_eq!(api.send("POST", &erase, "").await.ok(), json!({"had_records": true, "dry_run": false}));
     assert_eq!(api.get(&format!("{key}/history")).await.ok()["records"], json!([]));
@@ -26,4 +28,9 @@ async fn erased_key_is_hidden_and_its_replicas_report() {
     until("the end of the erasure", async || Some(api.get(&erasure).await.ok()).filter(|it| it["records"] == "done"))
         .await;
     api.header("if-none-match", "*").send("PUT", &key, "new").await.ok();
+
+    let keys = key.trim_end_matches("/a%2Fb");
+    api.send("PUT", &format!("{keys}/-?key_base64=AAAAAAABEfM"), "a long").await.ok();
+    let text = api.send("POST", &format!("{keys}/70131/erase"), "").await.ok();
+    assert!(text["warning"].as_str().is_some_and(|warning| warning.contains("key_base64=AAAAAAABEfM")), "{text}");
 }

@@ -158,6 +158,23 @@ async fn repeated_request_gets_its_first_answer_and_is_stored_once() {
 }
 
 #[tokio::test]
+async fn repetition_is_not_stored_again_after_the_topics_settings_have_changed() {
+    let cluster = Cluster::open();
+    let api = cluster.api(1).header("idempotency-key", "payment");
+    let topic = topic(&api, 6).await;
+    let (hook, key) = (format!("{topic}/value?key=a"), format!("{topic}/keys/k1"));
+    let first = api.send("POST", &hook, "paid").await.ok();
+    api.send_json("PATCH", &topic, json!({"set": {"flowstone.key.index": "true"}})).await.ok();
+    until("the index", async || api.send("PUT", &key, "paid").await.status == 200).await;
+    assert_eq!(api.send("POST", &hook, "paid").await.ok(), first);
+
+    api.send_json("PATCH", &topic, json!({"set": {"flowstone.key.partitioner": "crc32"}})).await.ok();
+    let is_refused = async || api.send("PUT", &key, "paid").await.status == 409;
+    until("the refusal", is_refused).await;
+    assert_eq!(values(&api, &key).await, json!([]));
+}
+
+#[tokio::test]
 async fn repetition_is_found_behind_a_full_page_of_later_records() {
     let cluster = Cluster::open();
     let api = cluster.api(1);

@@ -92,10 +92,18 @@ fn erase_waits_and_shows_its_evidence(broker: &Daemon) {
     broker.run(&["key", "erase", "plain", "ada"]).fails(2, &["flowstone.key.index"]);
     assert!(broker.run(&["key", "erase", "t", "Ada", "--dry-run"]).stderr.contains("check its spelling"));
     broker.run(&["key", "erase", "t", "ada", "--dry-run"]).ok();
+    broker.run(&["key", "erase", "t", "ada"]).fails(2, &["nothing was erased", "--yes"]);
     broker.run(&["key", "erase", "t", "ada", "--status"]).fails(3, &["never erased"]);
-    let erased = broker.run(&["key", "erase", "t", "ada", "--wait", "-o", "json"]).json();
+    let erased = broker.run(&["key", "erase", "t", "ada", "--yes", "--wait", "-o", "json"]).json();
     let states = (&erased["records"], &erased["tombstone"], &erased["replicas"][0]["archive"]);
     assert_eq!(states, (&json!("done"), &json!("pending"), &json!(null)), "{erased}");
     assert_eq!(broker.run(&["key", "erase", "t", "ada", "--status", "-o", "name"]).text(), "done\n");
     assert_eq!(broker.run(&["key", "history", "t", "ada"]).text(), "");
+    let again = broker.run(&["key", "erase", "t", "ada", "--yes"]).stderr;
+    assert!(again.contains("begun before") && !again.contains("spelling"), "{again}");
+
+    let long = "AAAAAAABEfM=";
+    broker.feed(&["key", "append", "t", long, "--base64"], b"opened\n").ok();
+    broker.run(&["key", "erase", "t", "70131", "--yes"]).fails(3, &["nothing was erased", long]);
+    assert!(broker.run(&["key", "history", "t", "70131"]).stderr.contains(long));
 }

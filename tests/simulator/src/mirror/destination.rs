@@ -149,7 +149,9 @@ pub(super) async fn read(caller: &Caller, tp: TopicPartition, offsets: Range<Off
 pub(super) async fn append(caller: &Caller, request: pb::AppendCopiedRequest) -> pb::AppendCopiedResult {
     let tp = TopicPartition::new(topic_id(&request.topic_id), PartitionId::new(request.partition));
     let (request_id, expected_offset) = (request.request_id, Offset::new(request.expected_offset));
-    let only_asks = request.batches.is_empty();
+    let is_question = request.batches.is_empty();
+    // As in a broker, a question that names an end is refused if the partition has another.
+    let only_asks = is_question && request.expected_offset < 0;
     let append = async move |host: Host| {
         let limits = CopyLimits { max_bytes: BATCH_BYTES_MAX, max_decompressed_bytes: BATCH_BYTES_MAX };
         let copied = Copied {
@@ -163,7 +165,7 @@ pub(super) async fn append(caller: &Caller, request: pb::AppendCopiedRequest) ->
         let result = reply_to(|reply| handle.append_copied(copied, Permit::unbounded(), reply)).await;
         let outcome = result.as_ref().map(|answer| answer.is_appended).map_err(|error| error.code);
         host.process.tell(move |world| match outcome {
-            _ if only_asks => {}
+            _ if is_question => {}
             Ok(true) => world.counts.appends_copied += 1,
             Ok(false) => world.counts.copies_misplaced += 1,
             Err(code) => world.counts.copies_after_promotion += u64::from(code == ErrorCode::NotAMirror),

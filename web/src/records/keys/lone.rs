@@ -30,7 +30,13 @@ pub(in crate::records) async fn append_lone(
     if !call.visitor.may(Operation::Read, &Resource::topic(topic)) {
         return Ok(None);
     }
-    let keys = call.connected(Sharing::User)?.client.keys(topic);
+    let connected = call.connected(Sharing::User)?;
+    // An attempt from before the index was turned on has left no mark.
+    let topic_id = connected.client.topic_id(topic).await?;
+    if call.shared.records.remembered.knows(once, &topic_id) {
+        return Ok(None);
+    }
+    let keys = connected.client.keys(topic);
     let (partition, timestamp) = (keys.partition(key).await?, timestamp.unwrap_or_else(now_ms));
     let (value, headers) = (value.clone(), headers.clone());
     let record = Parsed { timestamp: Some(timestamp), value, headers, has_value: true, ..Parsed::default() };

@@ -134,8 +134,8 @@ impl Append {
 
     /// Stores the records, unless an earlier request has. Returns the version that they gave the key.
     pub(super) async fn store(mut self) -> Result<Version, Failure> {
-        if self.wanted == Wanted::Any && !self.needs_key {
-            // Without a condition, records of the key in other partitions do not matter.
+        if self.wanted == Wanted::Any && !self.needs_key && self.repeatable.is_none() {
+            // Records of the key in other partitions matter only to a condition, or as an earlier attempt.
             self.target.keys = self.target.keys.clone().own_partition_only();
         }
         let tagged = match self.wanted {
@@ -239,7 +239,11 @@ impl Append {
             }
             is_certain &= page.is_complete();
             left = left.saturating_sub(page.records().len() as u32);
-            let Some(next) = page.next().filter(|_| left > 0) else { return Ok(Seen::Key { version, is_certain }) };
+            let Some(next) = page.next().filter(|_| left > 0) else {
+                // The other conditions fail by themselves if an earlier attempt is in another partition.
+                let doubt = page.doubt().filter(|_| matches!(self.wanted, Wanted::Any | Wanted::Present));
+                return doubt.map_or(Ok(Seen::Key { version, is_certain }), |doubt| Err(maybe_elsewhere(doubt)));
+            };
             wanted = wanted.until(next);
         }
     }
@@ -273,6 +277,16 @@ impl Repeatable {
             return Err(reused(&format!("which end at offset {}", record.offset)));
         }
         Ok(false)
+    }
+}
+
+/// Refuses a request whose earlier attempt may be in another partition, as after a change of the partitioner.
+fn maybe_elsewhere(doubt: &Error) -> Failure {
+    let message =
+        format!("nothing was written now, since an earlier attempt may be in another partition: {}", doubt.message());
+    match doubt.is_retriable() {
+        true => Failure::new(doubt.code(), message),
+        false => Failure::new(ErrorCode::TimedOut, message).with_status(StatusCode::CONFLICT),
     }
 }
 

@@ -83,8 +83,8 @@ pub(super) fn has_same_key(mark: &[u8], other: &[u8]) -> bool {
 /// Returns the refusal of a request whose `Idempotency-Key` was used for other records. `earlier` says where those are.
 pub(super) fn reused(earlier: &str) -> Failure {
     let message = format!(
-        "this `Idempotency-Key` was used for other records, {earlier}; nothing was written now: give each change a key \
-         of its own"
+        "this `Idempotency-Key` was used for the records {earlier}; this request has other records or another route, so \
+         nothing was written now: repeat a request unchanged, and give each new change a key of its own"
     );
     Failure::invalid(message).with_status(StatusCode::UNPROCESSABLE_ENTITY)
 }

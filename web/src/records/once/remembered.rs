@@ -38,6 +38,13 @@ pub(in crate::records) struct Request {
 }
 
 impl Remembered {
+    /// Returns whether an attempt with this `Idempotency-Key` is under way, or may have stored a record.
+    pub(in crate::records) fn knows(&self, once: &Once, topic_id: &str) -> bool {
+        let table = self.0.lock();
+        let request = table.requests.get(&once.id(&[topic_id.as_bytes()]));
+        request.is_some_and(|(request, _)| request.try_lock().ok().is_none_or(|it| it.fingerprint.is_some()))
+    }
+
     /// Returns what is known of a request with this many `records`, to the topic with this id.
     pub(in crate::records) fn find(
         &self,
