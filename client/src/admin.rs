@@ -30,9 +30,8 @@ pub use crate::offsets::{OffsetInfo, OffsetSpec};
 pub use ask::BrokerAnswer;
 pub use cluster_config::AlterClusterConfig;
 pub use groups::{
-    Boundary, SeekPlan, SeekTo,
-    CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, MemberPartition, OffsetChange,
-    PartitionLag, ResetTo, TopicLag,
+    Boundary, CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, MemberPartition, OffsetChange,
+    PartitionLag, ResetTo, SeekPlan, SeekTo, TopicLag,
 };
 pub use history::{BrokerStart, History, HistoryItem, HistoryOf, HistorySpan};
 pub use operations::{
@@ -492,8 +491,11 @@ impl Admin {
         Box::pin(async move {
             let request = &change.request;
             let mut retried = false;
-            let altered =
-                self.cluster.call_admin_once(request, &mut retried).await.map_err(|error| error.at_topic(&request.name));
+            let altered = self
+                .cluster
+                .call_admin_once(request, &mut retried)
+                .await
+                .map_err(|error| error.at_topic(&request.name));
             if altered.is_ok() {
                 self.learn_partitioner(&change).await;
             }

@@ -316,7 +316,8 @@ fn invalid(message: String) -> Error {
 }
 
 fn user_agent(client_id: &str) -> Result<String> {
-    let program = format!("flowstone-client/{} {}", env!("CARGO_PKG_VERSION"), flowstone_protocol::partitioner::USER_AGENT_WORD);
+    let program =
+        format!("flowstone-client/{} {}", env!("CARGO_PKG_VERSION"), flowstone_protocol::partitioner::USER_AGENT_WORD);
     if client_id.is_empty() {
         return Ok(program);
     }

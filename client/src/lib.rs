@@ -112,13 +112,13 @@ pub mod transaction;
 mod waiting;
 
 pub use admin::{
-    Boundary, RetentionLoss, SeekPlan, SeekTo,
-    Admin, AlterClusterConfig, AlterTopic, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerStart, BrokerState,
-    ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered, GroupDescription,
-    GroupMember, GroupState, GroupSummary, HealthCause, History, HistoryItem, HistoryOf, HistorySpan, MemberPartition,
-    MoveDescription, NewTopic, OffsetChange, OffsetInfo, OffsetSpec, PartitionDescription, PartitionHealth,
-    PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove, RebalancePlan, RecoveredPartition, ResetTo,
-    TopicDescription, TopicLag, TopicSummary, TransactionDescription, TransactionState, TransactionSummary,
+    Admin, AlterClusterConfig, AlterTopic, Boundary, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerStart,
+    BrokerState, ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered,
+    GroupDescription, GroupMember, GroupState, GroupSummary, HealthCause, History, HistoryItem, HistoryOf, HistorySpan,
+    MemberPartition, MoveDescription, NewTopic, OffsetChange, OffsetInfo, OffsetSpec, PartitionDescription,
+    PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove, RebalancePlan, RecoveredPartition,
+    ResetTo, RetentionLoss, SeekPlan, SeekTo, TopicDescription, TopicLag, TopicSummary, TransactionDescription,
+    TransactionState, TransactionSummary,
 };
 pub use archive::Archive;
 pub use client::{Client, ClientBuilder};

@@ -15,8 +15,9 @@ import typing
 from pathlib import Path
 from typing import Any
 
-from client import Client
 from client.types import File
+
+from client import Client
 
 CONTRACT, READY = (json.loads(Path(path).read_text()) for path in sys.argv[1:3])
 OPERATIONS = {it["operationId"]: it for path in CONTRACT["paths"].values() for key, it in path.items() if key != "parameters"}
@@ -122,7 +123,8 @@ def topics_and_groups() -> None:
 
 
 def cluster() -> None:
-    for operation in "contract getSession describeCluster clusterHealth replicaMap clusterConfig listBrokers listMoves".split():
+    reads = ["contract", "getSession", "describeCluster", "clusterHealth", "replicaMap", "clusterConfig"]
+    for operation in [*reads, "listBrokers", "listMoves"]:
         call(operation)
     call("history", topic=["orders", "paid"])
     call("alterClusterConfig", body={"set": {"num.partitions": "2"}})
@@ -161,7 +163,7 @@ def access() -> None:
     call("grantRole", "analyst", body={"principals": ["ann"]})
     call("alterQuota", "ann", body={"bytes_in": 1 << 40, "requests": None})
     call("testAccess", principal="ann", operation="read", resource="topic", name="orders")
-    for operation in "listUsers listRoles listAcls listQuotas listDenials".split():
+    for operation in ["listUsers", "listRoles", "listAcls", "listQuotas", "listDenials"]:
         call(operation)
     call("deleteQuota", "ann")
     call("revokeRole", "analyst", body={"principals": ["ann"]})

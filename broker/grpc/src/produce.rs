@@ -105,7 +105,13 @@ impl std::fmt::Debug for ProduceSession {
 }
 
 impl ProduceSession {
-    fn new(node: Arc<Node>, caller: Caller, requests: ProduceRequests, held: CallReservations, is_old_client: bool) -> Self {
+    fn new(
+        node: Arc<Node>,
+        caller: Caller,
+        requests: ProduceRequests,
+        held: CallReservations,
+        is_old_client: bool,
+    ) -> Self {
         Self {
             guard: StreamGuard::new(&node, &caller),
             busy_poll: BusyPoll::new(node.poller.clone()),

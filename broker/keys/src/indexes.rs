@@ -112,7 +112,8 @@ impl Indexes {
             // The replicas of a topic with invalid settings are not opened.
             let Ok(config) = TopicConfig::resolve(inherited, &topic.overrides) else { continue };
             let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-            let shape = Topic { partitions, partitioner: config.partitioner, is_compacted: config.compaction.is_some() };
+            let shape =
+                Topic { partitions, partitioner: config.partitioner, is_compacted: config.compaction.is_some() };
             for (tp, _) in topic.entries() {
                 if let Some(LocalReplica::Open(partition)) = node.replicas.get(tp) {
                     wanted.insert(tp, (partition, shape));

@@ -20,11 +20,11 @@ use crate::cluster::controller_client::ControllerClient;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::metrics::Metrics;
-use crate::records::refusals::RefusalLog;
 use crate::metrics::topics::TopicCounters;
 use crate::partitions::open::{LocalReplicas, OpenPartition};
 use crate::partitions::restored::BackupRecovery;
 use crate::records::archived::ArchivedReads;
+use crate::records::refusals::RefusalLog;
 use crate::topic_creations::TopicCreations;
 use crate::transactions::progress::Transactions;
 

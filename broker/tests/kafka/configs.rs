@@ -134,7 +134,9 @@ async fn broker_shows_the_settings_that_tools_read() {
     let keys = ["advertised.listeners", "listener.security.protocol.map", "listeners"];
     let configs = describe(client, BROKER, &keys).await.configs;
     let shown: Vec<_> = configs.iter().filter_map(|config| config.value.as_deref()).collect();
-    assert!(matches!(shown[..], [told, "PLAINTEXT:PLAINTEXT", own] if told == address && own.starts_with("PLAINTEXT://")));
+    assert!(
+        matches!(shown[..], [told, "PLAINTEXT:PLAINTEXT", own] if told == address && own.starts_with("PLAINTEXT://"))
+    );
     for (key, code, hint) in [
         ("listeners", Code::INVALID_REQUEST, "`listen.kafka`"),
         ("transaction.max.timeout.ms", Code::INVALID_REQUEST, "`transaction.max_timeout`"),

@@ -179,7 +179,11 @@ fn indexed_topic_keeps_its_records_flushes_and_partitions() {
     assert_eq!(cluster.alter_to("events", &[("cleanup.policy", "compact")], &["retention.ms"], 0), None);
     let add = AddPartitions { name: "events".to_owned(), total: 2, assigned: None, seed: 1, validate_only: false };
     assert_eq!(code(cluster.run(MetadataCommand::AddPartitions(add))), Some(ErrorCode::InvalidPartitions));
-    for default in [("topic.flowstone.flush", "relaxed"), ("topic.flowstone.key.index", "true"), ("topic.flowstone.key.partitioner", "crc32")] {
+    for default in [
+        ("topic.flowstone.flush", "relaxed"),
+        ("topic.flowstone.key.index", "true"),
+        ("topic.flowstone.key.partitioner", "crc32"),
+    ] {
         let (set, authority) = (pairs(&[default]), Authority::Local);
         let alter = AlterClusterConfig { set, unset: Vec::new(), authority, validate_only: false };
         assert_eq!(code(cluster.run(MetadataCommand::AlterClusterConfig(alter))), invalid, "{default:?}");
