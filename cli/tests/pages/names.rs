@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 /// environment variables.
 const NO_CODES: [&str; 4] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 9] = [
+const KAFKA_KEYS: [&str; 11] = [
+    "__connect.errors.topic",
+    "advertised.listeners",
     "client.rack",
     "flush.messages",
     "group.protocol",
