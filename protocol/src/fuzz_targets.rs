@@ -152,7 +152,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         CreateMirrorTopicRequest, ChangeMirrorSourceRequest, AppendCopiedRequest, CopyOffsetsRequest,
         ReportMirrorRequest, ListMirrorsRequest, EndMirrorRequest, FreezeTopicsRequest,
         // Keys
-        KeyRequest, DescribeKeyIndexRequest, VerifyKeyIndexRequest,
+        KeyRequest, DescribeKeyIndexRequest, VerifyKeyIndexRequest, EraseKeyRequest, DescribeErasureRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,

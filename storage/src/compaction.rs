@@ -281,7 +281,7 @@ impl Log {
             !inputs.is_empty() && cleaning.horizon != Timestamp::NONE && cleaning.horizon <= limits.now;
         // Another replica needs this pass: until it is done, no part of this log can be combined with a part of another
         // log.
-        let is_wanted = dirty > 0 && self.compaction.wanted_to.max(cleaning.dropped_to) > cleaning.clean_to;
+        let is_wanted = dirty > 0 && self.wanted_clean_to().max(cleaning.dropped_to) > cleaning.clean_to;
         // A reader may change from this log to the archive, so both should lose a deleted record at about the same time.
         let lags_archive = dirty > 0 && self.archive_clean_to() > cleaning.clean_to;
         (is_overdue || is_much || are_tombstones_due || is_wanted || lags_archive).then_some((config, inputs))
@@ -317,7 +317,9 @@ impl Log {
     /// Requests compaction up to `offset`. A compaction pass becomes due even if only a small share of the log is
     /// uncompacted. Used when another replica can copy from this log only after the log is compacted that far.
     pub fn want_clean_to(&mut self, offset: Offset) {
-        self.compaction.wanted_to = self.compaction.wanted_to.max(offset);
+        if offset > self.wanted_clean_to() {
+            self.compaction.pending_mut().wanted_to = offset;
+        }
     }
 
     /// Returns the segments that a pass may rewrite: those that end at or below `end`, and are at least `lag_min` old.
@@ -381,7 +383,7 @@ impl Log {
         let end_index = last.end_index;
         for segment in self.sealed.drain(from..from + count) {
             segment.files.retire();
-            self.compaction.replaced.push(segment.files);
+            self.compaction.pending_mut().replaced.push(segment.files);
         }
         for (at, segment) in segments.iter().enumerate() {
             self.sealed.insert(from + at, segment.sealed(&self.disk, &self.dir));
@@ -398,7 +400,8 @@ impl Log {
     /// Deletes the segment files that compaction has replaced, except those that are still being read.
     pub fn remove_replaced(&mut self) {
         let Self { disk, dir, compaction, .. } = self;
-        compaction.replaced.retain(|files| {
+        let Some(pending) = &mut compaction.pending else { return };
+        pending.replaced.retain(|files| {
             if Arc::strong_count(files) > 1 {
                 return true;
             }

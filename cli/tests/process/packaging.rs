@@ -79,7 +79,15 @@ fn create_mirror_topic(broker: &Daemon) {
     let source = pb::MirrorSource { cluster_id: "far".into(), topic: "t".into(), topic_id: vec![7; 16].into() };
     let (mirror, name) = ("edge".to_owned(), "copy".to_owned());
     let request = pb::CreateMirrorTopicRequest { mirror, source: Some(source), name, ..Default::default() };
-    let create = async { Client::connect(&broker.server).await?.mirrors().copying().create_topic(request).await };
+    let create = async {
+        let copying = Client::connect(&broker.server).await?.mirrors().copying();
+        copying.create_topic(request).await?;
+        // One metric is unknown until a copier has reported.
+        let listed = copying.list(pb::ListMirrorsRequest::default()).await?;
+        let report =
+            pb::MirrorTopicReport { topic_id: listed.mirrors[0].topics[0].topic_id.clone(), ..Default::default() };
+        copying.report(pb::ReportMirrorRequest { mirror: "edge".into(), topics: vec![report], problems: vec![] }).await
+    };
     tokio::runtime::Runtime::new().expect("a runtime").block_on(create).expect("a mirror topic");
 }
 

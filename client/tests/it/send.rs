@@ -56,6 +56,10 @@ fn keys(keys: Keys, values: Vec<String>) {
         keys.append_with_id("k", version, [Event::new("v")], [0; 16]).await?;
         keys.delete("k", Condition::Any).await?;
         keys.update("k", |history| Ok([Event::json(&history.records().len())?])).await?;
+        keys.get_current("k").await?;
+        keys.check_erase("k").await?;
+        keys.erase("k").await?;
+        keys.erasure("k").await?;
         keys.status().await?;
         keys.verify(0, 1, |done, total| println!("{done} of {total}")).await
     });
@@ -228,6 +232,10 @@ fn groups_and_transactions(admin: Admin) {
         admin.plan_reset(&name, flowstone_client::ResetTo::End, &[], &[]).await?;
         admin.plan_seek(&name, &flowstone_client::SeekTo::Shift(1), &[], &[]).await?;
         admin.retention_losses(&[]).await?;
+        admin.retention_loss(&admin.describe_topic(&name).await?).await;
+        admin.key_partitioner(&name).await?;
+        admin.placement(&name).await?;
+        admin.placement_warning(&AlterTopic::new(&name)).await;
         if let Some(ticket) = admin.plan_resend(&flowstone_client::resend::Resend::of(&name), |_| true).await?.ticket {
             admin.resend(&ticket, |_| true).await?;
         }

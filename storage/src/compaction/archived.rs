@@ -35,13 +35,15 @@ impl Log {
 
     /// Returns the highest offset that was passed to [`Self::want_clean_to`].
     pub fn wanted_clean_to(&self) -> Offset {
-        self.compaction.wanted_to
+        self.compaction.pending().wanted_to
     }
 
     /// Lets compaction go ahead of the archive until the log is clean up to `offset`. This has no effect while the log
     /// is offloaded, or once its objects are that clean.
     pub fn need_clean_to(&mut self, offset: Offset) {
-        self.compaction.needed_to = self.compaction.needed_to.max(offset);
+        if offset > self.compaction.pending().needed_to {
+            self.compaction.pending_mut().needed_to = offset;
+        }
     }
 
     pub(super) fn archive_clean_to(&self) -> Offset {
@@ -60,6 +62,6 @@ impl Log {
     fn must_go_ahead(&self) -> bool {
         // A catalog is clean beyond its end while the rest of a cleaner log is yet to be uploaded.
         let objects_clean_to = self.catalog().end().map_or(self.log_start, |end| end.min(self.catalog().clean_to()));
-        self.compaction.needed_to > self.clean_to().max(objects_clean_to) && !self.is_offloaded()
+        self.compaction.pending().needed_to > self.clean_to().max(objects_clean_to) && !self.is_offloaded()
     }
 }

@@ -43,7 +43,11 @@ impl Log {
     /// Returns the index up to which the log's files and the journal have done all steps of the erasures.
     pub fn erased_to(&self) -> RaftIndex {
         // A reader may keep a replaced segment on the disk.
-        if self.compaction.replaced.is_empty() { self.compaction.cleaning.erased_to } else { RaftIndex::default() }
+        if self.compaction.pending().replaced.is_empty() {
+            self.compaction.cleaning.erased_to
+        } else {
+            RaftIndex::default()
+        }
     }
 
     /// Returns whether a pass must yet erase anything. Takes constant time.
@@ -76,7 +80,8 @@ impl Log {
         let (erasures, done) = (self.checkpoint.erasures.clone(), self.compaction.cleaning.erased_to);
         let offsets = erasures.unfinished(done).filter(|_| !self.is_poisoned() && !self.is_compacting())?;
         // While erasures keep coming, the two kinds of passes take turns.
-        if std::mem::take(&mut self.compaction.has_erased) && self.is_compaction_due(last_stable, &limits) {
+        if std::mem::take(&mut self.compaction.pending_mut().has_erased) && self.is_compaction_due(last_stable, &limits)
+        {
             return None;
         }
         let up_to = limits.up_to.min(self.checkpoint.applied);
@@ -86,7 +91,7 @@ impl Log {
         if to <= done {
             return None;
         }
-        self.compaction.has_erased = true;
+        self.compaction.pending_mut().has_erased = true;
         let cleaner = Cleaner::erasing(self.compaction.cleaning.cleanness(), erasures.clone());
         let may_join = !expires && self.config.archive.is_none_or(|archive| archive.local.time.is_none());
         let erasing = Erasing { erasures, from: offsets.start, to, may_join, journal: self.journal() };

@@ -48,6 +48,13 @@ pub(crate) struct LogCompaction {
     /// State shared with a background job that compacts the log or repairs a compacted segment. The `Arc`'s reference
     /// count shows whether such a job is running.
     pub(super) busy: Arc<Busy>,
+    /// `None` in a log that has had nothing to do with compaction since it was opened, as most have.
+    pub(super) pending: Option<Box<Pending>>,
+}
+
+/// What earlier passes and other replicas leave for the next pass.
+#[derive(Debug, Default)]
+pub(super) struct Pending {
     /// Offset up to which this log must be compacted before another replica can copy from it.
     pub(super) wanted_to: Offset,
     /// Offset up to which this log must be compacted even if its objects are not.
@@ -60,8 +67,17 @@ pub(crate) struct LogCompaction {
 
 impl LogCompaction {
     pub(crate) fn opened(cleaning: Cleaning, cleaned_segments: usize) -> Self {
-        let (busy, wanted_to, needed_to) = (Arc::new(Busy::default()), Offset::ZERO, Offset::ZERO);
-        Self { cleaned_segments, cleaning, busy, wanted_to, needed_to, replaced: Vec::new(), has_erased: false }
+        Self { cleaned_segments, cleaning, busy: Arc::default(), pending: None }
+    }
+
+    pub(super) fn pending(&self) -> &Pending {
+        static NOTHING: Pending =
+            Pending { wanted_to: Offset::ZERO, needed_to: Offset::ZERO, replaced: Vec::new(), has_erased: false };
+        self.pending.as_deref().unwrap_or(&NOTHING)
+    }
+
+    pub(super) fn pending_mut(&mut self) -> &mut Pending {
+        self.pending.get_or_insert_default()
     }
 }
 
