@@ -67,7 +67,7 @@ impl KeyPartitioner {
         remainder(self.hash(key), partitions)
     }
 
-    /// Returns how Kafka's clients are told to use this partitioner.
+    /// Returns the settings with which Kafka's clients use this partitioner.
     pub const fn client_settings(self) -> &'static str {
         match self {
             Self::Murmur2 => "librdkafka: `partitioner=murmur2_random`; kafka-go: `Murmur2Balancer`",

@@ -117,7 +117,7 @@ impl StatusCell {
     }
 
     /// Publishes the erased keys if they are newer, and returns whether they are. A replica that was opened again is
-    /// behind until it has applied its entries anew.
+    /// behind until it has applied its entries again.
     pub(crate) fn publish_erasures(&self, now: &Erasures) -> bool {
         if now.is_empty() {
             return false;

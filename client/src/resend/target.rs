@@ -73,7 +73,7 @@ impl Target {
     }
 
     /// Compares the target's partitioner with the records that it has. Returns a warning if they may not follow it.
-    /// Fails if keys would be placed by it, away from their earlier records, although nobody has asked for that.
+    /// Fails if it would move keys away from their earlier records, unless the caller chose that placement.
     pub(super) async fn check_keys(
         &self,
         admin: &Admin,

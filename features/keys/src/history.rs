@@ -109,7 +109,7 @@ async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Resu
     let (generation, newest) = (newest.generation, newest.live(start));
     let version = Version { last: newest.map(Entry::offset), since: end.max(erased_to) };
     let mut complete_from = call.complete_from(&found.span, log_start).await?;
-    // An erased key begins anew. But a caller that continues an earlier read must not keep what it has.
+    // An erased key has a new history. But a caller that continues an earlier read must drop what it has.
     if Offset::ZERO < request.from && request.from < erased_to {
         complete_from = complete_from.max(erased_to);
     }

@@ -54,14 +54,14 @@ pub(crate) async fn send(
 
 /// Returns the offset and value of each committed record that a partition has now.
 pub(crate) async fn records(client: &Client, topic: &str, partition: i32) -> Vec<(i64, String)> {
-    'anew: loop {
+    'read: loop {
         let consumer = client.consumer().partition(topic, partition).stop_at(StopAt::End);
         let mut consumer = consumer.build().await.expect("a consumer");
         let mut records = Vec::new();
         while let Some(record) = soon("a record", consumer.next_record()).await {
             // A copier may move the log start between its lookup and the read.
             if record.as_ref().is_err_and(|error| error.code() == flowstone_client::ErrorCode::OffsetOutOfRange) {
-                continue 'anew;
+                continue 'read;
             }
             let record = record.expect("readable");
             records.push((record.offset, record.value_text().into_owned()));

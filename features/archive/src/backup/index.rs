@@ -28,7 +28,7 @@ pub async fn clusters(store: &dyn Store) -> Result<Vec<ClusterId>, Error> {
 }
 
 /// Returns the backups of any cluster, newest first. Leaves out the oldest ones that are gone with all their files:
-/// whoever adopts a cluster deletes its backups in that order, and cannot update its index.
+/// a cluster that has adopted it deletes its backups in that order, and cannot update its index.
 pub async fn list(store: &dyn Store, cluster: ClusterId) -> Result<Vec<Summary>, Error> {
     let Index { mut backups, evident, .. } = Index::read(store, cluster).await?;
     backups.truncate(evident);

@@ -167,7 +167,7 @@ impl Append {
         }
     }
 
-    /// Appends on the caller's version. The broker alone would miss a repetition that has read the key anew, and one
+    /// Appends on the caller's version. The broker alone would miss a repetition that has read the key again, and one
     /// that is spelled differently.
     async fn look_and_send_on(&self, tagged: Version) -> Result<Version, Failure> {
         let mut seen = self.look(0).await?;
