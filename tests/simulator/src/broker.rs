@@ -13,6 +13,7 @@ use std::time::Duration;
 use crate::coordination::{
     ControllerUpkeep, FirstWriters, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
 };
+use flowstone_autopilot::PartitionReport;
 use flowstone_coordination::partition_machine::MachineView;
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, ReplicaId, Term, TopicPartition};
 use flowstone_random::{Random, mix};
@@ -29,6 +30,7 @@ use self::host::Hosting;
 use self::outbox::{Out, Outbox, SimTransport};
 use self::workers::SimWorkers;
 use super::archive::Archiver;
+use super::autopilot::Pilot;
 use super::group_coordinators::Grouping;
 use super::groups::{Group, Kind, ReplicaLocation};
 use super::invariants::Seen;
@@ -70,6 +72,8 @@ pub(crate) struct SimBroker {
     /// the invariant checks often take it out of this struct and put it back.
     pub(crate) running: Option<Box<Running>>,
     pub(crate) is_paused: bool,
+    /// Whether the broker has not joined yet, or is lost for good. Nothing starts it then.
+    pub(crate) is_away: bool,
     pub(crate) is_full: bool,
     /// Whether the simulator has flipped a bit on this broker's disk. If so, replicas that are opened from the disk may
     /// be damaged.
@@ -116,6 +120,10 @@ pub(crate) struct Running {
     /// If this broker is the controller: the term in which it became the controller, and the controller's in-memory
     /// state. `None` on other brokers.
     pub(crate) upkeep: Option<(Term, ControllerUpkeep)>,
+    /// The controller's autopilot. `None` on other brokers, and in a run without it.
+    pub(crate) pilot: Option<Pilot>,
+    /// The partitions' figures that the autopilot has accepted from this process. `None` if it needs a complete report.
+    pub(crate) reported: Option<BTreeMap<TopicPartition, PartitionReport>>,
     /// Transaction work in progress on this broker, both as transaction coordinator and as partition leader.
     pub(crate) transacting: Transacting,
     /// This broker's in-memory state as group coordinator.
@@ -166,6 +174,7 @@ impl SimBroker {
             boots: 0,
             running: None,
             is_paused: false,
+            is_away: index >= plan.first_brokers(),
             is_full: false,
             rots: false,
             rotted_at: None,
@@ -267,6 +276,8 @@ impl SimBroker {
             view: None,
             incarnation: mix(plan.seed ^ (index as u64) << 40 ^ self.life) | 1,
             upkeep: None,
+            pilot: None,
+            reported: None,
             transacting: Transacting::default(),
             grouping: None,
             archiver: None,
@@ -362,7 +373,7 @@ impl Running {
         let is_here = |place: &&ReplicaLocation| place.broker == index && place.directory == directory;
         // All replicas of a partition on this broker use the same folder. So a new one is opened only after the old one
         // is closed.
-        let here = group.wanted.iter().find(is_here).or_else(|| group.leaving.iter().find(is_here));
+        let here = group.places().find(is_here);
         let wanted = here.map(|place| AssignedReplica {
             replica: place.replica,
             peers: group.places().map(|place| (place.replica, broker_id(place.broker))).collect::<Vec<_>>().into(),
@@ -488,7 +499,9 @@ impl Running {
 /// compaction happens even in a short run.
 fn compaction(plan: &Plan, kind: Kind) -> Option<CompactionConfig> {
     let (tombstones_kept, dirty_per_mille_min) = match kind {
-        Kind::Records | Kind::Plain | Kind::Temporary | Kind::Copy | Kind::Mirror | Kind::Metadata => return None,
+        Kind::Records | Kind::Plain | Kind::Temporary | Kind::Copy | Kind::Mirror | Kind::Idle | Kind::Metadata => {
+            return None;
+        }
         Kind::Indexed | Kind::IndexedMirror => (plan.index.as_ref()?.tombstones_kept()?, 50),
         Kind::Keyed => (plan.tombstones_kept(), plan.archive.as_ref().map_or(50, |plan| plan.dirty_permille)),
         Kind::Transactions | Kind::Groups => (Duration::from_secs(2), 300),

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::coordination::{Command, ControllerUpkeep, ReplicaPlace};
+use crate::coordination::{Command, ControllerUpkeep, METADATA, MetadataView, ReplicaPlace};
+use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::feature_level;
@@ -30,6 +31,7 @@ pub(crate) enum Call {
     Move { group: usize, brokers: Vec<usize> },
     CancelMove { group: usize },
     Recover { tp: TopicPartition, survivor: ReplicaId },
+    Command(MetadataCommand),
 }
 
 /// A replica that has lost data, as reported to the controller in a broker's heartbeat.
@@ -67,9 +69,17 @@ impl World {
         };
         let Some(running) = &self.brokers[to].running else { return };
         let command = match call {
-            Call::Register { broker, directory, incarnation, release } => {
-                Command::register(broker_id(broker), directory, incarnation, release)
+            // A broker that registered before the bootstrap would get a second replica of the metadata.
+            Call::Register { .. }
+                if !self.plan.assigns(METADATA) && !running.view.as_ref().is_some_and(MetadataView::is_founded) =>
+            {
+                return;
             }
+            Call::Register { broker, directory, incarnation, release } => {
+                let (rack, version) = self.piloting.rack_and_version(broker);
+                Command::register(broker_id(broker), directory, incarnation, release, rack, version)
+            }
+            Call::Command(command) => Command::metadata(command),
             Call::Leads { broker, tp, replica, epoch } => Command::leads(broker_id(broker), tp, replica, epoch),
             Call::Progress { tp, wanted, removed } => Command::progress(tp, wanted, removed, seed),
             Call::CreateTopic { kind, partitions } => {
@@ -145,7 +155,7 @@ impl World {
         let status = it.handle(tp).map(|handle| handle.status());
         let Some(running) = &mut it.running else { return };
         let Some(status) = status.filter(|status| status.role == Role::Leader) else {
-            running.upkeep = None;
+            (running.upkeep, running.pilot) = (None, None);
             return;
         };
         let Some(view) = running.view.clone() else { return };
@@ -157,29 +167,32 @@ impl World {
             return self.command(broker, Command::found(self.plan.cluster(), &voters, self.plan.feature_level));
         }
         let Some((_, upkeep)) = &mut running.upkeep else { return };
-        for command in upkeep.due(&view, now, seed) {
+        for command in upkeep.due(&view, self.plan.assigns(METADATA), now, seed) {
             self.command(broker, command);
         }
+        self.steer(broker, status.term, &view);
     }
 
     /// Acts as the cluster's human operator: creates missing topics, and recovers partitions that have permanently lost
     /// a majority of their replicas.
     pub(crate) fn operate(&mut self) {
         self.operate_archive();
+        self.operate_autopilot();
         for (kind, partitions) in self.plan.topics() {
             let is_early = self.plan.is_created_late(kind) && self.feature_level < feature_level::NEWEST;
             if is_early || self.plan.created_at(kind).is_none_or(|at| self.now < at) {
                 continue;
             }
             let has_topic = self.groups.iter().all(|group| Kind::of(group.tp.topic) != kind || group.version > 0);
-            if !has_topic && self.registered == self.brokers.len() {
+            if !has_topic && self.registered >= self.plan.first_brokers() {
                 self.call(Node::Clients, Call::CreateTopic { kind, partitions });
             }
         }
         for group in self.plan.expendable() {
             let Some(since) = self.groups[group].helpless_since else { continue };
             // A mirror's source should get new records before the short run ends.
-            if self.now - since < OPERATOR_WAITS / if self.plan.has_features() { 8 } else { 1 } {
+            let is_short = self.plan.has_features() || self.plan.autopilot.is_some();
+            if self.now - since < OPERATOR_WAITS / if is_short { 8 } else { 1 } {
                 continue;
             }
             match self.leader_of(group) {

@@ -96,6 +96,7 @@ impl LogMachine {
             batch_bytes_max: 16 << 20,
             internal_partitions: 1,
             broker_keys: Vec::new(),
+            upgrade_wait: Default::default(),
             control_format: ControlFormat::WithoutOffset,
             topic_defaults: Default::default(),
         };
@@ -189,6 +190,18 @@ impl Machine for LogMachine {
 
     fn continue_restored(&mut self, log_start: Offset, end: Offset) {
         self.0.continue_restored(log_start, end);
+    }
+
+    fn tolerates_gaps(&self) -> bool {
+        self.0.tolerates_gaps()
+    }
+
+    fn orphan_transactions(&mut self, offset: Offset) {
+        self.0.orphan_transactions(offset);
+    }
+
+    fn failure(&self) -> Option<Error> {
+        self.0.failure()
     }
 
     fn orphan_aborts(&self) -> Vec<Marker> {
@@ -360,6 +373,11 @@ impl MetadataView {
         })
     }
 
+    /// Returns the replicas of the metadata partition that never vote.
+    pub(crate) fn observers(&self) -> Vec<ReplicaPlace> {
+        self.0.with(|table| table.observers().map(|place| ReplicaPlace::from(&place)).collect())
+    }
+
     /// Returns whether the metadata lists `broker` as the leader of `tp` in `epoch`, or already has a later leader
     /// epoch.
     pub(crate) fn knows_leader(&self, tp: TopicPartition, broker: BrokerId, epoch: LeaderEpoch) -> bool {
@@ -408,14 +426,21 @@ impl Command {
 
     /// Returns the command that registers a broker after it starts. `incarnation` identifies the broker's process, and
     /// `release` is the highest feature level that it supports.
-    pub(crate) fn register(broker: BrokerId, directory: DirectoryId, incarnation: u64, release: u32) -> Self {
+    pub(crate) fn register(
+        broker: BrokerId,
+        directory: DirectoryId,
+        incarnation: u64,
+        release: u32,
+        rack: String,
+        version: String,
+    ) -> Self {
         Self::metadata(MetadataCommand::RegisterBroker(Registration {
             id: broker,
             directory,
             client_address: format!("client-{broker}"),
             peer_address: format!("peer-{broker}"),
-            rack: String::new(),
-            version: "simulated".to_owned(),
+            rack,
+            version,
             incarnation,
             replaces: None,
             feature_level: release.cast_signed(),
@@ -518,16 +543,16 @@ impl ControllerUpkeep {
 
     /// Returns the commands that the controller must submit now, for example to fence a broker or to replace a lost
     /// replica. `seed` is the random seed for the ids of new replicas. Omits commands that replace a replica of the
-    /// metadata partition, because the simulator replaces those replicas itself.
-    pub(crate) fn due(&mut self, view: &MetadataView, now: Instant, seed: u64) -> Vec<Command> {
+    /// metadata partition if `skips_metadata` is set, because the simulator then replaces those replicas itself.
+    pub(crate) fn due(&mut self, view: &MetadataView, skips_metadata: bool, now: Instant, seed: u64) -> Vec<Command> {
         view.0.with(|table| {
             self.liveness.keep(table);
             let mut due = self.liveness.due(table, now);
             due.extend(self.lost.due(table, self.session_timeout, now, seed));
-            due.extend(upkeep::due(table, MOVES_AT_ONCE, seed ^ 1));
+            due.extend(upkeep::due(table, &Default::default(), MOVES_AT_ONCE, seed ^ 1));
             due.extend(feature_level_due(table).map(|_| MetadataCommand::RaiseFeatureLevel));
             due.retain(
-                |command| !matches!(command, MetadataCommand::ReplaceReplica { tp, .. } if *tp == METADATA_PARTITION),
+                |command| !matches!(command, MetadataCommand::ReplaceReplica { tp, .. } if skips_metadata && *tp == METADATA),
             );
             due.into_iter().map(Command::metadata).collect()
         })

@@ -23,6 +23,14 @@ macro_rules! counts {
     };
 }
 
+impl Counts {
+    /// Returns the kinds of events that have not occurred: those of runs with the autopilot, or all others.
+    pub fn missing(&self, of_autopilot: bool) -> Vec<&'static str> {
+        let missing = self.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name);
+        missing.filter(|name| name.starts_with("autopilot_") == of_autopilot).collect()
+    }
+}
+
 counts! {
     /// Simulated time of all runs, in milliseconds.
     simulated_millis,
@@ -283,4 +291,34 @@ counts! {
     index_copies,
     /// Number of indexes that were compared with their logs at the end of a run.
     indexes_verified,
+    /// Number of brokers that were lost for good.
+    autopilot_brokers_lost,
+    /// Number of brokers that joined a running cluster.
+    autopilot_brokers_joined,
+    /// Number of brokers' reports that were lost although the heartbeat arrived.
+    autopilot_reports_lost,
+    /// Number of reports that a controller refused, because it needed a complete one.
+    autopilot_reports_refused,
+    /// Number of the autopilot's steps in which nothing was allowed to move.
+    autopilot_braked_steps,
+    /// Number of moves that replace a dead broker's replica.
+    autopilot_heals,
+    /// Number of times that the operator had to enlarge the disks, so that a lost broker could be healed.
+    autopilot_heals_without_space,
+    /// Number of moves off a disk that is too full.
+    autopilot_disk_moves,
+    /// Number of moves into another rack.
+    autopilot_rack_moves,
+    /// Number of changes of a preferred leader.
+    autopilot_leader_changes,
+    /// Number of moves that balance the brokers.
+    autopilot_balance_moves,
+    /// Number of moves of a vote of the metadata.
+    autopilot_metadata_moves,
+    /// Number of the autopilot's moves that it has cancelled.
+    autopilot_cancels,
+    /// Number of moves that it has given up for lack of progress.
+    autopilot_give_ups,
+    /// Number of its actions that failed, because the controller was deposed or the plan was outdated.
+    autopilot_actions_refused,
 }

@@ -75,7 +75,8 @@ impl World {
 
     /// Causes this fault, if it is possible in the current state.
     pub fn inject(&mut self, fault: Fault) {
-        let broker = self.random.index(self.brokers.len());
+        let present: Vec<usize> = (0..self.brokers.len()).filter(|&it| !self.brokers[it].is_away).collect();
+        let broker = present[self.random.index(present.len())];
         let any_group = self.random.index(self.groups.len());
         let movable = any_group % self.metadata();
         let up = self.brokers[broker].running.is_some();
@@ -210,6 +211,10 @@ impl World {
                 }
             }
             Fault::LoseRecords => self.lose_copied_records(),
+            Fault::DeposeController if self.plan.autopilot.is_some() => {
+                self.transfer(self.metadata());
+            }
+            _ if Fault::OF_AUTOPILOT.contains(&fault) => self.inject_into_autopilot(fault, broker, movable),
             _ if Fault::OF_ARCHIVE.contains(&fault) => self.inject_into_archive(fault, broker),
             _ if Fault::OF_INDEX.contains(&fault) => self.inject_into_index(fault, broker),
             _ => {}
@@ -319,8 +324,9 @@ impl World {
 
     /// Returns whether every partition would survive the loss of this broker's data. This requires that all previously
     /// damaged replicas have been replaced and that no reassignment is in progress.
-    fn may_damage(&self, broker: usize) -> bool {
+    pub(crate) fn may_damage(&self, broker: usize) -> bool {
         self.damaged.is_empty()
+            && !self.piloting.has_unnoticed_loss()
             && self.groups.iter().enumerate().filter(|(_, group)| !group.is_absent()).all(|(number, group)| {
                 // While the replicas of a partition change, a majority may consist of other replicas than this check
                 // assumes.

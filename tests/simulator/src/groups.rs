@@ -1,11 +1,13 @@
 //! Tracks which brokers should host the replicas of each partition (Raft group). Each broker reads these assignments
-//! from its own copy of the cluster metadata. The simulator itself assigns the replicas of the metadata partition.
+//! from its own copy of the cluster metadata. The simulator itself assigns the replicas of the metadata partition,
+//! except in runs with the autopilot.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::coordination::{METADATA, MetadataView, Partition, ReplicaPlace};
 use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::{DirectoryId, LeaderEpoch, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
 use flowstone_replication::membership_plan::{PlanStep, next_step};
 use flowstone_replication::{GroupStatus, Health, MembershipChange, Role};
@@ -42,13 +44,15 @@ pub(crate) enum Kind {
     Mirror,
     /// Mirror of the topic [`Self::Indexed`]. It has an index too.
     IndexedMirror,
+    /// Topic without clients, whose partitions give the autopilot something to move.
+    Idle,
 }
 
 /// Number that a restored cluster adds to the id of each topic.
 pub(crate) const RESTORED_IDS: u128 = 100;
 
 impl Kind {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Records,
         Self::Plain,
         Self::Keyed,
@@ -59,6 +63,7 @@ impl Kind {
         Self::Indexed,
         Self::Mirror,
         Self::IndexedMirror,
+        Self::Idle,
     ];
 
     /// Returns the name of the topic. Without an archive, the coordinators' topics have these ordinary names instead of
@@ -76,6 +81,7 @@ impl Kind {
             Self::Indexed => "indexed",
             Self::Mirror => "mirror.simulated",
             Self::IndexedMirror => "mirror.indexed",
+            Self::Idle => "idle",
         }
     }
 
@@ -92,6 +98,7 @@ impl Kind {
             Self::Indexed => TopicId::new(14),
             Self::Mirror => TopicId::new(15),
             Self::IndexedMirror => TopicId::new(16),
+            Self::Idle => TopicId::new(17),
         }
     }
 
@@ -154,6 +161,8 @@ pub(crate) struct Group {
     pub(crate) initial_voters: Arc<[ReplicaId]>,
     pub(crate) wanted: Vec<ReplicaLocation>,
     pub(crate) leaving: Vec<ReplicaLocation>,
+    /// Replicas that never vote. Only the metadata partition of a run with the autopilot has any.
+    pub(crate) observers: Vec<ReplicaLocation>,
     pub(crate) may_remove: bool,
     /// Set if the partition was force-recovered after losing its majority. Holds the id of the new replica, and the id
     /// of the surviving replica whose log the new one took over.
@@ -183,7 +192,7 @@ impl Group {
     }
 
     pub(crate) fn places(&self) -> impl Iterator<Item = &ReplicaLocation> {
-        self.wanted.iter().chain(&self.leaving)
+        self.wanted.iter().chain(&self.leaving).chain(&self.observers)
     }
 
     fn ids(places: &[ReplicaLocation]) -> Vec<ReplicaId> {
@@ -214,7 +223,7 @@ impl Group {
 /// Maximum delay after a metadata change until a broker opens and closes replicas to match the new metadata.
 const HEARD_WITHIN: Duration = Duration::from_millis(800);
 /// Interval at which every broker runs its periodic work, such as heartbeats and membership changes.
-const DRIVE_EVERY: Duration = Duration::from_millis(250);
+pub(crate) const DRIVE_EVERY: Duration = Duration::from_millis(250);
 
 /// Returns the health that a broker reports to the controller for a replica that is receiving a snapshot. Such a
 /// replica is reported as lost, with an empty log.
@@ -233,7 +242,8 @@ impl World {
                 self.groups.push(Group { is_optional, ..Group::new(tp, Vec::new()) });
             }
         }
-        let places: Vec<_> = (0..self.plan.brokers).map(|broker| self.new_place(broker)).collect();
+        let voters = if self.plan.assigns(METADATA) { self.plan.brokers } else { 3 };
+        let places: Vec<_> = (0..voters).map(|broker| self.new_place(broker)).collect();
         self.groups.push(Group::new(METADATA, places));
     }
 
@@ -300,12 +310,28 @@ impl World {
                     _ => {}
                 }
             }
+            if !self.plan.assigns(METADATA) {
+                self.follow_metadata_replicas(view);
+                self.on_autopilot_metadata(view);
+            }
             if self.plan.archive.is_some() {
                 self.on_archive_metadata(view);
             }
             self.on_mirror_metadata(view);
         }
         self.tell(broker);
+    }
+
+    /// Takes the replicas of the metadata partition from `view`. A real broker learns of its own from the controller's
+    /// answers, so all brokers are told, whatever they have applied.
+    fn follow_metadata_replicas(&mut self, view: &MetadataView) {
+        let Some(partition) = view.partition(METADATA) else { return };
+        let (group, observers) = (self.metadata(), Vec::from_iter(view.observers().iter().map(ReplicaLocation::from)));
+        if !self.groups[group].is(&partition) || self.groups[group].observers != observers {
+            self.groups[group].observers = observers;
+            self.on_wanted(group, &partition);
+            self.tell_all();
+        }
     }
 
     fn on_topic_deleted(&mut self, group: usize) {
@@ -354,7 +380,7 @@ impl World {
         let directory = self.brokers[broker].directory_id();
         let group = self.metadata();
         let old = self.groups[group].wanted.iter().find(|it| it.broker == broker && it.directory != directory);
-        if let Some(old) = old.map(|place| place.replica) {
+        if let Some(old) = old.map(|place| place.replica).filter(|_| self.plan.assigns(METADATA)) {
             self.replace_replica(old);
         }
     }
@@ -436,6 +462,7 @@ impl World {
         {
             self.schedule_at(at, Event::Heartbeat { to, from: broker, incarnation, lost });
         }
+        self.measure(broker, is_registered);
         self.control(broker);
         self.coordinate(broker, true);
         self.coordinate_groups(broker);
@@ -445,7 +472,11 @@ impl World {
 
     /// Replaces a replica of the metadata log after the replica has lost its data.
     pub(crate) fn on_lost(&mut self, replica: ReplicaId) {
-        self.replace_replica(replica);
+        if self.plan.assigns(METADATA) {
+            return self.replace_replica(replica);
+        }
+        let seed = self.random.bits();
+        self.call(Node::Clients, Call::Command(MetadataCommand::ReplaceReplica { tp: METADATA, replica, seed }));
     }
 
     /// Takes the next step in changing the members of a partition's Raft group. `status` is the group's status, as
@@ -454,7 +485,7 @@ impl World {
         let it = &self.brokers[broker];
         let Some(running) = &it.running else { return };
         let tp = self.groups[group].tp;
-        let (step, wanted, is_news) = if tp == METADATA {
+        let (step, wanted, is_news) = if self.plan.assigns(tp) {
             let known = &running.metadata;
             let wanted = Group::ids(&known.wanted);
             let step = next_step(status, &wanted, &Group::ids(&known.leaving), known.may_remove);
@@ -473,14 +504,19 @@ impl World {
                 let mut wanted = wanted;
                 voters.sort_unstable();
                 wanted.sort_unstable();
+                let observes = |replica| self.groups[group].observers.iter().any(|place| place.replica == replica);
                 let settled = voters == wanted
-                    && status.membership.learners.is_empty()
-                    && status.members.iter().all(|member| member.in_sync || member.replica == status.replica);
+                    && status.membership.learners.iter().all(|learner| observes(*learner))
+                    && status
+                        .members
+                        .iter()
+                        .all(|it| it.in_sync || it.replica == status.replica || observes(it.replica));
                 if settled && is_news && self.groups[group].leaving.is_empty() {
                     self.on_settled(group);
                 }
-                return;
+                return self.return_leadership(broker, group, status);
             }
+            PlanStep::Promote(replica) if self.is_still_copied(group, *replica) => return,
             PlanStep::AddLearner(replica) => {
                 handle.change_membership(MembershipChange::AddLearner(*replica), changed("add"));
             }
@@ -491,12 +527,12 @@ impl World {
                 handle.change_membership(MembershipChange::Remove(*replica), changed("remove"));
             }
             PlanStep::TransferAway(to) => handle.transfer_leader(Some(*to), changed("transfer")),
-            PlanStep::ReportMayRemove if tp == METADATA => {
+            PlanStep::ReportMayRemove if self.plan.assigns(tp) => {
                 let version = running.metadata.version;
                 let after = self.random.millis(5, 600);
                 self.schedule(after, Event::MayRemove { version });
             }
-            PlanStep::Done { removed } if tp == METADATA => {
+            PlanStep::Done { removed } if self.plan.assigns(tp) => {
                 let after = self.random.millis(5, 600);
                 self.schedule(after, Event::Removed { removed: removed.clone() });
             }
@@ -653,6 +689,7 @@ impl Group {
             version: u64::from(!places.is_empty()),
             wanted: places,
             leaving: Vec::new(),
+            observers: Vec::new(),
             may_remove: false,
             recovered: None,
             trimmed_to: 0,

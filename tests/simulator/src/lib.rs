@@ -19,11 +19,13 @@
 //!
 //! Reading order: [`Plan`] (settings of a run), [`World`] (the cluster and its queue of events), `faults` (what can go
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
-//! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index).
+//! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index),
+//! `autopilot` (runs in which the cluster moves its replicas by itself).
 
 #![forbid(unsafe_code)]
 
 mod archive;
+mod autopilot;
 mod broker;
 mod clients;
 mod controller;
@@ -51,6 +53,7 @@ mod world;
 use std::ops::Range;
 
 pub use archive::{ArchivePlan, Begun, Loss};
+pub use autopilot::AutopilotPlan;
 pub use counts::Counts;
 pub use index::{Cleanup, IndexPlan};
 pub use mirror::{MirrorPlan, Promotion};

@@ -186,6 +186,18 @@ impl Machine for SimMachine {
         self.inner.continue_restored(log_start, end);
     }
 
+    fn tolerates_gaps(&self) -> bool {
+        self.inner.tolerates_gaps()
+    }
+
+    fn orphan_transactions(&mut self, offset: Offset) {
+        self.inner.orphan_transactions(offset);
+    }
+
+    fn failure(&self) -> Option<Error> {
+        self.inner.failure()
+    }
+
     fn orphan_aborts(&self) -> Vec<Marker> {
         self.inner.orphan_aborts()
     }

@@ -9,6 +9,8 @@ use flowstone_random::Random;
 use flowstone_storage::{RetentionConfig, feature_level};
 
 use super::archive::ArchivePlan;
+use super::autopilot::AutopilotPlan;
+use super::coordination::METADATA;
 use super::groups::{Kind, RESTORED_IDS};
 use super::index::{Cleanup, IndexPlan};
 use super::mirror::MirrorPlan;
@@ -98,6 +100,24 @@ pub enum Fault {
     RemoveIndex,
     /// Cuts a replica of a mirror's source off, and then destroys all others, so that the source loses records.
     LoseRecords,
+    /// Destroys a broker for good.
+    LoseBroker,
+    /// Starts a broker that the cluster has not had before.
+    Join,
+    /// Cuts the brokers of one rack off from all others.
+    CutRack,
+    /// Lets another program write to a broker's disk.
+    GrowDisk,
+    /// Changes the load of a partition.
+    ShiftLoad,
+    /// Pins a partition to its brokers, or frees it.
+    Pin,
+    /// Pauses the autopilot for a while, or lets it only advise.
+    PauseAutopilot,
+    /// Begins the maintenance of a broker, and may stop that broker.
+    Maintain,
+    /// Restarts all brokers in turn with another version.
+    Roll,
 }
 
 impl Fault {
@@ -116,6 +136,19 @@ impl Fault {
 
     /// The kinds of faults that need a key index.
     pub const OF_INDEX: [Self; 3] = [Self::RotRun, Self::StarveIndex, Self::RemoveIndex];
+
+    /// The kinds of faults that need the autopilot.
+    pub const OF_AUTOPILOT: [Self; 9] = [
+        Self::LoseBroker,
+        Self::Join,
+        Self::CutRack,
+        Self::GrowDisk,
+        Self::ShiftLoad,
+        Self::Pin,
+        Self::PauseAutopilot,
+        Self::Maintain,
+        Self::Roll,
+    ];
 
     /// All other kinds of faults.
     pub const ALL: [Self; 26] = [
@@ -227,6 +260,8 @@ pub struct Plan {
     pub mirror: Option<MirrorPlan>,
     /// Settings of the topic with a key index; `None` if there is none.
     pub index: Option<IndexPlan>,
+    /// Settings of the autopilot and of the machines that it balances; `None` if it does not run.
+    pub autopilot: Option<AutopilotPlan>,
     /// Whether every event is printed.
     pub prints: bool,
 }
@@ -269,6 +304,7 @@ impl Plan {
             archive: None,
             mirror: None,
             index: None,
+            autopilot: None,
             prints: false,
         }
     }
@@ -338,6 +374,7 @@ impl Plan {
             archive: None,
             mirror: None,
             index: None,
+            autopilot: None,
             prints: false,
         }
     }
@@ -378,6 +415,7 @@ impl Plan {
             let copied = if archive.copied == Kind::Records { self.groups as i32 } else { 1 };
             topics.extend([(Kind::Temporary, 1), (Kind::Copy, copied)]);
         }
+        topics.extend(self.autopilot.as_ref().map(|autopilot| (Kind::Idle, autopilot.idle_partitions as i32)));
         topics.extend(self.index.as_ref().map(|_| (Kind::Indexed, 1)));
         if self.mirror.is_some() {
             topics.push((Kind::Mirror, self.groups as i32));
@@ -399,7 +437,17 @@ impl Plan {
 
     /// Returns whether the main topic has few and slow clients, because the run spends its time on something else.
     pub(crate) fn has_few_clients(&self) -> bool {
-        self.archive.is_some() || self.has_features()
+        self.archive.is_some() || self.has_features() || self.autopilot.is_some()
+    }
+
+    /// Returns the number of brokers that start when the run begins. The others may join later.
+    pub(crate) fn first_brokers(&self) -> usize {
+        self.autopilot.as_ref().map_or(self.brokers, |autopilot| autopilot.first_brokers)
+    }
+
+    /// Returns whether the simulator assigns the replicas of `tp` itself, instead of the controller.
+    pub(crate) fn assigns(&self, tp: TopicPartition) -> bool {
+        tp == METADATA && self.autopilot.is_none()
     }
 
     /// Returns whether this is the cluster into which another run restores a backup.

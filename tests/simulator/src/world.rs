@@ -22,6 +22,7 @@ use crate::coordination::METADATA;
 use self::queue::Queue;
 use self::transfers::Asked;
 use super::archive::{Archive, Archiver};
+use super::autopilot::Piloting;
 use super::broker::{Running, SimBroker, broker_id, broker_index};
 use super::clients::{Client, Operation};
 use super::counts::Counts;
@@ -109,6 +110,7 @@ pub struct World {
     pub(crate) transcripts: Transcripts,
     pub(crate) mirroring: Mirroring,
     pub(crate) key_log: KeyLog,
+    pub(crate) piloting: Piloting,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
     /// Raft appends and vote requests that a scenario test records to deliver again later, each with its sender and
@@ -168,6 +170,7 @@ impl World {
             transcripts: Transcripts::default(),
             mirroring: Mirroring::default(),
             key_log: KeyLog::default(),
+            piloting: Piloting::new(&plan),
             strikes: Strikes::default(),
             behind: None,
             copies: None,
@@ -203,7 +206,11 @@ impl World {
     /// Runs the simulation to its end. Causes faults, ends them, and then checks all data.
     pub fn run(mut self) -> Report {
         if !self.plan.faults.is_empty() {
-            let first = Duration::from_millis(if self.plan.has_features() { 1_000 } else { 1_500 });
+            let first = Duration::from_millis(match self.plan.autopilot {
+                Some(_) => 2_500,
+                None if self.plan.has_features() => 1_000,
+                None => 1_500,
+            });
             self.schedule(first, Event::Fault);
         }
         self.run_for(Duration::from_secs(1) + self.plan.faulty_for);
@@ -238,6 +245,7 @@ impl World {
     /// sent and received for anomalies.
     pub fn finish(mut self) -> Report {
         self.heal();
+        self.finish_autopilot();
         let until = self.now + WELL_WITHIN;
         if !self.run_until(until, Self::is_well) && self.broken.is_none() {
             let groups: Vec<_> = (0..self.groups.len()).map(|group| self.describe(group)).collect();
@@ -361,7 +369,8 @@ impl World {
                 }
             }
             Event::Start { broker, life } => {
-                if self.brokers[broker].life == life && self.brokers[broker].running.is_none() {
+                let it = &self.brokers[broker];
+                if it.life == life && it.running.is_none() && !it.is_away {
                     self.start(broker);
                 }
             }
@@ -894,7 +903,7 @@ impl World {
     /// Returns whether the cluster is healthy. Every broker must run, every partition must have the replicas that the
     /// metadata assigns to it, every replica must be up to date, and every client must have finished.
     pub(crate) fn is_well(&self) -> bool {
-        if self.brokers.iter().any(|broker| broker.running.is_none() || broker.is_paused) {
+        if self.brokers.iter().any(|broker| (broker.running.is_none() && !broker.is_away) || broker.is_paused) {
             return false;
         }
         let is_group_well = |number: usize| {

@@ -49,7 +49,7 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
-    /// Run only seeds with these features (for example `mirrors,keys`); by default, some seeds have both.
+    /// Run only seeds with these features (`mirrors,keys`, one of them, or `autopilot`); by default, some seeds have the first two.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
     with: Vec<Feature>,
     /// Number of seeds to run in parallel.
@@ -70,12 +70,15 @@ enum Feature {
     Mirrors,
     /// A topic with a key index.
     Keys,
+    /// The autopilot. Such runs have no other feature.
+    Autopilot,
 }
 
 impl Arguments {
     fn plan(&self, seed: u64) -> Plan {
         let (has_mirror, has_index) = (self.with.contains(&Feature::Mirrors), self.with.contains(&Feature::Keys));
         let mut plan = match (self.coordinators, self.archive) {
+            _ if self.with.contains(&Feature::Autopilot) => Plan::with_autopilot(seed),
             _ if has_mirror || has_index => Plan::with_features(seed, has_mirror, has_index),
             (Some(_), _) => Plan::plain(seed),
             (None, Some(true)) => Plan::archived(seed),
@@ -128,7 +131,7 @@ fn main() -> std::process::ExitCode {
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 fn bugs_named(names: &str) -> Vec<Bug> {
     let is_named = |bug: &Bug| names.split('+').any(|name| format!("{bug:?}").eq_ignore_ascii_case(name));
-    let all = [&Bug::ALL[..], &Bug::OF_JOURNAL, &Bug::OF_ARCHIVE, &Bug::OF_MIRRORS, &Bug::OF_KEYS];
+    let all = [&Bug::ALL[..], &Bug::OF_JOURNAL, &Bug::OF_ARCHIVE, &Bug::OF_MIRRORS, &Bug::OF_KEYS, &Bug::OF_AUTOPILOT];
     all.concat().into_iter().filter(is_named).collect()
 }
 
@@ -139,6 +142,7 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
     let of_feature = |feature: &Feature| match feature {
         Feature::Mirrors => Bug::OF_MIRRORS.to_vec(),
         Feature::Keys => Bug::OF_KEYS.to_vec(),
+        Feature::Autopilot => Bug::OF_AUTOPILOT.to_vec(),
     };
     let all = match arguments.archive {
         _ if !arguments.with.is_empty() => arguments.with.iter().flat_map(of_feature).collect(),
@@ -231,12 +235,13 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
         counts.torn_files,
     );
     // If there are few seeds or some faults are excluded, events may be missing without a reason for concern.
+    let has_autopilot = arguments.with.contains(&Feature::Autopilot);
     let is_whole = arguments.only.is_empty()
         && arguments.without.is_empty()
         && arguments.coordinators.or(arguments.archive).is_none()
-        && arguments.with.is_empty()
+        && (arguments.with.is_empty() || has_autopilot)
         && seeds >= VACUOUS_FROM;
-    let missing: Vec<_> = counts.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
+    let missing = counts.missing(has_autopilot);
     let is_vacuous = is_whole && !missing.is_empty();
     if is_vacuous {
         println!("VACUOUS: never seen: {}", missing.join(", "));

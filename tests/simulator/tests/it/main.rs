@@ -4,10 +4,12 @@
 //! - `scenarios`: a failure that needs its steps in a certain order gets a test here.
 //! - `archive`: the same for uploads, backups and sweeps.
 //! - `features`: the same for mirrors and the key index.
+//! - `autopilot`: seeds with the autopilot, and its injected bugs.
 //! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
 //!   the other tests are not affected.
 
 mod archive;
+mod autopilot;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod feature_bugs;
 mod features;
