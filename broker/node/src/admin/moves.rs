@@ -1,13 +1,39 @@
-//! Converts replica moves (partition reassignments) to protobuf messages for clients.
+//! Describes replica moves (partition reassignments): as protobuf messages for clients, and by their progress here.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::PlannedMove;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
+use flowstone_replication::Role;
+use futures::future::join_all;
 
 use crate::cluster::report::Reports;
 use crate::node::Node;
+use crate::partitions::calls::group;
+use crate::partitions::open::LocalReplica;
+
+/// Timeout for asking a replica how much it has received. Its disk may hang.
+const PROGRESS_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the open replicas that moves add to this broker, each with the bytes that it has received.
+pub async fn copies(node: &Node) -> Vec<(TopicPartition, u64)> {
+    let joining: Vec<TopicPartition> = node.table.with(|table| {
+        let joining = table.changing().filter(|(_, entry)| entry.joining().any(|place| place.broker == node.id));
+        joining.map(|(tp, _)| tp).collect()
+    });
+    let received = joining.into_iter().map(|tp| async move {
+        let LocalReplica::Open(partition) = node.replicas.get(tp)? else { return None };
+        let status = partition.replica.status();
+        let pulled = match status.role {
+            Role::Pulling => tokio::time::timeout(PROGRESS_MAX, group(&partition.replica)).await.ok()?.ok()?.pulled,
+            _ => None,
+        };
+        Some((tp, status.size_bytes.max(pulled.map_or(0, |(bytes, _)| bytes))))
+    });
+    join_all(received).await.into_iter().flatten().collect()
+}
 
 /// Converts planned replica moves to protobuf messages for clients. Each message includes an upper bound on the bytes
 /// to copy: the partition's size times the number of added replicas.
@@ -16,13 +42,13 @@ pub(super) async fn show_moves(node: &Node, moves: &[PlannedMove]) -> Vec<pb::Pl
         return Vec::new();
     }
     let bytes = bytes_by_partition(node).await;
-    moves
-        .iter()
-        .map(|planned| {
-            let added = planned.to.iter().filter(|broker| !planned.from.contains(broker)).count() as u64;
-            show_move(planned, bytes.get(&planned.tp).copied().unwrap_or(0) * added)
-        })
-        .collect()
+    moves.iter().map(|planned| show_move(planned, bytes_to_copy(planned, &bytes))).collect()
+}
+
+/// Returns the bytes that a move copies at most. `sizes` has the size of each partition.
+pub(super) fn bytes_to_copy(planned: &PlannedMove, sizes: &HashMap<TopicPartition, u64>) -> u64 {
+    let added = planned.to.iter().filter(|broker| !planned.from.contains(broker)).count() as u64;
+    sizes.get(&planned.tp).copied().unwrap_or(0) * added
 }
 
 /// Converts a planned move of replicas to a message for clients. `bytes` is the maximum number of bytes that the move
@@ -35,6 +61,7 @@ pub(super) fn show_move(planned: &PlannedMove, bytes: u64) -> pb::PlannedMove {
         from: brokers(&planned.from),
         to: brokers(&planned.to),
         bytes,
+        reason: String::new(),
     }
 }
 

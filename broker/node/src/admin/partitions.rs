@@ -1,10 +1,9 @@
 //! Calls of the gRPC service `Admin` that decide which brokers have the replicas and leaders of partitions.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use flowstone_coordination::metadata::balance;
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{
     MetadataCommand, MetadataReply, MovePartition, PlannedMove, unknown_partition,
@@ -16,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
 use super::describe::named;
-use super::moves::{bytes_by_partition, not_a_replica, show_move, show_moves};
+use super::moves::{bytes_by_partition, bytes_to_copy, not_a_replica, show_move, show_moves};
 use super::odd_answer;
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Runs};
@@ -207,6 +206,7 @@ fn describe_move(
         bytes_done,
         bytes_total: total,
         state,
+        autopilot_rule: entry.autopilot_rule().map(|rule| rule.as_str().to_owned()).unwrap_or_default(),
     }
 }
 
@@ -230,6 +230,9 @@ pub async fn transfer_leader(
         }
     };
     let leader = transfer(node, tp, to).await.map_err(in_partition)?;
+    if let Some(balancer) = node.balancer.get().and_then(Weak::upgrade) {
+        balancer.leader_chosen(tp);
+    }
     Ok(pb::TransferLeaderResponse { leader_id: leader.map_or(-1, BrokerId::get) })
 }
 
@@ -242,6 +245,9 @@ pub(super) fn transfer(
     to: Option<(BrokerId, ReplicaId)>,
 ) -> BoxFuture<'_, Result<Option<BrokerId>, Error>> {
     Box::pin(async move {
+        if let Some((broker, _)) = to {
+            crate::cluster::unfit::check_may_lead(&node.control, broker, tp)?;
+        }
         let no_leader = || Error::new(ErrorCode::NoLeader, "the partition has no leader at the moment; try again");
         let mut leader = node.leader(tp).by.ok_or_else(no_leader)?;
         for _ in 0..HOPS_MAX {
@@ -314,9 +320,10 @@ impl Runs<calls::Rebalance> for Node {
             if !self.control.leads() {
                 return Err(self.control.not_controller());
             }
-            let bytes = bytes_by_partition(self).await;
+            let balancer = self.balancer.get().and_then(Weak::upgrade).ok_or_else(Error::shutting_down)?;
+            let sizes = bytes_by_partition(self).await;
+            let mut plan = balancer.plan(sizes.clone(), MOVES_MAX, request.leaders_only).await?;
             let table = self.table.with(MetadataTable::clone);
-            let mut plan = balance::plan(&table, &bytes, MOVES_MAX, request.leaders_only);
             let mut leader_transfers = plan.transfers.len();
             if !request.validate_only {
                 let mut begun = Vec::with_capacity(plan.moves.len());
@@ -326,12 +333,10 @@ impl Runs<calls::Rebalance> for Node {
                     begun.extend(futures::future::join_all(beginning).await.into_iter().flatten());
                 }
                 plan.moves = begun;
-                let full = self.control.state.full(&table);
-                let transfers =
-                    plan.transfers.iter().filter(|(_, broker)| !full.contains(broker)).filter_map(|(tp, broker)| {
-                        let place = table.partition(*tp)?.replicas().iter().find(|place| place.broker == *broker)?;
-                        Some((*tp, (*broker, place.replica)))
-                    });
+                let transfers = plan.transfers.iter().filter_map(|(tp, broker)| {
+                    let place = table.partition(*tp)?.replicas().iter().find(|place| place.broker == *broker)?;
+                    Some((*tp, (*broker, place.replica)))
+                });
                 let transferred = AtomicUsize::new(0);
                 stream::iter(transfers)
                     .for_each_concurrent(TRANSFERS_AT_ONCE, |(tp, to)| {
@@ -348,21 +353,22 @@ impl Runs<calls::Rebalance> for Node {
                     .await;
                 leader_transfers = transferred.into_inner();
             }
-            Ok(pb::RebalanceResponse {
-                moves: show_moves(self, &plan.moves).await,
-                leader_transfers: leader_transfers as i32,
-            })
+            let moves = plan.moves.into_iter().map(|(planned, reason)| pb::PlannedMove {
+                reason,
+                ..show_move(&planned, bytes_to_copy(&planned, &sizes))
+            });
+            Ok(pb::RebalanceResponse { moves: moves.collect(), leader_transfers: leader_transfers as i32 })
         })
     }
 }
 
-/// Starts one move of a rebalance, and returns it. Returns `None` if the controller refuses it, for example because the
+/// Starts one move of a rebalance, which pins nothing, and returns it. Returns `None` if the controller refuses it, for example because the
 /// partition was deleted or is already being moved. The other moves are still useful then.
-async fn begin_planned(node: &Node, planned: PlannedMove) -> Option<PlannedMove> {
-    let PlannedMove { topic, tp, to, .. } = planned.clone();
+async fn begin_planned(node: &Node, planned: (PlannedMove, String)) -> Option<(PlannedMove, String)> {
+    let PlannedMove { topic, tp, to, .. } = planned.0.clone();
     let command =
         MovePartition { topic, partition: tp.partition.get(), brokers: to, seed: rand::random(), validate_only: false };
-    let begun = node.control.command(MetadataCommand::MovePartition(command)).await;
+    let begun = node.control.command(MetadataCommand::ShiftPartition(command)).await;
     begun.inspect_err(|error| tracing::debug!(%tp, %error, "cannot start a planned move")).ok().map(|_| planned)
 }
 

@@ -1,6 +1,7 @@
 //! Counts the records and bytes that clients write to and read from each topic on this broker.
 //!
-//! A partition looks its topic's counters up once, at its first batch. After that a batch costs two atomic additions.
+//! A partition looks its topic's counters up once, at its first batch. After that a batch costs two atomic additions
+//! here, and two in the counters of its partition.
 
 use std::collections::HashMap;
 use std::sync::Arc;

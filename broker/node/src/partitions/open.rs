@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::added_transactions::AddedTransactions;
-use crate::metrics::topics::TopicCounters;
+use crate::metrics::partitions::{PartitionCounters, Work};
 
 /// Handle of a partition's replica on this broker.
 pub type Replica = ReplicaHandle<PartitionMachine>;
@@ -34,8 +34,8 @@ pub struct OpenPartition {
     /// Committed state of the replica's state machine.
     pub view: MachineView,
     pub(crate) added: AddedTransactions,
-    /// Counters of the topic. Set when a client first writes or reads a batch, so an idle topic has none.
-    pub(crate) counters: OnceLock<Arc<TopicCounters>>,
+    /// Set when a client first writes or reads a batch, so an idle partition has none.
+    pub(crate) counters: OnceLock<Box<PartitionCounters>>,
     /// Replicas of the partition's Raft group, with their brokers. Updated when the cluster metadata changes.
     peers: RwLock<Peers>,
     /// Settings of the topic. They are replaced when the cluster metadata changes them; readers clone the `Arc`.
@@ -69,6 +69,10 @@ impl OpenPartition {
     #[must_use]
     pub(crate) fn viewed(self, view: MachineView) -> Self {
         Self { view, ..self }
+    }
+
+    pub fn work(&self) -> Work {
+        self.counters.get().map(|counters| counters.work()).unwrap_or_default()
     }
 
     /// Returns whether the partition has replicas on other brokers.
