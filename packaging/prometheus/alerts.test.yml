@@ -154,3 +154,21 @@ tests:
               summary: Mirror standby has 2 stopped partitions
               description: They stay readable, but get no more records until an operator acts.
               command: flowstone mirror describe NAME
+
+  - name: a dead broker that cannot be healed raises one alert from whichever broker is the controller
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_autopilot_cannot_heal{instance="a"}', values: 0 1 0x3 1x4 stale }
+      - { series: 'flowstone_autopilot_cannot_heal{instance="b"}', values: _x11 1x4 0x5 }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: FlowstoneCannotHeal }
+      - { eval_time: 5m, alertname: FlowstoneCannotHeal }
+      - eval_time: 12m
+        alertname: FlowstoneCannotHeal
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The autopilot cannot replace the replicas of a dead broker
+              description: They stay missing until you act, usually by starting that broker or adding one.
+              command: flowstone autopilot
+      - { eval_time: 18m, alertname: FlowstoneCannotHeal }

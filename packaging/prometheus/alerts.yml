@@ -52,6 +52,22 @@ groups:
           summary: "{{ $value }} brokers are fenced"
           description: The controller has received no heartbeat from them for limits.broker_session_timeout.
           command: flowstone broker-admin list
+      - alert: FlowstoneBrokerDegraded
+        expr: flowstone_degraded == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than the other brokers"
+          description: Its flushes or its network are slow. Others lead in its place, so losing one of them slows writes.
+          command: flowstone cluster health
+      - alert: FlowstoneCannotHeal
+        expr: max(flowstone_autopilot_cannot_heal) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: The autopilot cannot replace the replicas of a dead broker
+          description: They stay missing until you act, usually by starting that broker or adding one.
+          command: flowstone autopilot
       - alert: FlowstoneElections
         expr: increase(flowstone_elections_total[15m]) > 3 * flowstone_replicas
         for: 5m
@@ -70,6 +86,13 @@ groups:
 
   - name: flowstone-disks
     rules:
+      - alert: FlowstoneDiskHangs
+        expr: flowstone_disk_hangs > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The disk of {{ $labels.instance }} hangs
+          description: Check that its volume is attached and not frozen. Stop no other broker until it answers.
+          command: flowstone cluster health
       - alert: FlowstonePartitionsReadOnly
         expr: flowstone_partitions_read_only > 0
         for: 1m
@@ -84,16 +107,16 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has less than a tenth of its disk left"
-          description: Writes are refused when free space falls below storage.free_bytes_min.
-          command: df DATA_DIR
+          description: Writes are refused when free space falls below storage.free_bytes_min. The autopilot shows whether replicas can leave.
+          command: flowstone autopilot
       - alert: FlowstoneDiskFullWithinADay
         expr: predict_linear(flowstone_disk_free_bytes[6h], 86400) < 0
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} will run out of disk space within a day, at the rate of the last six hours"
-          description: Lower retention, add brokers and rebalance, or give it a larger disk.
-          command: flowstone partition rebalance --dry-run
+          description: If the autopilot finds no space on other brokers, lower retention, add a broker, or give it a larger disk.
+          command: flowstone autopilot
       - alert: FlowstoneReplicaEnded
         expr: increase(flowstone_replicas_ended_total[10m]) > 0
         labels: { severity: warning }
@@ -114,7 +137,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} need an operator"
-          description: The only replica is damaged beyond repair; recover the partition from a backup, or delete the topic.
+          description: The only replica is damaged; flowstone partition recover continues with what is left, or from a backup.
           command: curl -s http://ADMIN/readyz
       - alert: FlowstoneReplicaNotReplaced
         expr: flowstone_replicas_lost > 0
@@ -267,7 +290,7 @@ groups:
         annotations:
           summary: Producers wait for buffer space on {{ $labels.instance }}
           description: Records arrive faster than the disk can write them; nothing is lost.
-          command: flowstone partition rebalance --dry-run
+          command: flowstone autopilot
       - alert: FlowstoneErrors
         expr: sum by (instance, code) (rate(flowstone_request_errors_total{code=~"OVERLOADED|STORAGE_FAILED|DISK_FULL|CORRUPT_LOG|QUARANTINED|INTERNAL"}[5m])) > 0
         for: 5m

@@ -1,15 +1,19 @@
-//! `flowstone broker-admin`: drains, removes and replaces brokers.
+//! `flowstone broker-admin`: maintains, drains, removes and replaces brokers.
+
+mod known;
+mod maintain;
 
 use crate::command_line::args::Common;
 use crate::connect::connect;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::Outcome;
 use crate::output::moves::{self, Awaited};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List};
 use clap::{Args, Subcommand};
-use flowstone_client::{Admin, BrokerHealth};
+use flowstone_client::Admin;
+use known::known;
 
-/// Manage the brokers of a cluster: empty, remove or replace one
+/// Manage the brokers of a cluster: maintain, empty, remove or replace one
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Example: remove broker 3 from the cluster.
@@ -22,6 +26,14 @@ Examples:
   flowstone broker-admin list
   flowstone broker-admin list -o wide    # with versions, addresses for brokers, and details")]
     List,
+    /// Take a broker's leaderships away for a while; the autopilot leaves its replicas alone, even while it is down
+    #[command(after_help = "\
+Waits until the broker leads nothing. The exit code is 1 if some leaderships cannot move; the maintenance then holds too.
+
+Examples:
+  flowstone broker-admin maintain 3 --for 2h    # before the machine is repaired
+  flowstone broker-admin maintain 3 --end")]
+    Maintain(maintain::MaintainArgs),
     /// Move all replicas away from a broker before it is removed; clients continue to work
     #[command(after_help = "\
 Examples:
@@ -98,20 +110,11 @@ pub(crate) async fn run(command: BrokerAdminCommand, common: &Common) -> Outcome
     let admin = client.admin();
     match command {
         BrokerAdminCommand::List => output::print(common.output, &List(admin.cluster_health().await?.brokers)),
+        BrokerAdminCommand::Maintain(args) => maintain::run(&admin, &args, common.output).await,
         BrokerAdminCommand::Drain(args) => drain(&admin, &args, common.output).await,
         BrokerAdminCommand::Decommission(args) => decommission(&admin, &args, common.output).await,
         BrokerAdminCommand::Replace(args) => replace(&admin, &args, common.output).await,
     }
-}
-
-/// Returns the health of broker `id`, or fails if the broker does not exist. Commands use this to reject a wrong id
-/// before they change anything.
-async fn known(admin: &Admin, id: i32) -> Outcome<BrokerHealth> {
-    let brokers = admin.cluster_health().await?.brokers;
-    let ids: Vec<i32> = brokers.iter().map(|broker| broker.id).collect();
-    brokers.into_iter().find(|broker| broker.id == id).ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("there is no broker {id}; there are {}", output::numbers(&ids)))
-    })
 }
 
 async fn drain(admin: &Admin, args: &DrainArgs, format: Format) -> Outcome {

@@ -34,7 +34,8 @@ impl Row for PlannedMove {
 }
 
 impl Row for MoveDescription {
-    const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "ADDING", "REMOVING", "DONE", "OF", "STATE"];
+    const HEADINGS: &'static [&'static str] =
+        &["TOPIC", "PARTITION", "ADDING", "REMOVING", "DONE", "OF", "STATE", "AUTOPILOT"];
     const NARROW: usize = 7;
 
     fn cells(&self) -> Vec<String> {
@@ -46,12 +47,31 @@ impl Row for MoveDescription {
             output::bytes(self.bytes_done),
             output::bytes(self.bytes_total),
             self.state.clone(),
+            self.autopilot_rule.clone().unwrap_or_else(|| "-".to_owned()),
         ]
     }
 
     fn name(&self) -> String {
         format!("{}/{}", self.topic, self.partition)
     }
+}
+
+/// Formats planned moves, with the reason for each as the last column.
+pub(crate) fn table_with_reasons(moves: &[PlannedMove], wide: bool) -> String {
+    let columns = if wide { PlannedMove::HEADINGS.len() } else { PlannedMove::NARROW };
+    let headings = PlannedMove::HEADINGS[..columns].iter().chain(&["REASON"]).map(|heading| (*heading).to_owned());
+    let mut rows: Vec<Vec<String>> = vec![headings.collect()];
+    for planned in moves {
+        let reason = planned.reason.clone().unwrap_or_else(|| "-".to_owned());
+        rows.push(planned.cells().into_iter().take(columns).chain([reason]).collect());
+    }
+    output::aligned(&rows)
+}
+
+/// Returns the number of bytes that these moves copy.
+pub(crate) fn bytes_to_copy(moves: &[PlannedMove]) -> u64 {
+    let added = |planned: &PlannedMove| planned.to.iter().filter(|id| !planned.from.contains(id)).count() as u64;
+    moves.iter().map(|planned| planned.bytes * added(planned)).sum()
 }
 
 /// Condition that a command waits for after it has started moving replicas between brokers.

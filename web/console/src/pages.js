@@ -24,6 +24,7 @@ export const PAGES = [
   { name: 'transactions', title: 'Transactions', section: 'Data', load: () => import('./pages/transactions/index.js') },
   { name: 'brokers', title: 'Brokers', section: 'Cluster', load: () => import('./pages/brokers/index.js') },
   { name: 'replicas', title: 'Replicas', section: 'Cluster', load: () => import('./pages/replicas/index.js') },
+  { name: 'autopilot', title: 'Autopilot', section: 'Cluster', load: () => import('./pages/autopilot/index.js') },
   { name: 'backups', title: 'Backups', section: 'Cluster', load: () => import('./pages/backups/index.js') },
   { name: 'mirrors', title: 'Mirrors', section: 'Cluster', load: () => import('./pages/mirrors/index.js') },
   { name: 'settings', title: 'Settings', section: 'Cluster', load: () => import('./pages/settings/index.js') },

@@ -1,11 +1,13 @@
-//! Drains, replaces and removes brokers.
+//! Maintains, drains, replaces and removes brokers.
 
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Admin, ErrorCode};
+use flowstone_notation::moment::parse_span;
 use http::StatusCode;
 use serde::Deserialize;
+use serde_json::json;
 
-use super::answers::{done, plan};
+use super::answers::{done, ok, plan};
 use super::asking::Id;
 use crate::call::Call;
 use crate::failure::Failure;
@@ -17,15 +19,37 @@ struct Replacement {
     with: Id,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Maintenance {
+    duration: String,
+}
+
 /// Returns the broker that the path names, if the cluster has it.
 async fn named(call: &Call) -> Result<(Admin, i32), Failure> {
     let (admin, Id(broker)) = (call.admin()?, call.parsed("broker")?);
     call.needs(Operation::Alter, &Resource::Cluster)?;
     if admin.describe_cluster().await?.brokers.iter().all(|known| known.id != broker) {
-        let message = format!("the cluster has no broker {broker}; `flowstone broker list` shows its brokers");
+        let message = format!("the cluster has no broker {broker}; `flowstone broker-admin list` shows its brokers");
         return Err(Failure::new(ErrorCode::InvalidRequest, message).with_status(StatusCode::NOT_FOUND));
     }
     Ok((admin, broker))
+}
+
+pub(super) async fn maintain(call: Call) -> Answer {
+    let (dry_run, Maintenance { duration }) = (call.is_dry_run()?, call.json().await?);
+    let duration = parse_span(&duration).map_err(|why| Failure::invalid(format!("`duration`: {why}")))?;
+    let (admin, broker) = named(&call).await?;
+    let until_ms = admin.maintain_broker(broker, duration, dry_run).await?;
+    ok(&json!({ "broker": broker, "until_ms": until_ms, "dry_run": dry_run }))
+}
+
+pub(super) async fn end_maintenance(call: Call) -> Answer {
+    call.has_no_body().await?;
+    let dry_run = call.is_dry_run()?;
+    let (admin, broker) = named(&call).await?;
+    admin.end_maintenance(broker, dry_run).await?;
+    done(&broker.to_string(), "ended", dry_run)
 }
 
 pub(super) async fn drain(call: Call) -> Answer {

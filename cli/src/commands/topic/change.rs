@@ -5,7 +5,7 @@ use super::retention;
 use crate::failure::{Failure, Outcome};
 use crate::output::moves;
 use crate::output::stdio::say;
-use flowstone_client::{Admin, AlterTopic, BrokerState, ConfigSource, PlannedMove, TopicDescription};
+use flowstone_client::{Admin, AlterTopic, BrokerState, ConfigSource, ErrorCode, PlannedMove, TopicDescription};
 use futures::{StreamExt, TryStreamExt, stream};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
@@ -146,11 +146,24 @@ impl Checked {
             }
             (rest.set, rest.unset) = (Vec::new(), Vec::new());
         }
-        let begun = stream::iter(&self.moves).map(|it| admin.move_partition(&it.topic, it.partition, &it.to));
-        let _: Vec<PlannedMove> = begun.buffered(CALLS_AT_ONCE).try_collect().await.map_err(moves::not_confirmed)?;
+        let begun = stream::iter(&self.moves).map(|planned| self.begin_move(admin, planned));
+        let () = begun.buffered(CALLS_AT_ONCE).try_collect().await.map_err(moves::not_confirmed)?;
         if let Some(request) = rest.request() {
             admin.alter_topic(request).await?;
         }
         Ok(())
+    }
+
+    /// Begins one move. The user has not chosen its brokers, so the partition stays pinned only if it was before.
+    async fn begin_move(&self, admin: &Admin, planned: &PlannedMove) -> flowstone_client::Result<()> {
+        admin.move_partition(&planned.topic, planned.partition, &planned.to).await?;
+        if self.before.partitions.iter().any(|known| known.partition == planned.partition && known.pinned) {
+            return Ok(());
+        }
+        match admin.unpin(&planned.topic, Some(planned.partition), false).await {
+            // The cluster has no pins yet.
+            Err(error) if error.code() == ErrorCode::Unsupported => Ok(()),
+            unpinned => unpinned.map(drop),
+        }
     }
 }

@@ -145,6 +145,11 @@ pub(super) fn topic_tables(
     if topic.frozen {
         pairs.push(("frozen", format!("takes no records until `flowstone topic unfreeze {}`", topic.name)));
     }
+    let pinned: Vec<i32> = topic.partitions.iter().filter(|it| it.pinned).map(|it| it.partition).collect();
+    if !pinned.is_empty() {
+        let (pinned, name) = (output::numbers(&pinned), &topic.name);
+        pairs.push(("pinned", format!("partitions {pinned}; `flowstone partition move {name} --unpin` frees them")));
+    }
     let mut parts = vec![output::pairs(pairs), output::table_of(&topic.partitions, wide)];
     if topic.partitions.iter().any(|partition| partition.local_start.is_some()) {
         parts.push(output::table_of(&topic.partitions.iter().map(Tiers).collect::<Vec<_>>(), wide));

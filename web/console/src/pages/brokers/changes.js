@@ -10,6 +10,7 @@ import { refusal, session } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { shown } from '../../kit/text.js';
 import { planView } from '../replicas/plan.js';
+import { maintenanceActions } from './maintenance.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { ButtonOptions } from '../../kit/controls.js' */
@@ -27,6 +28,7 @@ export function brokerActions(broker, brokers) {
   const runs = !isDead && !broker.draining && 'Drain it first.';
   /** @type {ReturnType<typeof brokerActions>} */
   const actions = [
+    ...maintenanceActions(broker, forbidden),
     broker.draining ? ['Stop draining…', () => undoDrain(broker), { disabled: forbidden }] : ['Drain…', () => drain(broker), { disabled: forbidden }],
     ['Decommission…', () => decommission(broker), { danger: true, disabled: forbidden ?? (holds || runs) }],
   ];
@@ -53,7 +55,7 @@ function undoDrain({ id }) {
   return change({
     title: `Stop draining broker ${id}`,
     verb: 'Stop draining',
-    intro: 'It accepts replicas again. Those that have moved stay where they are, until you rebalance.',
+    intro: 'It accepts replicas again. Those that have moved stay where they are, until the autopilot or a rebalance moves some back.',
     command: () => commandLine('broker-admin drain', [id], { undo: true }),
     run: () => api.delete('/brokers/{broker}/drain', { path: { broker: id } }),
     done: () => `Broker ${id} accepts replicas again`,

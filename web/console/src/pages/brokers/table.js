@@ -6,6 +6,7 @@ import { count, duration, percent, rate } from '../../kit/format.js';
 import { bar, flag } from '../../kit/layout.js';
 import { shown } from '../../kit/text.js';
 import { DISK_WARNING, diskUse } from './health.js';
+import { inMaintenance } from './maintenance.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Column } from '../../kit/table.js' */
@@ -34,14 +35,15 @@ export function brokerColumns(health) {
 /** @param {Broker} broker @param {Schemas['Health']} health */
 export function brokerState(broker, health) {
   if (broker.state === 'unknown') return h('span.dim', 'Unknown');
+  const maintenance = Boolean(broker.maintenance_until_ms) && [' · ', inMaintenance(broker)];
   if (broker.state === 'dead') {
-    return flag('bad', ['Down', broker.silent_ms !== null && h('span.wide', ` for ${duration(Math.round(broker.silent_ms / 1000) * 1000)}`)]);
+    return [flag('bad', ['Down', broker.silent_ms !== null && h('span.wide', ` for ${duration(Math.round(broker.silent_ms / 1000) * 1000)}`)]), maintenance];
   }
   const cause = health.causes.find((it) => it.broker === broker.id);
   const state = cause
     ? flag('warn', cause.remedy.startsWith('wait') ? 'Catching up' : 'Needs attention')
     : !broker.draining ? 'Ready' : broker.replicas ? 'Draining' : 'Drained';
-  return [state, broker.controller && h('span.dim.wide', ' · controller')];
+  return [state, maintenance, broker.controller && h('span.dim.wide', ' · controller')];
 }
 
 /** @param {Broker} broker */

@@ -1,4 +1,4 @@
-// The dialogs that move a partition, change its leader, and rebalance the cluster.
+// The dialogs that move or unpin a partition, change its leader, and rebalance the cluster.
 
 import { api } from '../../kit/api.js';
 import { button } from '../../kit/controls.js';
@@ -25,6 +25,7 @@ export function partitionActions(placed, brokers) {
   return [
     ['Move…', () => move(placed, brokers), { disabled: forbidden }],
     ['Change leader…', () => transferLeader(placed), { disabled: forbidden ?? noSuccessor }],
+    ['Unpin…', () => unpin(placed), { disabled: forbidden ?? (!placed.pinned && 'It is not pinned.') }],
   ];
 }
 
@@ -54,6 +55,7 @@ function move(placed, all) {
   return change({
     title: `Move ${topic} / ${partition}`,
     verb: 'Move partition',
+    intro: 'This pins the partition: until you unpin it, the autopilot moves it only off a dead broker.',
     fields: () => field('Brokers', 'brokers', {
       value: replicas.join(', '),
       hint: `One for each replica, the preferred leader first. The cluster has ${all.join(', ')}.`,
@@ -63,6 +65,18 @@ function move(placed, all) {
     showPlan: planView,
     run: (values) => api.post('/moves', { body: body(values) }),
     done: () => `${placeName(placed)} is moving`,
+  });
+}
+
+/** @param {Placed} placed */
+function unpin({ topic, partition }) {
+  return change({
+    title: `Unpin ${topic} / ${partition}`,
+    verb: 'Unpin',
+    intro: 'The autopilot may then move it, to balance load and disks.',
+    command: () => commandLine('partition move', [topic, partition], { unpin: true }),
+    run: () => api.delete('/topics/{topic}/pins', { path: { topic }, query: { partition } }),
+    done: () => `${placeName({ topic, partition })} is not pinned any more`,
   });
 }
 
@@ -94,7 +108,7 @@ function rebalance() {
   return change({
     title: 'Rebalance the cluster',
     verb: 'Rebalance',
-    intro: 'Spreads replicas and leaders evenly over the brokers. One round begins up to 100 moves.',
+    intro: 'Spreads replicas and leaders over the brokers now, by their sizes and loads. One round begins up to 100 moves.',
     fields: () => check('Only leaders: move no data', 'leaders'),
     command: (values) => commandLine('partition rebalance', [], { 'leaders-only': leadersOnly(values) }),
     plan: (values, signal) => api.post('/cluster/rebalance', { query: { dry_run: true, leaders_only: leadersOnly(values) }, signal }),

@@ -71,7 +71,7 @@ function partitionsCard(page, map) {
       { title: 'Partition', sort: 'name', by: placeName, cell: placeName },
       { title: 'State', sort: 'state', by: severity, cell: partitionState },
       { title: 'Leader', right: true, sort: 'leader', by: ({ leader }) => leader, cell: ({ leader }) => leader ?? '–' },
-      { title: 'Replicas', wide: true, cell: (row) => [row.replicas.join(', '), row.leaving.length > 0 && h('span.dim', ` · leaving ${row.leaving.join(', ')}`)] },
+      { title: 'Replicas', wide: true, cell: (row) => [row.replicas.join(', '), row.leaving.length > 0 && h('span.dim', ` · leaving ${row.leaving.join(', ')}`), row.pinned && h('span.dim', ' · pinned')] },
       { title: 'Size', right: true, wide: true, sort: 'size', by: (row) => row.log_bytes, cell: (row) => bytes(row.error ? null : row.log_bytes) },
       { title: '', right: true, cell: (row) => menu('Actions', partitionActions(row, map.brokers), { label: `Actions for ${placeName(row)}` }) },
     ],

@@ -34,7 +34,7 @@ export function movesCard(page, moves) {
       { title: 'To brokers', cell: ({ adding }) => adding.join(', ') || '–' },
       { title: 'From brokers', wide: true, cell: ({ removing }) => removing.join(', ') || '–' },
       { title: 'Copied', cell: ({ bytes_done: done, bytes_total: total }) => bar(total ? Number(done) / Number(total) : 0, h('span.wide', `${bytes(done)} of ${bytes(total)}`)) },
-      { title: 'State', wide: true, cell: ({ state }) => h('div.wrap.dim', shown(state)) },
+      { title: 'State', wide: true, cell: ({ state, autopilot_rule: rule }) => h('div.wrap.dim', shown(state), rule && ` · autopilot: ${shown(rule)}`) },
       { title: '', right: true, cell: (move) => button('Cancel…', () => cancelMove(move), { disabled: mayNotMove(), label: `Cancel the move of ${placeName(move)}` }) },
     ],
   })));

@@ -26,6 +26,7 @@ export function planView({ moves, leader_transfers: transfers }) {
         { title: 'From brokers', cell: ({ from }) => from.join(', ') },
         { title: 'To brokers', cell: ({ from, to }) => to.map((id, index) => [index > 0 && ', ', from.includes(id) ? id : h('b.link', id)]) },
         { title: 'Copies', right: true, wide: true, cell: (move) => bytes(copied(move)) },
+        moves.some(({ reason }) => reason) && { title: 'Why', wide: true, cell: ({ reason }) => h('div.wrap.dim', shown(reason ?? '')) },
       ],
     }),
     moves.length > LISTED_MAX && h('p.dim', `The first ${LISTED_MAX} are listed.`),

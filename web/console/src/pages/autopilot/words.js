@@ -1,0 +1,32 @@
+// Says in sentences what the autopilot does, and what holds it up.
+
+import { href } from '../../kit/address.js';
+import { duration } from '../../kit/format.js';
+import { sentence } from '../../kit/text.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Cause } from '../../kit/layout.js' */
+
+/** The feature level from which the autopilot acts, and pins and maintenance exist. */
+export const LEVEL = 4;
+
+/** @param {Schemas['Autopilot']} it @returns {[title: string, text: string]} */
+export function modeText({ mode, paused, feature_level: level, dead_after_ms: deadAfter }) {
+  if (level < LEVEL) return ['Advises only.', `It can act once the upgrade is finished: that needs feature level ${LEVEL}, and the cluster has ${level}.`];
+  const also = paused ? ' It is also paused.' : '';
+  if (mode === 'off') return ['Off.', `It neither moves nor advises until the setting autopilot.mode is on.${also}`];
+  if (mode === 'advise') return ['Advises only.', `It moves nothing until the setting autopilot.mode is on.${also}`];
+  if (mode !== 'on') return ['Unknown mode.', 'The controller runs a newer release than this broker.'];
+  if (paused) return ['Paused.', 'It begins nothing, not even for a dead broker. Moves under way continue.'];
+  return ['On.', `It balances load and disks, and replaces the replicas of a broker that is dead for ${duration(deadAfter)}.`];
+}
+
+/** @param {Schemas['AutopilotObstacle']} obstacle @returns {Cause} */
+export function asCause({ rule, what, remedy, broker }) {
+  return {
+    level: 'warn',
+    title: rule === 'heal' ? 'Cannot heal.' : 'Obstacle.',
+    text: [sentence(what), remedy && ` ${sentence(remedy)}`],
+    action: broker === null ? undefined : [`Broker ${broker}`, href(['brokers', broker])],
+  };
+}
