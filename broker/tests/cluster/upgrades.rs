@@ -8,7 +8,7 @@ use flowstone_protocol::pb;
 use flowstone_storage::{Disk, RealDisk, ReplicaIdentity};
 
 use super::transactor::{Transactor, at_coordinator};
-use super::world::{World, soon, until};
+use super::world::{World, error_of, soon, until};
 
 /// Returns the feature levels (versions of the storage formats) at which the replicas in the broker's data directory
 /// were created.
@@ -87,6 +87,89 @@ async fn rolling_upgrade_raises_level_and_refuses_older_release() {
     world.install(2, 2);
     world.start(2).await;
     world.healthy().await;
+}
+
+/// Returns a cluster of three brokers at feature level 3, which would wait this long for the next one.
+async fn at_level_3(wait: &str) -> World {
+    let mut world = World::places(3).await;
+    for id in 1..=3 {
+        world.install(id, 3);
+        world.set(id, "cluster.upgrade_wait", wait);
+    }
+    world.start_all(&[1, 2, 3]).await;
+    world
+}
+
+async fn restart_as(world: &mut World, id: i32, release: i32) {
+    world.stop(id).await;
+    world.install(id, release);
+    world.start(id).await;
+}
+
+async fn state_is(world: &World, wanted: pb::UpgradeState) -> pb::UpgradeStatus {
+    until("the upgrade's state", async || {
+        let answer = world.any().admin.describe_upgrade(pb::DescribeUpgradeRequest {}).await;
+        let status = answer.map_err(|status| status.to_string())?.into_inner().upgrade.expect("described");
+        if status.state() == wanted { Ok(status) } else { Err(format!("{status:?}")) }
+    })
+    .await
+}
+
+async fn hold(world: &World, undo: bool) {
+    until("the hold", async || {
+        let answer = world.any().admin.hold_upgrade(pb::HoldUpgradeRequest { undo }).await;
+        let status = answer.map_err(|status| status.to_string())?.into_inner().upgrade.expect("described");
+        assert_eq!(status.held_since_ms.is_none(), undo);
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn held_upgrade_lets_a_broker_go_back_and_ends_by_itself_once_resumed() {
+    let mut world = at_level_3("500ms").await;
+    restart_as(&mut world, 1, 4).await;
+    hold(&world, false).await;
+    let finish = pb::FinishUpgradeRequest { validate_only: false };
+    let refusal = error_of(soon("refusal", world.any().admin.finish_upgrade(finish)).await.expect_err("refused"));
+    assert!(refusal.message.contains("not supported by brokers 2, 3"), "{refusal}");
+    for id in [2, 3] {
+        restart_as(&mut world, id, 4).await;
+    }
+    state_is(&world, pb::UpgradeState::Held).await;
+    restart_as(&mut world, 2, 3).await;
+    let status = state_is(&world, pb::UpgradeState::Mixed).await;
+    assert_eq!(status.brokers.iter().map(|broker| broker.feature_level).collect::<Vec<_>>(), [4, 3, 4]);
+    restart_as(&mut world, 2, 4).await;
+    state_is(&world, pb::UpgradeState::Held).await;
+    hold(&world, true).await;
+    level_is(&world, 4).await;
+    world.kill(2).await;
+    world.install(2, 3);
+    refused(&world, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upgraded_cluster_waits_and_names_the_command_that_finishes_it() {
+    let mut world = at_level_3("1d").await;
+    for id in 1..=3 {
+        restart_as(&mut world, id, 4).await;
+    }
+    let status = state_is(&world, pb::UpgradeState::Waiting).await;
+    assert!(status.left_ms > Some(86_000_000) && !status.waiting_features.is_empty(), "{status:?}");
+    world.healthy().await;
+    assert!(world.any().health().await.expect("answered").notes.iter().any(|note| note.kind == "upgrade"));
+    let set = vec![pb::ConfigEntry { key: "cluster.name".to_owned(), value: "north".to_owned() }];
+    let name = pb::AlterClusterConfigRequest { set, ..pb::AlterClusterConfigRequest::default() };
+    let refusal = error_of(world.any().admin.alter_cluster_config(name.clone()).await.expect_err("refused"));
+    assert!(refusal.message.contains("`flowstone cluster upgrade finish`"), "{refusal}");
+
+    for (validate_only, level) in [(true, 3), (false, 4), (false, 4)] {
+        let finished =
+            soon("finish", world.any().admin.finish_upgrade(pb::FinishUpgradeRequest { validate_only })).await;
+        assert_eq!(finished.expect("possible").into_inner().upgrade.expect("described").feature_level, level);
+    }
+    world.any().admin.alter_cluster_config(name).await.expect("set");
 }
 
 #[tokio::test(flavor = "multi_thread")]

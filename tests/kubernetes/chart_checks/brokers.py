@@ -145,9 +145,13 @@ def install(cluster: Cluster) -> None:
     expect_in("admin", cluster.workspace.run(cluster.as_admin("whoami")))
     expect_in("--user", cluster.workspace.refusal(cluster.client.command(["flowstone", "topic", "create", "mine"])))
     cluster.until("enforcing", lambda: re.search(r"security\.access +enforce", cluster.inside("cluster config list")))
+    password = (cluster.workspace.folder / "ops.password").read_text().strip()
     for id in racks:
         log = cluster.workspace.log(cluster.kubelet.pod(f"flowstone-{id}").log)
         expect("cannot restrict access" not in log, f"the data directory of broker {id} is not private")
+        search = ["grep", "-rlF", password, "/etc/flowstone", "/run"]
+        found = cluster.workspace.attempt(cluster.kubelet.pod(f"flowstone-{id}").container.command(search))
+        expect(found.returncode == 1, f"broker {id} has the administrator's password: {found.stdout}{found.stderr}")
 
 
 def start_load(cluster: Cluster) -> None:
@@ -184,6 +188,9 @@ def restart(cluster: Cluster) -> None:
 
     cluster.until("broker 1 to be alive but not ready", is_waiting)
     expect(not cluster.may_evict("flowstone-0"), "a second broker may be evicted")
+    *shell, script = old[0].pre_stop
+    impatient = old[0].container.command([*shell, f"STOP_WAIT_SECONDS=1\n{script}"])
+    expect_in("stopping without a sign", workspace.run(impatient))
     expect_in("requireHealthy=false", cluster.failed_upgrade("check"))
     kubelet.machine.cut_off.clear()
     kubelet.pod("flowstone-1").network.cut_off(False)
@@ -229,9 +236,10 @@ def scrape(cluster: Cluster) -> str:
 
 
 def grow(cluster: Cluster) -> None:
-    """One value adds a fourth broker, and restarts none."""
+    """One value adds a fourth broker, another sets the autopilot's mode, and no broker restarts."""
     running = cluster.running()
-    cluster.workspace.run(cluster.upgrade(replicas=4))
+    cluster.workspace.run(cluster.upgrade(replicas=4, autopilot="advise"))
+    expect(bool(re.search(r"autopilot\.mode +advise", cluster.inside("cluster config list"))), "the mode is not set")
     cluster.settle(4)
     expect(running < cluster.running(), "growing has restarted a broker")
     cluster.inside("partition move load 0 --to 3,0,1")

@@ -22,7 +22,7 @@ from .workspace import Workspace, expect, kill, until
 HOST_PROGRAMS = ["chroot", "env", "ip", "ldd", "mount", "nsenter", "setpriv", "unshare"]
 # All that the chart's scripts may use. The Dockerfile's image has them: openssl comes with ca-certificates, and the
 # others are in Debian's essential packages.
-IMAGE_PROGRAMS = ["cat", "cut", "getent", "grep", "openssl", "sed", "sh", "sleep", "timeout"]
+IMAGE_PROGRAMS = ["cat", "cut", "getent", "grep", "openssl", "rm", "sed", "sh", "sleep", "timeout"]
 SUBNET = "192.0.2"
 CLONE_NEWNET = 0x40000000
 

@@ -55,6 +55,8 @@ class Pod:
         self.log = f"{self.name}-{self.uid[:8]}"
         self.network = machine.network.attach()
         self.deleted = threading.Event()
+        hook = self._spec["containers"][0].get("lifecycle", {}).get("preStop")
+        self.pre_stop: list[str] = hook["exec"]["command"] if hook else []
         self.is_ready = False
         self.failed_readiness_probes = 0
         threading.Thread(target=self._live, daemon=True).start()
@@ -106,6 +108,9 @@ class Pod:
                     self.is_ready = not self.is_ready
                     self._report("Running")
         self.is_ready = False
+        if self.pre_stop:
+            hook = self._machine.workspace.start(f"{self.log}-stop", self.container.command(self.pre_stop))
+            expect(hook.wait(self._spec["terminationGracePeriodSeconds"]) == 0, "the hook preStop has failed")
         process.terminate()
         expect(process.wait(self._spec["terminationGracePeriodSeconds"]) == 0, "the container has stopped badly")
 

@@ -13,6 +13,7 @@ IDENTITY: Json = {"url": "gs://backups", "platformIdentity": True, "serviceAccou
 LOGIN: Json = {"user": "copier", "password_file": "/etc/flowstone/secrets/copier/password"}
 INWARD: Json = {"topics": [".*"], "from": {"kafka": "kafka.example.com:9092"}, "to": LOGIN}
 OUTWARD: Json = {"topics": ["a"], "to": {"server": "centre.example.com:7070"}, "topic": {"retention.ms": 1000000}}
+APART: Json = {"topologyKey": "example.com/shelf", "labelSelector": {"matchLabels": {"app": "database"}}}
 
 
 def copier(file: Json, **values: object) -> Json:
@@ -31,6 +32,13 @@ GOOD: dict[str, Json] = {
     | copier(INWARD, replicas=2, resources={"limits": {"memory": "1Gi"}})
     | {
         "replicas": 5,
+        "voters": 5,
+        # What YAML makes of `off`.
+        "autopilot": False,
+        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [APART]}},
+        "brokerLabels": {"example.com/broker-label": "a"},
+        "brokerAnnotations": {"example.com/broker-note": "b"},
+        "stopWaitSeconds": 60,
         "imagePullSecrets": ["registry"],
         "clientCaSecret": "clients",
         "storageClass": "fast",
@@ -98,6 +106,12 @@ BAD: list[tuple[Json, str]] = [
     ({"config": {"cluster.seeds": "other:7071"}}, "the chart sets"),
     ({"extraEnv": [{"name": "FLOWSTONE_TLS__PEERS", "value": "optional"}]}, "in `config`"),
     ({"podLabels": {"app.kubernetes.io/component": "log"}}, "finds its pods"),
+    ({"brokerLabels": {"app.kubernetes.io/name": "log"}}, "finds its pods"),
+    ({"voters": 5}, "fewer brokers"),
+    ({"voters": 4, "replicas": 5}, "voters"),
+    ({"autopilot": "auto"}, "autopilot"),
+    ({"config": {"autopilot.mode": "on"}}, "the value `autopilot`"),
+    ({"affinity": {"nodeAfinity": {}}}, "nodeAfinity"),
 ]
 
 
@@ -113,12 +127,17 @@ def check(workspace: Workspace) -> None:
     for values in [
         SECURE,
         SECURE | {"http": None, "archive": None, "copiers": None},
+        SECURE | dict.fromkeys(["voters", "autopilot", "affinity", "brokerLabels", "stopWaitSeconds"]),
         SECURE | {"copiers": {"a": None}},
     ]:
         rendered = workspace.run(template(values))
         expect("7073" not in rendered, "the HTTP port is open without `http.enabled`")
         expect("FLOWSTONE_ARCHIVE__" not in rendered, "the brokers have an archive without `archive`")
         expect("Deployment" not in rendered, "a copier runs without `copiers`")
+        expect("flowstone-autopilot" not in rendered, "a Job sets the autopilot's mode without `autopilot`")
+        expect_in("terminationGracePeriodSeconds: 345", rendered)
+    expect("preStop" not in workspace.run(template(SECURE | {"stopWaitSeconds": 0})), "a wait of 0 asks the cluster")
+    check_broker_values(workspace.run(template(GOOD["everything"])))
     for name, value in [
         ("everything", "alias/backups"),
         ("everything", "/etc/flowstone/archive/credentials"),
@@ -138,3 +157,18 @@ def check(workspace: Workspace) -> None:
     for change, reason in BAD:
         expect_in(reason, workspace.refusal(template(SECURE | change)))
     expect_in("part of host names", workspace.refusal(template(SECURE, "a.b")))
+
+
+def check_broker_values(rendered: str) -> None:
+    """The values that are for the brokers reach them, and no other pod."""
+    objects = rendered.split("\n---\n")
+    [brokers] = [it for it in objects if "\nkind: StatefulSet\n" in it]
+    for part in ("example.com/broker-label", "example.com/broker-note", "example.com/shelf"):
+        expect([it for it in objects if part in it] == [brokers], f"{part} is not on the brokers alone")
+    for part in ("team: platform", "kubernetes.io/hostname", "flowstone-4.flowstone-brokers.default.svc:7071"):
+        expect_in(part, brokers)
+    container = brokers.split("\n      containers:")[1]
+    expect("mountPath: /etc/flowstone/admin" not in container, "a broker mounts the administrator's password")
+    jobs = [it for it in objects if "\nkind: Job\n" in it]
+    expect(not any("component: broker" in job for job in jobs), "the brokers' selectors match a Job's pod")
+    expect_in('name: AUTOPILOT\n              value: "off"', "".join(jobs))

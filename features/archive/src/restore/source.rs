@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use flowstone_coordination::metadata::archive::BackupId;
+use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, TopicId};
 use flowstone_storage::feature_level::ARCHIVE_LOSSES;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
@@ -63,14 +64,13 @@ impl Restorer {
         is_dry_run: bool,
         progress: &Report,
     ) -> Result<(), Error> {
-        let (store, env, level) = (&*self.store, &*self.env, self.controller.table().feature_level());
+        let (store, env, table) = (&*self.store, &*self.env, self.controller.table());
+        // Checkpoints and settings are restored as they are, and older brokers may not read them.
+        check_level(&table, source.loaded.table.feature_level().unsigned_abs(), "restoring this backup")?;
         // An older broker opens no replica from a backup that lacks a broker's file.
-        let may_lack = level >= ARCHIVE_LOSSES.cast_signed();
-        if care.skip_lost && !may_lack {
-            let text = format!(
-                "`--skip-lost` needs feature level {ARCHIVE_LOSSES}, and the cluster has {level}; upgrade all brokers"
-            );
-            return Err(Error::new(ErrorCode::Unsupported, text));
+        let may_lack = table.feature_level() >= ARCHIVE_LOSSES.cast_signed();
+        if care.skip_lost {
+            check_level(&table, ARCHIVE_LOSSES, "`--skip-lost`")?;
         }
         let suspects = self.suspects(&source.loaded);
         if care.skip_lost {

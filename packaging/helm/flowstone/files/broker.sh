@@ -2,23 +2,24 @@
 # Starts a broker. Broker 0 also creates the users of the chart's Secrets, through its local socket.
 set -eu
 
-# Creates the user of the Secret in the folder $1 with the role $2. An existing user is left alone.
+# Creates the user of the login $1, which users.sh has left, with the role $2. An existing user is left alone.
 create_user() {
-    [ -d "$1" ] || return 0
-    name=$(cat "$1/username") && users=$(flowstone user list -o name) || return 1
-    echo "$users" | grep -qxF -e "$name" && return 0
-    flowstone user create "$name" --role "$2" --new-password-file "$1/password"
+    [ -f "/run/users/$1.password" ] || return 0
+    name=$(cat "/run/users/$1.username") && users=$(flowstone user list -o name) || return 1
+    echo "$users" | grep -qxF -e "$name" ||
+        flowstone user create "$name" --role "$2" --new-password-file "/run/users/$1.password" || return 1
+    rm "/run/users/$1.password"
 }
 
 create_users() {
     until flowstone user list >/dev/null 2>&1; do sleep 1; done
-    until create_user /etc/flowstone/admin admin; do sleep 5; done
+    until create_user admin admin; do sleep 5; done
     # The listeners enforce permissions anyway. Without this setting, commands would warn that the cluster is open.
     until flowstone cluster config set security.access=enforce >/dev/null; do sleep 5; done
-    until create_user /etc/flowstone/prometheus viewer; do sleep 5; done
+    until create_user prometheus viewer; do sleep 5; done
 }
 
-if [ "$FLOWSTONE_NODE__ID" = 0 ] && [ -d /etc/flowstone/admin ]; then
+if [ -f /run/users/admin.username ]; then
     create_users &
 fi
 if [ -d /run/rack ]; then

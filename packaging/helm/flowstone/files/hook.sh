@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs one step around an installation, upgrade or rollback: `check`, `drain` or `decommission`.
+# Runs one step around an installation, upgrade or rollback: `check`, `drain`, `decommission` or `autopilot`.
 #
 # The brokers that leave are those with an id of REPLICAS or more. The cluster is asked for them, because a rollback
 # and `helm template` do not know its present size.
@@ -47,5 +47,20 @@ drain)
 decommission)
     find_leaving decommission
     for id in $leaving; do flowstone broker-admin decommission "$id" --yes; done
+    ;;
+autopilot)
+    # After an installation, the cluster and its administrator may not exist yet.
+    attempts=1
+    until said=$(flowstone cluster config set "autopilot.mode=$AUTOPILOT" 2>&1); do
+        case $said in
+        *"feature level"* | *"unknown cluster config"*)
+            echo "the autopilot's mode is left to the next upgrade: $said"
+            exit 0
+            ;;
+        esac
+        [ "$attempts" -lt 60 ] || refuse "cannot set the autopilot's mode: $said"
+        attempts=$((attempts + 1))
+        sleep 5
+    done
     ;;
 esac

@@ -5,9 +5,9 @@
 {{ .Release.Name }}-brokers.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{/* The first three brokers with `port`, separated by commas. Growing does not change them, and so restarts nothing. */}}
+{{/* The first `voters` brokers with `port`, separated by commas. Growing does not change them, and so restarts nothing. */}}
 {{- define "flowstone.seeds" -}}
-{{- range $id := until (int (min 3 .root.Values.replicas)) -}}
+{{- range $id := until (int (min (.root.Values.voters | default 3) .root.Values.replicas)) -}}
 {{ if $id }},{{ end }}{{ $.root.Release.Name }}-{{ $id }}.{{ include "flowstone.brokersDomain" $.root }}:{{ $.port }}
 {{- end -}}
 {{- end }}

@@ -112,6 +112,26 @@ limits: {memory: 512Mi}
 {{- end }}
 {{- end }}
 
+{{/* The value `autopilot`, or nothing. YAML reads `on` and `off` without quotes as true and false. */}}
+{{- define "flowstone.autopilot" -}}
+{{- $mode := .Values.autopilot }}
+{{- if kindIs "bool" $mode }}{{ ternary "on" "off" $mode }}{{ else }}{{ $mode | default "" }}{{ end }}
+{{- end }}
+
+{{/* The value `affinity`, with the rule of `oneBrokerPerNode` added to it. */}}
+{{- define "flowstone.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) }}
+{{- if .Values.oneBrokerPerNode }}
+  {{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+  {{- $brokers := dict "matchLabels" (include "flowstone.brokerLabels" . | fromYaml) }}
+  {{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $brokers }}
+  {{- $apart := $affinity.podAntiAffinity | default dict }}
+  {{- $_ := set $apart $required (append (get $apart $required | default list) $rule) }}
+  {{- $_ := set $affinity "podAntiAffinity" $apart }}
+{{- end }}
+{{- with $affinity }}{{ toYaml . }}{{ end }}
+{{- end }}
+
 {{/* The Secrets that are set, as JSON: the name of each under its folder in /etc/flowstone. */}}
 {{- define "flowstone.secrets" -}}
 {{- $all := dict
@@ -156,8 +176,15 @@ limits: {memory: 512Mi}
 {{- end }}
 {{- end }}
 
+{{/* The Secrets with passwords. A broker's own container does not mount them. */}}
+{{- define "flowstone.loginMounts" -}}
+{{- range $folder, $_ := pick (include "flowstone.secrets" . | fromJson) "admin" "prometheus" }}
+- {name: {{ $folder }}, mountPath: /etc/flowstone/{{ $folder }}, readOnly: true}
+{{- end }}
+{{- end }}
+
 {{- define "flowstone.volumeMounts" -}}
-{{- range $folder, $_ := include "flowstone.secrets" . | fromJson }}
+{{- range $folder, $_ := omit (include "flowstone.secrets" . | fromJson) "admin" "prometheus" }}
 - {name: {{ $folder }}, mountPath: /etc/flowstone/{{ $folder }}, readOnly: true}
 {{- end }}
 {{- if (.Values.archive).credentialsSecret }}

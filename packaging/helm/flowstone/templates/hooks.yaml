@@ -2,11 +2,16 @@
 The Jobs that run files/hook.sh. A broker is decommissioned only after the StatefulSet has shrunk: that cannot be
 undone, and the upgrade may still fail after the drain.
 */}}
-{{- range $weight, $hook := list
+{{- $hooks := list
   (dict "step" "check" "events" "pre-install,pre-upgrade")
   (dict "step" "drain" "events" "pre-upgrade,pre-rollback")
   (dict "step" "decommission" "events" "post-upgrade,post-rollback")
 }}
+{{- $autopilot := include "flowstone.autopilot" . }}
+{{- if $autopilot }}
+  {{- $hooks = append $hooks (dict "step" "autopilot" "events" "post-install,post-upgrade,post-rollback") }}
+{{- end }}
+{{- range $weight, $hook := $hooks }}
 {{- with $ }}
 ---
 apiVersion: batch/v1
@@ -55,7 +60,10 @@ spec:
             - name: FLOWSTONE_PASSWORD_FILE
               value: /etc/flowstone/admin/password
             {{- end }}
-            {{- if eq $hook.step "check" }}
+            {{- if eq $hook.step "autopilot" }}
+            - name: AUTOPILOT
+              value: {{ quote $autopilot }}
+            {{- else if eq $hook.step "check" }}
             - name: REQUIRE_HEALTHY
               value: {{ quote .Values.requireHealthy }}
             {{- /* The last broker, so that a certificate without a wildcard is noticed before the cluster outgrows it. */}}
@@ -66,6 +74,9 @@ spec:
           resources:
             {{- include "flowstone.smallResources" . | nindent 12 }}
           volumeMounts:
+            {{- with include "flowstone.loginMounts" . | trim }}
+            {{- . | nindent 12 }}
+            {{- end }}
             {{- include "flowstone.volumeMounts" . | trim | nindent 12 }}
       volumes:
         {{- include "flowstone.volumes" . | trim | nindent 8 }}

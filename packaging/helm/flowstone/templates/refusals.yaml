@@ -13,6 +13,9 @@
 {{- if eq $replicas 2 }}
   {{- fail "`replicas` is 2, but a majority of two is both, so every restart would stop the cluster: use 3 or more" }}
 {{- end }}
+{{- if and (eq (int .Values.voters) 5) (lt $replicas 5) }}
+  {{- fail "`voters` is 5, but there are fewer brokers: raise `replicas`, or set `voters` to 3" }}
+{{- end }}
 
 {{- if .Values.insecure }}
   {{- if include "flowstone.secrets" . | fromJson }}
@@ -110,6 +113,9 @@
   {{- if regexMatch "^archive\\.(url|endpoint|region|credentials|kms_key|virtual_hosted)$" $key }}
     {{- fail (printf "`config` has `%s`, but the chart sets the archive itself: use the values of `archive`" $key) }}
   {{- end }}
+  {{- if eq $key "autopilot.mode" }}
+    {{- fail "`config` has `autopilot.mode`, which is a setting of the cluster and not of a broker: use the value `autopilot`" }}
+  {{- end }}
   {{- if or (not (contains "." $key)) (kindIs "map" $value) (kindIs "slice" $value) (kindIs "invalid" $value) }}
     {{- fail (printf "`config` has `%s`, which is not a whole key with one value: write keys as in `limits.partitions: 50000`" $key) }}
   {{- end }}
@@ -123,8 +129,10 @@
   {{- end }}
 {{- end }}
 {{- range $key, $_ := include "flowstone.brokerLabels" . | fromYaml }}
-  {{- if hasKey $.Values.podLabels $key }}
-    {{- fail (printf "`podLabels` has %s, by which the chart finds its pods: remove it" $key) }}
+  {{- range $value := list "podLabels" "brokerLabels" }}
+    {{- if hasKey (get $.Values $value | default dict) $key }}
+      {{- fail (printf "`%s` has %s, by which the chart finds its pods: remove it" $value $key) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 

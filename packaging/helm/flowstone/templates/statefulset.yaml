@@ -1,5 +1,7 @@
 {{- /* The brokers. The pod RELEASE-N is broker N. */}}
 {{- $scheme := ternary "HTTP" "HTTPS" .Values.insecure }}
+{{- /* `helm upgrade --reuse-values` from an earlier chart has no such value, and `default` would replace 0. */}}
+{{- $stopWait := ternary 300 (int .Values.stopWaitSeconds) (kindIs "invalid" .Values.stopWaitSeconds) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -23,24 +25,21 @@ spec:
     metadata:
       labels:
         {{- include "flowstone.brokerLabels" . | nindent 8 }}
-        {{- with .Values.podLabels }}
+        {{- with mergeOverwrite (dict) (.Values.podLabels | default dict) (.Values.brokerLabels | default dict) }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- with .Values.podAnnotations }}
+      {{- with mergeOverwrite (dict) (.Values.podAnnotations | default dict) (.Values.brokerAnnotations | default dict) }}
       annotations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
       {{- include "flowstone.pod" . | nindent 6 }}
       serviceAccountName: {{ .Release.Name | quote }}
-      {{- if .Values.oneBrokerPerNode }}
+      {{- /* stop.sh asks once, and then waits. The broker itself needs up to 10 seconds. */}}
+      terminationGracePeriodSeconds: {{ add $stopWait 45 }}
+      {{- with include "flowstone.affinity" . }}
       affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  {{- include "flowstone.brokerLabels" . | nindent 18 }}
+        {{- . | nindent 8 }}
       {{- end }}
       topologySpreadConstraints:
         - topologyKey: {{ .Values.rackLabel | default "topology.kubernetes.io/zone" | quote }}
@@ -49,8 +48,22 @@ spec:
           labelSelector:
             matchLabels:
               {{- include "flowstone.brokerLabels" . | nindent 14 }}
-      {{- with .Values.rackLabel }}
+      {{- if or .Values.adminSecret .Values.rackLabel }}
       initContainers:
+      {{- end }}
+      {{- if .Values.adminSecret }}
+        - name: users
+          {{- include "flowstone.container" (dict "root" . "script" "users.sh") | nindent 10 }}
+          env:
+            - name: BROKER_ID
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+          resources:
+            {{- include "flowstone.smallResources" . | nindent 12 }}
+          volumeMounts:
+            - {name: flowstone-users, mountPath: /run/users}
+            {{- include "flowstone.loginMounts" . | trim | nindent 12 }}
+      {{- end }}
+      {{- with .Values.rackLabel }}
         - name: rack
           {{- include "flowstone.container" (dict "root" $ "script" "rack.sh") | nindent 10 }}
           env:
@@ -74,6 +87,10 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             - name: FLOWSTONE_SERVER
               value: unix:/var/lib/flowstone/data/admin.sock
+            {{- if $stopWait }}
+            - name: STOP_WAIT_SECONDS
+              value: {{ quote $stopWait }}
+            {{- end }}
             {{- with .Values.outside.nodePort }}
             - name: OUTSIDE_NODE_PORT
               value: {{ int . | quote }}
@@ -90,6 +107,16 @@ spec:
             {{- if .Values.outside.type }}
             - {name: kafka-outside, containerPort: 9094}
             {{- end }}
+          {{- if $stopWait }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    {{- .Files.Get "files/stop.sh" | trim | nindent 20 }}
+          {{- end }}
           {{- /* /readyz waits until the broker's replicas are in sync. That can take hours, so it restarts nothing. */}}
           readinessProbe:
             httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
@@ -109,12 +136,19 @@ spec:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/flowstone}
+            {{- if .Values.adminSecret }}
+            - {name: flowstone-users, mountPath: /run/users}
+            {{- end }}
             {{- if .Values.rackLabel }}
             - {name: rack, mountPath: /run/rack, readOnly: true}
             {{- end }}
             {{- include "flowstone.volumeMounts" . | trim | nindent 12 }}
       volumes:
         {{- include "flowstone.volumes" . | trim | nindent 8 }}
+        {{- if .Values.adminSecret }}
+        - name: flowstone-users
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        {{- end }}
         {{- if .Values.rackLabel }}
         - name: rack
           emptyDir: {sizeLimit: 1Mi}

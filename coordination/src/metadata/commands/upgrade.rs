@@ -1,0 +1,80 @@
+//! Commands that store the state of an upgrade, and raise the feature level. [`upgrade`] decides when.
+
+use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{ClusterConfigChanged, FeatureLevelRaised};
+use flowstone_protocol::{Error, Timestamp};
+
+use super::super::records::{show_broker, show_configs};
+use super::super::table::{BrokerEntry, MetadataTable};
+use super::super::upgrade::stored::{self, Release, WAITED};
+use super::super::upgrade::{self, Advance, Phase};
+use super::{Decided, MetadataReply, Registration, brokers};
+use crate::config::topic::TopicOverrides;
+
+/// Registers a broker. If it supports a level for which the cluster waits, stores that level as its [`Release`].
+pub(super) fn register(table: &MetadataTable, registration: Registration, now: Timestamp) -> Result<Decided, Error> {
+    let (id, level) = (registration.id, table.feature_level());
+    if !stored::is_stored(level) || registration.feature_level <= level {
+        return brokers::register(table, registration);
+    }
+    let known = table.broker(id).filter(|known| known.version == registration.version);
+    let before = known.and_then(|known| stored::release(table, known));
+    let before = before.filter(|before| before.level == registration.feature_level);
+    let release = Release {
+        level: registration.feature_level,
+        incarnation: registration.incarnation,
+        since: before.map_or(now, |before| before.since),
+    };
+    let (mut records, reply) = brokers::register(table, Registration { feature_level: level, ..registration })?;
+    if before != Some(release) {
+        // A restart with the same release continues the wait. A new broker or another release begins it again.
+        let unset = Vec::from_iter(before.is_none().then(|| WAITED.to_owned()));
+        records.extend(changed(&[(Release::key(id), release.to_string())].into(), unset));
+    }
+    Ok((records, reply))
+}
+
+/// Raises the level to the newest that all brokers support, and forgets the upgrade's state and its hold.
+pub(super) fn finish(table: &MetadataTable) -> Decided {
+    let (mut records, reply) = brokers::raise_feature_level(table);
+    if let Some(level) = upgrade::feature_level_due(table) {
+        // Brokers of a still newer release keep their entries.
+        let is_ahead = |broker: &BrokerEntry| stored::release(table, broker).is_some_and(|it| it.level > level);
+        let kept: Vec<String> = table.brokers().filter(|it| is_ahead(it)).map(|it| Release::key(it.id)).collect();
+        let keys = table.config().settings().keys().filter(|key| stored::is_key(key) && !kept.contains(key));
+        records.extend(changed(&TopicOverrides::new(), keys.cloned().collect()));
+    }
+    (records, reply)
+}
+
+/// Raises the level as far as the controller may by itself, and stores the progress of the wait for the rest.
+pub(super) fn advance(table: &MetadataTable, advance: Advance, now: Timestamp) -> Decided {
+    let raised = upgrade::level_without_command(table);
+    if raised.is_some() && raised == upgrade::feature_level_due(table) {
+        return finish(table);
+    }
+    let level = raised.unwrap_or(table.feature_level());
+    let raise = |feature_level| Kind::FeatureLevelRaised(FeatureLevelRaised { feature_level });
+    let mut records = Vec::from_iter(raised.map(raise));
+    let (mut set, mut unset) = (TopicOverrides::new(), stored::stale_keys(table));
+    for broker in stored::exposed(table, level) {
+        records.push(show_broker(&BrokerEntry { feature_level: level, ..broker.clone() }));
+        if stored::release(table, broker).is_none() {
+            let release = Release { level: broker.feature_level, incarnation: broker.incarnation, since: now };
+            set.insert(Release::key(broker.id), release.to_string());
+        }
+    }
+    let counts = matches!(upgrade::phase(table), Phase::Waiting { .. })
+        && advance.brokers_changed_at == Some(table.brokers_changed_at());
+    if let Some(before) = stored::waited(table).filter(|_| counts) {
+        set.insert(WAITED.to_owned(), before.saturating_add(advance.waited).as_millis().to_string());
+    }
+    unset.retain(|key| !set.contains_key(key));
+    records.extend(changed(&set, unset));
+    (records, MetadataReply::Done)
+}
+
+fn changed(set: &TopicOverrides, unset: Vec<String>) -> Option<Kind> {
+    let is_change = !set.is_empty() || !unset.is_empty();
+    is_change.then(|| Kind::ClusterConfigChanged(ClusterConfigChanged { set: show_configs(set), unset }))
+}
