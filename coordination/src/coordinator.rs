@@ -273,6 +273,11 @@ impl<S: StateMachine> Coordinator<S> {
         self.live = Some(self.committed.with(S::clone));
     }
 
+    /// Returns the error of a committed record that could not be applied.
+    pub fn failure(&self) -> Option<Error> {
+        self.broken.clone()
+    }
+
     pub fn step_down(&mut self) {
         self.live = None;
     }

@@ -249,6 +249,26 @@ impl Machine for PartitionMachine {
         }
     }
 
+    fn tolerates_gaps(&self) -> bool {
+        // A record of the metadata depends on earlier ones. A record of another coordinator sets or removes one key.
+        !matches!(self, Self::Metadata(_))
+    }
+
+    fn orphan_transactions(&mut self, offset: Offset) {
+        if let Self::Records(producers) = self {
+            producers.orphan_transactions(offset);
+        }
+    }
+
+    fn failure(&self) -> Option<Error> {
+        match self {
+            Self::Records(_) => None,
+            Self::Metadata(coordinator) => coordinator.failure(),
+            Self::Groups(coordinator) => coordinator.failure(),
+            Self::Transactions(coordinator) => coordinator.failure(),
+        }
+    }
+
     fn orphan_aborts(&self) -> Vec<Marker> {
         match self {
             Self::Records(producers) => producers.orphan_aborts(),

@@ -12,6 +12,7 @@ use flowstone_protocol::{BatchHeader, BrokerId, Error, ErrorCode, Marker, Offset
 
 use crate::effects::Event;
 use crate::membership::MembershipChange;
+use crate::opening::SurveyJob;
 use crate::port::inbox::Refused;
 use crate::port::{Message, Port, SlotKey};
 use crate::reply::{Permit, Reply};
@@ -81,6 +82,14 @@ impl<M: Machine> ReplicaHandle<M> {
             }
             changed.await;
         }
+    }
+
+    /// Returns a job that finds out what a forced recovery would keep of this replica. Fails with `LEADER_NOT_READY`
+    /// unless the replica is out of service.
+    pub fn survey_job(&self) -> impl Future<Output = Result<SurveyJob, Error>> + Send + use<M> {
+        let (reply, answer) = archive::channel();
+        self.request(Message::Survey { slot: self.slot, reply });
+        answer
     }
 
     /// Waits until role, term, leader or health differ from `seen`, and returns the new status.

@@ -57,6 +57,7 @@ pub use handle::ReplicaHandle;
 pub use keys::{Erased, KeyRequest};
 pub use membership::{Membership, MembershipChange, MembershipError};
 pub use metrics::{FLUSH_BUCKETS, ShardMetrics};
+pub use opening::{RECOVERED_TERMS, SurveyJob};
 pub use peer::{GroupHeartbeat, GroupHeartbeatAnswer, HeartbeatEntry, PeerBody, PeerMessage};
 pub use replica::{CannotOpen, Replica, ReplicaConfig};
 pub use reply::{Permit, Reply};

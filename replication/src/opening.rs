@@ -12,12 +12,14 @@
 //! | this replica | any | opened | opened | opened | opened |
 //! | another replica | none | quarantined | copies a log from others | takes that log over | sets it aside; created |
 //!
-//! If a log is opened and acknowledged entries are missing, the replica is also lost.
+//! If a log is opened and acknowledged entries are missing, the replica is also lost. A recovered replica rebuilds such a
+//! log instead. [`Start::Rebuilt`] does that with whatever the directory has.
 //!
 //! A lost replica is missing data or votes that it once had, so it cannot continue under its id. If the Raft group has
 //! other replicas, the lost one must be replaced. If the group has one voter, that replica is quarantined: it stays
 //! offline until an operator intervenes.
 
+mod rebuilding;
 mod restored;
 
 use std::path::Path;
@@ -32,7 +34,9 @@ use flowstone_storage::{
     StorageError,
 };
 
-use self::restored::{RECOVERED_TERMS, first_checkpoint};
+pub use self::rebuilding::SurveyJob;
+pub use self::restored::RECOVERED_TERMS;
+use self::restored::first_checkpoint;
 use crate::membership::Membership;
 use crate::replica::{CannotOpen, Replica, ReplicaConfig, apply_to_log};
 use crate::request::{FlushMode, ReplicaSpec, Start};
@@ -194,7 +198,7 @@ impl OpenJob {
             Err(unusable) => return self.unusable(unusable, machine),
         };
         log.set_journal(Arc::clone(self.data_dir.journal()));
-        if matches!(self.spec.start, Start::Recovered { .. }) && self.hard_state.is_none() {
+        if self.spec.start.survivor().is_some() && self.hard_state.is_none() {
             self.hard_state = Some(self.recovered_state(&log));
             self.is_new = true;
         }
@@ -295,9 +299,10 @@ impl OpenJob {
                 );
                 None
             }
-            // These files are set aside under the new replica's id.
+            // These files are set aside under the new replica's id, or rebuilt.
             Some(Err(OpenError::Quarantine { .. }))
-                if self.hard_state.is_none() && matches!(spec.start, Start::Restored { .. }) =>
+                if self.hard_state.is_none()
+                    && matches!(spec.start, Start::Restored { .. } | Start::Rebuilt { .. }) =>
             {
                 None
             }
@@ -309,7 +314,17 @@ impl OpenJob {
             _ if self.hard_state.is_some() => Err(Unusable::Lost(missing(spec))),
             (_, Start::Learner) => Ok(Begun::Pull(None)),
             (Some(holds), Start::Recovered { from }) if holds == *from => {
-                self.recover(machine)?;
+                match self.recover(machine) {
+                    Err(Unusable::Lost(why)) => {
+                        tracing::warn!(tp = %self.spec.tp, why, "the surviving replica's log is damaged");
+                        self.rebuild(machine)?;
+                    }
+                    recovered => recovered?,
+                }
+                Ok(Begun::Open { is_new: true })
+            }
+            (_, Start::Rebuilt { .. }) => {
+                self.rebuild(machine)?;
                 Ok(Begun::Open { is_new: true })
             }
             (_, Start::Restored { voters, cut, after_term }) if voters.contains(&spec.replica) => {
@@ -404,25 +419,24 @@ impl OpenJob {
 
     /// Recovers a partition that lost its majority: this replica takes over the log of a surviving replica and becomes
     /// the only voter. All entries in that log are treated as committed.
-    fn recover<M: Machine>(&mut self, machine: &mut M) -> Result<(), Unusable> {
+    fn recover<M: Machine>(&self, machine: &mut M) -> Result<(), Unusable> {
         let flushed = self.state_before().map_or(CREATION_INDEX, |state| state.flushed);
-        let Self { disk, spec, .. } = &*self;
+        let Self { disk, spec, .. } = self;
         self.data_dir.journal().settle(spec.tp)?;
         let mut log = Log::open(Arc::clone(disk), &spec.dir, spec.log.clone(), flushed, self.now)?;
         let (first, last) = (log.checkpoint().applied.next(), log.last_index());
-        let final_error = |what: String| Unusable::Final(format!("cannot recover {}: {what}", spec.tp));
         let state = log.checkpoint().machine.clone();
-        machine.restore(&state).map_err(|error| final_error(error.to_string()))?;
+        machine.restore(&state).map_err(|error| Unusable::Final(format!("cannot recover {}: {error}", spec.tp)))?;
         log.commit_to(last);
         for index in first.get()..=last.get() {
-            replay(&mut log, machine, RaftIndex::new(index)).map_err(|error| final_error(error.to_string()))?;
+            replay(&mut log, machine, RaftIndex::new(index)).map_err(|error| Unusable::Lost(error.to_string()))?;
         }
         let membership = Membership::alone(spec.replica);
         let (membership, machine) = (membership.encode(), machine.checkpoint());
         // `new_checkpoint` returns an existing checkpoint of the last entry, which has the previous members.
         let checkpoint = log.new_checkpoint(last, membership.clone(), machine.clone());
         if checkpoint.applied != last {
-            return Err(final_error(format!("cannot read entry {last}")));
+            return Err(Unusable::Lost(format!("cannot read entry {last}")));
         }
         let checkpoint = Checkpoint { membership, machine, ..checkpoint };
         let last_term = log.last_term();
@@ -431,6 +445,29 @@ impl OpenJob {
         tracing::warn!(
             tp = %spec.tp, replica = %spec.replica, last_index = %last, %last_term,
             "partition recovery makes this replica the only voter: entries that it had not received are lost"
+        );
+        Ok(())
+    }
+
+    /// Recovers a partition from a damaged replica: this replica gets a new log with all that can be read of the
+    /// survivor's, and becomes the only voter.
+    fn rebuild<M: Machine>(&self, machine: &mut M) -> Result<(), Unusable> {
+        let Self { data_dir, spec, .. } = self;
+        data_dir.journal().settle(spec.tp)?;
+        let job = SurveyJob {
+            data_dir: Arc::clone(data_dir),
+            dir: Arc::clone(&spec.dir),
+            identity: self.identity(),
+            flushed: self.state_before().map(|state| state.flushed),
+            now: self.now,
+        };
+        let rebuild = job.plan(machine)?;
+        let survey = rebuild.survey().clone();
+        let aside = data_dir.damaged_dir(spec.tp, spec.start.survivor().unwrap_or(spec.replica));
+        rebuild.finish(Membership::alone(spec.replica).encode(), &spec.log, &aside)?;
+        tracing::warn!(
+            tp = %spec.tp, replica = %spec.replica, ?survey, damaged_files_in = %aside.display(),
+            "partition recovery has rebuilt a damaged log, and makes this replica the only voter"
         );
         Ok(())
     }
@@ -534,7 +571,7 @@ fn replay<M: Machine>(log: &mut Log, machine: &mut M, index: RaftIndex) -> Resul
 
 fn missing(spec: &ReplicaSpec) -> String {
     format!(
-        "the files of replica {} in {} are missing; run `flowstone partition recover --from-backup`, or delete the topic",
+        "the files of replica {} in {} are missing; continue without them or from a backup with `flowstone partition recover`, or delete the topic",
         spec.replica,
         spec.dir.display()
     )

@@ -19,7 +19,7 @@ use self::inbox::Inbox;
 use crate::archive::KeptLocal;
 use crate::effects::{Counted, Event, Fetched};
 use crate::metrics::Counters;
-use crate::opening::Opened;
+use crate::opening::{Opened, SurveyJob};
 use crate::reply::{ByteBudget, Reply};
 use crate::request::{ReplicaSpec, SoftStates};
 use crate::state_machine::Machine;
@@ -129,6 +129,10 @@ pub(crate) enum Message<M: Machine> {
         max_bytes: usize,
         reply: Reply<Result<OffsetRange, Error>>,
     },
+    Survey {
+        slot: SlotKey,
+        reply: Reply<Result<SurveyJob, Error>>,
+    },
     /// Replicas may delete archived segments for this time from now on.
     AllowOffloading(Duration),
     /// Replicas must keep these records, although catalogs cover them.
@@ -203,6 +207,7 @@ impl<M: Machine> Message<M> {
             Self::Close { closed, .. } => closed.send(()),
             Self::ServePull { reply, .. } => reply.send(Err(error.clone())),
             Self::ReadOffsets { reply, .. } => reply.send(Err(error.clone())),
+            Self::Survey { reply, .. } => reply.send(Err(error.clone())),
             Self::Shutdown { done } => {
                 let _ = done.send(true);
             }

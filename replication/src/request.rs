@@ -91,6 +91,12 @@ pub enum Start {
         /// replica.
         from: ReplicaId,
     },
+    /// Like [`Start::Recovered`], for a survivor that may be damaged. Its whole log is read, and the new replica gets
+    /// all of it that is intact.
+    Rebuilt {
+        /// Id of the surviving replica.
+        from: ReplicaId,
+    },
     /// The replica is an initial voter of a Raft group that continues a backup. All voters must get the same values.
     /// The files of another replica in its directory are set aside.
     Restored {
@@ -107,6 +113,21 @@ impl Start {
     /// Returns the start mode for a new Raft group in which `replica` is the only voter.
     pub fn alone(replica: ReplicaId) -> Self {
         Self::FirstVoter { voters: Arc::from([replica]) }
+    }
+
+    /// Returns the start mode for a forced recovery from the replica `from`, whose last status was `status`.
+    pub fn recovered(from: ReplicaId, status: &ReplicaStatus) -> Self {
+        let is_intact = status.role != Role::Pulling
+            && matches!(status.health, Health::Ok | Health::DiskFull | Health::Lost { lost_memory: true, .. });
+        if is_intact { Self::Recovered { from } } else { Self::Rebuilt { from } }
+    }
+
+    /// Returns the replica whose log a forced recovery takes over; `None` for any other start.
+    pub fn survivor(&self) -> Option<ReplicaId> {
+        match self {
+            Self::Recovered { from } | Self::Rebuilt { from } => Some(*from),
+            Self::FirstVoter { .. } | Self::Learner | Self::Restored { .. } => None,
+        }
     }
 }
 
@@ -421,6 +442,7 @@ pub struct MemberStatus {
     /// - The member has sent a message recently.
     /// - The leader streams new entries to it, rather than probing its log or waiting for it to copy a snapshot.
     /// - It lags by at most 4,096 entries. Entries that are sent but not acknowledged count towards the lag.
+    /// - It acknowledges entries within 100 ticks.
     pub in_sync: bool,
     /// Number of entries in the leader's log that this Raft group member is not known to have.
     pub lag_entries: u64,

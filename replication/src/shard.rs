@@ -270,6 +270,7 @@ impl<M: Machine> Shard<M> {
             Message::ReadOffsets { slot, offsets, max_bytes, reply } => {
                 self.on_read_offsets(slot, offsets, max_bytes, reply)
             }
+            Message::Survey { slot, reply } => reply.send(self.survey_job(slot)),
             Message::AllowOffloading(time) => self.timers.offload_until = self.now.checked_add(time),
             Message::KeepLocal(kept) => self.timers.kept_local = kept,
             Message::SetPeers { slot, peers } => self.on_set_peers(slot, peers),

@@ -130,8 +130,25 @@ pub trait Machine: Debug + Send + 'static {
         let _ = (log_start, end);
     }
 
-    /// Leader only: returns an abort marker for each transaction that was open in the backup from which the log was
-    /// restored, and is still open. The leader appends them before any other batch.
+    /// Returns whether the machine can apply entries although earlier ones are lost. If not, a forced recovery ends a
+    /// damaged log at its first gap after the checkpoint.
+    fn tolerates_gaps(&self) -> bool {
+        true
+    }
+
+    /// Adds the open transactions that begin below `offset` to [`Machine::orphan_aborts`], because a damaged log may
+    /// have lost their markers.
+    fn orphan_transactions(&mut self, offset: Offset) {
+        let _ = offset;
+    }
+
+    /// Returns the error of a committed entry that could not be applied. The state then lacks all later entries too.
+    fn failure(&self) -> Option<Error> {
+        None
+    }
+
+    /// Returns an abort marker for each transaction that was open in the backup from which the log was restored, or at
+    /// the lost end of a damaged log, and is still open. The leader appends them before any other batch.
     fn orphan_aborts(&self) -> Vec<Marker> {
         Vec::new()
     }

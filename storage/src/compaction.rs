@@ -32,7 +32,7 @@ mod erasing;
 mod manifest;
 mod offset_map;
 mod state;
-mod writer;
+pub(crate) mod writer;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};

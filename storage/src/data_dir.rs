@@ -37,7 +37,8 @@ use crate::repair::incoming::{INCOMING_SUFFIX, incoming_dir};
 
 use crate::disk::small_file::{self, Fields, FrameError};
 
-const LOCK_NAME: &str = "LOCK";
+/// Name of the file that is locked while the directory is in use. Its content has no meaning.
+pub const LOCK_NAME: &str = "LOCK";
 const BOOTSTRAP_NAME: &str = "founding";
 const BOOTSTRAP_MAGIC: [u8; 8] = *b"FLOWFOUN";
 const BOOTSTRAP_FORMAT_VERSION: u32 = 1;
@@ -51,6 +52,8 @@ const HISTORY_FORMAT_VERSION: u32 = 1;
 pub const SET_ASIDE_NAME: &str = "set-aside";
 /// End of the name of a folder in [`SET_ASIDE_NAME`] whose replica had committed entries that its leader lacks.
 pub const DIVERGED_SUFFIX: &str = ".diverged";
+/// End of the name of a folder in [`SET_ASIDE_NAME`] with the damaged files of a replica that was rebuilt.
+pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// Name of the file in the data directory that shows whether the broker is running or has stopped cleanly.
 const RUNNING_NAME: &str = "running";
 /// Name of the Unix socket on which the broker serves administrators.
@@ -323,6 +326,12 @@ impl DataDir {
         self.disk.sync_dir(&aside)?;
         self.disk.sync_dir(from.parent().unwrap_or(&self.path))?;
         Ok(to)
+    }
+
+    /// Returns the folder that gets the damaged files of `replica` when its log is rebuilt.
+    pub fn damaged_dir(&self, tp: TopicPartition, replica: ReplicaId) -> PathBuf {
+        let name = format!("{}-{}-{:016x}{DAMAGED_SUFFIX}", tp.topic, tp.partition, replica.get());
+        self.path.join(SET_ASIDE_NAME).join(name)
     }
 
     /// Returns the number of files in which this data directory stores its replicas' Raft hard states (term, vote and

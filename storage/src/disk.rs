@@ -62,6 +62,11 @@ pub trait Disk: Send + Sync + Debug {
     /// Renames a file, and replaces any file that has the new name. Also renames a directory, if the new name is not in
     /// use.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Gives the file `from` a second name. Fails if the file system has no hard links.
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let _ = (from, to);
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes an empty directory.
@@ -87,6 +92,11 @@ pub trait Disk: Send + Sync + Debug {
     }
     /// Returns the number of available bytes on the file system that contains `path`.
     fn available_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Returns the size of the file system that contains `path`; `None` if it is unknown.
+    fn total_bytes(&self, path: &Path) -> Option<u64> {
+        let _ = path;
+        None
+    }
     /// Returns whether `mapped`, a part of a result of [`DiskFile::map`], can be read without waiting for the disk.
     fn is_in_memory(&self, mapped: &[u8]) -> bool {
         mmap::is_in_memory(mapped)
@@ -342,6 +352,10 @@ impl Disk for RealDisk {
         fs::rename(from, to)
     }
 
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(from, to)
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }
@@ -378,6 +392,11 @@ impl Disk for RealDisk {
     fn available_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    fn total_bytes(&self, path: &Path) -> Option<u64> {
+        let stat = rustix::fs::statvfs(path).ok()?;
+        Some(stat.f_blocks.saturating_mul(stat.f_frsize)).filter(|bytes| *bytes > 0)
     }
 
     fn open_logs(&self) -> &Arc<AtomicUsize> {

@@ -52,10 +52,15 @@ use crate::testing::injected_bugs::{Bug, is_injected};
 /// twice.
 pub const ENTRY_BYTES_MAX: u64 = 64 << 10;
 
+/// A journal takes at most this part of its file system.
+const DISK_PARTS: u64 = 32;
+/// Size of the smallest journal whose files have space for entries of [`ENTRY_BYTES_MAX`].
+const BYTES_MIN: u64 = 4 * ENTRY_BYTES_MAX * FILES_MAX as u64;
+
 /// Settings of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalConfig {
-    /// Maximum size of all its files together. With 0, every log is flushed by itself.
+    /// Maximum size of all its files together; a small disk gets less. With 0, every log is flushed by itself.
     pub bytes_max: u64,
     /// Random number from which the keys of logs are derived. It must be secret, and new at each start.
     pub seed: u64,
@@ -139,8 +144,9 @@ impl Journal {
 
     /// Lets logs use the journal. `manifest_due` replaces the data directory's manifest before the first file is made.
     pub(crate) fn enable(&self, config: JournalConfig, manifest_due: Option<Bytes>) {
+        let bytes = bytes_on(self.disk.total_bytes(&self.root), config.bytes_max);
         let mut state = self.state();
-        state.files.set_file_bytes(config.bytes_max / FILES_MAX as u64);
+        state.files.set_file_bytes(bytes / FILES_MAX as u64);
         state.keys = Keys::new(config.seed);
         state.manifest_due = manifest_due;
     }
@@ -284,7 +290,25 @@ impl Journal {
     }
 }
 
+/// Returns the size of a journal on a file system of `disk_bytes`.
+fn bytes_on(disk_bytes: Option<u64>, bytes_max: u64) -> u64 {
+    disk_bytes.map_or(bytes_max, |disk| (disk / DISK_PARTS).max(BYTES_MIN).min(bytes_max))
+}
+
 /// Locks a mutex even if a thread panicked while it held the lock. Such a panic stops the process.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_disk_gets_small_journal() {
+        for (disk_mib, setting_mib, journal_mib) in [(256, 128, 8), (16, 128, 2), (4_096, 128, 128), (256, 0, 0)] {
+            assert_eq!(bytes_on(Some(disk_mib << 20), setting_mib << 20), journal_mib << 20, "{disk_mib} MiB");
+        }
+        assert_eq!(bytes_on(None, 128 << 20), 128 << 20);
+    }
 }

@@ -28,6 +28,7 @@
 //! | `journal/` | one flush for the small appends of many logs |
 //! | `read/` | lookups and reads, for consumers and for other replicas |
 //! | `recovery/` | opening a log |
+//! | `rebuild/` | making a new log from what is left of a damaged one |
 //! | `repair/` | finding damage, and filling a log from other replicas |
 //! | `compaction/` | keeping only the last record of each key, and removing those of erased keys |
 //! | `testing/` | the simulated disk, the fuzz targets and the injected bugs |
@@ -46,6 +47,7 @@ pub mod hard_state;
 pub mod journal;
 pub mod log;
 pub mod read;
+mod rebuild;
 pub mod recovery;
 pub mod repair;
 mod segment;
@@ -86,6 +88,7 @@ pub use read::visible_records::{AbortedRecords, VisibleFromEnd, WALKED_BATCHES_M
 pub use read::{
     CountTicket, DECOMPRESSED_BYTES_MAX, FoundRecord, Lookup, LookupTicket, Read, ReadBytes, ReadTicket, RecordCount,
 };
+pub use rebuild::{Rebuild, Replay, Survey};
 pub use repair::install::Install;
 pub use repair::salvage::KeptLog;
 pub use repair::scrub::{DamagedRange, ScrubJob, ScrubPosition, Scrubbed};

@@ -9,6 +9,7 @@ use flowstone_broker_node::cluster::bootstrap::MetadataMember;
 use flowstone_broker_node::cluster::controller_client::{ControllerClient, MetadataRecovery};
 use flowstone_broker_node::cluster::controller_state::ControllerState;
 use flowstone_broker_node::cluster::identity_file::ClusterIdentity;
+use flowstone_broker_node::cluster::recovery::survey_damaged;
 use flowstone_broker_node::cluster::{controller_loop, heartbeat};
 use flowstone_broker_node::partitions::calls::{close, open_handle, settled};
 use flowstone_broker_node::partitions::metadata_replica::metadata_spec;
@@ -182,6 +183,7 @@ impl Joining {
             broker_keys: KEYS.iter().map(|key| key.name).collect(),
             control_format: control_format_of_new_topics(&self.config),
             topic_defaults: self.config.topic.clone(),
+            upgrade_wait: self.config.upgrade.wait,
         };
         if let Some(shards) = shards.upgrade() {
             shards.set_feature_level(identity.bootstrap_record.feature_level.unsigned_abs());
@@ -209,6 +211,19 @@ impl Joining {
         match settled(&replica, has_peers).await {
             // The controller will assign a different replica to this broker.
             Err(_) if matches!(replica.status().health, Health::Lost { .. }) => {}
+            // Only a running broker can be told to recover.
+            Err(error)
+                if error.code == ErrorCode::Quarantined
+                    && survey_damaged(&replica, &table, self.me.broker).await.is_ok() =>
+            {
+                let advice = format!(
+                    "the only replica of the cluster metadata is damaged; `flowstone partition recover \
+                     {METADATA_TOPIC} 0 --from {}` continues with what is left, and shows that first",
+                    self.me.broker
+                );
+                tracing::error!(%error, "this broker waits: {advice}");
+                self.readiness.hold("metadata", advice);
+            }
             settled => settled.map_err(StartError::Metadata)?,
         }
         Ok(OpenMetadata { replica_id, peers, replica, table })
@@ -317,13 +332,14 @@ impl Joining {
     ) -> Result<(), StartError> {
         let MetadataRecovery { survives_as, done } = recovery;
         let from = opened.replica_id;
+        let start = Start::recovered(from, &opened.replica.status());
         tracing::error!(%from, to = %survives_as, "recovering the metadata from this broker's replica alone");
         // The new id is persisted first, so that the next start continues an interrupted recovery.
         (identity.metadata_replica, identity.recovered_from) = (Some(survives_as), Some(from));
         self.save(data_dir, identity).await?;
         close(shards, METADATA_PARTITION, false).await;
         let peers: Peers = Arc::from([(survives_as, self.config.node.id)]);
-        let spec = metadata_spec(data_dir, survives_as, Arc::clone(&peers), Start::Recovered { from });
+        let spec = metadata_spec(data_dir, survives_as, Arc::clone(&peers), start);
         let machine = PartitionMachine::metadata_again(&opened.table);
         let replica = open_handle(shards, spec, machine).await.map_err(StartError::Metadata)?;
         control.set_metadata(survives_as, replica.clone());

@@ -1,4 +1,4 @@
-//! Tests that recover the metadata log after most of its voters were lost.
+//! Tests that recover the metadata log after most of its voters were lost, and logs whose replicas are all damaged.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use super::world::{Client, Topic, World, error_of, free_address, soon, until};
 
 fn recovery(topic: &str, from: i32) -> pb::RecoverPartitionRequest {
-    pb::RecoverPartitionRequest { topic: topic.to_owned(), partition: 0, from_broker_id: from, validate_only: false }
+    pb::RecoverPartitionRequest { topic: topic.to_owned(), from_broker_id: from, ..Default::default() }
 }
 
 /// Starts three brokers and produces one record. Then waits until broker 3 has the record too, which the
@@ -123,13 +123,7 @@ async fn single_replica_with_damaged_hard_state_is_recovered() {
     world.produce(&topic, 0, "kept").await;
     let on = world.leader(1, "orders", 0).await;
     world.kill(on).await;
-    for file in std::fs::read_dir(&world.places[&on].dir).expect("a data directory").flatten() {
-        if file.file_name().to_string_lossy().starts_with("hard-state-") {
-            let mut bytes = std::fs::read(file.path()).expect("read");
-            bytes[16] ^= 1;
-            std::fs::write(file.path(), bytes).expect("written");
-        }
-    }
+    damage_hard_states(&world.places[&on].dir);
     world.start(on).await;
     until("what to do about it is said", async || {
         let refused = world.client(on).values(&topic, 0).await.expect_err("nobody leads it");
@@ -144,6 +138,79 @@ async fn single_replica_with_damaged_hard_state_is_recovered() {
     world.produce(&topic, 0, "new").await;
     assert_eq!(world.values(&topic, 0).await, ["kept", "new"]);
     world.healthy().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_broker_with_damaged_metadata_waits_for_its_recovery() {
+    let mut world = World::of(1).await;
+    let topic = world.any().create("orders", 1, 1).await.expect("created");
+    world.produce(&topic, 0, "kept").await;
+    world.stop(1).await;
+    damage_hard_states(&world.places[&1].dir);
+    let address = free_address();
+    world.set(1, "listen.client", &address);
+    let starting = tokio::spawn(world.starting(1));
+    let mut client = Client::of(address.parse().expect("an address"));
+    for name in ["__cluster_metadata", "orders"] {
+        until("a recovery", async || {
+            let answered = soon("recover", client.admin.recover_partition(recovery(name, 1))).await;
+            answered.map(|_| ()).map_err(|status| error_of(status).to_string())
+        })
+        .await;
+    }
+    world.running.insert(1, soon("start", starting).await.expect("no panic").expect("it starts"));
+    world.produce(&topic, 0, "new").await;
+    world.kill(1).await;
+    world.start(1).await;
+    assert_eq!(world.values(&topic, 0).await, ["kept", "new"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn best_of_two_damaged_replicas_is_rebuilt_and_copied() {
+    let mut world = World::of(3).await;
+    let topic = world.any().create("orders", 1, 2).await.expect("created");
+    for value in ["first", "second", "third", "fourth"] {
+        world.produce(&topic, 0, value).await;
+    }
+    let replicas = world.any().describe("orders").await.expect("described").partitions[0].replicas.clone();
+    let id = flowstone_protocol::TopicId::from_slice(&topic.id).expect("an id").to_string();
+    for (on, loses_end) in [(replicas[0], true), (replicas[1], false)] {
+        world.stop(on).await;
+        let files = std::fs::read_dir(world.places[&on].dir.join("topics").join(&id).join("0")).expect("a replica");
+        for path in files.flatten().map(|file| file.path()) {
+            let mut bytes = std::fs::read(&path).expect("read");
+            let second = bytes.windows(6).position(|window| window == b"second");
+            match second {
+                Some(position) if loses_end => bytes.truncate(position),
+                Some(position) => bytes[position] ^= 1,
+                None if path.extension().is_some_and(|extension| extension == "index") => bytes.clear(),
+                None => continue,
+            }
+            std::fs::write(path, bytes).expect("written");
+        }
+    }
+    world.start_all(&replicas).await;
+    let recovered = until("a recovery from the best replica", async || {
+        let answered = soon("recover", world.any().admin.recover_partition(recovery("orders", -2))).await;
+        answered.map(|answer| answer.into_inner()).map_err(|status| error_of(status).to_string())
+    })
+    .await;
+    assert_eq!((recovered.broker_id, recovered.gaps.len()), (Some(replicas[1]), 1), "{recovered:?}");
+    world.produce(&topic, 0, "new").await;
+    world.healthy().await;
+    for on in replicas {
+        assert_eq!(world.copy(on, &topic, 0).await, ["first", "third", "fourth", "new"]);
+    }
+}
+
+fn damage_hard_states(dir: &Path) {
+    for file in std::fs::read_dir(dir).expect("a data directory").flatten() {
+        if file.file_name().to_string_lossy().starts_with("hard-state-") {
+            let mut bytes = std::fs::read(file.path()).expect("read");
+            bytes[16] ^= 1;
+            std::fs::write(file.path(), bytes).expect("written");
+        }
+    }
 }
 
 fn begin_recovery(dir: &Path) {

@@ -26,6 +26,11 @@ impl Producers {
         self.restore_writers();
     }
 
+    /// Treats the open transactions that begin below `offset` like those of a backup: no coordinator ends them.
+    pub fn orphan_transactions(&mut self, offset: Offset) {
+        self.committed.restored_to = self.committed.restored_to.max(offset);
+    }
+
     /// Returns an abort marker for each transaction that was open in the backup and is still open.
     ///
     /// The markers keep the producers' epochs and have the lowest coordinator epoch. So they fence neither a producer

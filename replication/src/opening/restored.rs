@@ -21,7 +21,7 @@ use crate::state_machine::Machine;
 /// one election per second. Records of the lost replicas may turn up later, at a consumer or on a disk that comes back.
 /// Their lower term then identifies these records as a diverged history. Terms must fit into an `i32`, which allows
 /// about two thousand recoveries.
-pub(crate) const RECOVERED_TERMS: u64 = 1 << 20;
+pub const RECOVERED_TERMS: u64 = 1 << 20;
 
 /// Returns the checkpoint with which a group of the members `membership` continues `cut`. The result depends only on
 /// the arguments, so all voters store the same. `machine` is overwritten.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode, Offset, Term, TopicPartition};
-use flowstone_storage::{HardState, StorageError};
+use flowstone_storage::{HardState, ReplicaIdentity, StorageError};
 
 use super::peers::NEVER;
 use super::state::places::Places;
@@ -14,7 +14,7 @@ use super::state::slot::{ReplicaSlot, State, is_in_doubt};
 use super::{Shard, gone};
 use crate::effects::{Ended, Event};
 use crate::new_replicas::Opening;
-use crate::opening::{Lost, OpenJob, Opened, close_log};
+use crate::opening::{Lost, OpenJob, Opened, SurveyJob, close_log};
 use crate::port::{Message, OpenedSlot, RelaxedNote, SlotKey};
 use crate::replica::ReplicaConfig;
 use crate::reply::Reply;
@@ -115,10 +115,7 @@ impl<M: Machine> Shard<M> {
         }
         let slot = &mut self.slots[index as usize];
         let writer = &self.hard_states[&self.shared.data_dir.hard_state_file_of(slot.spec.tp)];
-        let before = match &slot.spec.start {
-            Start::Recovered { from } => writer.state(*from),
-            Start::FirstVoter { .. } | Start::Learner | Start::Restored { .. } => None,
-        };
+        let before = slot.spec.start.survivor().and_then(|from| writer.state(from));
         slot.state = State::Opening;
         slot.jobs += 1;
         let job = OpenJob {
@@ -156,6 +153,28 @@ impl<M: Machine> Shard<M> {
             Some(_) => self.new_replicas.submit(opening, &*self.shared.workers),
             None => opening.submit(&*self.shared.workers),
         }
+    }
+
+    /// Returns the job that surveys the files of a replica. Fails if the replica may be changing its log.
+    pub(super) fn survey_job(&self, key: SlotKey) -> Result<SurveyJob, Error> {
+        let slot = self.slots.get(key.index as usize).filter(|slot| slot.life == key.life).ok_or_else(gone)?;
+        if matches!(slot.state, State::Free | State::Opening | State::Running(_) | State::Ending) {
+            return Err(Error::new(ErrorCode::LeaderNotReady, "the replica is being opened; try again in a moment"));
+        }
+        let (spec, data_dir) = (&slot.spec, &self.shared.data_dir);
+        let hard_state = self.hard_states[&data_dir.hard_state_file_of(spec.tp)].state(spec.replica);
+        Ok(SurveyJob {
+            data_dir: Arc::clone(data_dir),
+            dir: Arc::clone(&spec.dir),
+            identity: ReplicaIdentity {
+                replica: spec.replica,
+                topic_partition: spec.tp,
+                feature_level: self.shared.feature_level.load(Ordering::Relaxed),
+                control_format: spec.control_format,
+            },
+            flushed: hard_state.filter(|state| !state.is_lost()).map(|state| state.flushed),
+            now: (self.shared.clock)(),
+        })
     }
 
     pub(super) fn on_opened(&mut self, key: SlotKey, outcome: Opened<M>) {
@@ -327,9 +346,8 @@ impl<M: Machine> Shard<M> {
                 }
                 return;
             }
-            let message = format!(
-                "{message}; run `flowstone partition recover --from-backup`, or trim or delete the damaged data"
-            );
+            let message =
+                format!("{message}; `flowstone partition recover --all --dry-run` shows what can be brought back");
             tracing::error!(tp = %slot.spec.tp, reason = %message, "a replica is quarantined");
             slot.state = State::Quarantined { message };
             self.show(index);

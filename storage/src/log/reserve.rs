@@ -1,5 +1,7 @@
 //! Reserves disk space for new log entries before they are proposed to Raft.
 
+use std::sync::atomic::Ordering;
+
 use super::config::SEGMENT_OFFSETS_MAX;
 use super::{Log, LogConfig};
 use crate::disk::is_disk_full;
@@ -10,6 +12,9 @@ use crate::error::{StorageError, names_full_disk};
 pub(super) const ZERO_AHEAD_BYTES_MIN: u64 = 16 << 10;
 /// Maximum number of bytes of disk space that a log preallocates in one step.
 const ALLOCATE_BYTES_MAX: u64 = 8 << 20;
+/// All logs together preallocate about this part of the free disk space. A log that goes idle keeps what it has, so
+/// the part is too small to matter.
+const FREE_PARTS: u64 = 32;
 
 impl Log {
     /// Reserves disk space for appending `bytes` bytes. Reservations made since the last append add up.
@@ -69,7 +74,7 @@ impl Log {
         }
         // Allocate more than needed, so that this happens rarely: as much as the segment holds already, so that small
         // logs stay small.
-        let spare = need_to.clamp(ZERO_AHEAD_BYTES_MIN, ALLOCATE_BYTES_MAX);
+        let spare = need_to.clamp(ZERO_AHEAD_BYTES_MIN, ALLOCATE_BYTES_MAX).min(self.share_of(available));
         let from = self.active.allocated_to.max(self.active.zeroed_to);
         // The extra part must not use the space kept free, even if the needed part may.
         let unkept = available.saturating_sub(self.config.headroom_on(&*self.disk));
@@ -93,6 +98,11 @@ impl Log {
             }
         }
         Err(full(available))
+    }
+
+    /// Returns how many bytes this log may preallocate on a disk with `available` free bytes.
+    pub(super) fn share_of(&self, available: u64) -> u64 {
+        available / FREE_PARTS / self.disk.open_logs().load(Ordering::Relaxed).max(1) as u64
     }
 
     pub(super) fn as_disk_full(&self, error: StorageError, needed_bytes: u64) -> StorageError {

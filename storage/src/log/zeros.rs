@@ -13,6 +13,8 @@ use crate::segment::walk::ZEROS;
 /// Number of unflushed bytes from which appends write no zeros. A busy log would otherwise write every byte of the
 /// file twice: first as a zero, then as data.
 const LARGE_GROUP_BYTES: u64 = 128 << 10;
+/// Zeros take at most this part of the log's share of the disk, because a whole share may be allocated after them.
+const SHARE_PARTS: u64 = 4;
 /// Maximum number of zeros in one write. Linux may cache a whole write as one large page (a folio). Each later flush of
 /// a small append then visits all blocks of that page.
 const PIECE_BYTES: u64 = 64 << 10;
@@ -32,8 +34,13 @@ impl Log {
         // A single small entry between large ones, such as a transaction's marker, gets few zeros.
         let ahead = end.min(self.small_bytes.into()).clamp(ZERO_AHEAD_BYTES_MIN.min(most), most);
         let wanted = (end + ahead).next_multiple_of(BLOCK_BYTES as u64).min(self.segment_bytes().max(end));
+        if wanted <= self.active.allocated_to {
+            return wanted;
+        }
         // Zeros are optional: if there is no disk space for them, the write must still succeed.
-        if wanted > self.active.allocated_to
+        let Ok(available) = self.disk.available_bytes(&self.dir) else { return end };
+        let wanted = wanted.min(end + self.share_of(available) / SHARE_PARTS);
+        if wanted > self.active.allocated_to.max(end)
             && self.allocate_disk_space(wanted, self.config.headroom_on(&*self.disk)).is_err()
         {
             return end;

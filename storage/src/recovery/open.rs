@@ -458,8 +458,8 @@ impl FoundFiles {
 }
 
 fn quarantine(dir: &Path, offset: Offset, detail: String) -> OpenError {
-    let remedy = "keep a copy of the directory, then run `flowstone partition recover --from-backup`, or delete the \
-         topic and create it again (if there are other replicas, remove this one so that it is copied from them)";
+    let remedy = "if no other replica can take its place, `flowstone partition recover --all --dry-run` shows what \
+         can be brought back";
     OpenError::Quarantine { path: dir.to_owned(), offset, detail, remedy: remedy.to_owned() }
 }
 

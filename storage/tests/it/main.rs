@@ -37,6 +37,8 @@ mod opening;
 mod permissions;
 // Ranges of entries for other replicas.
 mod ranges;
+// A new log from what is left of a damaged one.
+mod rebuild;
 // Opening a log under a new replica id.
 mod reidentify;
 // What retention and compaction may remove, and when.

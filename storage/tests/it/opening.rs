@@ -155,6 +155,26 @@ fn reservations_leave_disk_headroom_free() {
 }
 
 #[test]
+fn many_logs_fill_a_small_disk_with_records_and_not_with_reservations() {
+    let sim = SimDisk::new(1);
+    let identity = *create(&sim.shared()).identity();
+    let open = |number| {
+        let dir = Path::new(DIR).with_file_name(format!("other-{number}"));
+        Log::create(&sim.shared(), &dir, identity, Bytes::new()).expect("a new log");
+        let config = LogConfig { segment_bytes: 1 << 30, ..config() };
+        Log::open(sim.shared(), &dir, config, RaftIndex::new(1), NOW).expect("opens")
+    };
+    let mut logs: Vec<Log> = (0..20).map(open).collect();
+    for disk_bytes in [1_000_000, 1_500_000, 2_000_000] {
+        sim.set_bytes_max(Some(disk_bytes));
+        while logs.iter_mut().all(|log| log.reserve(512).and_then(|()| append(log, 1)).is_ok()) {}
+        let records: u64 = logs.iter().map(Log::size_bytes).sum();
+        // The index files take 6 %.
+        assert!(records > disk_bytes / 100 * 87, "{disk_bytes} bytes are full with {records} bytes of records");
+    }
+}
+
+#[test]
 fn disk_headroom_grows_with_number_of_open_logs() {
     let sim = SimDisk::new(1);
     let disk = sim.shared();

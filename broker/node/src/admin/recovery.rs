@@ -1,13 +1,19 @@
 //! The controller's part of `partition recover`: a partition that has lost its majority continues from one replica, or
 //! from its newest backup.
 
-use std::sync::Weak;
+mod survivors;
 
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, MetadataReply, RecoverPartition};
+use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::peer::ReplicaReport;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, RaftIndex, ReplicaId, Term, TopicPartition, pb};
 use futures::future::BoxFuture;
 
+use self::survivors::{Found, Survivor, is_open, is_quarantined};
 use super::describe::{confirmed, named};
 use super::moves::not_a_replica;
 use super::odd_answer;
@@ -16,34 +22,17 @@ use crate::access::Caller;
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::cluster::report::Reports;
 use crate::node::Node;
+use crate::partitions::losses::described;
 
 /// Value of `from_broker_id` that says that no replica has survived.
 const NO_SURVIVOR: i32 = -1;
-
-/// Checks whether a partition that has lost its majority may continue with `survivor` as its only replica (a forced
-/// recovery). Returns the reason for refusing, or `None` if the recovery is allowed. `on` is the broker that holds
-/// `survivor`, and `all` lists the partition's replicas.
-///
-/// The recovery is refused in two cases:
-///
-/// - `survivor` is still receiving a snapshot.
-/// - `survivor` is a learner, and another replica has more data.
-fn better_than<'a>(
-    survivor: &ReplicaReport,
-    on: BrokerId,
-    all: impl Iterator<Item = (BrokerId, TopicPartition, &'a ReplicaReport)>,
-) -> Option<String> {
-    let best = all.filter(|(broker, ..)| *broker != on).max_by_key(|(_, _, row)| (row.term, row.end_offset));
-    match (survivor.role.as_str(), best) {
-        ("learner" | "pulling", Some((broker, _, row))) if row.end_offset > survivor.end_offset => {
-            Some(format!("broker {broker} has more records, up to offset {}; recover from that broker", row.end_offset))
-        }
-        ("pulling", _) => {
-            Some("its replica is still being copied; start a broker that had a complete replica".to_owned())
-        }
-        _ => None,
-    }
-}
+/// Value of `from_broker_id` that leaves the choice to the controller.
+const BEST_SURVIVOR: i32 = -2;
+/// Time for which a call waits until the recovered partition takes writes. It is short, because a client sends its
+/// request to another broker if the answer is late.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// First pause between two looks at a recovered partition. It doubles each time.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 impl Runs<calls::RecoverPartition> for Node {
     fn run<'a>(
@@ -54,131 +43,157 @@ impl Runs<calls::RecoverPartition> for Node {
         Box::pin(async move {
             let topic = named(self, &request.topic).await?;
             let (tp, entry) = partition_of(&topic, request.partition)?;
-            let from = BrokerId::new(request.from_broker_id);
             let in_partition = |error: Error| error.with_topic(topic.name.as_str()).with_partition(tp.partition);
-            let survivor = entry.places().find(|place| place.broker == from).copied();
-            let is_archived = self.table.with(|table| table.is_archived(&topic));
-            if survivor.is_none() && request.from_broker_id != NO_SURVIVOR {
-                return Err(in_partition(not_a_replica(self, from, &entry)));
-            }
-            let alive: Vec<BrokerId> = self
-                .table
-                .with(|table| table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id).collect());
-            let reports = Reports::of(self, alive.into_iter().chain(survivor.map(|_| from)), &[topic.id]).await;
-            // While replicas are being changed, the metadata does not show whether the Raft group has a majority. The
-            // report of its leader does.
-            if let Some((leader, row)) = reports.leaders().get(&tp)
-                && confirmed(row)
-            {
-                return Err(in_partition(Error::new(
-                    ErrorCode::InvalidRequest,
-                    format!(
-                        "broker {leader} leads the partition with a majority of its voters, and recovering would discard \
-                         acknowledged records; check the other replicas with `flowstone cluster health`"
-                    ),
-                )));
-            }
-            let rows = || reports.replicas().filter(|(_, of, _)| *of == tp).map(|(.., row)| row);
-            let mut lost = LostMajority {
-                tp,
-                survivor: None,
-                known_lost: self.control.state.known_lost(tp),
-                epoch: rows()
-                    .filter_map(|row| LeaderEpoch::from_term(Term::new(row.term)))
-                    .max()
-                    .unwrap_or(LeaderEpoch::NONE),
-                validate_only: request.validate_only,
-            };
-            // A replica that is still being copied is not a voter yet, even if the metadata lists it as one.
-            let unmade = rows().filter(|row| matches!(row.role.as_str(), "learner" | "pulling"));
-            lost.known_lost.extend(unmade.map(|row| ReplicaId::new(row.replica_id)));
-            let Some(survivor) = survivor else {
-                // A restored replica whose backup is gone cannot open, and reports no id.
-                let is_unusable = |row: &ReplicaReport| {
-                    is_quarantined(row) || row.error.as_ref().is_some_and(|it| it.code() == ErrorCode::CorruptLog)
-                };
-                let unusable = reports.replicas().filter(|(_, of, row)| *of == tp && is_unusable(row));
-                let places =
-                    unusable.flat_map(|(broker, ..)| entry.places().filter(move |place| place.broker == broker));
-                lost.known_lost.extend(places.map(|place| place.replica));
-                let recovered = if is_archived { from_backup(self, lost).await.map_err(in_partition)? } else { None };
-                let text = "no backup has the records of this partition; name a broker that has a replica";
-                return recovered.ok_or_else(|| in_partition(Error::new(ErrorCode::UnknownBackup, text)));
-            };
-            if self.table.with(|table| table.broker(from).is_some_and(|it| it.directory != survivor.directory)) {
-                let or = if is_archived { ", or use `--from-backup`" } else { "" };
-                let text = format!("broker {from} has a new data directory, without the partition; name another{or}");
-                return Err(in_partition(Error::new(ErrorCode::InvalidRequest, text)));
-            }
-            let row = reports.replicas().find(|(_, of, row)| *of == tp && row.replica_id == survivor.replica.get());
-            let Some((_, _, row)) = row else {
-                return Err(in_partition(Error::new(
-                    ErrorCode::NoLeader,
-                    format!(
-                        "broker {from} does not report the state of its replica; check that it is running, and try again"
-                    ),
-                )));
-            };
-            if let Some(better) = better_than(row, from, reports.replicas().filter(|(_, of, _)| *of == tp)) {
-                return Err(in_partition(Error::new(
-                    ErrorCode::InvalidRequest,
-                    format!("broker {from} does not have a complete replica yet: {better}"),
-                )));
-            }
-            // A quarantined replica that is the only one is not reported as lost, but cannot continue by itself either.
-            let is_quarantined = is_quarantined(row);
-            if is_quarantined {
-                lost.known_lost.push(survivor.replica);
-            }
-            // The catalog of a survivor that is behind a backup may name deleted objects. A damaged replica cannot tell
-            // where its log ends, so there the operator's choice stands.
-            if is_archived && row.error.is_none() {
-                if row.last_index == 0 {
-                    let text = format!("the replica on broker {from} still follows a leader; try again in a moment");
-                    return Err(in_partition(Error::new(ErrorCode::NoLeader, text)));
-                }
-                lost.survivor = Some((Term::new(row.last_term), RaftIndex::new(row.last_index)));
-                if let Some(recovered) = from_backup(self, lost.clone()).await.map_err(in_partition)? {
-                    return Ok(recovered);
+            let mut response = pb::RecoverPartitionResponse::default();
+            if !request.only_wait {
+                response = recover(self, &topic, (tp, &entry), &request).await.map_err(in_partition)?;
+                if request.validate_only {
+                    return Ok(response);
                 }
             }
-            let command = RecoverPartition {
-                tp,
-                survivor: survivor.replica,
-                survives_as: None,
-                known_lost: lost.known_lost,
-                reason: format!("an operator asked to recover from the replica on broker {from}"),
-                seed: rand::random(),
-                validate_only: request.validate_only,
-            };
-            let reply = self.control.command(MetadataCommand::RecoverPartition(command)).await?;
-            let MetadataReply::Recovered { given_up, .. } = reply else { return Err(odd_answer()) };
-            let given_up: Vec<String> =
-                given_up.iter().filter(|place| place.broker != from).map(|place| place.broker.to_string()).collect();
-            let (end_offset, last_epoch, kept) = match is_quarantined && row.end_offset == 0 {
-                true => (-1, -1, format!("the data in the files of broker {from} is kept")),
-                false => (
-                    row.end_offset,
-                    i32::try_from(row.term).unwrap_or(i32::MAX),
-                    format!("the log on broker {from} is kept up to offset {} (exclusive)", row.end_offset),
-                ),
-            };
-            let lost = match given_up.is_empty() {
-                true => String::new(),
-                false => {
-                    format!(
-                        "; records that only brokers {} had are lost, and their replicas start empty",
-                        given_up.join(", ")
-                    )
-                }
-            };
-            Ok(pb::RecoverPartitionResponse { end_offset, last_epoch, detail: format!("{kept}{lost}"), backup: None })
+            if !takes_writes_soon(self, tp).await.map_err(in_partition)? {
+                response.is_pending = true;
+                response.detail += "; the partition has no leader yet, as its replica is still being opened";
+            }
+            Ok(response)
         })
     }
 }
 
-fn is_quarantined(row: &ReplicaReport) -> bool {
-    row.error.as_ref().is_some_and(|error| error.code() == ErrorCode::Quarantined)
+/// Plans the recovery, and begins it unless the request is a dry run.
+async fn recover(
+    node: &Node,
+    topic: &Topic,
+    (tp, entry): (TopicPartition, &PartitionEntry),
+    request: &pb::RecoverPartitionRequest,
+) -> Result<pb::RecoverPartitionResponse, Error> {
+    let from = BrokerId::new(request.from_broker_id);
+    let place = entry.places().find(|place| place.broker == from).copied();
+    if place.is_none() && ![NO_SURVIVOR, BEST_SURVIVOR].contains(&request.from_broker_id) {
+        return Err(not_a_replica(node, from, entry));
+    }
+    let is_archived = node.table.with(|table| table.is_archived(topic));
+    let reports = Reports::of(node, entry.places().map(|place| place.broker).collect::<Vec<_>>(), &[topic.id]).await;
+    let mut lost = lost_majority(node, &reports, tp, request.validate_only)?;
+    let Found { survivor, damaged, unusable } = match place {
+        Some(place)
+            if node.table.with(|table| table.broker(from).is_some_and(|it| it.directory != place.directory)) =>
+        {
+            let or = if is_archived { ", or use `--from-backup`" } else { "" };
+            let text = format!("broker {from} has a new data directory, without the partition; name another{or}");
+            return Err(Error::new(ErrorCode::InvalidRequest, text));
+        }
+        Some(place) => survivors::named(node, &reports, tp, place).await?,
+        None if request.from_broker_id == BEST_SURVIVOR => survivors::chosen(node, &reports, tp, entry).await?,
+        None => Found::default(),
+    };
+    lost.known_lost.extend(damaged);
+    let Some(Survivor { place, row, survey }) = survivor else {
+        // A restored replica whose backup is gone cannot open, and reports no id.
+        let is_unusable = |row: &ReplicaReport| row.error.as_ref().is_some_and(|it| it.code() == ErrorCode::CorruptLog);
+        let failed = reports.replicas().filter(|(_, of, row)| *of == tp && (is_quarantined(row) || is_unusable(row)));
+        let places = failed.flat_map(|(broker, ..)| entry.places().filter(move |place| place.broker == broker));
+        lost.known_lost.extend(places.map(|place| place.replica));
+        let recovered = if is_archived { from_backup(node, lost).await? } else { None };
+        return recovered.ok_or_else(|| nothing_left(request.from_broker_id, &unusable));
+    };
+    let from = place.broker;
+    if survey.as_ref().is_some_and(|survey| survey.is_pending) {
+        let detail = format!("broker {from} is still reading its replica to find out what is left");
+        if !request.validate_only {
+            return Err(Error::new(ErrorCode::LeaderNotReady, format!("{detail}; try again")));
+        }
+        return Ok(pb::RecoverPartitionResponse { is_pending: true, ..unknown(from, detail) });
+    }
+    // The catalog of a survivor that is behind a backup may name deleted objects.
+    if is_archived {
+        lost.survivor = match &survey {
+            _ if is_open(row) && row.last_index == 0 => {
+                let text = format!("the replica on broker {from} still follows a leader; try again in a moment");
+                return Err(Error::new(ErrorCode::NoLeader, text));
+            }
+            _ if is_open(row) => Some((Term::new(row.last_term), RaftIndex::new(row.last_index))),
+            // Without its catalog, the replica lacks all offloaded records. Any backup is likely to have more.
+            Some(survey) if survey.is_state_lost && request.from_broker_id == BEST_SURVIVOR => Some(Default::default()),
+            Some(survey) => Some((Term::new(survey.last_term), RaftIndex::new(survey.last_index))),
+            None => None,
+        };
+        if lost.survivor.is_some()
+            && let Some(recovered) = from_backup(node, lost.clone()).await?
+        {
+            return Ok(recovered);
+        }
+    }
+    let command = RecoverPartition {
+        tp,
+        survivor: place.replica,
+        survives_as: None,
+        known_lost: lost.known_lost,
+        reason: format!("an operator asked to recover from the replica on broker {from}"),
+        seed: rand::random(),
+        validate_only: request.validate_only,
+    };
+    let reply = node.control.command(MetadataCommand::RecoverPartition(command)).await?;
+    let MetadataReply::Recovered { given_up, .. } = reply else { return Err(odd_answer()) };
+    let mut given_up: Vec<BrokerId> = given_up.iter().map(|place| place.broker).filter(|on| *on != from).collect();
+    given_up.sort_unstable();
+    given_up.dedup();
+    let Some(survey) = survey else {
+        let detail = format!("the data in the files of broker {from} is kept if it is intact; all other data is lost");
+        return Ok(unknown(from, detail));
+    };
+    let mut response = described(&survey, from, &given_up);
+    if is_archived && survey.lost_offsets > 0 {
+        response.detail += "; `flowstone topic restore --as` may find the skipped records in a backup";
+    }
+    response.detail.extend(unusable.iter().flat_map(|why| ["; ", why.as_str()]));
+    Ok(response)
+}
+
+/// Collects which replicas of `tp` cannot vote. Fails if the partition has a leader with a majority.
+fn lost_majority(
+    node: &Node,
+    reports: &Reports,
+    tp: TopicPartition,
+    validate_only: bool,
+) -> Result<LostMajority, Error> {
+    // While replicas are being changed, the metadata does not show whether the Raft group has a majority. The report of
+    // its leader does.
+    if let Some((leader, _)) = reports.leaders().get(&tp).filter(|(_, row)| confirmed(row)) {
+        return Err(Error::new(
+            ErrorCode::InvalidRequest,
+            format!(
+                "broker {leader} leads the partition with a majority of its voters, and recovering would discard \
+                 acknowledged records; check the other replicas with `flowstone cluster health`"
+            ),
+        ));
+    }
+    let rows = || reports.replicas().filter(|(_, of, _)| *of == tp).map(|(.., row)| row);
+    // A replica that is still being copied is not a voter yet, even if the metadata lists it as one. A quarantined
+    // replica that is the only one is not reported as lost, but cannot continue by itself either.
+    let voteless = rows().filter(|row| matches!(row.role.as_str(), "learner" | "pulling") || is_quarantined(row));
+    let mut known_lost = node.control.state.known_lost(tp);
+    known_lost.extend(voteless.map(|row| ReplicaId::new(row.replica_id)));
+    let epoch = rows().filter_map(|row| LeaderEpoch::from_term(Term::new(row.term))).max();
+    Ok(LostMajority { tp, survivor: None, known_lost, epoch: epoch.unwrap_or(LeaderEpoch::NONE), validate_only })
+}
+
+/// Returns the response for a survivor of which it is not known what it has.
+fn unknown(from: BrokerId, detail: String) -> pb::RecoverPartitionResponse {
+    let broker_id = Some(from.get());
+    pb::RecoverPartitionResponse { end_offset: -1, last_epoch: -1, detail, broker_id, ..Default::default() }
+}
+
+fn nothing_left(from_broker_id: i32, unusable: &[String]) -> Error {
+    if from_broker_id == NO_SURVIVOR {
+        let text = "no backup has the records of this partition; name a broker that has a replica";
+        return Error::new(ErrorCode::UnknownBackup, text);
+    }
+    let why = if unusable.is_empty() { "start a broker that has one".to_owned() } else { unusable.join("; ") };
+    Error::new(
+        ErrorCode::InvalidRequest,
+        format!("there is no backup, and no usable replica on a running broker: {why}"),
+    )
 }
 
 async fn from_backup(node: &Node, lost: LostMajority) -> Result<Option<pb::RecoverPartitionResponse>, Error> {
@@ -186,25 +201,50 @@ async fn from_backup(node: &Node, lost: LostMajority) -> Result<Option<pb::Recov
     node.backup_recovery.get().and_then(Weak::upgrade).ok_or_else(starting)?.recover(lost).await
 }
 
-#[cfg(test)]
-mod tests {
-    use flowstone_protocol::PartitionId;
+/// Waits for at most [`WAIT_MAX`] until the recovered partition takes writes. Returns false if it is still being opened.
+///
+/// # Errors
+/// `QUARANTINED` with the cause, whatever it is: after a retriable error, a client would recover once more.
+async fn takes_writes_soon(node: &Node, tp: TopicPartition) -> Result<bool, Error> {
+    let (began, mut pause) = (Instant::now(), PAUSE_MIN);
+    loop {
+        tokio::time::sleep(pause).await;
+        let state = takes_writes(node, tp).await;
+        // An early failure may still be that of the former replica.
+        if state == Ok(true) || began.elapsed() >= WAIT_MAX {
+            return state.map_err(|why| {
+                let text = format!("the recovery has begun, but the partition takes no writes: {why}");
+                Error::new(ErrorCode::Quarantined, text)
+            });
+        }
+        pause *= 2;
+    }
+}
 
-    use super::*;
-
-    #[test]
-    fn learner_with_less_data_is_refused_as_survivor() {
-        let row =
-            |role: &str, end_offset| ReplicaReport { role: role.to_owned(), end_offset, ..ReplicaReport::default() };
-        let tp = TopicPartition { topic: flowstone_protocol::TopicId::new(1), partition: PartitionId::new(0) };
-        let (me, other) = (BrokerId::new(1), BrokerId::new(2));
-        let better = |mine: &ReplicaReport, others: &[ReplicaReport]| {
-            better_than(mine, me, others.iter().chain([mine]).zip([other, me]).map(|(row, broker)| (broker, tp, row)))
+/// Returns whether the partition has a leader that takes writes. The error says why waiting does not help.
+async fn takes_writes(node: &Node, tp: TopicPartition) -> Result<bool, String> {
+    let entry = node.table.with(|table| table.partition(tp).cloned()).ok_or("its topic was deleted")?;
+    let reports = Reports::of(node, entry.places().map(|place| place.broker).collect::<Vec<_>>(), &[tp.topic]).await;
+    let is_current = |row: &ReplicaReport| entry.place(ReplicaId::new(row.replica_id)).is_some();
+    let leader = reports.leaders().get(&tp).copied().filter(|(_, row)| is_current(row) && confirmed(row));
+    if let Some((leader, row)) = leader {
+        let is_full = |free_bytes| free_bytes < node.config.storage.free_bytes_min;
+        return match &row.error {
+            Some(error) => Err(format!("broker {leader}: {}", error.message)),
+            None if reports.by_broker.get(&leader).is_some_and(|report| is_full(report.disk_free_bytes)) => {
+                Err(format!("the disk of broker {leader} is full; free some space"))
+            }
+            None => Ok(true),
         };
-        let more = [row("candidate", 9)];
-        assert!(better(&row("learner", 3), &more).is_some_and(|why| why.contains("broker 2 has more")));
-        assert_eq!(better(&row("learner", 9), &more), None);
-        assert_eq!(better(&row("candidate", 3), &more), None, "that is for the operator to decide");
-        assert!(better_than(&row("pulling", 0), me, std::iter::empty()).is_some());
+    }
+    // The only voter after a recovery is the first replica.
+    let Some(first) = entry.replicas().first() else { return Ok(false) };
+    if node.table.with(|table| table.broker(first.broker).is_none_or(|broker| broker.fenced)) {
+        return Err(format!("broker {} is down; start it", first.broker));
+    }
+    let row = reports.replicas().find(|(on, of, _)| (*on, *of) == (first.broker, tp)).map(|(.., row)| row);
+    match row.filter(|row| row.replica_id == 0 || is_current(row)).and_then(|row| row.error.as_ref()) {
+        Some(error) => Err(format!("broker {}: {}", first.broker, error.message)),
+        None => Ok(false),
     }
 }

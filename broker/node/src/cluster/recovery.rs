@@ -6,7 +6,7 @@
 //! 1. An operator requests it. The request is refused while any broker reports that a controller exists, or while a
 //!    majority of the voters answers.
 //! 2. The surviving broker persists a new id for its metadata replica, together with that replica's old id.
-//! 3. It opens the log under the new id, as the only voter, and so becomes the leader.
+//! 3. It opens the log under the new id, as the only voter, and so becomes the leader. A damaged log is rebuilt first.
 //! 4. It commits `PartitionRecovered`. The metadata then contains the new id, and all other replicas get new ids too.
 //!
 //! An interrupted recovery is completed as follows:
@@ -18,10 +18,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{MetadataCommand, RecoverPartition};
-use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, ReplicaLocation};
-use flowstone_protocol::peer::{HelloRequest, HelloResponse};
+use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, MetadataTable, ReplicaLocation};
+use flowstone_coordination::partition_machine::PartitionMachine;
+use flowstone_protocol::peer::{HelloRequest, HelloResponse, ReplicaSurvey};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, pb};
 use flowstone_replication::{Health, Role};
 use futures::future::{BoxFuture, join_all};
@@ -31,6 +33,8 @@ use super::broker_calls::{RecoverMetadata, send};
 use super::controller_client::{ControllerClient, MetadataRecovery};
 use crate::access::{Caller, Operation, Resource};
 use crate::partitions::calls::group;
+use crate::partitions::open::Replica;
+use crate::partitions::{losses, surveys};
 
 /// Maximum time that a forced recovery waits for the surviving metadata replica to become leader. As the only voter,
 /// the replica leads as soon as its log is open.
@@ -86,21 +90,25 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
     // of the first.
     let _turn = control.recovering.lock().await;
     let status = control.metadata().status();
+    let mut survey =
+        ReplicaSurvey { end_offset: status.end_offset.get(), last_term: status.term.get(), ..ReplicaSurvey::default() };
     // If the replica already leads under its new id, only the record of the recovery is missing.
     if unrecorded_survivor(control).is_none() || !status.is_ready() {
         check_no_controller(control)?;
-        if let Health::Lost { message, .. } | Health::Quarantined { message } = &status.health {
-            let text = format!("the metadata on broker {} is lost too ({message}); name another broker", control.me);
-            return Err(refused(text));
-        }
-        if matches!(status.role, Role::Opening | Role::Pulling) {
+        if matches!(status.health, Health::Lost { .. } | Health::Quarantined { .. } | Health::Failed { .. }) {
+            let voters;
+            (survey, voters) = survey_damaged(&control.metadata(), &control.table, control.me).await?;
+            check_no_majority(control, None, &voters).await?;
+        } else if matches!(status.role, Role::Opening | Role::Pulling) {
             let text = format!(
                 "broker {} is still copying or opening the metadata; try again, or name another broker",
                 control.me
             );
             return Err(refused(text));
+        } else {
+            let own = Some(control.metadata_id()).filter(|_| status.is_voter);
+            check_no_majority(control, own, &control.table.with(voters_in)).await?;
         }
-        check_no_majority(control).await?;
         if !validate_only {
             let survives_as = ReplicaId::new(rand::random::<u64>().max(1));
             let (done, opened) = oneshot::channel();
@@ -119,16 +127,40 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
     if !validate_only {
         commit_recovery_locked(control).await?;
     }
-    Ok(pb::RecoverPartitionResponse {
-        end_offset: status.end_offset.get(),
-        last_epoch: status.leader_epoch().get(),
-        backup: None,
-        detail: format!(
-            "the metadata of broker {} is kept up to offset {} (exclusive); changes that only other brokers had are \
-             lost, and their metadata replicas are replaced",
-            control.me, status.end_offset
-        ),
+    let kept = format!(
+        "the metadata of broker {} is kept up to offset {} (exclusive); changes that only other brokers had are lost, \
+         and their metadata replicas are replaced",
+        control.me, survey.end_offset
+    );
+    let detail = [vec![kept], losses::damage(&survey)].concat().join("; ");
+    Ok(pb::RecoverPartitionResponse { detail, ..losses::described(&survey, control.me, &[]) })
+}
+
+/// Reads the damaged metadata replica of the broker `me`, whose published state is `table`. Returns what a recovery
+/// would keep, and the voters in that metadata.
+///
+/// # Errors
+/// The metadata cannot be recovered from these files.
+#[inline(never)]
+pub fn survey_damaged<'a>(
+    replica: &'a Replica,
+    table: &'a Published<MetadataTable>,
+    me: BrokerId,
+) -> BoxFuture<'a, Result<(ReplicaSurvey, Vec<ReplicaLocation>), Error>> {
+    Box::pin(async move {
+        let lost = |why: &str| refused(format!("the metadata on broker {me} is lost too ({why}); name another broker"));
+        // The copy refuses the same feature levels, and readers do not see its changes.
+        let (machine, table) = PartitionMachine::metadata(table.with(MetadataTable::clone));
+        let survey = surveys::read(replica.survey_job().await?, machine).await.map_err(|error| lost(&error.message))?;
+        if table.with(|table| table.broker(me).is_none()) {
+            return Err(lost("what is left of it does not know this broker"));
+        }
+        Ok((survey, table.with(voters_in)))
     })
+}
+
+fn voters_in(table: &MetadataTable) -> Vec<ReplicaLocation> {
+    table.partition(METADATA_PARTITION).map(PartitionEntry::voters).unwrap_or_default()
 }
 
 /// Returns an error if this broker knows a controller. The metadata then has a majority and needs no recovery.
@@ -143,8 +175,13 @@ fn check_no_controller(control: &ControllerClient) -> Result<(), Error> {
 }
 
 /// Returns an error if another broker knows a controller, or if a majority of the metadata voters is running. A forced
-/// recovery would then split the cluster: it would have two controllers, and two leaders for every partition.
-async fn check_no_majority(control: &ControllerClient) -> Result<(), Error> {
+/// recovery would then split the cluster: it would have two controllers, and two leaders for every partition. `own` is the
+/// id of this broker's replica, if that can vote.
+async fn check_no_majority(
+    control: &ControllerClient,
+    own: Option<ReplicaId>,
+    voters: &[ReplicaLocation],
+) -> Result<(), Error> {
     let known =
         control.book.all().into_iter().filter(|(broker, entry)| *broker != control.me && !entry.address.is_empty());
     let asked = known.map(|(broker, entry)| async move {
@@ -152,10 +189,7 @@ async fn check_no_majority(control: &ControllerClient) -> Result<(), Error> {
         Some((broker, said))
     });
     let said: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-    let voters =
-        control.table.with(|table| table.partition(METADATA_PARTITION).map(PartitionEntry::voters).unwrap_or_default());
-    let own = Some(control.metadata_id()).filter(|_| control.metadata().status().is_voter);
-    match majority(control.me, own, &voters, &said) {
+    match majority(control.me, own, voters, &said) {
         Some(reason) => Err(refused(reason)),
         None => Ok(()),
     }
@@ -230,10 +264,8 @@ async fn commit_recovery_locked(control: &ControllerClient) -> Result<(), Error>
         return Ok(());
     }
     tracing::error!(from = %survivor, to = %own, "the metadata was recovered from this broker: changes may be lost");
-    let known_lost = control.table.with(|table| {
-        let voters = table.partition(METADATA_PARTITION).map(PartitionEntry::voters).unwrap_or_default();
-        voters.iter().map(|place| place.replica).filter(|replica| *replica != survivor).collect()
-    });
+    let voters = control.table.with(voters_in);
+    let known_lost = voters.iter().map(|place| place.replica).filter(|replica| *replica != survivor).collect();
     let command = RecoverPartition {
         tp: METADATA_PARTITION,
         survivor,

@@ -53,7 +53,7 @@ impl MetadataReplacement {
         shards: Weak<Shards<PartitionMachine>>,
     ) -> (TopicPartition, LocalReplica) {
         // The id is persisted first. If the broker crashes after that, its next start opens the new replica.
-        let recovered_from = if let Start::Recovered { from } = start { Some(from) } else { None };
+        let recovered_from = start.survivor();
         let note = move |cluster_identity: &mut ClusterIdentity| {
             (cluster_identity.metadata_replica, cluster_identity.recovered_from) = (Some(next), recovered_from);
         };

@@ -298,7 +298,7 @@ impl Reconciler {
         let Some(LocalReplica::Open(earlier)) = self.replicas.get(METADATA_PARTITION) else { return };
         let from = earlier.replica_id;
         tracing::error!(%from, to = %recovery.survives_as, "recovering the metadata from this broker's replica alone");
-        let start = Start::Recovered { from };
+        let start = Start::recovered(from, &earlier.replica.status());
         let peers: Peers = Arc::from([(recovery.survives_as, replacement.control.me)]);
         let (replacement, shards) = (replacement.clone(), self.shards.clone());
         // Any other replacement is aborted, because it would close the recovered replica.
@@ -475,6 +475,10 @@ impl Reconciler {
         config: Arc<TopicConfig>,
         earlier: Option<Arc<OpenPartition>>,
     ) {
+        let mut wanted = wanted.clone();
+        if let Some((from, earlier)) = wanted.start.survivor().zip(earlier.as_ref()) {
+            wanted.start = Start::recovered(from, &earlier.replica.status());
+        }
         let WantedReplica { tp, replica: replica_id, peers, start, .. } = wanted.clone();
         self.replicas.set(tp, LocalReplica::Opening);
         // The cluster works without its audit log. So that topic gets no reserved disk space, and cannot fail `/readyz`.
@@ -499,7 +503,7 @@ impl Reconciler {
         // An earlier replica of the partition must be closed first, and its deletion must have ended. While the broker
         // starts, there is no earlier replica.
         let is_first = self.done.is_none();
-        let (wanted, data_dir, starts) = (wanted.clone(), Arc::clone(&self.data_dir), self.restored_starts.clone());
+        let (data_dir, starts) = (Arc::clone(&self.data_dir), self.restored_starts.clone());
         let opening = self.openings.spawn(async move {
             if !is_first {
                 // The earlier replica's files are kept until the new replica has data that replaces them.

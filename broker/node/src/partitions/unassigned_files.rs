@@ -11,7 +11,7 @@ use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
 use flowstone_protocol::{ReplicaId, TopicPartition};
-use flowstone_storage::data_dir::{DIVERGED_SUFFIX, SET_ASIDE_NAME};
+use flowstone_storage::data_dir::{DAMAGED_SUFFIX, DIVERGED_SUFFIX, SET_ASIDE_NAME};
 use flowstone_storage::{DataDir, DataDirError, ReplicaIdentity};
 
 use crate::cluster::identity_file::IdentityFile;
@@ -35,7 +35,7 @@ impl SetAside {
             if name.ends_with(DIVERGED_SUFFIX) {
                 found.diverged += 1;
                 found.has_metadata |= name.starts_with(&metadata);
-            } else {
+            } else if !name.ends_with(DAMAGED_SUFFIX) {
                 found.unknown += 1;
             }
         }

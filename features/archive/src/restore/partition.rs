@@ -77,6 +77,7 @@ impl Restorer {
                 cut.backup.number, cut.end
             ),
             backup: Some(summary.to_pb()),
+            ..pb::RecoverPartitionResponse::default()
         }))
     }
 }

@@ -1,0 +1,71 @@
+//! Tests `flowstone partition recover` for partitions whose only replica is damaged.
+
+use crate::daemon::Setup;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+/// Returns the segment below `folder` that contains `text`, with its bytes and the text's position.
+fn segment_with(folder: &Path, text: &str) -> Option<(PathBuf, Vec<u8>, usize)> {
+    std::fs::read_dir(folder).ok()?.flatten().map(|entry| entry.path()).find_map(|path| {
+        if path.extension().is_none_or(|extension| extension != "log") {
+            return segment_with(&path, text);
+        }
+        let bytes = std::fs::read(&path).expect("readable");
+        let position = bytes.windows(text.len()).position(|window| window == text.as_bytes())?;
+        Some((path, bytes, position))
+    })
+}
+
+#[test]
+fn damaged_partitions_continue_with_all_that_can_be_read() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let data = folder.path().join("data");
+    let setup = Setup::new(&data);
+    let broker = setup.start();
+    broker.run(&["topic", "create", "t", "-p", "4"]).ok();
+    for (partition, values) in [&["end-0", "end-1"][..], &["mid-0", "mid-1", "mid-2"], &["gone"]].iter().enumerate() {
+        for value in *values {
+            broker.feed(&["produce", "t", "-p", &partition.to_string()], value.as_bytes()).ok();
+        }
+    }
+    broker.stop();
+    let find = |text| segment_with(&data.join("topics"), text).expect("stored");
+    let (path, bytes, position) = find("end-1");
+    std::fs::write(path, &bytes[..position]).expect("written");
+    let (path, mut bytes, position) = find("mid-1");
+    bytes[position] ^= 1;
+    std::fs::write(&path, bytes).expect("written");
+    std::fs::remove_file(path.with_extension("index")).expect("removed");
+    std::fs::remove_dir_all(find("gone").0.parent().expect("a folder")).expect("removed");
+
+    let broker = setup.start();
+    let outcomes = |arguments: &[&str]| {
+        let ended = broker.run(&[&["partition", "recover", "-o", "json"], arguments].concat());
+        let rows: Vec<Value> = serde_json::from_slice(&ended.stdout).expect("a list");
+        ended.fails(1, &["1 of 3 partitions"]);
+        rows
+    };
+    let planned = outcomes(&["t", "--dry-run"]);
+    let results = |rows: &[Value]| rows.iter().map(|row| row["result"].clone()).collect::<Vec<_>>();
+    assert_eq!(results(&planned), ["planned", "planned", "failed"]);
+    assert_eq!(planned[1]["recovered"]["gaps"], json!([{"start": 1, "end": 2}]));
+    assert!(planned[2]["error"].as_str().is_some_and(|error| error.contains("--from 1")), "{planned:?}");
+    assert!(!data.join("set-aside").exists(), "a dry run changes nothing");
+
+    let recovered = outcomes(&["--all"]);
+    assert_eq!(results(&recovered), ["recovered", "recovered", "failed"]);
+    assert_eq!(recovered[0]["recovered"], planned[0]["recovered"]);
+    let aside = recovered[1]["recovered"]["set_aside"].as_str().expect("a folder");
+    assert!(segment_with(Path::new(aside), "mid-0").is_some(), "the damaged file is kept");
+    broker.run(&["partition", "recover", "t", "2", "--from", "1"]).fails(0, &["was recovered", "starts empty"]);
+    broker.run(&["partition", "recover", "--all"]).fails(0, &["nothing needs a recovery"]);
+    for partition in ["0", "1", "2"] {
+        broker.feed(&["produce", "t", "-p", partition], b"new").ok();
+    }
+
+    broker.kill();
+    let broker = setup.start();
+    for (partition, values) in [("0", "end-0\nnew\n"), ("1", "mid-0\nmid-2\nnew\n"), ("2", "new\n")] {
+        assert_eq!(broker.run(&["consume", "t", "-p", partition, "-e"]).text(), values);
+    }
+}
