@@ -3,7 +3,7 @@
 
 mod moved_modules;
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 
 use flowstone_broker_config::{LogConfig, LogFormat};
 use flowstone_broker_node::log_names::NamedStderr;
@@ -97,6 +97,12 @@ pub fn init(config: &LogConfig) -> Result<LogLevel, TelemetryError> {
     };
     Registry::default().with(filter).with(lines).try_init().map_err(|_| TelemetryError::Twice)?;
     Ok(LogLevel { filter: handle, own: config.level.clone() })
+}
+
+/// Waits a moment for log messages that a slow stderr has not taken yet. The program calls this before it ends.
+pub fn flush() {
+    // This flush has no error.
+    drop(NamedStderr.flush());
 }
 
 fn filter(level: &str) -> Result<EnvFilter, TelemetryError> {

@@ -15,6 +15,7 @@
 //! - The crate sends a snapshot once and waits forever. The adapter repeats the request to copy the snapshot.
 
 mod bridge;
+mod delay;
 mod messages;
 mod quiescence;
 mod ticks;
@@ -29,6 +30,7 @@ use flowstone_storage::{EntryBody, HardState, Log, StorageError};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
 
+use self::delay::Delay;
 use self::messages::{from_raft_message, to_raft_message};
 use self::ticks::ELECTION_TICKS_MAX;
 use crate::effects::{FetchOrder, Fetched};
@@ -47,7 +49,7 @@ const SNAPSHOT_RETRY_TICKS: u64 = 10;
 /// not in sync, and is not chosen as the next leader.
 const ACTIVE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 /// Maximum number of entries by which a replica may lag behind the leader and still be in sync. The lag is measured
-/// from the last entry that the replica has acknowledged.
+/// from the last entry that the replica has acknowledged. [`Delay`] limits the lag in time.
 const IN_SYNC_ENTRIES: u64 = 4_096;
 /// Maximum number of members whose last-contact time a leader tracks. No Raft group has that many members.
 const HEARD_MAX: usize = 64;
@@ -59,6 +61,14 @@ const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 /// Error that reports a panic of the Raft crate. The replica's Raft state must not be used again.
 #[derive(Debug)]
 pub(crate) struct Panicked(pub(crate) String);
+
+/// What a leader knows of another member, beyond the Raft crate's progress.
+struct Contact {
+    id: u64,
+    /// Tick at which the leader last received a message from the member.
+    heard_at: u64,
+    delay: Delay,
+}
 
 /// Raft state of one replica.
 pub(crate) struct RaftAdapter {
@@ -80,8 +90,8 @@ pub(crate) struct RaftAdapter {
     /// Raft term in which the leader's process is known to have exited, if any. While this is the current term, an
     /// election can start before the usual timeout.
     gone: Option<u64>,
-    /// Id of each member of the Raft group, and the tick at which the leader last received a message from that member.
-    heard: Vec<(u64, u64)>,
+    /// The members from which this replica has received a message as their leader.
+    heard: Vec<Contact>,
     /// Term in which the group began, if this replica starts the group's first election at once.
     campaigns_in: Option<u64>,
 }
@@ -235,19 +245,38 @@ impl RaftAdapter {
         }
         self.offered_at = self.ticks;
         let raft = &self.node.raft;
-        let (index, index_term) = {
-            let log = self.log();
-            let index = log.checkpoint().applied;
-            (index, log.term_at(index).unwrap_or_default())
-        };
-        let offer = |&id: &u64| PeerMessage {
-            from: ReplicaId::new(self.id),
-            to: ReplicaId::new(id),
-            term: Term::new(raft.term),
-            body: PeerBody::SnapshotOffer { index, index_term },
+        let log = self.log();
+        let offer = |id: u64, pending: u64| {
+            let index = log.checkpoint().applied.max(RaftIndex::new(pending));
+            PeerMessage {
+                from: ReplicaId::new(self.id),
+                to: ReplicaId::new(id),
+                term: Term::new(raft.term),
+                body: PeerBody::SnapshotOffer { index, index_term: log.term_at(index).unwrap_or_default() },
+            }
         };
         let waiting = raft.prs().iter().filter(|(_, progress)| progress.state == ProgressState::Snapshot);
-        waiting.map(|(id, _)| offer(id)).collect()
+        waiting.map(|(id, progress)| offer(*id, progress.pending_snapshot)).collect()
+    }
+
+    /// Stops the appends to those learners that should copy their backlog instead, and makes their offers due. `fetches`
+    /// are the reads of committed entries that Raft has just requested. Returns whether there was such a learner.
+    pub(crate) fn let_learners_copy(&mut self, fetches: &[FetchOrder]) -> bool {
+        let raft = &self.node.raft;
+        let is_leader = self.is_leader();
+        let copying = raft.prs().conf().learners().iter().filter(|_| is_leader).filter_map(|&id| {
+            let progress = raft.prs().get(id).filter(|progress| progress.state != ProgressState::Snapshot)?;
+            let next = fetches.iter().map(|order| order.first.get()).find(|first| *first == progress.next_idx)?;
+            Some((id, self.node.store().learner_copies_to(id, progress.matched, next)?))
+        });
+        let copying: Vec<(u64, RaftIndex)> = copying.collect();
+        for &(id, index) in &copying {
+            if let Some(progress) = self.node.raft.mut_prs().get_mut(id) {
+                progress.become_snapshot(index.get());
+                self.offered_at = 0;
+            }
+        }
+        !copying.is_empty()
     }
 
     /// Returns the repeated snapshot offers that are due at this tick. Each offer tells a lagging follower again to
@@ -376,9 +405,10 @@ impl RaftAdapter {
             .prs()
             .iter()
             .map(|(&id, progress)| {
-                let heard = self.heard.iter().find(|(other, _)| *other == id).map(|(_, at)| *at);
-                let is_active = id == self.id || heard.is_some_and(|at| at + ACTIVE_TICKS >= self.ticks);
+                let contact = self.heard.iter().find(|contact| contact.id == id);
+                let is_active = id == self.id || contact.is_some_and(|it| it.heard_at + ACTIVE_TICKS >= self.ticks);
                 let matched = if id == self.id { last } else { progress.matched };
+                let is_late = contact.is_some_and(|it| it.delay.at(self.ticks, raft.term, matched, last).is_late);
                 let lag_entries = last.saturating_sub(matched);
                 MemberStatus {
                     replica: ReplicaId::new(id),
@@ -386,6 +416,7 @@ impl RaftAdapter {
                     matched: RaftIndex::new(matched),
                     is_active,
                     in_sync: is_active
+                        && !is_late
                         && lag_entries <= IN_SYNC_ENTRIES
                         && (id == self.id || progress.state == ProgressState::Replicate),
                     lag_entries,
@@ -394,6 +425,17 @@ impl RaftAdapter {
             .collect();
         members.sort_unstable_by_key(|member| member.replica);
         members
+    }
+
+    /// Updates each follower's [`Delay`]. A leader calls this at its ticks.
+    fn time_followers(&mut self) {
+        let raft = &self.node.raft;
+        let last = raft.raft_log.last_index();
+        for contact in &mut self.heard {
+            if let Some(progress) = raft.prs().get(contact.id) {
+                contact.delay = contact.delay.at(self.ticks, raft.term, progress.matched, last);
+            }
+        }
     }
 
     pub(crate) fn has_ready(&self) -> bool {
@@ -436,7 +478,7 @@ impl RaftAdapter {
         self.voters = sorted(&membership);
         self.timeout_of = None;
         self.set_election_timeout();
-        self.heard.retain(|(id, _)| membership.contains(ReplicaId::new(*id)));
+        self.heard.retain(|contact| membership.contains(ReplicaId::new(contact.id)));
         Ok(membership)
     }
 
@@ -456,13 +498,14 @@ fn sorted(membership: &Membership) -> Vec<u64> {
     voters
 }
 
-/// Records in `heard` that the Raft member `id` was last heard from at tick `ticks`. `heard` is a list of (member id,
-/// tick) pairs.
-fn hear(heard: &mut Vec<(u64, u64)>, id: u64, ticks: u64) {
-    if let Some((_, at)) = heard.iter_mut().find(|(other, _)| *other == id) {
-        *at = ticks;
+/// Records in `heard` that the Raft member `id` was last heard from at tick `ticks`.
+fn hear(heard: &mut Vec<Contact>, id: u64, ticks: u64) {
+    if let Some(contact) = heard.iter_mut().find(|contact| contact.id == id) {
+        contact.heard_at = ticks;
     } else if heard.len() < HEARD_MAX {
-        heard.push((id, ticks));
+        // Most groups have two followers, and a broker has thousands of groups.
+        heard.reserve_exact(1);
+        heard.push(Contact { id, heard_at: ticks, delay: Delay::default() });
     }
 }
 

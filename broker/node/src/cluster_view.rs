@@ -138,6 +138,7 @@ pub struct Watcher {
     permissions: CallerWatch,
     changes: watch::Receiver<Offset>,
     replicas: watch::Receiver<u64>,
+    disk_hangs: watch::Receiver<bool>,
     include_internal: bool,
     /// Offset in the metadata log up to which changes were sent to the watching client; `None` before the first update.
     told: Option<Offset>,
@@ -165,6 +166,7 @@ impl Watcher {
             permissions: caller.watch(),
             changes: node.table.changes(),
             replicas: node.replicas.changes(),
+            disk_hangs: node.control.disk.changes(),
             node,
             caller,
             include_internal,
@@ -185,12 +187,14 @@ impl Watcher {
             }
             self.changes.borrow_and_update();
             self.replicas.borrow_and_update();
+            self.disk_hangs.borrow_and_update();
             if let Some(update) = self.update() {
                 return Some(update);
             }
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
                 changed = self.replicas.changed() => changed.ok()?,
+                changed = self.disk_hangs.changed() => changed.ok()?,
                 changed = self.permissions.changed() => changed.ok()?,
             }
         }

@@ -12,17 +12,26 @@
 use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Write};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use flowstone_coordination::metadata::table::{METADATA_TOPIC, METADATA_TOPIC_ID};
 use flowstone_protocol::TopicId;
 use parking_lot::RwLock;
 use tracing_subscriber::fmt::MakeWriter;
 
+use crate::log_output::LogOutput;
+
 /// Maximum number of topics whose names are stored. Names of deleted topics are included, because later messages may
 /// still mention them. If there are more topics, the oldest names are removed.
 const NAMES_MAX: usize = 100_000;
 /// Length of a topic id in its text form.
 const ID_BYTES: usize = 36;
+/// Maximum time that the end of the process waits for unwritten log messages.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+/// The thread that writes to stderr, from the first message on; `None` if it could not be started.
+static OUTPUT: OnceLock<Option<LogOutput>> = OnceLock::new();
 
 /// Topic names by topic id, for showing names in log messages. Global, because the whole process writes its log
 /// messages to one place. Locked only for a lookup or a change.
@@ -124,7 +133,7 @@ fn next_id(line: &str, from: usize) -> Option<(usize, TopicId)> {
     None
 }
 
-/// Writes log messages to stderr, with topic names instead of ids. Each message is written immediately.
+/// Writes log messages to stderr, with topic names instead of ids.
 #[derive(Clone, Copy, Debug)]
 pub struct NamedStderr;
 
@@ -138,16 +147,20 @@ impl MakeWriter<'_> for NamedStderr {
 
 impl Write for NamedStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut stderr = io::stderr().lock();
-        match std::str::from_utf8(line) {
-            Ok(text) => stderr.write_all(named(text).as_bytes())?,
-            Err(_) => stderr.write_all(line)?,
+        let text = std::str::from_utf8(line).map(named);
+        let bytes = text.as_ref().map_or(line, |text| text.as_bytes());
+        match OUTPUT.get_or_init(|| LogOutput::start(io::stderr()).ok()) {
+            Some(output) => output.write(bytes),
+            None => io::stderr().write_all(bytes)?,
         }
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        if let Some(Some(output)) = OUTPUT.get() {
+            output.flush(FLUSH_MAX);
+        }
+        Ok(())
     }
 }
 

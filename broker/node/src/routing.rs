@@ -59,11 +59,19 @@ impl Led {
 impl Node {
     /// Returns the leader of the partition `tp`. `told` is the leader according to the cluster metadata. If this broker
     /// has a replica of the partition, that replica's view takes precedence unless it is older than `told`.
+    ///
+    /// A broker whose disk hangs never names itself. It can acknowledge nothing, and may not notice that it was replaced.
     pub fn led(&self, tp: TopicPartition, told: Option<Leader>) -> Led {
-        let told = Led::told(told);
-        let Some(LocalReplica::Open(partition)) = self.replicas.get(tp) else { return told };
-        let status = partition.replica.status();
-        Led::seen(self.id, status.role, status.leader_epoch(), status.leader_broker, told)
+        let mut led = Led::told(told);
+        if let Some(LocalReplica::Open(partition)) = self.replicas.get(tp) {
+            let status = partition.replica.status();
+            led = Led::seen(self.id, status.role, status.leader_epoch(), status.leader_broker, led);
+        }
+        if led.by == Some(self.id) && self.control.disk.hangs() {
+            Led { by: None, is_heard: false, ..led }
+        } else {
+            led
+        }
     }
 
     /// Returns the leader of `tp`, according to this broker's replica or to the metadata, whichever is newer.

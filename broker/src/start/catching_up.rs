@@ -2,7 +2,7 @@
 //! next broker too early.
 //!
 //! A partition without a leader is not waited for: its other brokers may be started only once this one is ready. A
-//! broker that has caught up stays ready if it falls behind later.
+//! leader whose disk hangs counts as none. A broker that has caught up stays ready if it falls behind later.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ async fn still_behind(node: &Node, partitions: &[TopicPartition]) -> Vec<TopicPa
     let topics: BTreeSet<TopicId> = partitions.iter().map(|tp| tp.topic).collect();
     let brokers: Vec<BrokerId> = node.table.with(|table| table.brokers().map(|broker| broker.id).collect());
     let reports = Reports::of(node, brokers, &Vec::from_iter(topics)).await;
-    let (leaders, rows) = (reports.leaders(), reports.rows());
+    let (leaders, rows) = (reports.working_leaders(), reports.rows());
     let is_behind = |tp: TopicPartition, open: Option<&OpenPartition>| {
         let status = open.map(|partition| partition.replica.status());
         // Waiting does not help these replicas.
@@ -85,7 +85,7 @@ async fn still_behind(node: &Node, partitions: &[TopicPartition]) -> Vec<TopicPa
                 Some(status) => status.leader_broker,
                 None => entry.leader().map(|leader| leader.broker),
             };
-            leader.is_some_and(|leader| reports.silent.contains(&leader))
+            leader.is_some_and(|leader| reports.silent.contains(&leader) && !reports.hung.contains(&leader))
         })
     };
     let behind = partitions.iter().filter(|&&tp| match node.replicas.get(tp) {

@@ -39,6 +39,15 @@ async fn producer(client: &Client) -> Producer {
 }
 
 #[tokio::test]
+async fn controller_that_ignores_the_question_permits_no_stop() {
+    let cluster = FakeCluster::start(&NO_RACKS, &[]).await;
+    let admin = cluster.client(1).await.admin();
+    assert!(admin.cluster_health().await.unwrap().is_healthy());
+    let error = admin.cluster_health_without(2).await.unwrap_err();
+    assert!(error.code() == ErrorCode::Unsupported && error.to_string().contains("older release"), "{error}");
+}
+
+#[tokio::test]
 async fn moving_leader_keeps_records_in_order() {
     let cluster = FakeCluster::start(&NO_RACKS, &[("t", 1)]).await;
     let producer = producer(&cluster.client(1).await).await;

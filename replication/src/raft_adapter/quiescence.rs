@@ -54,6 +54,7 @@ impl RaftAdapter {
             self.pass(ticks - 1);
             self.ticks += 1;
             self.ticks_since_heartbeat += 1;
+            self.time_followers();
             if self.check_quorum()? == Ticked::Step {
                 return Ok(Some(Ticked::Step));
             }
@@ -180,13 +181,14 @@ impl RaftAdapter {
     /// the leader's last contact with a majority.
     pub(crate) fn rested(&mut self, until: u64, heard: &[(ReplicaId, u64)]) {
         self.pass(until.saturating_sub(self.ticks));
+        self.time_followers();
         let oldest = heard.iter().map(|&(_, at)| at).min().unwrap_or(self.ticks);
         let since = self.ticks.saturating_sub(oldest);
         self.node.raft.election_elapsed = usize::try_from(since).unwrap_or(usize::MAX);
         for &(replica, at) in heard {
             if let Some(progress) = self.node.raft.mut_prs().get_mut(replica.get()) {
                 progress.recent_active = at > oldest;
-                let known = self.heard.iter().find(|(other, _)| *other == replica.get()).map_or(0, |(_, at)| *at);
+                let known = self.heard.iter().find(|contact| contact.id == replica.get()).map_or(0, |it| it.heard_at);
                 hear(&mut self.heard, replica.get(), known.max(at));
             }
         }

@@ -128,6 +128,7 @@ impl RaftAdapter {
             return Ok(if due { Ticked::Step } else { Ticked::Done });
         }
         self.ticks_since_heartbeat += 1;
+        self.time_followers();
         if self.check_quorum()? == Ticked::Step {
             return Ok(Ticked::Step);
         }

@@ -361,6 +361,31 @@ fn leader_with_slowly_flushing_followers_keeps_leading() {
     }
 }
 
+#[test]
+fn follower_that_answers_but_flushes_nothing_is_not_in_sync_after_100_ticks() {
+    let mut group = Group::new(2);
+    while group.leader().is_none() {
+        group.go_on(&[0, 1, 2]);
+    }
+    let leader = group.leader().expect("just now");
+    let (other, hung) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut lagging_after = |ticks: u32, flushing: &[usize]| {
+        for _ in 0..ticks {
+            group.write(leader);
+            group.go_on(flushing);
+        }
+        let (sender, mut receiver) = tokio::sync::oneshot::channel();
+        group.step(leader, Event::Group { reply: flowstone_replication::Reply::from(sender) });
+        let members = receiver.try_recv().expect("answered").expect("a status").members;
+        assert!(members.iter().all(|member| member.is_active), "{members:?}");
+        members.iter().filter(|member| !member.in_sync).map(|member| member.replica.get()).collect::<Vec<_>>()
+    };
+    assert_eq!(lagging_after(5, &[0, 1, 2]), [0; 0]);
+    assert_eq!(lagging_after(90, &[leader, other]), [0; 0]);
+    assert_eq!(lagging_after(20, &[leader, other]), [VOTERS[hung]]);
+    assert_eq!(lagging_after(5, &[0, 1, 2]), [0; 0]);
+}
+
 /// A leader sends entries before flushing them, so all replicas flush in parallel. If the leader's flush ends last, the
 /// acknowledgement waits for it.
 #[test]

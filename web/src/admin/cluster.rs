@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::answers::{Totals, cluster_settings, ok};
-use super::asking::{if_known, read};
+use super::asking::{Id, if_known, read};
 use super::history::{Latest, Rates};
 use super::list::{Listed, Listing};
 use crate::call::Call;
@@ -28,6 +28,7 @@ struct Broker {
     state: &'static str,
     controller: bool,
     draining: bool,
+    maintenance_until_ms: Option<i64>,
     address: String,
     peer_address: String,
     rack: String,
@@ -49,6 +50,7 @@ impl Broker {
             id: it.id,
             state: if it.state == BrokerState::Alive { "alive" } else { "dead" },
             draining: it.draining,
+            maintenance_until_ms: it.maintenance_until_ms,
             replicas: Some(it.replicas),
             leaders: Some(it.leaders),
             disk_free_bytes: of_disk(it.disk_free_bytes),
@@ -97,14 +99,19 @@ struct Seen {
     missing: Vec<String>,
 }
 
-async fn look(call: &Call) -> Result<Seen, Failure> {
+/// With `without`, also asks whether that broker can be stopped, and fails if the controller does not tell.
+async fn look(call: &Call, without: Option<Id>) -> Result<Seen, Failure> {
     let admin = call.admin()?;
     let cluster = read(admin.describe_cluster()).await?;
     let health = async {
         cluster.controller.ok_or_else(no_controller)?;
-        read(admin.cluster_health()).await
+        match without {
+            Some(Id(broker)) => read(admin.cluster_health_without(broker)).await,
+            None => read(admin.cluster_health()).await,
+        }
     };
     let (health, mut latest) = tokio::join!(health, Latest::ask(&admin, HistoryOf::Brokers));
+    let health = if without.is_some() { Ok(health?) } else { health };
     let mut missing = Vec::new();
     let mut health = if_known("the states of brokers and partitions", health, &mut missing);
     missing.append(&mut latest.missing);
@@ -126,7 +133,7 @@ pub(super) fn no_controller() -> Failure {
 
 pub(super) async fn brokers(call: Call) -> Answer {
     let listing = Listing::of::<Broker>(&call.query)?;
-    let Seen { brokers, missing, .. } = look(&call).await?;
+    let Seen { brokers, missing, .. } = look(&call, None).await?;
     ok(&listing.page(brokers, missing)?.allowing(call.allowed(&Resource::Cluster)))
 }
 
@@ -147,7 +154,8 @@ async fn survey(call: &Call) -> Result<Surveyed, Failure> {
 }
 
 pub(super) async fn health(call: Call) -> Answer {
-    let (mut looking, mut surveying) = (pin!(look(&call)), pin!(survey(&call)));
+    let without = call.query.get("without")?;
+    let (mut looking, mut surveying) = (pin!(look(&call, without)), pin!(survey(&call)));
     let (seen, surveyed) = tokio::select! {
         seen = &mut looking => (seen, None),
         surveyed = &mut surveying => (looking.await, Some(surveyed)),
@@ -193,6 +201,8 @@ fn unknown_health(controller: Option<i32>, surveyed: Option<Surveyed>) -> Value 
         "partitions": [],
         "archive": null,
         "mirror_problems": [],
+        "notes": [],
+        "without": null,
     })
 }
 

@@ -24,6 +24,8 @@ pub(super) struct ClientView<'a> {
     endpoints: BTreeMap<BrokerId, Endpoint>,
     directories: BTreeMap<BrokerId, DirectoryId>,
     lagging: Lagging,
+    /// Brokers whose disks hang.
+    hung: Vec<BrokerId>,
 }
 
 /// Leader and replicas of a partition, as they are reported to a Kafka client.
@@ -50,7 +52,7 @@ impl<'a> ClientView<'a> {
         let directories: BTreeMap<_, _> = cluster.brokers.iter().map(|broker| (broker.id, broker.directory)).collect();
         let lagging =
             call.node.control.lagging.now(|broker| directories.contains_key(&broker) && cluster.is_alive(broker));
-        Self { call, cluster, endpoints, directories, lagging }
+        Self { call, cluster, endpoints, directories, lagging, hung: call.node.control.hung_brokers() }
     }
 
     /// Like [`ClientView::of`], but if this broker does not know one of the topics, it first waits briefly for newer
@@ -114,6 +116,7 @@ impl<'a> ClientView<'a> {
     /// disk may not have arrived yet, so the metadata decides about those.
     fn is_in_sync(&self, entry: &PartitionEntry, place: &ReplicaLocation) -> bool {
         self.is_alive(place.broker)
+            && !self.hung.contains(&place.broker)
             && !self.lagging.contains(place.replica)
             && self.directories.get(&place.broker) == Some(&place.directory)
             && entry.joining().all(|joining| joining != place)

@@ -13,6 +13,10 @@ pub(super) enum Cause {
     MajorityLost,
     /// The broker is down, and replicas are still assigned to it.
     Down(BrokerId),
+    /// A write to the broker's disk has not ended for ten seconds.
+    DiskHangs(BrokerId),
+    /// A write to the broker's disk has failed.
+    DiskFails(BrokerId),
     /// The broker's disk accepts no more writes.
     DiskFull(BrokerId),
     /// The broker sends heartbeats, but does not answer requests of the controller.
@@ -21,6 +25,8 @@ pub(super) enum Cause {
     Outdated(BrokerId),
     /// Replicas on the broker have failed.
     Failed(BrokerId),
+    /// Replicas on the broker are not in sync, and a write to its disk has not ended for a second.
+    DiskStalls(BrokerId),
     /// A partition has no leader, although the brokers with its replicas are running.
     NoLeader,
     /// The broker was decommissioned, but a partition still has a replica there according to the metadata.
@@ -46,6 +52,9 @@ impl Cause {
             Self::Diverged(broker, _)
             | Self::Down(broker)
             | Self::Outdated(broker)
+            | Self::DiskHangs(broker)
+            | Self::DiskFails(broker)
+            | Self::DiskStalls(broker)
             | Self::DiskFull(broker)
             | Self::Unanswering(broker)
             | Self::Failed(broker)
@@ -74,8 +83,8 @@ impl Cause {
             ),
             Self::MajorityLost => (
                 "partitions have lost the disks of too many replicas, and waiting does not help".to_owned(),
-                "for each, run `flowstone partition recover TOPIC PARTITION` with `--from BROKER`, or with \
-                 `--from-backup` if no replica is left; or delete the topic"
+                "run `flowstone partition recover --all`, which shows first what is lost; for one partition, add its \
+                 topic and number with `--from BROKER` or `--from-backup` instead; or delete the topic"
                     .to_owned(),
             ),
             Self::Outdated(broker) => (
@@ -92,6 +101,20 @@ impl Cause {
                      replace {broker} NEW"
                 ),
             ),
+            Self::DiskHangs(broker) => (
+                format!("the disk of broker {broker} hangs"),
+                "check that its volume is attached and not frozen; the broker catches up by itself once the disk \
+                 answers; stop no other broker until then"
+                    .to_owned(),
+            ),
+            Self::DiskFails(broker) => (
+                format!("writes to the disk of broker {broker} fail"),
+                format!("see the log of broker {broker} and `dmesg` on its machine; repair or replace the disk"),
+            ),
+            Self::DiskStalls(broker) => (
+                format!("the disk of broker {broker} is slow or hangs"),
+                "check its volume, and what else writes to it".to_owned(),
+            ),
             Self::DiskFull(broker) => (
                 format!("the disk of broker {broker} is full"),
                 "free some space there, lower retention.ms or retention.bytes, or delete topics; until then, the \
@@ -104,7 +127,10 @@ impl Cause {
             ),
             Self::Failed(broker) => (
                 format!("replicas have failed: {detail}"),
-                format!("see the log of broker {broker}, and `flowstone cluster health -o wide` for each partition"),
+                format!(
+                    "see the log of broker {broker}, and `flowstone cluster health -o wide` for each partition; if \
+                     damaged ones stay without a leader, `flowstone partition recover --all` continues with what is left"
+                ),
             ),
             Self::NoLeader => (
                 "some partitions have no leader, although their brokers are running".to_owned(),

@@ -55,7 +55,7 @@ pub fn list_partitions<'a>(
         }
         let ids: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
         let reports = Reports::of(node, brokers.iter().copied(), &ids).await;
-        let (leaders, rows) = (reports.leaders(), reports.rows());
+        let (leaders, rows) = (reports.working_leaders(), reports.rows());
         let silent = brokers.iter().filter(|broker| !reports.by_broker.contains_key(broker));
         Ok(pb::ListPartitionsResponse {
             topics: topics.iter().map(|topic| without_configs(node, topic, &leaders, &rows)).collect(),
@@ -81,7 +81,7 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
             help,
         }
     });
-    let described = without_configs(node, topic, &reports.leaders(), &reports.rows());
+    let described = without_configs(node, topic, &reports.working_leaders(), &reports.rows());
     let origins = topic.origins.iter().map(|origin| pb::TopicOrigin {
         topic_id: origin.topic.to_bytes().to_vec().into(),
         end_offsets: origin.ends.iter().map(|end| end.get()).collect(),
@@ -126,7 +126,7 @@ fn without_configs(
     pb::TopicDescription {
         name: topic.name.clone(),
         topic_id: topic.id.to_bytes().to_vec().into(),
-        replication_factor: topic.replication_factor as i32,
+        replication_factor: replication_factor(topic),
         internal: topic.internal,
         configs: Vec::new(),
         partitions: partitions.collect(),
@@ -135,6 +135,11 @@ fn without_configs(
         frozen: topic.is_frozen,
         key_partitioner: partitioner_for_clients(&topic.overrides),
     }
+}
+
+/// Returns the replication factor that clients are shown: the fewest replicas that a partition of the topic has now.
+pub(super) fn replication_factor(topic: &Topic) -> i32 {
+    topic.entries().map(|(_, entry)| entry.replicas().len() as i32).min().unwrap_or(0)
 }
 
 /// Describes a partition from the state of this broker's replica. Used when no status was fetched from its leader.
@@ -152,12 +157,12 @@ fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb
             description.local_start = status.archive.map(|archive| archive.local_start.get());
             description.archived_end = status.archived_end().map(Offset::get);
             description.archived_bytes = status.archive.map_or(0, |archive| archive.stored_bytes);
-            if status.is_ready() && entry.replicas().len() == 1 {
+            if status.is_ready() && led.by.is_some() && entry.replicas().len() == 1 {
                 description.in_sync = vec![node.id.get()];
             }
             description.error = health_error(&status.health)
                 .map(|error| error.with_topic(&*partition.topic).with_partition(tp.partition).to_detail());
-            if description.error.is_none() && entry.replicas().len() > 1 {
+            if description.error.is_none() && (entry.replicas().len() > 1 || node.control.disk.hangs()) {
                 let why = without_leader(node, led);
                 description.error =
                     Some(stale(format!("{why}: the figures are from the replica on broker {}", node.id)));
@@ -176,7 +181,11 @@ fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb
 /// Says why no leader has described a partition: its broker is down and was not asked, or it did not answer.
 fn without_leader(node: &Node, led: Led) -> String {
     match led.by.filter(|leader| *leader != node.id) {
+        Some(leader) if node.control.hung_brokers().contains(&leader) => {
+            format!("the disk of broker {leader}, the last known leader, hangs")
+        }
         Some(leader) => format!("broker {leader}, the last known leader, does not answer"),
+        None if node.control.disk.hangs() => format!("the disk of broker {} hangs", node.id),
         None => "the partition has no known leader".to_owned(),
     }
 }
@@ -199,6 +208,7 @@ fn empty(tp: TopicPartition, entry: &PartitionEntry, led: Led) -> pb::PartitionD
         local_start: None,
         archived_end: None,
         archived_bytes: 0,
+        pinned: entry.is_pinned(),
     }
 }
 
@@ -213,11 +223,11 @@ fn stale(why: String) -> pb::ErrorDetail {
         .to_detail()
 }
 
-/// Returns the ids of the brokers that have an in-sync replica of the partition. An in-sync replica is a voter that has
-/// all committed entries, according to the leader's status `report`.
+/// Returns the ids of the brokers that have an in-sync replica of the partition. An in-sync replica is a voter that keeps
+/// up with the leader's entries, according to the leader's status `report`.
 ///
 /// `rows` holds the status that each broker has reported for its own replicas. A follower is left out if that status
-/// shows it as missing, opening, receiving a snapshot transfer, or failed.
+/// shows it as missing, opening, receiving a snapshot transfer, or failed, or if its disk hangs.
 pub fn in_sync(
     (tp, entry): (TopicPartition, &PartitionEntry),
     leader: BrokerId,

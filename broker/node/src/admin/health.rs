@@ -1,15 +1,20 @@
-//! Reports the health of the cluster, as seen by the controller: brokers, unhealthy partitions, and causes.
+//! Reports the health of the cluster, as seen by the controller: brokers, unhealthy partitions, causes and notes.
+
+mod racks;
+mod without;
 
 use std::collections::HashMap;
 use std::sync::Weak;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable, Topic};
-use flowstone_protocol::peer::ReplicaReport;
+use flowstone_coordination::metadata::upgrade;
+use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
 use futures::future::BoxFuture;
 
+use self::without::Evidence;
 use super::causes::{Cause, Causes};
 use super::describe::in_sync;
 use super::mirror_health;
@@ -21,6 +26,8 @@ use crate::node::Node;
 
 /// Maximum number of unhealthy partitions that one response lists.
 const UNHEALTHY_MAX: usize = 1000;
+/// Maximum age of the brokers' disk probes in a report. The question whether a broker can be stopped gets new ones.
+const PROBE_AGE_MAX: Duration = Duration::from_secs(1);
 
 pub async fn health(
     node: &Node,
@@ -37,7 +44,7 @@ impl Runs<calls::ClusterHealth> for Node {
     fn run<'a>(
         &'a self,
         _caller: &'a Caller,
-        _call: calls::ClusterHealth,
+        calls::ClusterHealth(request): calls::ClusterHealth,
     ) -> BoxFuture<'a, Result<pb::ClusterHealthResponse, Error>> {
         Box::pin(async move {
             if !self.control.leads() {
@@ -46,10 +53,16 @@ impl Runs<calls::ClusterHealth> for Node {
             // Copies the table, so that the loop over all partitions does not hold the table's lock, which every reader
             // needs.
             let table = self.table.with(MetadataTable::clone);
+            let stopped = request.without_broker_id.map(BrokerId::new);
+            if let Some(unknown) = stopped.filter(|broker| table.broker(*broker).is_none()) {
+                let text = format!("there is no broker {unknown}; `flowstone broker-admin list` shows the brokers");
+                return Err(Error::new(ErrorCode::InvalidRequest, text));
+            }
+            let probe_age_max = if stopped.is_some() { Duration::ZERO } else { PROBE_AGE_MAX };
             let alive = table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
             let archive = async { self.archive_watch.get().and_then(Weak::upgrade)?.status().await };
-            let (reports, archive) = tokio::join!(Reports::of(self, alive, &[]), archive);
-            let leaders = reports.leaders();
+            let (reports, archive) = tokio::join!(Reports::with_probes(self, alive, &[], Some(probe_age_max)), archive);
+            let leaders = reports.working_leaders();
             let mut leads: HashMap<BrokerId, i32> = HashMap::new();
             for (leader, _) in leaders.values() {
                 *leads.entry(*leader).or_default() += 1;
@@ -64,6 +77,8 @@ impl Runs<calls::ClusterHealth> for Node {
                 causes: Vec::new(),
                 archive,
                 mirror_problems: mirror_health::problems(&table, now()),
+                notes: notes(self, &table),
+                without: None,
             };
             let mut causes = Causes::default();
             let rows = reports.rows();
@@ -101,19 +116,50 @@ impl Runs<calls::ClusterHealth> for Node {
                 .brokers()
                 .map(|broker| {
                     let leaders = leads.get(&broker.id).copied().unwrap_or(0);
-                    let is_silent = reports.silent.contains(&broker.id);
+                    let disk = reports.disk(broker.id);
+                    let is_silent = reports.silent.contains(&broker.id) && disk != DiskProbe::Hangs;
+                    if let Some(cause) =
+                        disk_cause(broker.id, disk).filter(|_| !broker.fenced && disk != DiskProbe::Stalls)
+                    {
+                        causes.holds(cause);
+                    }
                     if is_silent {
                         causes.holds(Cause::Unanswering(broker.id));
                     }
                     if is_disk_full(self, broker, now) {
                         causes.holds(Cause::DiskFull(broker.id));
                     }
-                    broker_health(self, &table, broker, leaders, is_silent, now)
+                    broker_health(self, &table, broker, leaders, is_silent, disk, now)
                 })
                 .collect();
             response.causes = causes.told(self.id);
+            if let Some(stopped) = stopped {
+                let full = table.brokers().filter(|broker| is_disk_full(self, broker, now));
+                let full: Vec<BrokerId> = full.map(|broker| broker.id).collect();
+                let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &full };
+                response.without = Some(evidence.check(&table, stopped)?);
+            }
             Ok(response)
         })
+    }
+}
+
+/// Returns what an operator should know, although it does not make the cluster unhealthy.
+fn notes(node: &Node, table: &MetadataTable) -> Vec<pb::HealthNote> {
+    let mut notes = racks::notes(table);
+    notes.extend(upgrade::summary(table).map(|it| crate::health_notes::note("upgrade", it.what, it.remedy)));
+    notes.extend(crate::cluster::unfit::notes(&node.control, table));
+    notes.extend(node.health_notes.gather(table));
+    notes
+}
+
+/// Returns the cause for a disk in the state `disk`; `None` if it is not known to be faulty.
+fn disk_cause(broker: BrokerId, disk: DiskProbe) -> Option<Cause> {
+    match disk {
+        DiskProbe::Hangs => Some(Cause::DiskHangs(broker)),
+        DiskProbe::Fails => Some(Cause::DiskFails(broker)),
+        DiskProbe::Stalls => Some(Cause::DiskStalls(broker)),
+        DiskProbe::Works | DiskProbe::Unspecified => None,
     }
 }
 
@@ -130,6 +176,7 @@ fn broker_health(
     broker: &BrokerEntry,
     leaders: i32,
     is_silent: bool,
+    probed: DiskProbe,
     now: Instant,
 ) -> pb::BrokerHealth {
     let (silence, disk) = node.control.state.of(broker.id, now);
@@ -150,7 +197,9 @@ fn broker_health(
     if is_disk_full(node, broker, now) {
         detail.push("its disk is full: leadership moves to other brokers where possible; free some space".to_owned());
     }
-    if disk.is_slow && !broker.fenced {
+    if probed == DiskProbe::Hangs && !broker.fenced {
+        detail.push("its disk hangs: leadership moves to other brokers where possible".to_owned());
+    } else if disk.is_slow && !broker.fenced {
         detail.push("its disk is slow: leadership moves to other brokers where possible".to_owned());
     }
     let load = table.load(broker.id);
@@ -173,6 +222,7 @@ fn broker_health(
         disk_free_bytes: if is_here { node.disk_space.free_bytes() } else { disk.free_bytes },
         disk_total_bytes: if is_here { node.disk_space.total_bytes() } else { disk.total_bytes },
         detail: detail.join("; "),
+        maintenance_until_ms: table.autopilot().maintained.get(&broker.id).map(|until| until.get()),
         silent_ms: silence.map_or(-1, |silence| i64::try_from(silence.as_millis()).unwrap_or(i64::MAX)),
     }
 }
@@ -187,6 +237,11 @@ fn partition_health(
     entry: &PartitionEntry,
     leader: Option<(BrokerId, &ReplicaReport)>,
 ) -> Option<(pb::PartitionHealth, Vec<(Cause, String)>)> {
+    // A leader whose disk blocks its thread has not reported its followers, and they get no messages from it.
+    let is_blocked = |(broker, report): &(BrokerId, &ReplicaReport)| {
+        entry.replicas().len() > 1 && report.members.is_empty() && reports.disk(*broker) == DiskProbe::Stalls
+    };
+    let leader = leader.filter(|leader| !is_blocked(leader));
     let mut burdens = Vec::new();
     let (problem, in_sync) = match leader {
         None => (pb::PartitionProblem::Leaderless, Vec::new()),
@@ -203,6 +258,8 @@ fn partition_health(
     let lacking = entry.replicas().iter().filter(|place| !in_sync.contains(&place.broker.get())).map(|place| {
         let broker = place.broker;
         let said = rows.of(tp, place);
+        let disk = reports.disk(broker);
+        let behind = disk_cause(broker, disk).unwrap_or(Cause::Behind(broker));
         match (table.broker(broker), said) {
             (None, _) => {
                 (Cause::Decommissioned(broker), format!("broker {broker} is not part of the cluster any more"))
@@ -212,9 +269,12 @@ fn partition_health(
                 let cause = if is_hopeless { Cause::MajorityLost } else { Cause::Emptied(broker) };
                 (cause, format!("broker {broker} came back with another data directory"))
             }
+            (Some(_), _) if disk == DiskProbe::Hangs => {
+                (Cause::DiskHangs(broker), format!("the disk of broker {broker} hangs"))
+            }
             (Some(_), None) => {
                 let is_silent = reports.silent.contains(&broker);
-                let cause = if is_silent { Cause::Unanswering(broker) } else { Cause::Behind(broker) };
+                let cause = if is_silent { Cause::Unanswering(broker) } else { behind };
                 (cause, format!("broker {broker} does not report its replica"))
             }
             (Some(_), Some(row)) => match &row.error {
@@ -223,7 +283,7 @@ fn partition_health(
                     let cause = if is_full { Cause::DiskFull(broker) } else { Cause::Failed(broker) };
                     (cause, format!("broker {broker}: {}", error.message))
                 }
-                None => (Cause::Behind(broker), format!("broker {broker} is {}", row.role)),
+                None => (behind, format!("broker {broker} is {}", row.role)),
             },
         }
     });

@@ -20,7 +20,9 @@ use tokio::sync::{mpsc, oneshot};
 use super::broker_calls::{Again, BrokerCall, MetadataEnd, MetadataPosition, Runs, send, send_for};
 use super::controller_state::{ControllerState, UNREACHABLE_FOR};
 use super::lagging::LaggingReplicas;
+use super::verdicts::KnownVerdicts;
 use crate::access::Caller;
+use crate::disk_watch::DiskWatch;
 use crate::partitions::open::Replica;
 
 /// Maximum time that a call spends finding the controller; about as long as two elections take. Also, if no controller
@@ -59,6 +61,10 @@ pub struct ControllerClient {
     pub state: ControllerState,
     /// Replicas that are not in sync. The lists travel with the heartbeats.
     pub lagging: LaggingReplicas,
+    /// Brokers that are degraded, or have a full or slow disk. The lists travel with the heartbeats.
+    pub verdicts: KnownVerdicts,
+    /// State of this broker's disk. The heartbeats report whether it hangs.
+    pub disk: DiskWatch,
     /// Client for calls to other brokers.
     pub peers: PeerClient,
     /// Addresses of the other brokers. Any of these brokers can be asked which broker is the controller.
@@ -93,6 +99,8 @@ impl ControllerClient {
             table,
             state,
             lagging: LaggingReplicas::default(),
+            verdicts: KnownVerdicts::default(),
+            disk: DiskWatch::default(),
             peers: network.client(),
             book: network.book().clone(),
             recover,
@@ -128,6 +136,33 @@ impl ControllerClient {
         }
         let turn = self.asked.fetch_add(1, Ordering::Relaxed) % known.len();
         Some(known[turn].0)
+    }
+
+    /// Returns the broker to ask first for the controller `known`. That is another voter if this broker seems to be the
+    /// controller while its disk is stuck:
+    ///
+    /// 1. The disk blocks the thread of this broker's metadata replica, whose status remains that of a leader.
+    /// 2. The other voters elect a new controller.
+    /// 3. This broker would send its heartbeats to itself, and the new controller would take it for dead.
+    ///
+    /// The other voter names the controller, which may still be this broker.
+    fn first_to_ask(&self, known: BrokerId) -> BrokerId {
+        if known != self.me || !self.disk.is_stuck() {
+            return known;
+        }
+        let others: Vec<BrokerId> = self.table.with(|table| {
+            let voters = table.partition(METADATA_PARTITION).into_iter().flat_map(PartitionEntry::places);
+            let is_alive = |broker: &BrokerId| table.broker(*broker).is_some_and(|known| !known.fenced);
+            voters.map(|place| place.broker).filter(|broker| *broker != self.me).filter(is_alive).collect()
+        });
+        let turn = self.asked.fetch_add(1, Ordering::Relaxed) % others.len().max(1);
+        others.get(turn).copied().unwrap_or(known)
+    }
+
+    /// Returns the brokers whose disks hang, as far as this broker knows. It knows best about its own.
+    pub fn hung_brokers(&self) -> Vec<BrokerId> {
+        let others = self.lagging.hung().into_iter().filter(|broker| *broker != self.me);
+        others.chain(self.disk.hangs().then_some(self.me)).collect()
     }
 
     /// Returns whether this broker failed to reach `broker` within the last [`UNREACHABLE_FOR`].
@@ -232,7 +267,7 @@ impl ControllerClient {
         if !self.leads() {
             return Err(self.not_controller());
         }
-        let decided = command_to(&self.metadata(), command).await;
+        let decided = command_to(&self.metadata(), command.knowing(|| self.usage())).await;
         if decided.as_ref().is_err_and(|error| !error.is_retriable()) {
             // An error writes nothing, so no majority has confirmed it. A deposed controller must not return it,
             // because the new controller may decide otherwise.
@@ -310,7 +345,8 @@ impl ControllerClient {
         // just failed is skipped once.
         let mut failed = None;
         loop {
-            let known = self.controller().filter(|controller| failed.take() != Some(*controller));
+            let known = self.controller().map(|controller| self.first_to_ask(controller));
+            let known = known.filter(|controller| failed.take() != Some(*controller));
             let error = match hint.take().or(known).or_else(|| self.next_candidate()) {
                 Some(controller) => match call(controller).await {
                     Ok(answer) => {

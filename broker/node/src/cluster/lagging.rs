@@ -3,8 +3,11 @@
 //! Each broker sends its list with its heartbeats, and the controller answers with the lists of other brokers that
 //! have changed. So every broker can name the in-sync replicas without asking the leaders. The lists are in memory
 //! only, a few seconds old, and empty in a healthy cluster.
+//!
+//! The brokers whose disks hang become known in the same way. None of their replicas is in sync, although leaders
+//! notice that only when there is something to flush.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use flowstone_protocol::peer::LagReport;
@@ -16,6 +19,8 @@ use parking_lot::RwLock;
 pub struct LaggingReplicas {
     /// Sorted replica ids; no list is empty. The lock is never held across an `await`.
     by_leader: RwLock<HashMap<BrokerId, Arc<[u64]>>>,
+    /// Brokers whose disks hang. The lock is never held across an `await`.
+    hung: RwLock<BTreeSet<BrokerId>>,
 }
 
 /// Lagging replicas at one moment.
@@ -44,6 +49,25 @@ impl LaggingReplicas {
         } else {
             by_leader.insert(leader, ids.into());
         }
+    }
+
+    /// Returns the brokers whose disks hang, sorted.
+    pub fn hung(&self) -> Vec<BrokerId> {
+        self.hung.read().iter().copied().collect()
+    }
+
+    /// Replaces the brokers whose disks hang by those in the controller's answer.
+    pub(crate) fn set_hung(&self, brokers: &[i32]) {
+        *self.hung.write() = brokers.iter().copied().map(BrokerId::new).collect();
+    }
+
+    /// Records on the controller whether the disk of `broker` hangs. Forgets the brokers for which `is_alive` does not
+    /// hold, and returns the others for the answer to the heartbeat.
+    pub(crate) fn note_disk(&self, broker: BrokerId, hangs: bool, is_alive: impl Fn(BrokerId) -> bool) -> Vec<i32> {
+        let mut hung = self.hung.write();
+        hung.retain(|other| *other != broker && is_alive(*other));
+        hung.extend(hangs.then_some(broker));
+        hung.iter().map(|broker| broker.get()).collect()
     }
 
     pub(crate) fn keep_only(&self, leader: BrokerId) {
@@ -97,5 +121,13 @@ mod tests {
         assert_eq!((exchange(), exchange(), lags(true), lags(false)), (1, 0, true, false));
         controller.set(leader, Vec::new());
         assert_eq!((exchange(), exchange(), lags(true)), (1, 0, false));
+    }
+
+    #[test]
+    fn hung_disk_is_forgotten_when_it_works_or_its_broker_is_dead() {
+        let controller = LaggingReplicas::default();
+        let note = |id, hangs, dead| controller.note_disk(BrokerId::new(id), hangs, |broker| broker.get() != dead);
+        assert_eq!((note(3, true, 0), note(2, true, 0)), (vec![3], vec![2, 3]));
+        assert_eq!((note(2, false, 0), note(1, false, 3)), (vec![3], vec![]));
     }
 }

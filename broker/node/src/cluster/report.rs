@@ -1,16 +1,18 @@
 //! Collects the status of replicas (role, offsets, health) from this broker and from others, for admin requests.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flowstone_coordination::metadata::change::ReplicaLocation;
-use flowstone_protocol::peer::{MemberReport, ReplicaReport, ReportRequest, ReportResponse};
+use flowstone_protocol::peer::{DiskProbe, MemberReport, ReplicaReport, ReportRequest, ReportResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::error::names_full_disk;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
+use crate::disk_watch::is_stuck;
 use crate::node::Node;
 use crate::partitions::calls::group;
 use crate::partitions::open::{LocalReplica, OpenPartition};
@@ -30,16 +32,28 @@ const FAILED: &str = "failed";
 /// Maximum number of Raft groups whose status is requested in parallel.
 const AT_ONCE: usize = 64;
 
-/// Returns the status of this broker's replicas of `topics`, or of all its replicas if `topics` is empty.
+/// Returns the status of this broker's replicas of `topics`, or of all its replicas if `topics` is empty. With
+/// `probe_age_max`, the state of the disk is that of a probe which is no older.
 #[inline(never)]
-pub(crate) fn of_this_broker<'a>(node: &'a Node, topics: &'a [TopicId]) -> BoxFuture<'a, ReportResponse> {
+pub(crate) fn of_this_broker<'a>(
+    node: &'a Node,
+    topics: &'a [TopicId],
+    probe_age_max: Option<Duration>,
+) -> BoxFuture<'a, ReportResponse> {
     Box::pin(async move {
+        let disk = match probe_age_max {
+            Some(age_max) => node.control.disk.probed(age_max).await,
+            None => node.control.disk.state(),
+        };
+        // If the disk blocks the replicas' threads, waiting for each group would make the whole report late.
+        let gives_up = is_stuck(disk).then(AtomicBool::default);
+        let gives_up = gives_up.as_ref();
         let wanted: HashSet<TopicId> = topics.iter().copied().collect();
         let slots = node.replicas.all().into_iter().filter(|(tp, _)| wanted.is_empty() || wanted.contains(&tp.topic));
         let replicas = stream::iter(slots)
             .map(|(tp, slot)| async move {
                 match slot {
-                    LocalReplica::Open(partition) => Some(of_replica(&partition).await),
+                    LocalReplica::Open(partition) => Some(of_replica(&partition, gives_up).await),
                     LocalReplica::Failed(error) | LocalReplica::Refused(error) => Some(ReplicaReport {
                         topic_id: tp.topic.to_bytes().to_vec().into(),
                         partition: tp.partition.get(),
@@ -54,17 +68,26 @@ pub(crate) fn of_this_broker<'a>(node: &'a Node, topics: &'a [TopicId]) -> BoxFu
             .filter_map(std::future::ready)
             .collect()
             .await;
+        // A disk that hangs would keep a thread for each report.
+        let diverged_replicas = if topics.is_empty() && disk != DiskProbe::Hangs {
+            let data_dir = node.config.node.data_dir.clone();
+            tokio::task::spawn_blocking(move || SetAside::count(&data_dir).diverged).await.unwrap_or(0)
+        } else {
+            0
+        };
         ReportResponse {
             replicas,
             disk_free_bytes: node.disk_space.free_bytes(),
             disk_total_bytes: node.disk_space.total_bytes(),
             is_outdated: node.control.book.generations().is_outdated(),
-            diverged_replicas: if topics.is_empty() { SetAside::count(&node.config.node.data_dir).diverged } else { 0 },
+            diverged_replicas,
+            disk: disk.into(),
         }
     })
 }
 
-async fn of_replica(partition: &OpenPartition) -> ReplicaReport {
+/// Describes one replica. With `gives_up`, no further Raft group is asked for its status once one has not answered.
+async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) -> ReplicaReport {
     let status = partition.replica.status();
     let mut report = ReplicaReport {
         topic_id: partition.tp.topic.to_bytes().to_vec().into(),
@@ -92,8 +115,15 @@ async fn of_replica(partition: &OpenPartition) -> ReplicaReport {
     if !may_survive && !matches!(status.role, Role::Leader | Role::Pulling) {
         return report;
     }
+    if gives_up.is_some_and(|has_given_up| has_given_up.load(Ordering::Relaxed)) {
+        return report;
+    }
+    let answer = tokio::time::timeout(GROUP_MAX, group(&partition.replica)).await;
+    if let Some(has_given_up) = gives_up {
+        has_given_up.fetch_or(answer.is_err(), Ordering::Relaxed);
+    }
     // The replica may have been closed meanwhile. It is then reported without its group's members.
-    if let Ok(Ok(view)) = tokio::time::timeout(GROUP_MAX, group(&partition.replica)).await {
+    if let Ok(Ok(view)) = answer {
         report.members = view
             .members
             .iter()
@@ -150,12 +180,24 @@ pub struct Reports {
     pub(crate) by_broker: HashMap<BrokerId, ReportResponse>,
     /// Brokers that did not answer in time.
     pub silent: Vec<BrokerId>,
+    /// Brokers whose disks hang: by their answers, or else by their heartbeats.
+    pub hung: Vec<BrokerId>,
 }
 
 impl Reports {
     /// Asks `brokers` in parallel for the status of their replicas of `topics`, or of all topics if `topics` is empty.
     /// Skips brokers that the controller has fenced.
     pub async fn of(node: &Node, brokers: impl IntoIterator<Item = BrokerId>, topics: &[TopicId]) -> Self {
+        Self::with_probes(node, brokers, topics, None).await
+    }
+
+    /// Like [`Self::of`]. With `probe_age_max`, each broker probes its disk unless it has done so within that time.
+    pub(crate) async fn with_probes(
+        node: &Node,
+        brokers: impl IntoIterator<Item = BrokerId>,
+        topics: &[TopicId],
+        probe_age_max: Option<Duration>,
+    ) -> Self {
         // A fenced broker would only use up the timeout.
         let is_up =
             |broker: &BrokerId| node.table.with(|table| table.broker(*broker).is_some_and(|known| !known.fenced));
@@ -163,11 +205,12 @@ impl Reports {
             brokers.into_iter().filter(|broker| *broker == node.id || is_up(broker)).collect();
         let asked = brokers.into_iter().map(|broker| async move {
             if broker == node.id {
-                return Ok((broker, of_this_broker(node, topics).await));
+                return Ok((broker, of_this_broker(node, topics, probe_age_max).await));
             }
             let request = ReportRequest {
                 caller: None,
                 topic_ids: topics.iter().map(|topic| topic.to_bytes().to_vec().into()).collect(),
+                probe_age_ms_max: probe_age_max.map(|age| u32::try_from(age.as_millis()).unwrap_or(u32::MAX)),
             };
             match node.control.peers.report(broker, request, ANSWER_MAX).await {
                 Ok(report) => Ok((broker, report)),
@@ -184,7 +227,18 @@ impl Reports {
                 Err(broker) => reports.silent.push(broker),
             }
         }
-        reports
+        let unasked = node.control.hung_brokers().into_iter().filter(|broker| !reports.by_broker.contains_key(broker));
+        let answered = reports.by_broker.iter().filter(|(_, report)| report.disk() == DiskProbe::Hangs);
+        let hung = unasked.chain(answered.map(|(broker, _)| *broker)).collect();
+        Self { hung, ..reports }
+    }
+
+    /// Returns the state of a broker's disk. It is unspecified if the broker has not answered, or runs an older release.
+    pub(crate) fn disk(&self, broker: BrokerId) -> DiskProbe {
+        if self.hung.contains(&broker) {
+            return DiskProbe::Hangs;
+        }
+        self.by_broker.get(&broker).map_or(DiskProbe::Unspecified, ReportResponse::disk)
     }
 
     /// Iterates over all reported replicas.
@@ -198,7 +252,7 @@ impl Reports {
     /// Builds an index for looking up a replica's status by broker, partition and replica id.
     pub fn rows(&self) -> Rows<'_> {
         let rows = self.replicas().map(|(broker, tp, row)| ((broker, tp, row.replica_id), row)).collect();
-        Rows { answered: &self.by_broker, rows }
+        Rows { answered: &self.by_broker, hung: &self.hung, rows }
     }
 
     /// Returns, for each partition, the leading broker and the status of its replica. If several replicas claim to lead
@@ -213,12 +267,20 @@ impl Reports {
         }
         leaders
     }
+
+    /// Like [`Self::leaders`], without the partitions whose leader can acknowledge nothing because its disk hangs.
+    pub fn working_leaders(&self) -> HashMap<TopicPartition, (BrokerId, &ReplicaReport)> {
+        let mut leaders = self.leaders();
+        leaders.retain(|_, (broker, _)| !self.hung.contains(broker));
+        leaders
+    }
 }
 
 /// Status reports of replicas, indexed by broker, partition and replica id.
 #[derive(Debug)]
 pub struct Rows<'a> {
     answered: &'a HashMap<BrokerId, ReportResponse>,
+    hung: &'a [BrokerId],
     rows: HashMap<(BrokerId, TopicPartition, u64), &'a ReplicaReport>,
 }
 
@@ -229,11 +291,12 @@ impl Rows<'_> {
     }
 
     /// Returns whether the given replica is out of service according to its own broker: the replica is missing, is
-    /// being opened, is receiving a snapshot transfer, or has failed. The partition's leader may not have noticed yet.
-    /// Returns `false` if the broker did not answer.
+    /// being opened, is receiving a snapshot transfer, has failed, or its disk hangs. The partition's leader may not
+    /// have noticed yet. Of a broker that did not answer, only a disk that hangs is known.
     pub(crate) fn is_away(&self, tp: TopicPartition, place: &ReplicaLocation) -> bool {
         let takes_part = |row: &ReplicaReport| !matches!(row.role.as_str(), OPENING | PULLING | FAILED);
-        self.answered.contains_key(&place.broker) && !self.of(tp, place).is_some_and(takes_part)
+        self.hung.contains(&place.broker)
+            || (self.answered.contains_key(&place.broker) && !self.of(tp, place).is_some_and(takes_part))
     }
 }
 
@@ -268,7 +331,10 @@ pub(crate) mod tests {
         reports.by_broker.insert(BrokerId::new(3), answer(vec![row(13, Role::Pulling)]));
         reports.by_broker.insert(BrokerId::new(4), answer(vec![row(14, Role::Follower)]));
         reports.silent.push(BrokerId::new(5));
+        reports.by_broker.insert(BrokerId::new(6), answer(vec![row(16, Role::Follower)]));
+        reports.hung.push(BrokerId::new(6));
         let rows = reports.rows();
+        assert!(rows.is_away(tp, &place(6, 16)), "its disk hangs");
         for (broker, replica, away) in
             [(1, 11, false), (2, 12, true), (3, 13, true), (4, 14, false), (4, 99, true), (5, 15, false)]
         {

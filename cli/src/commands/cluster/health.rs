@@ -1,4 +1,4 @@
-//! `flowstone cluster health`: shows whether the cluster is healthy, and the causes if it is not.
+//! `flowstone cluster health`: shows whether the cluster is healthy or a broker can be stopped, and the causes if not.
 
 use crate::command_line::args::Common;
 use crate::commands::archive;
@@ -9,7 +9,10 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, Row, Shown};
 use crate::values::moment;
 use clap::Args;
-use flowstone_client::{Admin, BrokerHealth, BrokerState, ClusterHealth, PartitionHealth, PartitionProblem};
+use flowstone_client::{
+    Admin, BrokerHealth, BrokerState, ClusterHealth, ErrorCode, HealthNote, PartitionHealth, PartitionProblem,
+    StopCheck,
+};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,38 +24,92 @@ const WAIT_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Exit codes: 0 healthy, 1 not healthy, 4 no broker answers. Problems with backups and mirrors are shown, but do not make
-a cluster unhealthy. `flowstone archive status` fails for those with backups.
+Exit codes: 0 healthy, 1 not healthy, 4 no broker answers. Notes, and problems with backups and mirrors, are shown but do
+not make a cluster unhealthy. `flowstone archive status` fails for those with backups. With --without, 0 means that the
+broker can be stopped, whether or not the cluster is healthy.
 
 Examples:
   flowstone cluster health                # the causes, one line each, with what to do
   flowstone cluster health -o wide        # also lists every affected partition
   flowstone cluster health --wait 10m && flowstone broker-admin drain 3 --yes
+  flowstone cluster health --without 2 --wait 10m    # before broker 2 is restarted
   flowstone cluster health -o json | jq -r '.causes[].what'")]
 pub(crate) struct HealthArgs {
     /// Check every second until Ctrl-C, and print changes; the exit code is that of the last check
     #[arg(long)]
     watch: bool,
 
-    /// Wait until the cluster is healthy, for 5 minutes or the given time: 30s, 10m, 1h
+    /// Wait until the cluster is healthy or the broker can be stopped, for 5 minutes or the given time: 30s, 10m, 1h
     #[arg(long, value_name = "SPAN", num_args = 0..=1, default_missing_value = "5m", value_parser = moment::parse_span,
           conflicts_with = "watch")]
     wait: Option<Duration>,
+
+    /// Ask whether this broker can be stopped now without stopping writes
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
+    without: Option<i32>,
+
+    /// With --without: accept that partitions with one or two replicas stop, as they do with any of their brokers
+    #[arg(long, requires = "without")]
+    allow_downtime: bool,
+}
+
+impl HealthArgs {
+    async fn ask(&self, admin: &Admin) -> flowstone_client::Result<ClusterHealth> {
+        match self.without {
+            Some(broker) => admin.cluster_health_without(broker).await,
+            None => admin.cluster_health().await,
+        }
+    }
+
+    /// Returns the reasons against stopping the broker that the user has not accepted.
+    fn obstacles<'a>(&self, check: &'a StopCheck) -> Vec<&'a HealthNote> {
+        check.reasons.iter().filter(|reason| !(self.allow_downtime && is_lasting(reason))).collect()
+    }
+
+    /// Returns why the answer is no, in one line; `None` if it is yes.
+    fn objection(&self, health: &ClusterHealth) -> Option<String> {
+        let Some(check) = &health.without else { return (!health.is_healthy()).then(|| reason(health)) };
+        if check.can_stop || (self.allow_downtime && check.can_stop_with_downtime) {
+            return None;
+        }
+        let reasons: Vec<&str> = self.obstacles(check).iter().map(|reason| reason.what.as_str()).collect();
+        Some(reasons.join("; "))
+    }
+
+    /// Returns the outcome that sets the exit code: a failure if the answer is no.
+    fn verdict(&self, health: &ClusterHealth) -> Outcome {
+        let Some(why) = self.objection(health) else { return Ok(()) };
+        Err(Failure::failed(match self.without {
+            Some(broker) => format!("broker {broker} cannot be stopped now: {why}"),
+            None => format!("the cluster is not healthy: {why}"),
+        }))
+    }
+
+    /// Returns whether asking again cannot mend this error.
+    fn is_final(&self, error: &flowstone_client::Error) -> bool {
+        let is_unanswerable = matches!(error.code(), ErrorCode::InvalidRequest | ErrorCode::Unsupported);
+        exit_of(error) == Exit::Denied || (self.without.is_some() && is_unanswerable)
+    }
+}
+
+/// Returns whether waiting does not end this reason against stopping a broker.
+fn is_lasting(reason: &HealthNote) -> bool {
+    reason.kind == "few_replicas"
 }
 
 pub(super) async fn run(args: &HealthArgs, common: &Common) -> Outcome {
     if let Some(patience) = args.wait {
         // Do not require a connection yet, so that the command can wait for a cluster that is still starting.
         let client = connect_lazy(common)?;
-        return wrong_port::watch(common, wait(&client.admin(), patience, common.output)).await;
+        return wrong_port::watch(common, wait(args, &client.admin(), patience, common.output)).await;
     }
     let client = connect(common).await?;
     if args.watch {
-        return watch(&client.admin(), common.output).await;
+        return watch(args, &client.admin(), common.output).await;
     }
-    let health = client.admin().cluster_health().await?;
+    let health = args.ask(&client.admin()).await?;
     output::print(common.output, &health)?;
-    verdict(&health)
+    args.verdict(&health)
 }
 
 impl Row for BrokerHealth {
@@ -77,13 +134,15 @@ impl Row for BrokerHealth {
             BrokerState::Alive => "alive",
             _ => "dead",
         };
+        let draining = if self.draining { ",draining" } else { "" };
+        let maintenance = if self.maintenance_until_ms.is_some() { ",maintenance" } else { "" };
         let rack = if self.rack.is_empty() { "-" } else { &self.rack };
         // A total of 0 does not mean a full disk. It means that the broker has not reported its disk to this
         // controller, because it was dead when the controller took over.
         let disk = |bytes| if self.disk_total_bytes > 0 { output::bytes(bytes) } else { "-".to_owned() };
         vec![
             self.id.to_string(),
-            if self.draining { format!("{state},draining") } else { state.to_owned() },
+            format!("{state}{draining}{maintenance}"),
             self.address.clone(),
             self.replicas.to_string(),
             self.leaders.to_string(),
@@ -193,6 +252,7 @@ impl Shown for ClusterHealth {
             ("leaderless", self.leaderless.to_string()),
         ];
         pairs.extend(self.archive.iter().flat_map(archive::view::headline));
+        pairs.extend(self.without.iter().map(|check| ("can stop", stop_answer(check))));
         let mut text = format!("{}\n{}", output::pairs(pairs), output::table_of(&self.brokers, wide));
         // Leave out details that are shown elsewhere: the wide table has a column for them, and a cause has more
         // detail.
@@ -201,7 +261,12 @@ impl Shown for ClusterHealth {
         let ailing = ailing.map(|broker| format!("broker {}: {}\n", broker.id, broker.detail));
         let causes = self.causes.iter().chain(&self.mirror_problems);
         let causes = causes.map(|cause| format!("{}: {}\n", concerning(&cause.what, cause.partitions), cause.remedy));
-        let lines: String = causes.chain(ailing).chain(self.archive.iter().map(archive::view::problems)).collect();
+        let reasons = self.without.iter().flat_map(|check| {
+            check.reasons.iter().map(move |reason| noted(&format!("without broker {}", check.broker), reason, wide))
+        });
+        let notes = self.notes.iter().map(|note| noted("note", note, wide));
+        let archive = self.archive.iter().map(archive::view::problems);
+        let lines: String = causes.chain(ailing).chain(archive).chain(reasons).chain(notes).collect();
         if !lines.is_empty() {
             text.push('\n');
             text.push_str(&lines);
@@ -219,6 +284,22 @@ impl Shown for ClusterHealth {
     fn name(&self) -> String {
         self.partitions.iter().map(Row::name).collect::<Vec<_>>().join("\n")
     }
+}
+
+fn stop_answer(check: &StopCheck) -> String {
+    let answer = match (check.can_stop, check.can_stop_with_downtime) {
+        (true, _) => "yes",
+        (false, true) => "only with downtime",
+        (false, false) => "no",
+    };
+    format!("broker {}: {answer}", check.broker)
+}
+
+/// Returns the line of a note. With `wide`, a line for each topic follows, with all its partitions in the note.
+fn noted(label: &str, note: &HealthNote, wide: bool) -> String {
+    let topics = note.topics.iter().filter(|_| wide);
+    let topics = topics.map(|topic| format!("  {}/{}\n", topic.topic, output::numbers(&topic.partitions)));
+    std::iter::once(format!("{label}: {}: {}\n", note.what, note.remedy)).chain(topics).collect()
 }
 
 /// Appends the number of affected partitions to the problem description `what`.
@@ -248,54 +329,55 @@ fn reason(health: &ClusterHealth) -> String {
     reason
 }
 
-/// Returns the outcome that sets the exit code: a failure if the cluster is not healthy.
-fn verdict(health: &ClusterHealth) -> Outcome {
-    if health.is_healthy() {
-        Ok(())
-    } else {
-        Err(Failure::failed(format!("the cluster is not healthy: {}", reason(health))))
-    }
-}
-
-/// Polls until the cluster is healthy or the timeout `patience` expires. Shows the remaining problems while waiting.
-async fn wait(admin: &Admin, patience: Duration, format: Format) -> Outcome {
+/// Polls until the answer is yes or the timeout `patience` expires. Shows the remaining problems while waiting.
+async fn wait(args: &HealthArgs, admin: &Admin, patience: Duration, format: Format) -> Outcome {
     let began = Instant::now();
     let mut waiting = LongWait::new();
-    loop {
+    let awaited =
+        args.without.map_or_else(|| "a healthy cluster".to_owned(), |id| format!("a majority without broker {id}"));
+    let mut last = None;
+    let health = loop {
         // One request may take as long as `--timeout`, but no longer than the rest of `patience`.
         let left = patience.saturating_sub(began.elapsed());
-        let looked = tokio::time::timeout(left.max(WAIT_EVERY), admin.cluster_health()).await;
+        let looked = tokio::time::timeout(left.max(WAIT_EVERY), args.ask(admin)).await;
         let is_over = began.elapsed() >= patience;
         match looked {
-            Ok(Ok(health)) if health.is_healthy() || is_over => {
-                drop(waiting);
-                output::print(format, &health)?;
-                return verdict(&health).map_err(|failure| failure.context(format!("after {patience:?}")));
+            Ok(Ok(health)) => {
+                let is_hopeless = health.without.iter().flat_map(|check| args.obstacles(check)).any(is_lasting);
+                match args.objection(&health).filter(|_| !is_over && !is_hopeless) {
+                    Some(why) => waiting.show(&format!("{awaited}: {why}")),
+                    None => break health,
+                }
+                last = Some(health);
             }
-            Ok(Ok(health)) => waiting.show(&format!("a healthy cluster: {}", reason(&health))),
-            Ok(Err(error)) if exit_of(&error) == Exit::Denied => return Err(error.into()),
+            Ok(Err(error)) if args.is_final(&error) => return Err(error.into()),
             Ok(Err(error)) if is_over => {
                 return Err(Failure::new(exit_of(&error), format!("after {patience:?}: {}", chain(&error))));
             }
-            Ok(Err(error)) => waiting.show(&format!("a healthy cluster: {}", chain(&error))),
+            Ok(Err(error)) => {
+                waiting.show(&format!("{awaited}: {}", chain(&error)));
+                last = None;
+            }
+            // The time may run out during any request. The answer to the one before it then counts.
             Err(_) => {
-                return Err(Failure::new(
-                    Exit::Unreachable,
-                    format!(
-                        "after {patience:?}: no broker knows whether the cluster is healthy; start the brokers that are down"
-                    ),
-                ));
+                let advice = "no broker knows whether the cluster is healthy; start the brokers that are down";
+                break last.ok_or_else(|| Failure::new(Exit::Unreachable, format!("after {patience:?}: {advice}")))?;
             }
         }
         tokio::time::sleep(WAIT_EVERY).await;
-    }
+    };
+    drop(waiting);
+    output::print(format, &health)?;
+    let is_over = began.elapsed() >= patience;
+    args.verdict(&health)
+        .map_err(|failure| if is_over { failure.context(format!("after {patience:?}")) } else { failure })
 }
 
-async fn watch(admin: &Admin, format: Format) -> Outcome {
+async fn watch(args: &HealthArgs, admin: &Admin, format: Format) -> Outcome {
     let mut last: Option<ClusterHealth> = None;
     loop {
         let looked = tokio::select! {
-            looked = admin.cluster_health() => looked,
+            looked = args.ask(admin) => looked,
             _ = tokio::signal::ctrl_c() => break,
         };
         match looked {
@@ -308,7 +390,7 @@ async fn watch(admin: &Admin, format: Format) -> Outcome {
                 }
                 last = Some(health);
             }
-            Err(error) if exit_of(&error) == Exit::Denied => return Err(error.into()),
+            Err(error) if args.is_final(&error) => return Err(error.into()),
             // Print the error and continue: the user may be watching because the cluster does not answer.
             Err(error) => say(format_args!("{error}")),
         }
@@ -317,7 +399,8 @@ async fn watch(admin: &Admin, format: Format) -> Outcome {
             _ = tokio::signal::ctrl_c() => break,
         }
     }
-    last.as_ref().map_or_else(|| Err(Failure::failed("interrupted before the first answer")), verdict)
+    last.as_ref()
+        .map_or_else(|| Err(Failure::failed("interrupted before the first answer")), |health| args.verdict(health))
 }
 
 /// Returns whether two health reports differ, ignoring free disk space, ages and uploads, which change all the time.
@@ -333,8 +416,9 @@ fn changed(last: &ClusterHealth, now: &ClusterHealth) -> bool {
         let causes = health.causes.iter().chain(&health.mirror_problems);
         let causes: Vec<_> = causes.map(|cause| (cause.what.clone(), cause.partitions)).collect();
         let archive = health.archive.as_ref().map(|archive| archive.problems.clone());
+        let notes: Vec<_> = health.notes.iter().map(|note| (note.kind.clone(), note.broker, note.partitions)).collect();
         (
-            (health.controller, health.partitions_total, causes, archive),
+            (health.controller, health.partitions_total, causes, archive, notes, health.without.clone()),
             brokers.collect::<Vec<_>>(),
             partitions.collect::<Vec<_>>(),
         )

@@ -63,6 +63,16 @@ pub(crate) struct Health {
     pub(crate) leaderless: i32,
     pub(crate) under_replicated: i32,
     pub(crate) brokers: Vec<ControllerView>,
+    pub(crate) notes: Vec<Note>,
+}
+
+/// What the controller remarks, although it does not make the cluster unhealthy.
+#[derive(Clone, Debug)]
+pub(crate) struct Note {
+    pub(crate) is_about_racks: bool,
+    pub(crate) broker: Option<i32>,
+    pub(crate) what: String,
+    pub(crate) remedy: String,
 }
 
 /// What the controller knows about a broker.
@@ -190,7 +200,14 @@ impl From<flowstone_client::ClusterHealth> for Health {
             disk_total: broker.disk_total_bytes,
             detail: broker.detail,
         };
+        let noted = |note: flowstone_client::HealthNote| Note {
+            is_about_racks: note.kind == "racks",
+            broker: note.broker,
+            what: note.what,
+            remedy: note.remedy,
+        };
         Health {
+            notes: health.notes.into_iter().map(noted).collect(),
             controller: health.controller,
             partitions: health.partitions_total,
             leaderless: health.leaderless,
@@ -245,7 +262,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
 async fn with_two_replicas(admin: &Admin, timeout: Duration) -> Vec<String> {
     let time_is_up = tokio::time::sleep(timeout);
     let mut topics = admin.list_all_topics().await.unwrap_or_default();
-    // The list has the number of replicas at the topic's creation, which a move may have changed.
+    // The list has only the fewest replicas of a partition, or with older brokers the number at the topic's creation.
     topics.sort_by_key(|topic| topic.replication_factor != 2);
     let found = stream::iter(topics).map(|topic| async move {
         let partitions = admin.describe_topic(&topic.name).await.ok()?.partitions;

@@ -100,6 +100,14 @@ pub(super) fn replicas(facts: &Facts, findings: &mut Findings) {
     }
 }
 
+/// Warns of the notes in the cluster's health, such as a majority in one rack. Adds no finding if there are none.
+pub(super) fn notes(facts: &Facts, findings: &mut Findings) {
+    for note in facts.health.iter().flat_map(|health| &health.notes) {
+        let check = if note.is_about_racks { "racks" } else { "notes" };
+        findings.warning(check, note.broker, note.what.clone(), &note.remedy);
+    }
+}
+
 pub(super) fn versions(facts: &Facts, findings: &mut Findings) {
     const CHECK: &str = "versions";
     let mut versions: BTreeMap<&str, Vec<String>> = BTreeMap::new();

@@ -26,6 +26,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     cluster::controller(facts, &mut findings);
     cluster::partitions(facts, &mut findings);
     cluster::replicas(facts, &mut findings);
+    cluster::notes(facts, &mut findings);
     keys::partitioners(facts, &mut findings);
     cluster::backups(facts, &mut findings);
     brokers::restores(facts, &mut findings);

@@ -74,14 +74,26 @@ function explained(cause, health) {
     ? `${count(partitions)} ${partitions === 1 ? 'partition lacks' : 'partitions lack'} a replica, internal ones included, but can be written and read.`
     : `This affects ${plural(partitions, 'partition')}.`);
   return {
-    level: /\bis full\b|\bare lost\b/.test(what) ? 'bad' : 'warn',
+    level: /\bis full\b|\bare lost\b|\d hangs\b/.test(what) ? 'bad' : 'warn',
     title: sentence(what),
     text: [reach, advice(cause)].filter(Boolean).join(' '),
     action: broker !== null && isKnown && !mendsItself ? ['Show broker', href(['brokers', broker])] : showReplicas(health, broker),
   };
 }
 
-/** @param {Schemas['HealthCause']} cause */
+/** Returns what is worth knowing, although the cluster may be healthy. @param {Health | undefined} health @returns {Cause[]} */
+export function healthNotes(health) {
+  return (health?.notes ?? []).map((note) => ({
+    level: 'warn',
+    title: sentence(note.what),
+    text: advice(note),
+    action: note.broker !== null ? ['Show broker', href(['brokers', note.broker])]
+      : note.partitions > 0 ? ['Show replicas', href(['replicas'], { internal: note.topics.some(({ topic }) => topic.startsWith('__')) })]
+        : undefined,
+  }));
+}
+
+/** @param {{ remedy: string }} cause */
 function advice({ remedy }) {
   return sentence(remedy.replace(/^wait: /, '').replace(/^[a-z]/, (first) => first.toUpperCase()));
 }
@@ -91,7 +103,7 @@ function showReplicas({ partitions }, broker) {
   return ['Show replicas', href(['replicas'], { broker, internal: partitions.every(({ topic }) => topic.startsWith('__')) })];
 }
 
-/** Returns the cluster's causes, without links to the view that shows them. @param {Health | undefined} health @param {string} here */
+/** Returns the cluster's causes and notes, without links to the view that shows them. @param {Health | undefined} health @param {string} here */
 export function causesAt(health, here) {
-  return (health ? healthCauses(health) : []).map((cause) => (cause.action?.[1] === here ? { ...cause, action: undefined } : cause));
+  return [...(health ? healthCauses(health) : []), ...healthNotes(health)].map((cause) => (cause.action?.[1] === here ? { ...cause, action: undefined } : cause));
 }
