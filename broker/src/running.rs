@@ -86,6 +86,17 @@ impl RunningBroker {
         }
     }
 
+    /// Changes this broker's `limits.pull_bytes_per_second`, also for copies under way. The cluster's setting of that
+    /// name overrides it.
+    pub fn set_pull_bytes_per_second(&self, bytes: u64) {
+        if let Some(network) = &self.life.network
+            && network.client().copy_limit().set_own(bytes) != bytes
+        {
+            let of_cluster = self.table.with(|table| table.config().copy_limit());
+            tracing::info!(bytes, of_cluster, "changed this broker's limits.pull_bytes_per_second");
+        }
+    }
+
     /// Waits until the broker fails, and returns the reason. Does not return while the broker works.
     pub async fn wait(&self) -> String {
         let mut failed = self.life.failed.clone();

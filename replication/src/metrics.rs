@@ -97,6 +97,8 @@ pub(crate) struct Counters {
     slow_until: Mutex<Option<Instant>>,
     // Time from which on the flush that blocks the shard's own thread counts as slow. Locked only for a copy.
     slow_from: Mutex<Option<Instant>>,
+    // Duration of the last flush that a write waited for; 0 if there was none since it was last taken.
+    awaited_flush_nanos: AtomicU64,
     flush_nanos: AtomicU64,
     flush_buckets: [AtomicU64; FLUSH_BUCKETS.len() + 1],
 }
@@ -123,6 +125,16 @@ impl Counters {
         let bucket = FLUSH_BUCKETS.iter().position(|&bound| took <= bound).unwrap_or(FLUSH_BUCKETS.len());
         self.flush_buckets[bucket].fetch_add(1, Ordering::Relaxed);
         self.flush_nanos.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Records the duration of a flush that an acknowledgement waited for.
+    pub(crate) fn flush_awaited(&self, took: Duration) {
+        self.awaited_flush_nanos.store(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_flush_time(&self) -> Option<Duration> {
+        let nanos = self.awaited_flush_nanos.swap(0, Ordering::Relaxed);
+        (nanos > 0).then_some(Duration::from_nanos(nanos))
     }
 
     pub(crate) fn read(&self, requests_waiting: usize, bytes_free: usize) -> ShardMetrics {

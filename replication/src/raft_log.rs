@@ -21,6 +21,10 @@ use crate::membership::{Membership, MembershipChange};
 const HEADER_ONLY_ENTRIES_MAX: u64 = 1_024;
 /// Maximum number of concurrent disk reads that load the same log entries, each for a different follower.
 const SAME_READS_MAX: usize = 4;
+/// Factor by which a learner's threshold for a snapshot transfer lies below that of a voter.
+const LEARNER_THRESHOLD_DIVISOR: u64 = 1_024;
+/// Maximum number of learners whose last lag a leader remembers. No Raft group has that many at a time.
+const LEARNER_LAGS_MAX: usize = 16;
 
 /// Storage backend for the Raft crate: a partition's log, plus the initial hard state and membership.
 #[derive(Debug)]
@@ -50,6 +54,8 @@ struct FollowerReads {
     /// Entries that were read from disk for a follower, with the index of the first one. They are held here until Raft
     /// repeats its request for them.
     fetched: Option<(RaftIndex, Vec<Entry>)>,
+    /// Id of each learner that was told to copy, and the bytes that it lacked then; the latest one last.
+    learner_lags: Vec<(u64, u64)>,
 }
 
 impl RaftLog {
@@ -110,6 +116,31 @@ impl RaftLog {
         let checkpoint = log.checkpoint().applied;
         let low = RaftIndex::new(low);
         low <= checkpoint && log.bytes_between(low, checkpoint) > self.snapshot_after_bytes
+    }
+
+    /// Decides whether the learner `id` copies the committed entries from `next` on in a snapshot transfer, which obeys
+    /// the limit on copying. If so, returns the index up to which it copies. `matched` is its last acknowledged index.
+    ///
+    /// Clients write meanwhile, so the learner copies in rounds. It gets appends once a round has not shortened its lag
+    /// by a quarter: it would otherwise never catch up.
+    pub(crate) fn learner_copies_to(&self, id: u64, matched: u64, next: u64) -> Option<RaftIndex> {
+        let mut log = self.log.borrow_mut();
+        let committed = log.committed_index();
+        if log.bytes_between(RaftIndex::new(next), committed) <= self.snapshot_after_bytes / LEARNER_THRESHOLD_DIVISOR {
+            return None;
+        }
+        let lag = log.bytes_between(RaftIndex::new(matched + 1), committed);
+        let mut reads = self.reads();
+        let lags = &mut reads.learner_lags;
+        if lags.iter().any(|&(other, before)| other == id && lag > before / 4 * 3) {
+            return None;
+        }
+        lags.retain(|&(other, _)| other != id);
+        if lags.len() == LEARNER_LAGS_MAX {
+            lags.remove(0);
+        }
+        lags.push((id, lag));
+        Some(committed)
     }
 
     /// Returns entries to send to a follower. Uncommitted entries come from memory, and committed entries from a

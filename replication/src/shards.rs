@@ -253,6 +253,12 @@ impl<M: Machine> Shards<M> {
         self.ports.iter().map(|port| port.counters.read(port.inbox.len(), port.budget.free())).collect()
     }
 
+    /// Returns the duration of the last flush that an acknowledgement waited for, of each shard that had one since the
+    /// previous call.
+    pub fn take_flush_times(&self) -> Vec<Duration> {
+        self.ports.iter().filter_map(|port| port.counters.take_flush_time()).collect()
+    }
+
     /// Returns the metrics of the journal, which all shards share.
     pub fn journal_metrics(&self) -> JournalMetrics {
         self.data_dir.journal().metrics()

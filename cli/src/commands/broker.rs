@@ -41,6 +41,7 @@ Examples:
   flowstone config explain --config broker.toml            # every key, its value, and where that came from
 
 SIGHUP reloads the certificates at once; without it, changed files are loaded within 10 seconds.
+It also applies a changed limits.pull_bytes_per_second.
 To try Flowstone out, `flowstone dev` needs no file.")]
 pub(crate) struct BrokerArgs {
     /// The configuration file, in TOML
@@ -127,7 +128,33 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
         "ready"
     );
     let _copiers = mirror::run::beside(&broker, mirrors);
-    serve(broker, level, signals, Some(reloads)).await
+    serve(broker, level, signals, Some(Reloads { signal: reloads, file: args.config, set: args.set })).await
+}
+
+/// The signal on which a broker reads its files again, and the sources of its configuration.
+#[derive(Debug)]
+pub(crate) struct Reloads {
+    signal: Signal,
+    file: PathBuf,
+    set: Vec<String>,
+}
+
+impl Reloads {
+    /// Reloads the certificates and the limit on copying at each signal.
+    async fn follow(mut self, broker: &RunningBroker) {
+        while self.signal.recv().await.is_some() {
+            broker.reload_certificates().await;
+            let (file, set) = (self.file.clone(), self.set.clone());
+            // On a blocking thread, so that a stop need not wait for a file that cannot be read.
+            match tokio::task::spawn_blocking(move || load(Some(&file), &set)).await {
+                Ok(Ok((config, _))) => broker.set_pull_bytes_per_second(config.limits.pull_bytes_per_second),
+                Ok(Err(Failure::Error { message, .. })) => {
+                    tracing::warn!(target: LOG_TARGET, "the configuration is invalid and is not applied: {message}");
+                }
+                failed => tracing::warn!(target: LOG_TARGET, error = ?failed.err(), "cannot read the configuration"),
+            }
+        }
+    }
 }
 
 /// Checks whether the broker that runs with this configuration is ready, or the broker of a `flowstone dev` that has
@@ -181,20 +208,17 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
 }
 
 /// Runs the broker until a signal arrives, then stops it gracefully. A second signal stops it at once. `level` is the
-/// handle through which the cluster configuration changes the log level at runtime. `reloads` is a stream of Unix
-/// signals, each of which makes the broker reload its certificates.
+/// handle through which the cluster configuration changes the log level at runtime.
 pub(crate) async fn serve(
     mut broker: RunningBroker,
     level: LogLevel,
     mut signals: StopSignals,
-    reloads: Option<Signal>,
+    reloads: Option<Reloads>,
 ) -> Outcome {
     broker.follow_log_level(level);
     let reloading = async {
-        if let Some(mut reloads) = reloads {
-            while reloads.recv().await.is_some() {
-                broker.reload_certificates().await;
-            }
+        if let Some(reloads) = reloads {
+            reloads.follow(&broker).await;
         }
         std::future::pending().await
     };

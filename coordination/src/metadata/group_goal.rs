@@ -9,13 +9,14 @@ use flowstone_replication::membership_plan::{PlanStep, next_step};
 
 use super::change::PartitionEntry;
 use super::table::{METADATA_PARTITION, MetadataTable};
+use super::unfit::{Unfit, UnfitBrokers};
 
 /// Members that a partition's Raft group should have according to the metadata.
 #[derive(Clone, Debug)]
 pub struct GroupGoal {
     wanted: Vec<ReplicaId>,
-    /// Broker of each replica that the Raft group should have, in the same order as the replicas in the field `wanted`.
-    hosts: Vec<BrokerId>,
+    /// Replicas on live brokers that could take over from an unfit leader, each with its broker.
+    successors: Vec<(ReplicaId, BrokerId)>,
     leaving: Vec<ReplicaId>,
     /// Replicas that should be in the Raft group as permanent learners: they are never promoted to voters.
     observers: Vec<ReplicaId>,
@@ -38,9 +39,13 @@ impl GroupGoal {
             let broker = table.broker(place.broker)?;
             broker.takes_replicas().then_some((place.broker, place.replica))
         });
+        // A leaving replica may lead until its removal is permitted, because no wanted one may have a vote yet.
+        let staying = entry.leaving().iter().filter(|_| !entry.may_remove());
+        let successors = entry.replicas().iter().chain(staying);
+        let successors = successors.filter(|place| table.broker(place.broker).is_some_and(|broker| !broker.fenced));
         Self {
             wanted: entry.replicas().iter().map(|place| place.replica).collect(),
-            hosts: entry.replicas().iter().map(|place| place.broker).collect(),
+            successors: successors.map(|place| (place.replica, place.broker)).collect(),
             leaving: entry.leaving().iter().map(|place| place.replica).collect(),
             observers,
             may_remove: entry.may_remove(),
@@ -53,6 +58,11 @@ impl GroupGoal {
     /// Returns the replicas that the partition should have according to the metadata, the preferred leader first.
     pub fn replicas(&self) -> &[ReplicaId] {
         &self.wanted
+    }
+
+    /// Returns whether one of `brokers` is alive and has a replica of the partition.
+    pub fn involves(&self, brokers: &[BrokerId]) -> bool {
+        self.successors.iter().any(|(_, broker)| brokers.contains(broker))
     }
 
     /// Returns whether the partition is being reassigned.
@@ -92,22 +102,23 @@ impl GroupGoal {
         }
     }
 
-    /// Picks a successor for a leader whose disk is full: the first in-sync voter that the metadata assigns to the
-    /// partition and whose broker has disk space. `full` lists the brokers with full disks.
-    pub fn successor_with_disk_space(&self, view: &GroupStatus, full: &HashSet<BrokerId>) -> Option<ReplicaId> {
+    /// Picks a successor for a leader that is unfit for `reason`: the first in-sync voter on a fit broker, or else
+    /// the one on the least unfit broker. Returns `None` if no successor would be a better leader.
+    pub fn successor(&self, view: &GroupStatus, reason: Unfit, unfit: &UnfitBrokers) -> Option<ReplicaId> {
         let is_able = |replica: ReplicaId| {
             let member = view.members.iter().find(|member| member.replica == replica);
             member.is_some_and(|member| member.in_sync && member.is_active && !member.is_learner)
         };
-        let others = self.wanted.iter().zip(&self.hosts).filter(|(replica, _)| **replica != view.replica);
-        others.filter(|(_, host)| !full.contains(host)).map(|(replica, _)| *replica).find(|replica| is_able(*replica))
+        let others = self.successors.iter().filter(|(replica, _)| *replica != view.replica && is_able(*replica));
+        let (replica, broker) = others.min_by_key(|(_, broker)| unfit.reason(*broker))?;
+        (unfit.reason(*broker) < Some(reason)).then_some(*replica)
     }
 
     /// Returns the partition's preferred leader if it could take over leadership now. All of these conditions must
     /// hold:
     ///
     /// - The preferred replica is an in-sync voter.
-    /// - Its broker is not in `unfit`, the set of brokers with a full or slow disk.
+    /// - Its broker is not in `unfit`, the set of brokers that must not lead.
     /// - No reassignment is running.
     ///
     /// The caller transfers leadership only after the replica has stayed in sync for a while.
@@ -173,7 +184,7 @@ mod tests {
     fn goal(preferred: i32) -> GroupGoal {
         GroupGoal {
             wanted: [1, 2, 3].map(replica).to_vec(),
-            hosts: [1, 2, 3].map(BrokerId::new).to_vec(),
+            successors: [1, 2, 3].map(|id| (replica(id), BrokerId::new(id as i32))).to_vec(),
             leaving: Vec::new(),
             observers: Vec::new(),
             may_remove: false,
@@ -195,21 +206,26 @@ mod tests {
     }
 
     #[test]
+    fn leadership_moves_only_to_a_better_leader() {
+        let unfit = UnfitBrokers::from_iter([(BrokerId::new(2), Unfit::Degraded)]);
+        let successor = |in_sync: &[u64], reason| goal(1).successor(&view(in_sync), reason, &unfit);
+        assert_eq!(successor(&[2, 3], Unfit::FullDisk), Some(replica(3)), "a fit broker comes first");
+        assert_eq!(successor(&[2], Unfit::FullDisk), Some(replica(2)));
+        assert_eq!(successor(&[2], Unfit::Degraded), None, "the leadership would come back");
+    }
+
+    #[test]
     fn leadership_moves_only_to_brokers_with_disk_space() {
         let broker = |id: i32| BrokerId::new(id);
         let full = |ids: &[i32]| ids.iter().copied().map(broker).collect::<HashSet<_>>();
-        assert_eq!(goal(1).successor_with_disk_space(&view(&[2, 3]), &full(&[1])), Some(replica(2)));
-        assert_eq!(goal(1).successor_with_disk_space(&view(&[2, 3]), &full(&[1, 2])), Some(replica(3)));
-        assert_eq!(
-            goal(1).successor_with_disk_space(&view(&[2]), &full(&[1, 2])),
-            None,
-            "a replica that is not in sync does not lead"
-        );
-        assert_eq!(
-            goal(1).successor_with_disk_space(&view(&[2, 3]), &full(&[1, 2, 3])),
-            None,
-            "all disks are full, so leadership stays"
-        );
+        let successor = |in_sync: &[u64], full: &[i32]| {
+            let unfit: UnfitBrokers = full.iter().map(|id| (broker(*id), Unfit::FullDisk)).collect();
+            goal(1).successor(&view(in_sync), Unfit::FullDisk, &unfit)
+        };
+        assert_eq!(successor(&[2, 3], &[1]), Some(replica(2)));
+        assert_eq!(successor(&[2, 3], &[1, 2]), Some(replica(3)));
+        assert_eq!(successor(&[2], &[1, 2]), None, "a replica that is not in sync does not lead");
+        assert_eq!(successor(&[2, 3], &[1, 2, 3]), None, "all disks are full, so leadership stays");
         assert_eq!(goal(2).preferred_successor(&view(&[2]), &full(&[])), Some((broker(2), replica(2))));
         assert_eq!(goal(2).preferred_successor(&view(&[2]), &full(&[2])), None);
         assert_eq!(goal(2).preferred_successor(&view(&[3]), &full(&[])), None);

@@ -10,6 +10,7 @@ use super::Shard;
 use crate::effects::Event;
 use crate::port::{Message, SlotKey};
 use crate::replica::SLOW_FLUSH_TICKS;
+use crate::request::FlushMode;
 use crate::shard::journal_queue::Flushes;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
@@ -19,7 +20,11 @@ use crate::workers::JobKind;
 const INLINE_FLUSH_TIME_MAX: Duration = Duration::from_micros(500);
 
 impl<M: Machine> Shard<M> {
-    fn note_flush_time(&mut self, took: Duration) {
+    fn note_flush_time(&mut self, slot: SlotKey, took: Duration) {
+        // The flushes of a relaxed topic are rare and large, so their duration says little about the disk.
+        if self.slots[slot.index as usize].spec.flush == FlushMode::Quorum {
+            self.port.counters.flush_awaited(took);
+        }
         // A moving average over about eight flushes. A single slow flush counts at once, as the next one could block
         // the shard.
         self.port.counters.flushed(took);
@@ -31,7 +36,7 @@ impl<M: Machine> Shard<M> {
 
     pub(super) fn on_flushed(&mut self, slot: SlotKey, done: FlushDone, took: Duration) {
         self.flushes.in_flight -= 1;
-        self.note_flush_time(took);
+        self.note_flush_time(slot, took);
         self.report(slot, Event::Flushed(done));
     }
 
@@ -113,7 +118,7 @@ impl<M: Machine> Shard<M> {
         let done = self.blocking(|| order.job.run());
         let ended = self.shared.workers.now();
         self.now = ended;
-        self.note_flush_time(ended - began);
+        self.note_flush_time(key, ended - began);
         self.report(key, Event::Flushed(done));
         // The flushed index is written before the answers are sent.
         self.settle(ended);

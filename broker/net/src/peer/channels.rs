@@ -26,6 +26,8 @@ impl Channels {
 pub(crate) enum Lane {
     Calls,
     Ranges,
+    /// Measurements of the round trip, which must not wait behind a large call either.
+    Probes,
     /// One of the connections for relays, by its number.
     Relays(usize),
 }

@@ -21,6 +21,7 @@ use tonic::{Code, Status};
 use super::channels::Lane;
 use super::config::RESPONSE_BYTES_MAX;
 use super::identity::PeerIdentity;
+use super::pull::limits::CopyLimit;
 use super::shared::NetworkState;
 use super::tls::{self, PeerTls};
 use crate::sockets::dial;
@@ -67,6 +68,11 @@ impl PeerClient {
         Self { shared }
     }
 
+    /// Returns the limit on the rate at which this broker copies from others.
+    pub fn copy_limit(&self) -> &CopyLimit {
+        &self.shared.receive_limits.rate
+    }
+
     /// Asks the broker that listens at `address` for its identity and cluster.
     ///
     /// `deadline` begins once the connection is open. Resolving the name and the TCP and TLS handshakes have limits of
@@ -98,6 +104,13 @@ impl PeerClient {
         })
     }
 
+    call!(
+        /// Makes a call that every release answers at once, to measure how long that takes.
+        round_trip,
+        HelloRequest,
+        HelloResponse,
+        Lane::Probes
+    );
     call!(
         /// Registers this broker with the controller.
         register,

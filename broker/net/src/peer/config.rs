@@ -57,7 +57,7 @@ pub struct QueueLimits {
 /// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of connections from other brokers. If `limits.connections` is higher, that setting applies instead.
-/// Each other broker opens four connections, two of them for Raft streams, and those for relays.
+/// Each other broker opens up to five connections, two of them for Raft streams, and those for relays.
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of concurrent gRPC calls on one connection between brokers.
 pub(super) const STREAMS_PER_CONNECTION: u32 = 64;

@@ -54,3 +54,5 @@ pub use config::{PeerConfig, QueueLimits};
 pub use counters::PeerStats;
 pub use identity::{PROTOCOL_VERSION, PeerIdentity, is_misdirected};
 pub use network::PeerNetwork;
+pub use pull::limits::CopyLimit;
+pub use pull::pace::PACE_STEP;

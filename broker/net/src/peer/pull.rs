@@ -1,7 +1,8 @@
 //! Network side of snapshot transfers: fetches checkpoints and log ranges from other brokers, and serves them.
-//! `limits` has the limits.
+//! `limits` has the limits, and `pace` lowers the rate while clients suffer.
 
 pub(super) mod limits;
+pub(super) mod pace;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use flowstone_protocol::{
 use flowstone_replication::{Cleanness, PullAnswer, PullRequest, PullWhat, Reply};
 use pb::pull_request::What;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 use super::client::PeerClient;
 use super::shared::NetworkState;
@@ -33,7 +34,7 @@ pub(crate) async fn run(shared: Arc<NetworkState>, from: BrokerId, request: Pull
     asked.answer(answer);
 }
 
-async fn pull(shared: &Arc<NetworkState>, from: BrokerId, request: PullRequest) -> Result<PullAnswer, Error> {
+async fn pull(shared: &Arc<NetworkState>, from: BrokerId, mut request: PullRequest) -> Result<PullAnswer, Error> {
     let receive_limits = &shared.receive_limits;
     let Ok(_admitted) = receive_limits.admitted.try_acquire() else {
         return Err(Error::new(
@@ -41,17 +42,25 @@ async fn pull(shared: &Arc<NetworkState>, from: BrokerId, request: PullRequest) 
             "too many snapshot transfer requests are queued on this broker; try again later",
         ));
     };
+    let limit = &receive_limits.rate;
+    let is_exempt = limit.is_exempt(request.tp);
+    let turns = if is_exempt { &receive_limits.exempt_turns } else { &receive_limits.turns };
     // This cannot fail, because the semaphore is never closed.
-    let _turn = receive_limits.turns.acquire().await.ok();
-    let wanted = match request.what {
-        PullWhat::Checkpoint => CHECKPOINT_BYTES_GUESS,
-        PullWhat::Batches { max_bytes, .. } | PullWhat::Offsets { max_bytes, .. } => max_bytes.min(PULL_BYTES_MAX),
+    let _turn = turns.acquire().await.ok();
+    let charged = match &mut request.what {
+        _ if is_exempt => None,
+        PullWhat::Checkpoint => Some(limit.take(CHECKPOINT_BYTES_GUESS).await),
+        PullWhat::Batches { max_bytes, .. } | PullWhat::Offsets { max_bytes, .. } => {
+            *max_bytes = limit.take((*max_bytes).min(PULL_BYTES_MAX)).await;
+            Some(*max_bytes)
+        }
     };
-    sleep_until(receive_limits.rate.take(wanted as usize, Instant::now())).await;
     let client = PeerClient::new(Arc::clone(shared));
     let response = client.pull(from, to_pb(request), receive_limits.timeout).await;
     let bytes = response.as_ref().map_or(0, |response| response.batches.len() + response.checkpoint.len());
-    receive_limits.rate.correct(wanted as usize, bytes);
+    if let Some(charged) = charged {
+        limit.received(charged, bytes, response.as_ref().ok().map(pb::PullResponse::writes));
+    }
     shared.counters.pulled(bytes);
     from_pb(from, request, response?)
 }
@@ -70,7 +79,7 @@ pub(crate) async fn serve(shared: &NetworkState, request: &pb::PullRequest) -> R
     let (reply, answer) = oneshot::channel();
     events.serve_pull(request, Reply::from(reply));
     let answer = answer.await.map_err(|_| not_ready())??;
-    let response = match answer {
+    let mut response = match answer {
         PullAnswer::Checkpoint { bytes, first_index, first_offset, local_start, aborts_forgotten_to } => {
             pb::PullResponse {
                 checksum: checksum(&bytes),
@@ -99,7 +108,9 @@ pub(crate) async fn serve(shared: &NetworkState, request: &pb::PullRequest) -> R
             ..Default::default()
         },
     };
-    shared.counters.served(response.batches.len() + response.checkpoint.len());
+    let bytes = response.batches.len() + response.checkpoint.len();
+    shared.counters.served(bytes);
+    response.set_writes(shared.receive_limits.rate.served(bytes));
     Ok(response)
 }
 

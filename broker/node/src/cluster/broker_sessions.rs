@@ -112,6 +112,7 @@ pub(crate) async fn heartbeat(
         ));
     };
     control.state.heard(from, incarnation, Instant::now(), Some(&request));
+    control.verdicts.adopt(&request.degraded, Instant::now());
     let directory_id = known.directory.to_bytes().to_vec().into();
     control.book.generations().note([Generation { broker_id: from.get(), directory_id, number: request.generation }]);
     // The controller's own list may be newer than that in its heartbeat.
@@ -156,15 +157,23 @@ pub(crate) async fn heartbeat(
         // broker would then replace a replica that votes by one that must never return.
         control.committed_end().await?;
     }
+    let degraded = control.verdicts.to_messages(Instant::now());
+    // Brokers of older releases return no leadership to a broker that is listed as slow.
+    let as_slow: Vec<i32> = degraded.iter().filter(|it| it.left_ms > 0).map(|it| it.broker_id).collect();
     Ok(control.table.with(|table| BrokerHeartbeatResponse {
         error: None,
+        degraded,
+        finds_degraded: true,
         metadata_end: table.applied().get(),
         metadata_replica_id: table.broker(from).map_or(0, |broker| broker.metadata_replica.get()),
         register_again: false,
         metadata_recovery: table.recovery(),
         full_brokers: control.state.full(table).iter().map(|broker| broker.get()).collect(),
-        slow_brokers: control.state.slow(table).iter().map(|broker| broker.get()).collect(),
+        slow_brokers: control.state.slow(table).iter().map(|broker| broker.get()).chain(as_slow).collect(),
         generations: control.book.generations().all(),
+        hung_brokers: control
+            .lagging
+            .note_disk(from, request.disk_hangs, |broker| table.broker(broker).is_some_and(|known| !known.fenced)),
         lag_reports: control.lagging.changes(
             table.brokers().map(|broker| broker.id).filter(|&broker| broker != from && from != control.me),
             &request.lag_checksums,

@@ -1,5 +1,5 @@
-//! Background task of the controller: fences brokers whose heartbeats have stopped, replaces lost replicas, and carries
-//! out requests of an operator, such as draining a broker.
+//! Background task of the controller: fences brokers whose heartbeats have stopped, finds degraded ones, replaces lost
+//! replicas, and carries out requests of an operator, such as draining a broker.
 //!
 //! The decisions are made by pure functions that take the metadata table as input. This task calls them at intervals.
 
@@ -52,12 +52,14 @@ async fn run_due_commands(control: &Arc<ControllerClient>, incarnation: u64) {
     }
     // The checks run on a copy of the table. They may take long, and every reader needs the table's lock.
     let table = control.table.with(MetadataTable::clone);
-    for command in control.state.due(&table, now) {
+    control.verdicts.with_degraded(|verdicts| control.state.find_degraded(&table, verdicts, now));
+    for command in control.state.due(&table, &control.usage(), now) {
         carry_out(control, command).await;
     }
 }
 
 async fn carry_out(control: &Arc<ControllerClient>, command: MetadataCommand) {
+    let level = control.table.with(MetadataTable::feature_level);
     if let Err(error) = control.command(command.clone()).await {
         tracing::debug!(%error, "a command of the controller was refused; trying again");
         return;
@@ -81,8 +83,10 @@ async fn carry_out(control: &Arc<ControllerClient>, command: MetadataCommand) {
             "a partition was recovered from a single replica: acknowledged records may be lost; `flowstone cluster info` lists \
              such recoveries"
         ),
-        MetadataCommand::RaiseFeatureLevel => {
-            tracing::info!("all brokers run the newer release: its new features are used from now on");
+        MetadataCommand::AdvanceUpgrade(_) if control.table.with(MetadataTable::feature_level) > level => {
+            tracing::info!(
+                "the feature level has risen: new features are used from now on, and older releases are refused"
+            );
         }
         command => tracing::debug!(?command, "controller command committed"),
     }

@@ -1,17 +1,23 @@
-//! The controller's in-memory state: broker liveness, disk usage and lost replicas. It is not in the metadata log, so
-//! it is lost when another broker becomes the controller.
+//! The controller's in-memory state: broker liveness, disks, timings and lost replicas. It is not in the metadata log,
+//! so it is lost when another broker becomes the controller.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_coordination::metadata::commands::{MetadataCommand, feature_level_due};
+use flowstone_coordination::metadata::commands::MetadataCommand;
+use flowstone_coordination::metadata::degraded::{Detector, Verdicts};
 use flowstone_coordination::metadata::liveness::Liveness;
 use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, ReportedLoss};
 use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_coordination::metadata::upgrade::Stopwatch;
 use flowstone_coordination::metadata::upkeep;
+use flowstone_coordination::metadata::usage::{DiskUsage, Measured, Usage};
 use flowstone_protocol::peer::{BrokerHeartbeatRequest, LostReplica};
 use flowstone_protocol::{BrokerId, RaftIndex, ReplicaId, Term, TopicPartition};
 use parking_lot::Mutex;
+
+use super::verdicts::timings_of;
 
 /// Maximum number of partitions that are moved off a draining broker at the same time. Each move copies data and so
 /// slows down clients.
@@ -28,6 +34,8 @@ pub struct ControllerState {
     session_timeout: Duration,
     /// What the brokers have reported in their heartbeats. The lock is never held across an `await`.
     state: Mutex<BrokerReports>,
+    /// Timings from the heartbeats. The lock is never held across an `await`.
+    detector: Mutex<Detector>,
 }
 
 #[derive(Debug, Default)]
@@ -35,7 +43,9 @@ struct BrokerReports {
     /// Time of each broker's last heartbeat or registration. `None` while another broker is the controller.
     liveness: Option<Liveness>,
     lost: LostReplicas,
+    upgrade: Stopwatch,
     disks: HashMap<BrokerId, Disk>,
+    measured: Arc<Measured>,
     /// Brokers that cannot reach the controller directly, each with the broker that relays its heartbeats and the time
     /// when relaying began.
     detours: HashMap<BrokerId, (BrokerId, Instant)>,
@@ -46,6 +56,8 @@ struct BrokerReports {
 pub struct Disk {
     pub free_bytes: u64,
     pub total_bytes: u64,
+    /// The part of `total_bytes` that is unused, but not available to the broker.
+    pub(crate) reserved_bytes: u64,
     /// Whether the broker reports its disk as full.
     pub is_full: bool,
     /// Whether the broker reports its disk as slow.
@@ -74,11 +86,11 @@ impl Lost {
 
 impl ControllerState {
     pub fn new(session_timeout: Duration) -> Self {
-        Self { session_timeout, state: Mutex::default() }
+        Self { session_timeout, state: Mutex::default(), detector: Mutex::default() }
     }
 
     /// Renews the session of `broker` after a registration or a heartbeat. For a heartbeat, also stores the reported
-    /// disk state.
+    /// disk state and timings.
     pub(crate) fn heard(
         &self,
         broker: BrokerId,
@@ -86,6 +98,9 @@ impl ControllerState {
         now: Instant,
         heartbeat: Option<&BrokerHeartbeatRequest>,
     ) {
+        if let Some(timings) = heartbeat.and_then(|heartbeat| heartbeat.timings.as_ref()) {
+            self.detector.lock().heard(broker, timings_of(timings), now);
+        }
         let mut state = self.state.lock();
         let session_timeout = self.session_timeout;
         let liveness = state.liveness.get_or_insert_with(|| Liveness::new(session_timeout, now));
@@ -94,6 +109,7 @@ impl ControllerState {
             let disk = Disk {
                 free_bytes: heartbeat.disk_free_bytes,
                 total_bytes: heartbeat.disk_total_bytes,
+                reserved_bytes: heartbeat.disk_reserved_bytes,
                 is_full: heartbeat.disk_full,
                 is_slow: heartbeat.disk_slow,
             };
@@ -148,6 +164,21 @@ impl ControllerState {
         self.session_timeout / 3
     }
 
+    /// Returns the brokers' disks, and what the autopilot has measured.
+    pub(super) fn usage(&self) -> Usage {
+        let state = self.state.lock();
+        let disks = state.disks.iter().map(|(broker, disk)| {
+            let total_bytes = disk.total_bytes.saturating_sub(disk.reserved_bytes);
+            (*broker, DiskUsage { free_bytes: disk.free_bytes, total_bytes, is_full: disk.is_full })
+        });
+        Usage { disks: disks.collect(), measured: Arc::clone(&state.measured), ..Usage::default() }
+    }
+
+    /// Stores the sizes and loads that the autopilot has measured, for the placement of replicas.
+    pub fn set_measured(&self, measured: Arc<Measured>) {
+        self.state.lock().measured = measured;
+    }
+
     /// Returns the unfenced brokers whose disks are full.
     pub(crate) fn full(&self, table: &MetadataTable) -> Vec<BrokerId> {
         self.alive_with(table, |disk| disk.is_full)
@@ -184,24 +215,29 @@ impl ControllerState {
     /// broker is the controller.
     pub(super) fn resign(&self) {
         *self.state.lock() = BrokerReports::default();
+        *self.detector.lock() = Detector::default();
+    }
+
+    /// Updates `verdicts` from the brokers' latest timings.
+    pub(super) fn find_degraded(&self, table: &MetadataTable, verdicts: &mut Verdicts, now: Instant) {
+        self.detector.lock().judge(table, verdicts, now);
     }
 
     /// Returns the metadata commands that the controller must submit now, for example to fence silent brokers, replace
     /// lost replicas or continue draining a broker.
-    pub(super) fn due(&self, table: &MetadataTable, now: Instant) -> Vec<MetadataCommand> {
+    pub(super) fn due(&self, table: &MetadataTable, usage: &Usage, now: Instant) -> Vec<MetadataCommand> {
         let mut state = self.state.lock();
         let session_timeout = self.session_timeout;
-        let BrokerReports { liveness, lost, disks, detours } = &mut *state;
+        let BrokerReports { liveness, upgrade, lost, disks, detours, .. } = &mut *state;
         let liveness = liveness.get_or_insert_with(|| Liveness::new(session_timeout, now));
         liveness.keep(table);
         disks.retain(|broker, _| table.broker(*broker).is_some());
         detours.retain(|broker, _| table.broker(*broker).is_some());
         let mut due = liveness.due(table, now);
-        if feature_level_due(table).is_some() {
-            due.push(MetadataCommand::RaiseFeatureLevel);
-        }
+        due.extend(upgrade.due(table, now).map(MetadataCommand::AdvanceUpgrade));
         due.extend(lost.due(table, session_timeout, now, rand::random()));
-        due.extend(upkeep::due(table, MOVES_AT_ONCE, rand::random()));
+        due.extend(upkeep::maintenance_due(table, crate::clock::now()));
+        due.extend(upkeep::due(table, usage, MOVES_AT_ONCE, rand::random()));
         due
     }
 
@@ -275,7 +311,7 @@ mod tests {
             controller.heard(broker, 1, now, Some(&heartbeat));
             controller.record_relay(broker, Some(first), now);
         }
-        controller.due(&table, now);
+        controller.due(&table, &Usage::default(), now);
         for mut told in [controller.full(&table), controller.slow(&table)] {
             told.sort_unstable();
             assert_eq!(told, [first, second]);

@@ -1,5 +1,6 @@
 //! Sends this broker's heartbeats to the controller every half second. A heartbeat lists the partitions that this
 //! broker leads, the progress of replica changes, and replicas that must be replaced because they may have lost data.
+//! It also carries the broker's timings, and the answer names the brokers that must not lead.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 use flowstone_broker_net::peer::is_unanswered;
 use flowstone_coordination::config::topic::FlushPolicy;
 use flowstone_coordination::metadata::change::{Leader, PartitionEntry};
+use flowstone_coordination::metadata::degraded::Timings;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::peer::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, HelloRequest, LeaderRow, LostReplica, MoveProgress,
@@ -27,6 +29,8 @@ use super::cluster_session::ClusterSession;
 use super::controller_client::ControllerClient;
 use super::joined_cluster::JoinedCluster;
 use super::registration::ANSWER_MAX;
+use super::unfit;
+use super::verdicts::timings_to_message;
 use crate::disk_space::DiskSpace;
 use crate::partitions::membership_exchange::MembershipExchange;
 use crate::partitions::open::{LocalReplicas, OpenPartition, pause_between_looks};
@@ -60,6 +64,10 @@ struct Reported {
     checked_at: Option<Instant>,
     /// Time of the last error log message saying that the controller does not know this broker's session.
     unknown_since: Option<Instant>,
+    /// Whether the last log message on the matter said that this broker is degraded.
+    is_degraded: bool,
+    /// Whether the controller runs a release that knows no degraded brokers.
+    is_controller_older: bool,
 }
 
 /// Task that sends this broker's heartbeats to the controller.
@@ -70,6 +78,8 @@ pub struct Heartbeats {
     pub replicas: LocalReplicas,
     pub exchange: Arc<MembershipExchange>,
     pub disk_space: DiskSpace,
+    /// This broker's latest measurements; see [`super::timings`].
+    pub timings: watch::Receiver<Timings>,
     /// True once this broker begins to transfer its leaderships for a shutdown.
     pub stopping: watch::Receiver<bool>,
     /// Id of the metadata replica that the controller assigned to this broker.
@@ -144,8 +154,12 @@ impl Heartbeats {
             removed: progress.removed.iter().map(|replica| replica.get()).collect(),
             wanted: progress.wanted.iter().map(|replica| replica.get()).collect(),
         });
+        self.log_degradation(reported);
+        let timings = timings_to_message(&self.timings.borrow());
         let request = BrokerHeartbeatRequest {
             caller: None,
+            timings: Some(timings),
+            degraded: self.control.verdicts.to_messages(now),
             metadata_replica_id: self.metadata_replica.borrow().get(),
             metadata_applied: self.control.table.with(|table| table.applied().get()),
             leaders: leads.iter().map(|(_, _, row)| row.clone()).collect(),
@@ -157,13 +171,17 @@ impl Heartbeats {
             stopping: *self.stopping.borrow(),
             disk_free_bytes: self.disk_space.free_bytes(),
             disk_total_bytes: self.disk_space.total_bytes(),
+            disk_reserved_bytes: self.disk_space.reserved_bytes(),
             metadata_recovery: reported.recovery,
             disk_full: self.disk_space.is_full()
                 || open.iter().any(|partition| partition.replica.status().health == Health::DiskFull),
-            disk_slow: open.iter().any(|partition| partition.replica.is_disk_slow(now)),
+            // An older controller keeps leaderships from returning only to a broker with a slow disk.
+            disk_slow: (reported.is_degraded && reported.is_controller_older)
+                || open.iter().any(|partition| partition.replica.is_disk_slow(now)),
             generation: self.control.book.generations().own(),
             lagging_replica_ids: self.control.lagging.of(self.control.me),
             lag_checksums: self.control.lagging.checksums(),
+            disk_hangs: self.control.disk.hangs(),
         };
         if !is_quiet {
             let is_all = leads.is_empty() && request.lost.is_empty() && !request.disk_full && !request.disk_slow;
@@ -180,13 +198,14 @@ impl Heartbeats {
                 if reported.unknown_since.take().is_some() {
                     self.session.regain();
                 }
-                self.exchange.set_full(answer.full_brokers.iter().copied().map(BrokerId::new).collect());
-                self.exchange.set_slow(answer.slow_brokers.iter().copied().map(BrokerId::new).collect());
+                self.control.verdicts.follow(&answer, self.control.leads(), Instant::now());
+                reported.is_controller_older = !answer.finds_degraded;
                 if answer.generations.is_empty() {
                     // The controller runs an older release, which does not update the lists of other brokers.
                     self.control.lagging.keep_only(self.control.me);
                 }
                 self.control.book.generations().note(answer.generations);
+                self.control.lagging.set_hung(&answer.hung_brokers);
                 for report in answer.lag_reports {
                     self.control.lagging.set(BrokerId::new(report.broker_id), report.replica_ids);
                 }
@@ -209,6 +228,18 @@ impl Heartbeats {
                     self.announce_address();
                 }
             }
+        }
+    }
+
+    /// Logs when this broker becomes degraded, and when that ends.
+    fn log_degradation(&self, reported: &mut Reported) {
+        let own = unfit::degraded(&self.control).into_iter().find(|(broker, _)| *broker == self.control.me);
+        match (std::mem::replace(&mut reported.is_degraded, own.is_some()), own) {
+            (false, Some((_, evidence))) => tracing::warn!(
+                "this broker is degraded and gives up its leaderships: {evidence}; check its disk and its network"
+            ),
+            (true, None) => tracing::info!("this broker is no longer degraded, and may lead again"),
+            _ => {}
         }
     }
 
@@ -337,8 +368,10 @@ pub async fn tell(
     let call = |to: BrokerId| -> BoxFuture<'_, Result<BrokerHeartbeatResponse, Error>> {
         Box::pin(async move {
             if to == control.me {
-                return broker_sessions::heartbeat(joined, control.me, joined.identity().incarnation, request.clone())
-                    .await;
+                // A frozen disk keeps the metadata replica from answering, while others elect another controller.
+                let own = broker_sessions::heartbeat(joined, to, joined.identity().incarnation, request.clone());
+                let late = || Error::new(ErrorCode::TimedOut, "the metadata log does not answer; check the disk");
+                return tokio::time::timeout(control.state.answer_max(), own).await.unwrap_or_else(|_| Err(late()));
             }
             send_direct_or_relayed(control, joined, to, request).await
         })

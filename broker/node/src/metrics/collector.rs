@@ -8,13 +8,16 @@ use std::time::Instant;
 
 use flowstone_broker_net::peer::PeerNetwork;
 use flowstone_coordination::coordinator::Published;
+use flowstone_coordination::metadata::degraded::Timings;
 use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_coordination::metadata::upgrade;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_replication::{Health, ReplicaStatus, Role, Shards};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
+use tokio::sync::watch;
 
 use super::process::ProcessStats;
 use super::rows::{counters, gauges};
@@ -63,6 +66,7 @@ pub struct BrokerCollector {
     pub replicas: LocalReplicas,
     pub table: Published<MetadataTable>,
     pub disk_space: DiskSpace,
+    pub timings: watch::Receiver<Timings>,
     pub data_dir: PathBuf,
     /// Maximum number of partitions that `/metrics` reports individually.
     pub partitions_max: usize,
@@ -177,6 +181,9 @@ impl BrokerCollector {
 
     fn encode_cluster(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let (topics, metadata_offset) = self.table.with(|table| (table.topic_count(), table.applied()));
+        let (level, newest_level, is_held) = self.table.with(|table| {
+            (table.feature_level(), upgrade::newest_level(table), upgrade::stored::held_since(table).is_some())
+        });
         let (brokers, fenced) = self.table.with(|table| {
             let fenced = table.brokers().filter(|broker| broker.fenced).count();
             (table.brokers().count() as i64, fenced as i64)
@@ -191,9 +198,23 @@ impl BrokerCollector {
                     None,
                     metadata_offset.get(),
                 ),
+                ("feature_level", "Feature level of the cluster", None, i64::from(level)),
+                (
+                    "upgrade_unfinished",
+                    "1 if a broker supports a higher feature level",
+                    None,
+                    i64::from(newest_level > level),
+                ),
+                ("upgrade_held", "1 if an operator keeps the feature level from rising", None, i64::from(is_held)),
                 ("brokers", "Brokers of the cluster", None, brokers),
                 ("brokers_fenced", "Brokers that the controller has fenced for missing heartbeats", None, fenced),
                 ("controller", "1 if this broker is the controller", None, i64::from(self.control.leads())),
+                (
+                    "degraded",
+                    "1 if this broker is much slower than the others, and gives up its leaderships",
+                    None,
+                    i64::from(self.control.verdicts.is_degraded(self.control.me)),
+                ),
             ],
         )
     }
@@ -220,6 +241,12 @@ impl BrokerCollector {
                     "1 if the data directory is an older copy whose replicas have not all caught up",
                     None,
                     i64::from(self.control.book.generations().is_outdated()),
+                ),
+                (
+                    "disk_hangs",
+                    "1 if a write to the data directory has not ended for ten seconds",
+                    None,
+                    i64::from(self.control.disk.hangs()),
                 ),
                 (
                     "disk_free",
@@ -269,6 +296,10 @@ impl BrokerCollector {
 
     fn encode_peers(&self, encoder: &mut DescriptorEncoder<'_>, shards: &ShardTotals) -> fmt::Result {
         let peers = self.network.upgrade().map(|network| network.figures()).unwrap_or_default();
+        let longest = self.timings.borrow().round_trips.iter().map(|trip| trip.recent).max();
+        let longest = ConstGauge::new(longest.unwrap_or_default().as_secs_f64());
+        let help = "Median round trip to the slowest of the brokers that this one measures; 0 if it measures none";
+        longest.encode(encoder.encode_descriptor("peer_round_trip", help, Some(&Unit::Seconds), longest.metric_type())?)?;
         gauges(
             encoder,
             &[
@@ -277,6 +308,12 @@ impl BrokerCollector {
                     "Other brokers to which both the vote and the append stream are open",
                     None,
                     peers.brokers_connected as i64,
+                ),
+                (
+                    "pull_limit",
+                    "Bytes per second that this broker may copy now for new, lagging or damaged replicas",
+                    Some(Unit::Bytes),
+                    i64::try_from(self.control.peers.copy_limit().bytes_per_second()).unwrap_or(i64::MAX),
                 ),
                 ("peer_connections", "Open connections from other brokers", None, peers.connections as i64),
                 (

@@ -21,7 +21,9 @@ use tokio::task::{self, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use crate::cluster::controller_client::ControllerClient;
+use crate::cluster::unfit;
 use crate::partitions::calls::{answer, group, transfer};
+use crate::partitions::hand_over;
 use crate::partitions::membership_exchange::{MembershipExchange, Progress};
 use crate::partitions::open::{LocalReplica, LocalReplicas, Replica};
 
@@ -63,13 +65,13 @@ pub struct MembershipDriver {
     lagging: Vec<(TopicPartition, ReplicaId)>,
     /// Idle Raft groups that the periodic membership check skips, because their members are known to match the cluster
     /// metadata. Each value is the clock tick at which the group became idle (quiesced). The map is valid only for the
-    /// metadata log offset in the field `settled_by`, and is cleared when newer metadata is applied.
+    /// metadata log offset and the unfit brokers in the field `settled_by`, and is cleared when either changes.
     settled: HashMap<TopicPartition, u64>,
-    settled_by: Offset,
+    settled_by: (Offset, HashSet<BrokerId>),
     steps: JoinSet<()>,
     /// Maps each partition whose Raft members are being changed to the id of the task that changes them.
     stepping: HashMap<TopicPartition, task::Id>,
-    /// Leadership transfers in progress, either to a preferred leader or away from a full disk.
+    /// Leadership transfers to preferred leaders that are in progress.
     transfers: JoinSet<()>,
 }
 
@@ -89,29 +91,35 @@ impl MembershipDriver {
             mismatched: HashSet::new(),
             lagging: Vec::new(),
             settled: HashMap::new(),
-            settled_by: Offset::ZERO,
+            settled_by: (Offset::ZERO, HashSet::new()),
             steps: JoinSet::new(),
             stepping: HashMap::new(),
             transfers: JoinSet::new(),
         }
     }
 
-    /// Reconciles the members of the Raft groups led here with the metadata, until the task is aborted.
+    /// Reconciles the members of the Raft groups led here with the metadata, and hands them over while this broker must
+    /// not lead. Runs until the task is aborted.
     #[inline(never)]
-    pub fn run(mut self) -> BoxFuture<'static, ()> {
+    pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut ticks = tokio::time::interval(STEP_EVERY);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            let mut surveyed = Instant::now();
-            loop {
-                ticks.tick().await;
-                self.step_all();
-                if surveyed.elapsed() >= SURVEY_EVERY {
-                    self.survey().await;
-                    surveyed = Instant::now();
-                }
-            }
+            let handing_over = hand_over::run(Arc::clone(&self.control), self.replicas.clone());
+            tokio::join!(self.reconcile(), handing_over);
         })
+    }
+
+    async fn reconcile(mut self) {
+        let mut ticks = tokio::time::interval(STEP_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut surveyed = Instant::now();
+        loop {
+            ticks.tick().await;
+            self.step_all();
+            if surveyed.elapsed() >= SURVEY_EVERY {
+                self.survey().await;
+                surveyed = Instant::now();
+            }
+        }
     }
 
     /// Returns this broker's replica of `tp`, or `None` if that replica is not the leader.
@@ -151,14 +159,14 @@ impl MembershipDriver {
     }
 
     /// Compares the members of each Raft group that this broker leads with the replicas assigned in the cluster
-    /// metadata. Also starts leadership transfers that are due. Skips groups that matched earlier and have been idle
+    /// metadata. Also returns leaderships to preferred leaders. Skips groups that matched earlier and have been idle
     /// since.
     async fn survey(&mut self) {
-        let (full, unfit) = (self.exchange.full(), self.exchange.unfit());
-        let applied = self.control.table.with(MetadataTable::applied);
-        if self.settled_by != applied || !unfit.is_empty() {
+        let unfit = unfit::brokers(&self.control).brokers();
+        let basis = (self.control.table.with(MetadataTable::applied), unfit.clone());
+        if self.settled_by != basis {
             self.settled.clear();
-            self.settled_by = applied;
+            self.settled_by = basis;
         }
         // The replicas are read before the metadata table is locked, because the lock keeps new metadata from being
         // applied.
@@ -191,7 +199,10 @@ impl MembershipDriver {
             .filter_map(std::future::ready)
             .collect()
             .await;
-        let lacking = views.iter().filter(|(_, goal, view)| goal.in_sync(view) < goal.replicas().len()).count();
+        let hung = self.control.hung_brokers();
+        let lacking =
+            views.iter().filter(|(_, goal, view)| goal.in_sync(view) < goal.replicas().len() || goal.involves(&hung));
+        let lacking = lacking.count();
         self.exchange.under_replicated.store(lacking, Ordering::Relaxed);
         self.publish_lagging(&views);
         self.mismatched = views
@@ -201,15 +212,15 @@ impl MembershipDriver {
             .collect();
         for (replica, goal, view) in &views {
             let as_wanted = goal.in_sync(view) == goal.replicas().len()
+                && !goal.involves(&hung)
                 && goal.next(view) == PlanStep::Nothing
                 && goal.preferred_successor(view, &unfit).is_none();
-            match quiesced.get(&replica.tp()).filter(|_| as_wanted && unfit.is_empty()) {
+            match quiesced.get(&replica.tp()).filter(|_| as_wanted) {
                 Some(since) => self.settled.insert(replica.tp(), *since),
                 None => self.settled.remove(&replica.tp()),
             };
         }
         while self.transfers.try_join_next().is_some() {}
-        self.leave_full_disk(&views, &full);
         if self.restores_preferred {
             self.restore_preferred_leaders(&views, &unfit);
         }
@@ -231,32 +242,8 @@ impl MembershipDriver {
         self.lagging = lagging;
     }
 
-    /// Transfers leadership from replicas on a full disk to replicas with disk space, so that clients can still write
-    /// to the partitions. `views` describes Raft groups that this broker leads. `full` holds the brokers with a full
-    /// disk.
-    fn leave_full_disk(&mut self, views: &[(Replica, GroupGoal, GroupStatus)], full: &HashSet<BrokerId>) {
-        let is_full_here = full.contains(&self.control.me);
-        // The metadata can still be written on a full disk, because space is reserved for it.
-        let is_full = |replica: &Replica| {
-            replica.status().health == Health::DiskFull || (is_full_here && replica.tp() != METADATA_PARTITION)
-        };
-        let due = views.iter().filter(|(replica, goal, _)| !goal.is_changing() && is_full(replica));
-        let due = due.filter_map(|(replica, goal, view)| Some((replica, goal.successor_with_disk_space(view, full)?)));
-        for (replica, to) in due.take(TRANSFERS_MAX.saturating_sub(self.transfers.len())) {
-            let replica = Replica::clone(replica);
-            self.transfers.spawn(async move {
-                match transfer(&replica, Some(to)).await {
-                    Ok(()) => {
-                        tracing::info!(tp = %replica.tp(), "the disk is full: leadership moved to another broker")
-                    }
-                    Err(error) => tracing::debug!(tp = %replica.tp(), %error, "cannot move leadership off full disk"),
-                }
-            });
-        }
-    }
-
     /// Transfers leadership back to preferred leaders that have been in sync for long enough. `views` describes Raft
-    /// groups that this broker leads. Brokers in `unfit` have a full or slow disk, and get no leadership.
+    /// groups that this broker leads. Brokers in `unfit` get no leadership.
     fn restore_preferred_leaders(&mut self, views: &[(Replica, GroupGoal, GroupStatus)], unfit: &HashSet<BrokerId>) {
         let now = Instant::now();
         let mut due = Vec::new();

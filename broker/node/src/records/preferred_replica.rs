@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 
-/// Returns the live brokers in the client's `rack` that the client can reach. Returns an empty list if this broker is
-/// in that rack itself.
+/// Returns the live brokers in the client's `rack` that the client can reach, without degraded ones. Returns an empty
+/// list if this broker is in that rack itself.
 pub fn nearer_brokers(node: &Node, rack: &str, is_reachable: impl Fn(&BrokerEntry) -> bool) -> Vec<BrokerId> {
     if rack.is_empty() {
         return Vec::new();
@@ -20,7 +20,7 @@ pub fn nearer_brokers(node: &Node, rack: &str, is_reachable: impl Fn(&BrokerEntr
             return Vec::new();
         }
         let nearer = table.brokers().filter(|broker| broker.rack == rack && !broker.fenced && is_reachable(broker));
-        nearer.map(|broker| broker.id).collect()
+        nearer.map(|broker| broker.id).filter(|broker| !node.control.verdicts.is_degraded(*broker)).collect()
     })
 }
 

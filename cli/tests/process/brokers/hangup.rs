@@ -5,7 +5,7 @@ use crate::dev_cluster::until;
 use crate::running::{FLOWSTONE, Running, greeting, program};
 use flowstone_test_support::dev_port_flags;
 use rustix::process::Signal;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -72,6 +72,22 @@ fn hangup_does_not_stop_broker() {
     assert_eq!(broker.run(&["consume", "t", "-e"]).text(), "line\n");
     let (status, said) = broker.stop();
     assert!(status.success(), "{said}");
+}
+
+#[test]
+fn hangup_applies_changed_limit_on_copying() {
+    let (folder, mut broker) = start();
+    let file = folder.path().join("data.toml");
+    let before = std::fs::read_to_string(&file).expect("the broker's file");
+    for (limit, logged) in [("fast", "is invalid and is not applied"), ("3 MiB", "changed this broker's limits.pull")] {
+        std::fs::write(&file, format!("{before}[limits]\npull_bytes_per_second = {limit:?}\n")).expect("written");
+        broker.signal(Signal::HUP);
+        until(logged, || broker.process.next_logged(|line| line.contains(logged).then_some(())));
+    }
+    let (mut admin, mut metrics) = (std::net::TcpStream::connect(&broker.admin).expect("it listens"), String::new());
+    admin.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("sent");
+    admin.read_to_string(&mut metrics).expect("an answer");
+    assert!(metrics.contains("flowstone_pull_limit_bytes 3145728\n"), "{metrics}");
 }
 
 #[test]

@@ -1,0 +1,57 @@
+//! Says which brokers must not lead now, and why. Every broker knows this, at most a heartbeat after the controller.
+
+use std::time::Instant;
+
+use flowstone_coordination::metadata::degraded::{Evidence, Verdict};
+use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_coordination::metadata::unfit::{Unfit, UnfitBrokers};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
+
+use super::controller_client::ControllerClient;
+use crate::health_notes::note;
+
+/// Returns the brokers that must not lead now. The caller must not hold the lock of the metadata table.
+pub fn brokers(control: &ControllerClient) -> UnfitBrokers {
+    let mut unfit: UnfitBrokers = control.verdicts.disks().into_iter().collect();
+    unfit.extend(control.hung_brokers().into_iter().map(|broker| (broker, Unfit::HungDisk)));
+    unfit.extend(degraded(control).into_iter().map(|(broker, _)| (broker, Unfit::Degraded)));
+    control.table.with(|table| unfit.extend(table.autopilot().maintained.keys().map(|it| (*it, Unfit::Maintained))));
+    unfit
+}
+
+/// Returns the degraded brokers, each with what was slow.
+pub fn degraded(control: &ControllerClient) -> Vec<(BrokerId, Evidence)> {
+    verdicts(control, Instant::now()).into_iter().map(|(broker, verdict)| (broker, verdict.evidence)).collect()
+}
+
+fn verdicts(control: &ControllerClient, now: Instant) -> Vec<(BrokerId, Verdict)> {
+    control.verdicts.with_degraded(|verdicts| verdicts.degraded(now).collect())
+}
+
+/// Refuses to make `broker` the leader of `tp` if it would hand the leadership on at once. A full disk is no reason,
+/// because an operator may just have freed space.
+pub(crate) fn check_may_lead(control: &ControllerClient, broker: BrokerId, tp: TopicPartition) -> Result<(), Error> {
+    match brokers(control).must_hand_over(broker, tp) {
+        None | Some(Unfit::FullDisk) => Ok(()),
+        Some(reason) => Err(Error::new(
+            ErrorCode::InvalidRequest,
+            format!("broker {broker} {reason} and must not lead; see `flowstone cluster health`, or choose another"),
+        )),
+    }
+}
+
+/// Returns a note for the cluster's health about each live degraded broker.
+pub(crate) fn notes(control: &ControllerClient, table: &MetadataTable) -> Vec<pb::HealthNote> {
+    let now = Instant::now();
+    let mut verdicts = verdicts(control, now);
+    verdicts.retain(|(broker, _)| table.broker(*broker).is_some_and(|known| !known.fenced));
+    let noted = verdicts.into_iter().map(|(broker, verdict)| {
+        let what = format!("broker {broker} is degraded and gives up its leaderships: {}", verdict.evidence);
+        let remedy = format!(
+            "check its disk and its network, or drain it; it leads again in {} s unless it is slow meanwhile",
+            verdict.left_ms(now) / 1_000 + 1
+        );
+        pb::HealthNote { broker_id: broker.get(), ..note("degraded", what, remedy) }
+    });
+    noted.collect()
+}

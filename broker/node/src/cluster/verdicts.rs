@@ -1,0 +1,147 @@
+//! [`KnownVerdicts`]: this broker's copy of the controller's findings about the disks and the speed of all brokers.
+
+use std::time::{Duration, Instant};
+
+use flowstone_coordination::metadata::degraded::{Evidence, Measure, RoundTrip, Timings, Verdict, Verdicts};
+use flowstone_coordination::metadata::unfit::Unfit;
+use flowstone_protocol::BrokerId;
+use flowstone_protocol::peer::{BrokerHeartbeatResponse, BrokerTimings, DegradedBroker, RoundTripTiming};
+use parking_lot::Mutex;
+
+/// What the answers to this broker's heartbeats have said about all brokers. The locks are never held across an
+/// `await`.
+#[derive(Debug, Default)]
+pub struct KnownVerdicts {
+    /// Brokers with a full or slow disk.
+    disks: Mutex<Vec<(BrokerId, Unfit)>>,
+    /// On the controller, these are the originals.
+    degraded: Mutex<Verdicts>,
+}
+
+impl KnownVerdicts {
+    pub(super) fn disks(&self) -> Vec<(BrokerId, Unfit)> {
+        self.disks.lock().clone()
+    }
+
+    pub fn is_degraded(&self, broker: BrokerId) -> bool {
+        self.degraded.lock().is_degraded(broker, Instant::now())
+    }
+
+    pub(super) fn with_degraded<T>(&self, call: impl FnOnce(&mut Verdicts) -> T) -> T {
+        call(&mut self.degraded.lock())
+    }
+
+    /// Returns the verdicts for a heartbeat or its answer.
+    pub(super) fn to_messages(&self, now: Instant) -> Vec<DegradedBroker> {
+        let message = |(broker, verdict): (BrokerId, Verdict)| DegradedBroker {
+            broker_id: broker.get(),
+            is_network: verdict.evidence.measure == Measure::RoundTrips,
+            own_us: micros(verdict.evidence.own),
+            peers_us: micros(verdict.evidence.peers),
+            number: verdict.number,
+            left_ms: verdict.left_ms(now),
+        };
+        self.degraded.lock().remembered(now).map(message).collect()
+    }
+
+    /// Takes over, as the controller, the verdicts of earlier controllers that a heartbeat carries.
+    pub(super) fn adopt(&self, messages: &[DegradedBroker], now: Instant) {
+        let mut degraded = self.degraded.lock();
+        for (broker, verdict) in messages.iter().filter_map(|message| verdict_of(message, now)) {
+            degraded.adopt(broker, verdict, now);
+        }
+    }
+
+    /// Stores the controller's answer to a heartbeat.
+    pub(super) fn follow(&self, answer: &BrokerHeartbeatResponse, is_controller: bool, now: Instant) {
+        // Degraded brokers are listed as slow too, for the sake of older releases.
+        let is_degraded =
+            |id: i32| answer.degraded.iter().any(|verdict| verdict.broker_id == id && verdict.left_ms > 0);
+        let slow = answer.slow_brokers.iter().filter(|id| !is_degraded(**id)).map(|id| (*id, Unfit::SlowDisk));
+        let full = answer.full_brokers.iter().map(|id| (*id, Unfit::FullDisk));
+        *self.disks.lock() = slow.chain(full).map(|(id, reason)| (BrokerId::new(id), reason)).collect();
+        if is_controller {
+            return;
+        }
+        let mut degraded = self.degraded.lock();
+        for (broker, verdict) in answer.degraded.iter().filter_map(|message| verdict_of(message, now)) {
+            degraded.follow(broker, verdict, now);
+        }
+    }
+}
+
+fn verdict_of(message: &DegradedBroker, now: Instant) -> Option<(BrokerId, Verdict)> {
+    let evidence = Evidence {
+        measure: if message.is_network { Measure::RoundTrips } else { Measure::Flushes },
+        own: Duration::from_micros(message.own_us),
+        peers: Duration::from_micros(message.peers_us),
+    };
+    Some((BrokerId::new(message.broker_id), Verdict::ending_in(message.left_ms, evidence, message.number, now)?))
+}
+
+pub(super) fn timings_to_message(timings: &Timings) -> BrokerTimings {
+    let round_trips = timings.round_trips.iter().map(|trip| RoundTripTiming {
+        broker_id: trip.to.get(),
+        recent_us: micros(trip.recent),
+        best_us: micros(trip.best),
+    });
+    BrokerTimings {
+        flush_us: timings.flush.map_or(0, |flush| micros(flush).max(1)),
+        round_trips: round_trips.collect(),
+    }
+}
+
+pub(super) fn timings_of(message: &BrokerTimings) -> Timings {
+    let round_trips = message.round_trips.iter().map(|trip| RoundTrip {
+        to: BrokerId::new(trip.broker_id),
+        recent: Duration::from_micros(trip.recent_us),
+        best: Duration::from_micros(trip.best_us),
+    });
+    let flush = (message.flush_us > 0).then_some(Duration::from_micros(message.flush_us));
+    Timings { flush, round_trips: round_trips.collect() }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_replace_the_disks_and_an_older_controller_ends_no_verdict() {
+        let (known, now) = (KnownVerdicts::default(), Instant::now());
+        let degraded = vec![DegradedBroker {
+            broker_id: 1,
+            is_network: true,
+            own_us: 100_000,
+            peers_us: 300,
+            number: 2,
+            left_ms: 60_000,
+        }];
+        let of_older = BrokerHeartbeatResponse { full_brokers: vec![3], ..BrokerHeartbeatResponse::default() };
+        let answer =
+            BrokerHeartbeatResponse { slow_brokers: vec![1, 2], degraded: degraded.clone(), ..of_older.clone() };
+        let [first, second, third] = [1, 2, 3].map(BrokerId::new);
+        known.follow(&answer, false, now);
+        assert_eq!(known.disks(), [(second, Unfit::SlowDisk), (third, Unfit::FullDisk)]);
+        known.follow(&of_older, false, now);
+        assert_eq!(known.disks(), [(third, Unfit::FullDisk)]);
+        assert!(known.is_degraded(first) && !known.is_degraded(second));
+
+        let next_controller = KnownVerdicts::default();
+        next_controller.adopt(&known.to_messages(now), now);
+        assert_eq!(next_controller.to_messages(now), degraded);
+    }
+
+    #[test]
+    fn timings_arrive_unchanged() {
+        let trip =
+            RoundTrip { to: BrokerId::new(2), recent: Duration::from_micros(900), best: Duration::from_micros(80) };
+        for flush in [None, Some(Duration::from_micros(1))] {
+            let timings = Timings { flush, round_trips: vec![trip] };
+            assert_eq!(timings_of(&timings_to_message(&timings)), timings);
+        }
+    }
+}
