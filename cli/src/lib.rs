@@ -31,7 +31,7 @@ use command_line::args::Common;
 use command_line::{Cli, Command, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
-    acl, apply, archive, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
+    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
     export, group, key, mirror, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
@@ -45,6 +45,7 @@ pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let cli = command_line::parse(&arguments).unwrap_or_else(|error| error.exit());
     let ended = run(cli);
+    flowstone_broker::telemetry::flush();
     status::clear();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -91,6 +92,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Cluster(command) => ask(cluster::run(command, common)),
         Command::BrokerAdmin(command) => ask(broker_admin::run(command, common)),
         Command::Partition(command) => ask(partition::run(command, common)),
+        Command::Autopilot(args) => ask(autopilot::run(args, common)),
         Command::Archive(command) => ask(archive::run(command, common)),
         Command::Backup(command) => ask(archive::backup::run(command, common)),
         Command::Mirror(command) => ask(mirror::run(command, common)),

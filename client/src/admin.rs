@@ -1,15 +1,19 @@
 //! Administration of topics, offsets, groups, transactions and the cluster.
 
 mod ask;
+mod autopilot;
 mod cluster_config;
 pub(crate) mod fields;
 mod groups;
+mod health;
 mod history;
 mod operations;
 mod placement;
+mod recovery;
 mod retention;
 mod survey;
 mod transactions;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -28,19 +32,23 @@ use crate::offsets::{known_partition, list_offsets};
 use self::fields::{if_not_empty, uuid};
 pub use crate::offsets::{OffsetInfo, OffsetSpec};
 pub use ask::BrokerAnswer;
+pub use autopilot::{Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode, AutopilotObstacle, AutopilotStep};
 pub use cluster_config::AlterClusterConfig;
 pub use groups::{
     Boundary, CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, MemberPartition, OffsetChange,
     PartitionLag, ResetTo, SeekPlan, SeekTo, TopicLag,
 };
+pub use health::{HealthNote, NotedTopic, StopCheck};
 pub use history::{BrokerStart, History, HistoryItem, HistoryOf, HistorySpan};
 pub use operations::{
     BrokerHealth, BrokerState, ClusterHealth, HealthCause, MoveDescription, PartitionHealth, PartitionProblem,
-    PlannedMove, RebalancePlan, RecoveredPartition,
+    PlannedMove, RebalancePlan,
 };
+pub use recovery::{RecoveredPartition, RecoveryOutcome};
 pub use retention::RetentionLoss;
 pub use survey::Gathered;
 pub use transactions::{TransactionDescription, TransactionState, TransactionSummary};
+pub use upgrade::{BrokerRelease, Upgrade, UpgradeState};
 
 /// The admin client, which manages topics, consumer groups, transactions and brokers. Created by
 /// [`Client::admin`](crate::Client::admin).
@@ -87,7 +95,7 @@ pub struct TopicSummary {
     pub topic_id: String,
     /// Number of partitions of the topic.
     pub partitions: i32,
-    /// Number of replicas of each partition.
+    /// Number of replicas that each partition has now; the lowest if they differ.
     pub replication_factor: i32,
     /// Whether the topic is an internal topic of the cluster.
     pub internal: bool,
@@ -107,7 +115,7 @@ pub struct TopicDescription {
     pub name: String,
     /// Id of the topic, as a UUID.
     pub topic_id: String,
-    /// Number of replicas of each partition.
+    /// Number of replicas that each partition has now; the lowest if they differ.
     pub replication_factor: i32,
     /// Whether the topic is an internal topic of the cluster.
     pub internal: bool,
@@ -170,6 +178,8 @@ pub struct PartitionDescription {
     pub in_sync: Vec<i32>,
     /// Ids of the brokers whose replica is being removed.
     pub leaving: Vec<i32>,
+    /// Whether a person has placed the partition, so that the autopilot moves it only off a dead broker.
+    pub pinned: bool,
     /// First readable offset of the partition.
     pub log_start: i64,
     /// High watermark of the partition: the offset after the last readable record.
@@ -668,6 +678,7 @@ fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> 
         replicas: partition.replicas,
         in_sync: partition.in_sync,
         leaving: partition.leaving,
+        pinned: partition.pinned,
         log_start: partition.log_start,
         high_watermark: partition.high_watermark,
         end_offset: partition.end_offset,

@@ -112,11 +112,15 @@ pub mod transaction;
 mod waiting;
 
 pub use admin::{
+    Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode, AutopilotObstacle, AutopilotStep,
+    BrokerRelease, Upgrade, UpgradeState,
+    HealthNote, NotedTopic, StopCheck,
     Admin, AlterClusterConfig, AlterTopic, Boundary, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerStart,
     BrokerState, ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered,
     GroupDescription, GroupMember, GroupState, GroupSummary, HealthCause, History, HistoryItem, HistoryOf, HistorySpan,
     MemberPartition, MoveDescription, NewTopic, OffsetChange, OffsetInfo, OffsetSpec, PartitionDescription,
     PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove, RebalancePlan, RecoveredPartition,
+    RecoveryOutcome,
     ResetTo, RetentionLoss, SeekPlan, SeekTo, TopicDescription, TopicLag, TopicSummary, TransactionDescription,
     TransactionState, TransactionSummary,
 };

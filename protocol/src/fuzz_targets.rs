@@ -132,9 +132,12 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         ClusterHealthRequest, DrainBrokerRequest,
         DecommissionBrokerRequest, ReplaceBrokerRequest, MovePartitionRequest, CancelMoveRequest, ListMovesRequest,
         TransferLeaderRequest, RebalanceRequest, RecoverPartitionRequest, ListPartitionsRequest, ReadHistoryRequest,
+        DescribeUpgradeRequest, HoldUpgradeRequest, FinishUpgradeRequest,
         // Archive
         EnableArchiveRequest, DescribeArchiveRequest, CreateBackupRequest, ListBackupsRequest, VerifyBackupRequest,
         ReleaseHoldRequest, AdoptClusterRequest, RestoreTopicRequest, RestoreClusterRequest,
+        // Autopilot
+        DescribeAutopilotRequest, PauseAutopilotRequest, MaintainBrokerRequest, UnpinPartitionsRequest,
         // Coordinators
         FindCoordinatorsRequest,
         // Groups

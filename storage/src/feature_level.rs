@@ -1,6 +1,6 @@
 //! Feature levels, which keep a cluster from writing new data formats until all its brokers can read them.
 //!
-//! A cluster's feature level is the highest one that every registered broker supports. A new stored format, or a
+//! A cluster's feature level is one that every registered broker supports. A new stored format, or a
 //! message that older brokers would misinterpret, is used only once the cluster reaches its level. Reading is not
 //! gated: a release reads everything up to [`NEWEST`].
 //!
@@ -8,6 +8,9 @@
 
 /// Highest feature level that this release supports.
 pub const NEWEST: u32 = 4;
+
+/// Lowest feature level for which an upgraded cluster waits, so that its brokers can go back to the older release.
+pub const FIRST_WITH_WAIT: u32 = 4;
 
 /// Minimum feature level at which each log entry that advances the log start also stores
 /// [`LogStart::records_end`](crate::LogStart::records_end), the offset after the last deleted record.
@@ -92,3 +95,10 @@ pub const ERASURE: u32 = 4;
 
 /// Minimum feature level for the cluster's setting `cluster.name`. Older brokers refuse keys that they do not know.
 pub const CLUSTER_NAME: u32 = 4;
+
+/// Minimum feature level for the autopilot: its settings, its record in the metadata, pins, and the marks of its moves.
+/// Older brokers cannot read the record, and would drop the rest.
+pub const AUTOPILOT: u32 = 4;
+
+/// Minimum feature level for the cluster's setting `limits.pull_bytes_per_second`.
+pub const COPY_LIMIT: u32 = 4;

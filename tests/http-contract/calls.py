@@ -133,6 +133,14 @@ def cluster() -> None:
     call("transferLeader", body={"topic": "orders", "partition": 0, "to": leader})
     call("movePartition", body={"topic": "orders", "partition": 0, "brokers": [3, 2, 1]}, dry_run=True)
     call("undoDrain", 3)
+    call("unpinPartitions", "orders", partition=0)
+    call("pauseAutopilot")
+    call("maintainBroker", 3, body={"duration": "2h"})
+    assert call("describeAutopilot")["paused"]
+    call("endMaintenance", 3)
+    call("resumeAutopilot")
+    for operation in ("describeUpgrade", "holdUpgrade", "resumeUpgrade", "finishUpgrade"):
+        call(operation)
     # These need a move, a spare broker, or a dead one.
     call("cancelMove", "orders", 0, status=400)
     call("drainBroker", 9, status=404)

@@ -104,6 +104,7 @@ pub const NEW_KEYS: &[&str] = &[
     "limits.archive_upload_bytes",
     "limits.archive_bytes_per_second",
     "limits.key_index_bytes",
+    "cluster.upgrade_wait",
 ];
 
 /// All configuration keys of the broker, except those that set topic defaults (`topic.retention.ms`, for example, is
@@ -246,6 +247,14 @@ pub const KEYS: &[Key] = &[
         choice,
         shown_choice,
         "Whether new topics begin at offset 0 and have no gaps after elections: `always`, `never`, or `auto`, which means if `listen.kafka` is set."
+    ),
+    key!(
+        "cluster.upgrade_wait",
+        "1d",
+        upgrade.wait,
+        parse_duration,
+        shown_duration,
+        "How long all brokers run a new release before the feature level rises, which ends the way back. The controller's value counts."
     ),
     key!(
         "security.insecure",
@@ -464,7 +473,7 @@ pub const KEYS: &[Key] = &[
         size_u64,
         "Maximum size of the journal, which lets small writes to many partitions share one flush. A larger one saves \
          more flushes with thousands of busy partitions, and makes a start after a crash longer. From 2 MiB to 4 GiB, \
-         taken in eighths when needed. 0: no journal."
+         taken in eighths when needed, and at most a 32nd of the disk. 0: no journal."
     ),
     key!(
         "storage.flush_threads",
@@ -803,7 +812,7 @@ pub const KEYS: &[Key] = &[
         size64,
         size_u64,
         "Maximum rate at which this broker copies data for replicas that are new, far behind or damaged. It leaves \
-         bandwidth for clients."
+         bandwidth for clients. SIGHUP applies a change. The cluster's setting of this name overrides it."
     ),
     key!(
         "limits.pulls_served",

@@ -37,7 +37,7 @@ pub use self::paths::{data_dir_warning, expand_home, resolve_data_dir};
 pub use self::settings::{
     Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaAddress, KafkaConfig, KeyIndexConfig,
     LimitsConfig, LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig,
-    StorageConfig, TlsConfig, TlsMode, TransactionConfig,
+    StorageConfig, TlsConfig, TlsMode, TransactionConfig, UpgradeConfig,
 };
 pub use self::syntax::split_address;
 pub use self::tls_files::{TlsFiles, TlsMaterial};

@@ -36,6 +36,8 @@ pub struct Config {
     pub key_index: KeyIndexConfig,
     /// Section `[cluster]`: settings that concern the whole cluster.
     pub cluster: ClusterConfig,
+    /// Settings of upgrades.
+    pub upgrade: UpgradeConfig,
     /// Section `[security]`: who may reach the broker.
     pub security: SecurityConfig,
     /// Section `[tls]`: certificates, and which connections must use them.
@@ -134,6 +136,14 @@ impl fmt::Display for KafkaAddress {
 pub struct HistoryConfig {
     /// Key `limits.history_bytes`: memory for the history, in bytes; 0 turns it off.
     pub bytes: usize,
+}
+
+/// Settings of upgrades.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct UpgradeConfig {
+    /// Key `cluster.upgrade_wait`: how long all brokers run a new release before the feature level rises.
+    pub wait: Duration,
 }
 
 /// Settings of the key indexes.

@@ -15,7 +15,7 @@ use super::keys::KEYS;
 use super::origin::{ConfigError, Explained, Origin};
 use super::paths::data_dir_warning;
 use super::settings::{
-    Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, KeyIndexConfig, LimitsConfig,
+    Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, KeyIndexConfig, UpgradeConfig, LimitsConfig,
     LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig,
     TlsConfig, TransactionConfig,
 };
@@ -161,6 +161,7 @@ impl Config {
             history: HistoryConfig::default(),
             archive: ArchiveConfig::default(),
             key_index: KeyIndexConfig::default(),
+            upgrade: UpgradeConfig::default(),
             cluster: ClusterConfig {
                 seeds: Vec::new(),
                 preferred_leaders: false,

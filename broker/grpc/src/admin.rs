@@ -3,7 +3,7 @@
 
 use flowstone_broker_history::Recorder;
 use flowstone_broker_node::access::Caller;
-use flowstone_broker_node::admin::{brokers, config, describe, health, partitions, topics};
+use flowstone_broker_node::admin::{brokers, config, describe, health, partitions, topics, upgrade};
 use flowstone_broker_node::metrics::Api;
 use flowstone_protocol::{Error, pb};
 
@@ -22,6 +22,9 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     DescribeClusterConfigRequest => config::describe,
     AlterClusterConfigRequest => config::alter,
     ClusterHealthRequest => health::health,
+    DescribeUpgradeRequest => upgrade::describe,
+    HoldUpgradeRequest => upgrade::hold,
+    FinishUpgradeRequest => upgrade::finish,
     DrainBrokerRequest => brokers::drain,
     DecommissionBrokerRequest => brokers::decommission,
     ReplaceBrokerRequest => brokers::replace,

@@ -9,6 +9,7 @@
 mod admin;
 mod archive;
 mod auth;
+mod autopilot;
 mod bodies;
 mod callers;
 mod calls;

@@ -13,7 +13,7 @@ use tonic::service::Routes;
 
 use crate::bodies::Sizes;
 use crate::calls::{Call, Parts};
-use crate::{admin, archive, auth, coordinators, groups, keys, log, mirrors, security, standard, transactions};
+use crate::{admin, archive, auth, autopilot, coordinators, groups, keys, log, mirrors, security, standard, transactions};
 
 /// Maximum size of a response of the service `Log`, apart from those of `Produce` and `Fetch`. The metadata of very many
 /// partitions comes close to it.
@@ -60,6 +60,7 @@ fn calls(request_bytes_max: usize) -> HashMap<&'static str, (&'static Call, Size
         (admin::CALLS, usual),
         (admin::HISTORY_CALLS, usual),
         (archive::CALLS, usual),
+        (autopilot::CALLS, usual),
         (coordinators::CALLS, usual),
         (groups::CALLS, usual),
         (groups::STREAMS, usual),

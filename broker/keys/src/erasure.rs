@@ -14,6 +14,7 @@ use flowstone_broker_node::records::conditional::count_append;
 use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_broker_node::routing::{find, parse_tp};
 use flowstone_coordination::config::topic::TimestampPolicy;
+use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{
     BatchHeader, Compression, Error, ErrorCode, Offset, RecordBatchBuilder, Writers, pb, rewrite,
@@ -58,10 +59,7 @@ async fn begin(
 ) -> Result<pb::EraseKeyResponse, Error> {
     let (replica, key) = (&partition.replica, KeyHash::of(&request.key));
     let indexed = keys.index_of(partition).await?;
-    if keys.node.table.with(|table| table.feature_level()).unsigned_abs() < feature_level::ERASURE {
-        let message = format!("erasing needs feature level {}; upgrade all brokers", feature_level::ERASURE);
-        return Err(Error::new(ErrorCode::Unsupported, message));
-    }
+    keys.node.table.with(|table| check_level(table, feature_level::ERASURE, "erasing"))?;
     let remains = indexed.index.remains(&request.key).await?;
     // Version 0 changes nothing.
     let writers = answer(|reply| replica.set_writers(Writers::Clients, 0, reply)).await?.state.writers;

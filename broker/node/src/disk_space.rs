@@ -26,6 +26,7 @@ struct DiskUsage {
     free_bytes_min: u64,
     free_bytes: AtomicU64,
     total_bytes: AtomicU64,
+    reserved_bytes: AtomicU64,
     full: AtomicBool,
 }
 
@@ -35,6 +36,7 @@ impl DiskSpace {
             free_bytes_min,
             free_bytes: AtomicU64::new(u64::MAX),
             total_bytes: AtomicU64::new(0),
+            reserved_bytes: AtomicU64::new(0),
             full: AtomicBool::new(false),
         };
         Self { state: Arc::new(state) }
@@ -91,6 +93,12 @@ impl DiskSpace {
         self.state.total_bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns the unused bytes that the file system reserves for others. As in `df`, they count neither as used nor as
+    /// free.
+    pub fn reserved_bytes(&self) -> u64 {
+        self.state.reserved_bytes.load(Ordering::Relaxed)
+    }
+
     /// Measures the disk space every [`INTERVAL`], until the task is aborted.
     pub async fn watch(self, disk: Arc<dyn Disk>, path: PathBuf) {
         let mut ticks = tokio::time::interval(INTERVAL);
@@ -100,10 +108,13 @@ impl DiskSpace {
             let (disk, path) = (Arc::clone(&disk), path.clone());
             // On a blocking thread, because the system call may hang on a failing disk.
             let asking = tokio::task::spawn_blocking(move || {
-                let total = rustix::fs::statvfs(&path).map_or(0, |stat| stat.f_blocks.saturating_mul(stat.f_frsize));
-                (disk.available_bytes(&path), total)
+                let sizes = rustix::fs::statvfs(&path).map_or([0, 0], |stat| {
+                    [stat.f_blocks, stat.f_bfree.saturating_sub(stat.f_bavail)].map(|it| it.saturating_mul(stat.f_frsize))
+                });
+                (disk.available_bytes(&path), sizes)
             });
-            if let Ok((Ok(free), total)) = asking.await {
+            if let Ok((Ok(free), [total, reserved])) = asking.await {
+                self.state.reserved_bytes.store(reserved, Ordering::Relaxed);
                 self.state.total_bytes.store(total, Ordering::Relaxed);
                 self.observe(free);
             }

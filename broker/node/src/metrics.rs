@@ -4,6 +4,7 @@
 pub mod collector;
 mod journal;
 pub mod latencies;
+pub mod partitions;
 mod process;
 mod rows;
 mod shard_totals;

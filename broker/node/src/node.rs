@@ -14,15 +14,18 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::access::Access;
 use crate::admin::archive_health::ArchiveWatch;
+use crate::admin::balancer::Balancer;
 use crate::clock::ExpiryClock;
 use crate::cluster::broker_calls::FeatureHandlers;
 use crate::cluster::controller_client::ControllerClient;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
+use crate::health_notes::NoteSources;
 use crate::metrics::Metrics;
-use crate::metrics::topics::TopicCounters;
+use crate::metrics::partitions::PartitionCounters;
 use crate::partitions::open::{LocalReplicas, OpenPartition};
 use crate::partitions::restored::BackupRecovery;
+use crate::partitions::surveys::Surveys;
 use crate::records::archived::ArchivedReads;
 use crate::records::refusals::RefusalLog;
 use crate::topic_creations::TopicCreations;
@@ -42,6 +45,8 @@ pub struct Node {
     /// Authenticates clients, and holds the access rules that this broker applies.
     pub access: Arc<Access>,
     pub replicas: LocalReplicas,
+    /// What forced recoveries would keep of this broker's damaged replicas.
+    pub surveys: Surveys,
     /// Consumer groups that this broker coordinates.
     pub groups: GroupCoordinators,
     /// Coordinators of transactions on this broker.
@@ -67,12 +72,16 @@ pub struct Node {
     pub poller: Option<Arc<Poller>>,
     /// Supplies the state of the archive for the cluster's health. Set during the start.
     pub archive_watch: OnceLock<Weak<dyn ArchiveWatch>>,
+    /// Supplies the notes of crates above this one for the cluster's health. Filled during the start.
+    pub health_notes: NoteSources,
     /// Answers the calls that crates above this one make between brokers. Filled during the start.
     pub feature_calls: FeatureHandlers,
     /// Recovers partitions from backups. Set during the start.
     pub backup_recovery: OnceLock<Weak<dyn BackupRecovery>>,
     /// Loads offloaded records. Set during the start, if the broker has an archive.
     pub archived_reads: OnceLock<Box<dyn ArchivedReads>>,
+    /// Plans `partition rebalance`. Set during the start.
+    pub balancer: OnceLock<Weak<dyn Balancer>>,
     pub ready_since: Instant,
 }
 
@@ -84,10 +93,10 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    /// Returns the counters of a partition's topic. Only the first call for a partition takes locks.
-    pub(crate) fn counters<'a>(&self, partition: &'a OpenPartition) -> &'a TopicCounters {
+    /// Returns the counters of a partition, which also count for its topic. Only the first call for a partition takes locks.
+    pub(crate) fn counters<'a>(&self, partition: &'a OpenPartition) -> &'a PartitionCounters {
         let OpenPartition { tp, topic, counters, .. } = partition;
-        counters.get_or_init(|| self.metrics.topics.counters(tp.topic, topic, &self.table))
+        counters.get_or_init(|| Box::new(PartitionCounters::new(self.metrics.topics.counters(tp.topic, topic, &self.table))))
     }
 
     /// Adds records that a client has read by key to the counters of the partition's topic.

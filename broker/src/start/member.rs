@@ -7,7 +7,6 @@ use flowstone_broker_config::Config;
 use flowstone_broker_net::peer::{PeerBook, PeerConfig, PeerIdentity, PeerNetwork};
 use flowstone_broker_net::sockets::cpu_quota;
 use flowstone_broker_node::clock::ExpiryClock;
-use flowstone_broker_node::cluster::addresses;
 use flowstone_broker_node::cluster::bootstrap::ThisBroker;
 use flowstone_broker_node::cluster::controller_client::{ControllerClient, MetadataRecovery};
 use flowstone_broker_node::cluster::feature_calls::FeatureHandlers;
@@ -17,6 +16,7 @@ use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;
 use flowstone_broker_node::cluster::peer_service::PeerService;
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
 use flowstone_broker_node::cluster::token_keys::PeerKeys;
+use flowstone_broker_node::cluster::{addresses, copy_limit, timings};
 use flowstone_broker_node::disk_space::DiskSpace;
 use flowstone_broker_node::groups::led::GroupCoordinators;
 use flowstone_broker_node::metrics::collector::BrokerCollector;
@@ -176,6 +176,7 @@ impl Starting {
         }
         let disk_space = DiskSpace::new(config.storage.free_bytes_min);
         let exchange = Arc::new(MembershipExchange::default());
+        self.spawn(control.disk.clone().run(&config.node.data_dir, self.readiness.clone()));
         let metadata_replica = watch::Sender::new(metadata.replica_id);
         let identity_file = IdentityFile::new(Arc::clone(&data_dir), identity);
         let replacement = MetadataReplacement {
@@ -185,6 +186,9 @@ impl Starting {
             identity_file: Arc::clone(&identity_file),
         };
         let streams_end = self.session.ends();
+        let (measured, timings) = watch::channel(Default::default());
+        self.spawn(timings::run(Arc::clone(&control), Arc::downgrade(&shards), measured));
+        self.spawn(copy_limit::run(Arc::clone(&control), Arc::clone(&self.metrics)));
         // Heartbeats begin before the replicas are opened, because that may take longer than the session timeout.
         self.keep_session(Heartbeats {
             control: Arc::clone(&control),
@@ -192,6 +196,7 @@ impl Starting {
             replicas: self.replicas.clone(),
             exchange: Arc::clone(&exchange),
             disk_space: disk_space.clone(),
+            timings: timings.clone(),
             stopping: self.life.stopping.subscribe(),
             metadata_replica,
             registration: joining.registration(),
@@ -218,6 +223,7 @@ impl Starting {
             replicas: self.replicas.clone(),
             table: table.clone(),
             disk_space: disk_space.clone(),
+            timings,
             data_dir: config.node.data_dir.clone(),
             partitions_max: config.limits.metrics_partitions,
             started: self.began,
@@ -250,12 +256,15 @@ impl Starting {
             metrics: Arc::clone(&self.metrics),
             disk_space,
             refusals: Default::default(),
+            surveys: Default::default(),
             checks: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             poller: busy_poll.then(Arc::default),
             archive_watch: std::sync::OnceLock::new(),
             archived_reads: std::sync::OnceLock::new(),
             backup_recovery: std::sync::OnceLock::new(),
             feature_calls: FeatureHandlers::default(),
+            health_notes: Default::default(),
+            balancer: std::sync::OnceLock::new(),
             ready_since: Instant::now(),
         }))
     }

@@ -22,6 +22,7 @@ mod starting;
 use std::sync::Arc;
 
 use flowstone_broker_archive::{Archive, Connection, Runtime};
+use flowstone_broker_autopilot::Pilot;
 use flowstone_broker_config::{Config, ConfigError};
 use flowstone_broker_grpc::Parts;
 use flowstone_broker_history::Recorder;
@@ -147,6 +148,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     tasks.into_iter().for_each(|task| starting.spawn(task));
     let (mirrors, task) = Mirrors::start(&node);
     starting.spawn(task);
+    Pilot::start(&node).into_iter().for_each(|task| starting.spawn(task));
     let (keys, task) = Keys::start(&node, Arc::clone(&data_dir), disk, Arc::new(Runtime::current()));
     // A shutdown waits for this task, which then writes the indexes' tables.
     starting.life.serving.push(tokio::spawn(task));

@@ -4,6 +4,7 @@
 mod added_replicas;
 mod address_changes;
 mod audit;
+mod autopilot;
 mod bootstrap;
 mod broker_failures;
 mod controller;

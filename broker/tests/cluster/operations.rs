@@ -160,7 +160,7 @@ async fn partition_without_majority_recovers_from_survivor() {
             topic: "orders".to_owned(),
             partition: 0,
             from_broker_id: survivor,
-            validate_only: false,
+            ..Default::default()
         };
         let answered = soon("recover", world.any().admin.recover_partition(request)).await;
         answered.map_err(|status| error_of(status).to_string())

@@ -89,8 +89,11 @@ async fn metrics_and_their_documentation_agree() {
         names.map(|name| ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name));
     // Most of these exist only with an archive. The test of the dashboard checks them.
     let of_archive = |name: &str| name.starts_with("flowstone_archive_") || name.starts_with("flowstone_backup_");
-    documented.retain(|name| !of_archive(name));
-    let existing: BTreeSet<&str> = names.filter(|name| !name.is_empty() && !of_archive(name)).collect();
+    // These appear when the controller has planned or acted. The tests of the autopilot check them.
+    let of_autopilot = |name: &str| name.starts_with("flowstone_autopilot_") || name.ends_with("_in_maintenance");
+    let is_checked_here = |name: &&str| !name.is_empty() && !of_archive(name) && !of_autopilot(name);
+    documented.retain(is_checked_here);
+    let existing: BTreeSet<&str> = names.filter(is_checked_here).collect();
     assert!(existing.len() > 50, "{existing:?}");
     let wrong: Vec<&&str> = existing.symmetric_difference(&documented).collect();
     assert!(wrong.is_empty(), "only in /metrics, or only in docs/monitoring.md: {wrong:?}");

@@ -9,7 +9,7 @@ pub(crate) mod tips;
 
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
-    acl, apply, archive, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
+    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
     export, group, key, mirror, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
@@ -66,6 +66,7 @@ pub(crate) enum Command {
     BrokerAdmin(broker_admin::BrokerAdminCommand),
     #[command(subcommand, alias = "partitions")]
     Partition(partition::PartitionCommand),
+    Autopilot(autopilot::AutopilotArgs),
     #[command(subcommand)]
     Archive(archive::ArchiveCommand),
     #[command(subcommand, alias = "backups")]

@@ -181,6 +181,14 @@ const TIPS: &[Tip] = &[
         &["--producer-property", "--producer.config", "--request-required-acks"],
         "`flowstone produce --help` lists the settings, such as --acks and --compression",
     ),
+    Tip("", &["cruise-control", "balancer"], "`flowstone autopilot` shows what the cluster moves by itself, and why"),
+    Tip(
+        "autopilot",
+        &["on", "advise", "off", "enable", "disable", "start", "stop", "mode"],
+        "`flowstone cluster config set autopilot.mode=on`, or `advise` or `off`; `flowstone autopilot pause` keeps the mode",
+    ),
+    Tip("cluster", &["maintenance"], "`flowstone broker-admin maintain ID --for 2h`"),
+    Tip("partition", &["pin", "unpin"], "`flowstone partition move` pins a partition, and its --unpin frees it"),
     Tip("cluster", &["metadata"], "`flowstone cluster info`"),
     Tip("cluster", &["brokers"], "`flowstone broker-admin list`"),
     Tip(

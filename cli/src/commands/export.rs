@@ -16,8 +16,8 @@ Examples:
   flowstone export > cluster.toml
   flowstone export --only topics > topics.toml
 
-The file has no records, passwords, mirror topics or settings of the cluster. The users and topics that it leaves out
-are named on stderr.")]
+The file has no records, passwords, mirror topics, pins or settings of the cluster, such as the autopilot's. The users
+and topics that it leaves out are named on stderr.")]
 pub(crate) struct ExportArgs {
     /// Only these sections
     #[arg(long, value_name = "SECTION,...", value_delimiter = ',', ignore_case = true)]

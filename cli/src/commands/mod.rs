@@ -3,6 +3,7 @@
 pub(crate) mod acl;
 pub(crate) mod apply;
 pub(crate) mod archive;
+pub(crate) mod autopilot;
 pub(crate) mod bench;
 pub(crate) mod broker;
 pub(crate) mod broker_admin;

@@ -1,20 +1,21 @@
 //! `flowstone partition`: shows, moves and repairs partitions, and changes their leaders.
 
+mod pins;
+mod recover;
+
 use crate::command_line::args::Common;
 use crate::connect::{connect, connect_lazy};
 use crate::failure::Outcome;
 use crate::output::moves::{self, Awaited};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List, Row, Shown};
-use crate::values::{moment, topics};
+use crate::values::topics;
 use clap::{Args, Subcommand};
-use flowstone_client::{Admin, Client, RebalancePlan, RecoveredPartition};
+use flowstone_client::{Admin, Client, RebalancePlan};
 use serde::Serialize;
 
 /// Maximum number of topics listed in the note about unreplicated topics.
 const SINGLE_NAMED_MAX: usize = 10;
-/// Name of the topic with the cluster's metadata.
-const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// Manage partitions: which brokers hold them, and which one leads
 #[derive(Debug, Subcommand)]
@@ -31,11 +32,14 @@ Examples:
   flowstone partition list orders 'eu-.*'
   flowstone partition list --moving         # which replicas are being added or removed, and the progress")]
     List(ListArgs),
-    /// Move a partition to other brokers, or give it more or fewer replicas
+    /// Move a partition to other brokers, or give it more or fewer replicas; this pins it there
     #[command(after_help = "\
+The autopilot moves a pinned partition only off a dead broker.
+
 Examples:
   flowstone partition move orders 0 --to 4,2,3              # broker 4 is the preferred leader
-  flowstone partition move orders 0 --to 1,2,3 --dry-run    # only show what would be copied")]
+  flowstone partition move orders 0 --to 1,2,3 --dry-run    # only show what would be copied
+  flowstone partition move orders --unpin                   # the autopilot may move all its partitions again")]
     Move(MoveArgs),
     /// Cancel a move: the partition stays on the brokers that had it
     #[command(after_help = "Example:\n  flowstone partition cancel-move orders 0")]
@@ -46,24 +50,25 @@ Examples:
   flowstone partition transfer-leader orders 0 --to 2
   flowstone partition transfer-leader orders 0           # the best of the other replicas")]
     TransferLeader(TransferArgs),
-    /// Spread replicas and leaders evenly over the brokers
+    /// Spread replicas and leaders over the brokers now, by their sizes and loads
     #[command(after_help = "\
 Rebalancing adds no replicas; use `flowstone topic alter -r` for that.
 
 Examples:
-  flowstone partition rebalance --dry-run    # what would move
+  flowstone partition rebalance --dry-run    # what would move, how many bytes, and why
   flowstone partition rebalance --yes        # begins up to 100 moves; repeat until --dry-run shows none")]
     Rebalance(RebalanceArgs),
-    /// Restore a partition from one broker's copy, or a backup, after its other copies are lost; records may be lost
+    /// Restore partitions from one broker's copy, or a backup, after their other copies are lost; records may be lost
     #[command(after_help = "\
-Only for a partition that has lost most of its replicas. Records that the named broker lacks are lost. If the newest
-backup has more than that broker, the backup is used.
+Only for partitions that have lost most of their replicas, or whose only replica is damaged. All that can be read of the
+copy is kept, and records that it lacks are lost. If the newest backup has more, the backup is used.
 
 Examples:
-  flowstone partition recover orders 0 --from 2 --dry-run    # what broker 2 has; compare the other remaining brokers
+  flowstone partition recover --all --dry-run                # what is left of each partition without a leader
+  flowstone partition recover orders                         # those of one topic, each from its best copy
   flowstone partition recover orders 0 --from 2
   flowstone partition recover orders 0 --from-backup         # no broker has a copy")]
-    Recover(RecoverArgs),
+    Recover(recover::RecoverArgs),
 }
 
 #[derive(Args, Debug)]
@@ -74,6 +79,9 @@ pub(crate) struct ListArgs {
     /// Include the cluster's own topics, whose names begin with __
     #[arg(long)]
     internal: bool,
+    /// Only partitions that a person has placed, and that the autopilot leaves there
+    #[arg(long, conflicts_with = "moving")]
+    pinned: bool,
     /// Only partitions whose replicas are being added or removed, with the progress
     #[arg(long, conflicts_with_all = ["topics", "internal"])]
     moving: bool,
@@ -90,11 +98,17 @@ pub(crate) struct PlaceArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct MoveArgs {
-    #[command(flatten)]
-    place: PlaceArgs,
+    /// Name of the topic
+    topic: String,
+    /// Number of the partition, starting at 0; with --unpin, all partitions if left out
+    #[arg(value_parser = clap::value_parser!(i32).range(0..), required_unless_present = "unpin")]
+    partition: Option<i32>,
     /// Ids of the brokers that will hold the partition, the preferred leader first, as in 4,2,3
-    #[arg(long, value_name = "BROKER,...", required = true, value_delimiter = ',')]
+    #[arg(long, value_name = "BROKER,...", required_unless_present = "unpin", value_delimiter = ',')]
     to: Vec<i32>,
+    /// Move nothing, but let the autopilot move the partition again
+    #[arg(long, conflicts_with_all = ["to", "no_wait"])]
+    unpin: bool,
     /// Only show what would move
     #[arg(long)]
     dry_run: bool,
@@ -128,25 +142,6 @@ pub(crate) struct RebalanceArgs {
     no_wait: bool,
 }
 
-#[derive(Args, Debug)]
-pub(crate) struct RecoverArgs {
-    #[command(flatten)]
-    place: PlaceArgs,
-    /// Id of the broker whose copy the partition continues with
-    #[arg(long, value_name = "BROKER", required_unless_present = "from_backup",
-          value_parser = clap::value_parser!(i32).range(0..))]
-    from: Option<i32>,
-    /// Continue with the partition's newest backup, because no broker has a copy
-    #[arg(long, conflicts_with = "from")]
-    from_backup: bool,
-    /// Change nothing, and show which records would be kept
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not ask for confirmation; scripts are never asked
-    #[arg(short, long)]
-    yes: bool,
-}
-
 /// A partition in the output of `partition list`.
 #[derive(Debug, Serialize)]
 struct Listed {
@@ -159,11 +154,12 @@ struct Listed {
     leaving: Vec<i32>,
     bytes: u64,
     error: Option<String>,
+    pinned: bool,
 }
 
 impl Row for Listed {
     const HEADINGS: &'static [&'static str] =
-        &["TOPIC", "PARTITION", "LEADER", "REPLICAS", "IN-SYNC", "STATE", "EPOCH", "LEAVING", "SIZE"];
+        &["TOPIC", "PARTITION", "LEADER", "REPLICAS", "IN-SYNC", "STATE", "EPOCH", "LEAVING", "SIZE", "PINNED"];
     const NARROW: usize = 6;
 
     fn cells(&self) -> Vec<String> {
@@ -177,6 +173,7 @@ impl Row for Listed {
             self.leader_epoch.to_string(),
             output::numbers(&self.leaving),
             output::bytes(self.bytes),
+            self.pinned.to_string(),
         ]
     }
 
@@ -208,8 +205,8 @@ impl Row for Led {
 
 impl Shown for RebalancePlan {
     fn table(&self, wide: bool) -> String {
-        let transfers = output::pairs([("leaderships to move", self.leader_transfers.to_string())]);
-        format!("{transfers}\n{}", output::table_of(&self.moves, wide))
+        let transfers = output::pairs([("leaderships to move", self.leader_transfers.to_string()), ("bytes to copy", output::bytes(moves::bytes_to_copy(&self.moves)))]);
+        format!("{transfers}\n{}", moves::table_with_reasons(&self.moves, wide))
     }
 
     fn name(&self) -> String {
@@ -217,27 +214,9 @@ impl Shown for RebalancePlan {
     }
 }
 
-impl Shown for RecoveredPartition {
-    fn table(&self, _wide: bool) -> String {
-        output::pairs([
-            ("end offset", or_unknown(self.end_offset)),
-            ("last epoch", or_unknown(self.last_epoch)),
-            ("detail", self.detail.clone()),
-        ])
-    }
-
-    fn name(&self) -> String {
-        or_unknown(self.end_offset)
-    }
-}
-
-fn or_unknown(number: Option<impl ToString>) -> String {
-    number.map_or_else(|| "unknown".to_owned(), |number| number.to_string())
-}
-
 pub(crate) async fn run(command: PartitionCommand, common: &Common) -> Outcome {
     let client = match &command {
-        PartitionCommand::Recover(args) if args.place.topic == METADATA_TOPIC => connect_lazy(common)?,
+        PartitionCommand::Recover(args) if args.is_of_metadata() => connect_lazy(common)?,
         _ => connect(common).await?,
     };
     let admin = client.admin();
@@ -261,7 +240,7 @@ pub(crate) async fn run(command: PartitionCommand, common: &Common) -> Outcome {
             output::print_done(common.output, &List(vec![Led { topic, partition, leader }]))
         }
         PartitionCommand::Rebalance(args) => rebalance(&admin, &args, common.output).await,
-        PartitionCommand::Recover(args) => recover(&admin, &args, common.output).await,
+        PartitionCommand::Recover(args) => recover::run(&admin, &args, common.output).await,
     }
 }
 
@@ -294,13 +273,18 @@ async fn list(client: &Client, args: &ListArgs, format: Format) -> Outcome {
             leaving: partition.leaving,
             bytes: partition.log_bytes,
             error: partition.error,
+            pinned: partition.pinned,
         }));
     }
+    listed.retain(|partition| partition.pinned || !args.pinned);
     output::print(format, &List(listed))
 }
 
 async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outcome {
-    let (topic, partition) = (args.place.topic.as_str(), args.place.partition);
+    let topic = args.topic.as_str();
+    let Some(partition) = args.partition.filter(|_| !args.unpin) else {
+        return pins::unpin(admin, topic, args.partition, args.dry_run, format).await;
+    };
     if args.dry_run {
         return moves::show_plan(vec![admin.plan_move(topic, partition, &args.to).await?], format);
     }
@@ -311,6 +295,7 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
         moves::wait(admin, Awaited::Moved(std::slice::from_ref(&planned))).await?;
         say(format_args!("{topic}/{partition} is on brokers {}", output::numbers(&planned.to)));
     }
+    pins::tell(admin, topic, partition).await;
     output::print_done(format, &List(vec![planned]))
 }
 
@@ -375,36 +360,4 @@ async fn single_copies(admin: &Admin) -> flowstone_client::Result<(Vec<i32>, Vec
         }
     }
     Ok((brokers, single))
-}
-
-async fn recover(admin: &Admin, args: &RecoverArgs, format: Format) -> Outcome {
-    let (topic, partition) = (args.place.topic.as_str(), args.place.partition);
-    let planned = match args.from {
-        Some(from) => admin.plan_recovery(topic, partition, from).await?,
-        None => admin.plan_recovery_from_backup(topic, partition).await?,
-    };
-    let source = match (&planned.backup, args.from) {
-        (Some(backup), _) => format!("backup {} ({})", backup.number, moment::rfc3339(backup.at)),
-        (None, from) => format!("broker {}", output::or_none(from)),
-    };
-    if args.dry_run {
-        say(format_args!("{topic}/{partition} would continue with the records of {source}: {}", planned.detail));
-        return output::print(format, &planned);
-    }
-    say(format_args!("what {source} has of {topic}/{partition}: {}", planned.detail));
-    let kept = match planned.end_offset {
-        Some(end) => format!("offsets below {end} of {source}"),
-        None => format!("what the files of {source} hold"),
-    };
-    let question = format!("Continue with {kept}? All other acknowledged records are lost permanently.");
-    confirm(&question, args.yes)?;
-    let recovered = match args.from {
-        Some(from) => admin.recover_partition(topic, partition, from).await?,
-        None => admin.recover_partition_from_backup(topic, partition).await?,
-    };
-    match recovered.backup.is_some() && recovered.detail == planned.detail {
-        true => say(format_args!("{topic}/{partition} was recovered from {source}")),
-        false => say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail)),
-    }
-    output::print_done(format, &recovered)
 }

@@ -62,6 +62,12 @@ DELETE brokers/1?dry_run=true           | | cluster alter | 400
 POST   brokers/9/drain                  | | cluster alter | 404
 DELETE brokers/1/drain                  | | cluster alter | 200
 POST   brokers/1/replace                | {"with":2} | cluster alter | 400
+POST   brokers/1/maintenance?dry_run=true | {"duration":"1h"} | cluster alter | 200
+DELETE brokers/1/maintenance            | | cluster alter | 200
+GET    autopilot                        | | cluster describe | 200
+POST   autopilot/pause                  | | cluster alter | 200
+DELETE autopilot/pause                  | | cluster alter | 200
+DELETE topics/guarded/pins              | | cluster alter | 200
 GET    moves                            | | cluster describe | 200
 POST   moves?dry_run=true               | {"topic":"guarded","partition":0,"brokers":[1]} | cluster alter | 200
 DELETE moves/guarded/0                  | | cluster alter & topic describe | 400
@@ -72,6 +78,10 @@ GET    cluster/replicas                 | | cluster describe | 200
 POST   cluster/rebalance?dry_run=true   | | cluster alter | 200
 GET    cluster/config                   | | cluster describe-configs | 200
 PATCH  cluster/config?dry_run=true      | {"set":{"num.partitions":"2"}} | cluster alter-configs | 200
+GET    cluster/upgrade                  | | cluster describe | 200
+POST   cluster/upgrade/hold             | | cluster alter-configs | 200
+DELETE cluster/upgrade/hold             | | cluster alter-configs | 200
+POST   cluster/upgrade/finish           | | cluster alter | 200
 POST   cluster/restore                  | {"cluster":"00000000-0000-0000-0000-000000000001"} | role admin | 400
 POST   topics/guarded/restore           | {"as":"other"} | role admin | 400
 GET    archive                          | | cluster describe | 200

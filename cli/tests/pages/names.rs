@@ -31,7 +31,11 @@ const OTHER_PREFIXES: [&str; 10] =
 const FILE_ENDINGS: [&str; 11] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
-const CLUSTER_KEYS: [&str; 7] = [
+const CLUSTER_KEYS: [&str; 11] = [
+    "autopilot.mode",
+    "autopilot.dead_after",
+    "autopilot.disk_max",
+    "autopilot.window",
     "cluster.name",
     "security.access",
     "num.partitions",

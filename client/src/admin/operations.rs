@@ -1,15 +1,14 @@
-//! Operations on a cluster: health checks, draining and replacing brokers, moving partitions and leaders, recovery.
+//! Operations on a cluster: health checks, draining and replacing brokers, moving partitions and leaders.
 
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
-use super::{Admin, PartitionDescription, PartitionRecovery};
-use crate::archive::{ArchiveStatus, Backup};
+use super::fields::if_not_empty;
+use super::health::{HealthNote, StopCheck};
+use super::{Admin, PartitionDescription};
+use crate::archive::ArchiveStatus;
 use crate::error::{Error, ErrorCode, Result};
-
-/// Stands in a request for the surviving broker if there is none.
-const NO_SURVIVOR: i32 = -1;
 
 /// Health of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -36,6 +35,10 @@ pub struct ClusterHealth {
     pub archive: Option<ArchiveStatus>,
     /// Mirrors that have stopped partitions, or were not synced for 5 minutes. They do not make the cluster unhealthy.
     pub mirror_problems: Vec<HealthCause>,
+    /// What an operator should know, such as a majority in one rack. Notes do not make the cluster unhealthy.
+    pub notes: Vec<HealthNote>,
+    /// Whether a broker can be stopped; set only by [`Admin::cluster_health_without`].
+    pub without: Option<StopCheck>,
 }
 
 impl ClusterHealth {
@@ -80,6 +83,8 @@ pub struct BrokerHealth {
     pub state: BrokerState,
     /// Whether the broker's replicas are being moved to other brokers.
     pub draining: bool,
+    /// End of the broker's maintenance, in milliseconds since 1970; `None` if it is in none.
+    pub maintenance_until_ms: Option<i64>,
     /// `HOST:PORT` of the broker's client listener.
     pub address: String,
     /// `HOST:PORT` of the broker's peer listener.
@@ -147,6 +152,8 @@ pub struct PlannedMove {
     pub to: Vec<i32>,
     /// Number of bytes to copy for each new replica.
     pub bytes: u64,
+    /// For people: why the partition moves. Only a rebalance gives reasons.
+    pub reason: Option<String>,
 }
 
 /// Progress of an ongoing partition reassignment.
@@ -167,6 +174,8 @@ pub struct MoveDescription {
     pub bytes_total: u64,
     /// Human-readable state of the partition move.
     pub state: String,
+    /// The [rule](super::AutopilotStep::rule) by which the autopilot moves the partition; `None` if somebody else does.
+    pub autopilot_rule: Option<String>,
 }
 
 /// The replica moves and leader transfers that balance the load across brokers, either started or just planned.
@@ -179,35 +188,35 @@ pub struct RebalancePlan {
     pub leader_transfers: i32,
 }
 
-/// State of a partition after a forced recovery from one replica. For a dry run, the state that would result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct RecoveredPartition {
-    /// Log end offset of the replica that the partition is recovered from. `None` if the offset is unknown, because the
-    /// broker could not open that replica's log before the recovery.
-    pub end_offset: Option<i64>,
-    /// Leader epoch of the last record in the replica that the partition is recovered from. `None` if the epoch is
-    /// unknown, because the broker could not open that replica's log before the recovery.
-    pub last_epoch: Option<i32>,
-    /// Human-readable summary of which data the recovery keeps and which may be lost.
-    pub detail: String,
-    /// The backup from which the partition continues, if it does. The other fields then describe the backup's records.
-    pub backup: Option<Backup>,
-}
-
 impl Admin {
     /// Returns the health of the cluster, with its problems.
     ///
     /// # Errors
     /// Only errors that every call may return, such as `TIMED_OUT`.
     pub async fn cluster_health(&self) -> Result<ClusterHealth> {
-        self.cluster_health_boxed().await
+        self.cluster_health_boxed(None).await
+    }
+
+    /// Returns the health of the cluster. Its field `without` says whether `broker` can be stopped now without stopping
+    /// writes.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` for an unknown broker; `UNSUPPORTED` if the answer depends on a broker of an older release.
+    pub async fn cluster_health_without(&self, broker: i32) -> Result<ClusterHealth> {
+        self.cluster_health_boxed(Some(broker)).await
     }
 
     #[inline(never)]
-    fn cluster_health_boxed(&self) -> BoxFuture<'_, Result<ClusterHealth>> {
+    fn cluster_health_boxed(&self, without: Option<i32>) -> BoxFuture<'_, Result<ClusterHealth>> {
         Box::pin(async move {
-            let health = self.cluster.call_admin(&pb::ClusterHealthRequest {}).await?;
+            let health = self.cluster.call_admin(&pb::ClusterHealthRequest { without_broker_id: without }).await?;
+            if let (Some(broker), None) = (without, &health.without) {
+                let text = format!(
+                    "cannot tell whether broker {broker} can be stopped: the broker that was asked, or the controller, \
+                     runs an older release; until all are upgraded, wait for `flowstone cluster health --wait`"
+                );
+                return Err(Error::new(ErrorCode::Unsupported, text));
+            }
             let mut brokers: Vec<BrokerHealth> = health.brokers.into_iter().map(BrokerHealth::from_pb).collect();
             brokers.sort_by_key(|broker| broker.id);
             let causes: Vec<HealthCause> = health.causes.into_iter().map(HealthCause::from_pb).collect();
@@ -220,6 +229,8 @@ impl Admin {
                 under_replicated: health.under_replicated,
                 leaderless: health.leaderless,
                 partitions: health.partitions.into_iter().map(PartitionHealth::from_pb).collect(),
+                notes: health.notes.into_iter().map(HealthNote::from_pb).collect(),
+                without: health.without.map(StopCheck::from_pb),
                 archive: health.archive.map(ArchiveStatus::from_pb),
                 mirror_problems: health.mirror_problems.into_iter().map(HealthCause::from_pb).collect(),
             })
@@ -324,7 +335,7 @@ impl Admin {
     }
 
     /// Starts to move a partition to these brokers, the preferred leader first. The length of `brokers` becomes the
-    /// partition's number of replicas.
+    /// partition's number of replicas. From feature level 4 on, this pins the partition: see [`unpin`](Self::unpin).
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if a broker is unknown or dead, or another move of the
@@ -337,7 +348,7 @@ impl Admin {
                 let begun = self.describe_partition(topic, partition).await?.filter(|known| known.replicas == brokers);
                 let Some(begun) = begun else { return Err(error) };
                 let to = begun.replicas;
-                Ok(PlannedMove { topic: topic.to_owned(), partition, from: begun.leaving, to, bytes: begun.log_bytes })
+                Ok(PlannedMove { topic: topic.to_owned(), partition, from: begun.leaving, to, bytes: begun.log_bytes, reason: None })
             }
             answer => answer,
         }
@@ -393,7 +404,7 @@ impl Admin {
                     let now = self.describe_partition(topic, partition).await?;
                     match (before.map(|known| known.replicas), now.map(|known| known.replicas)) {
                         (Some(from), Some(to)) if from != to => {
-                            Ok(PlannedMove { topic: topic.to_owned(), partition, from, to, bytes: 0 })
+                            Ok(PlannedMove { topic: topic.to_owned(), partition, from, to, bytes: 0, reason: None })
                         }
                         _ => Err(error),
                     }
@@ -474,99 +485,6 @@ impl Admin {
             Ok(RebalancePlan { moves: planned(answer.moves), leader_transfers: answer.leader_transfers })
         })
     }
-
-    /// Restores a partition that has permanently lost its majority, using the replica on broker `from`. **Acknowledged
-    /// records may be lost**: any record missing from that replica is gone. If the partition's newest backup is ahead of
-    /// that replica, the backup is used instead.
-    ///
-    /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or the broker `from`
-    /// has no replica.
-    pub async fn recover_partition(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
-        self.recover_once(topic, partition, survivor(from)?).await
-    }
-
-    /// Recovers a partition, and recognizes an attempt that succeeded although its answer was lost.
-    async fn recover_once(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
-        // Read the state of the replica first: it is no longer known after the recovery. This also fails if the
-        // partition has a majority.
-        let planned = self.recover(topic, partition, from, true, &mut false).await?;
-        // If the metadata itself is lost, perhaps no broker can list earlier recoveries.
-        let before = match self.cluster.is_reached() {
-            true => Some(self.describe_cluster().await?.recoveries),
-            false => None,
-        };
-        let mut retried = false;
-        match self.recover(topic, partition, from, false, &mut retried).await {
-            // The partition has a majority again. Either the first attempt succeeded and its answer was lost, or the
-            // missing brokers are back.
-            Err(error) if retried && !error.is_retriable() => {
-                let Some(before) = before else { return Err(error) };
-                let is_it = |known: &PartitionRecovery| {
-                    (known.topic.as_str(), known.partition) == (topic, partition)
-                        && (known.survivor == from || known.backup.is_some())
-                };
-                let now = self.describe_cluster().await?.recoveries;
-                let is_done = now.iter().any(|known| is_it(known) && !before.contains(known));
-                if is_done { Ok(planned) } else { Err(error) }
-            }
-            answer => answer,
-        }
-    }
-
-    /// Returns the state that [`recover_partition`](Self::recover_partition) would restore.
-    ///
-    /// # Errors
-    /// As [`recover_partition`](Self::recover_partition).
-    pub async fn plan_recovery(&self, topic: &str, partition: i32, from: i32) -> Result<RecoveredPartition> {
-        self.recover(topic, partition, survivor(from)?, true, &mut false).await
-    }
-
-    /// Restores a partition that has permanently lost all its replicas, using its newest backup. **Records after that
-    /// backup are lost.**
-    ///
-    /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or no backup has it.
-    pub async fn recover_partition_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
-        self.recover_once(topic, partition, NO_SURVIVOR).await
-    }
-
-    /// Returns the state that [`recover_partition_from_backup`](Self::recover_partition_from_backup) would restore.
-    ///
-    /// # Errors
-    /// As [`recover_partition_from_backup`](Self::recover_partition_from_backup).
-    pub async fn plan_recovery_from_backup(&self, topic: &str, partition: i32) -> Result<RecoveredPartition> {
-        self.recover(topic, partition, NO_SURVIVOR, true, &mut false).await
-    }
-
-    #[inline(never)]
-    fn recover<'a>(
-        &'a self,
-        topic: &'a str,
-        partition: i32,
-        from: i32,
-        validate_only: bool,
-        retried: &'a mut bool,
-    ) -> BoxFuture<'a, Result<RecoveredPartition>> {
-        Box::pin(async move {
-            let topic_name = topic.to_owned();
-            let request =
-                pb::RecoverPartitionRequest { topic: topic_name, partition, from_broker_id: from, validate_only };
-            let answer = self.cluster.call_admin_once(&request, retried);
-            let answer = answer.await.map_err(|error| error.at(topic, partition))?;
-            Ok(RecoveredPartition {
-                end_offset: (answer.end_offset >= 0).then_some(answer.end_offset),
-                last_epoch: (answer.last_epoch >= 0).then_some(answer.last_epoch),
-                detail: answer.detail,
-                backup: answer.backup.map(Backup::from_pb),
-            })
-        })
-    }
-}
-
-/// Refuses a negative broker id, with which the cluster would recover a partition from a backup.
-fn survivor(id: i32) -> Result<i32> {
-    broker_id(id).ok_or_else(|| Error::new(ErrorCode::InvalidRequest, format!("{id} is not the id of a broker")))
 }
 
 fn broker_id(id: i32) -> Option<i32> {
@@ -592,6 +510,7 @@ impl BrokerHealth {
             },
             id: broker.broker_id,
             draining: broker.draining,
+            maintenance_until_ms: broker.maintenance_until_ms,
             address: broker.address,
             peer_address: broker.peer_address,
             rack: broker.rack,
@@ -634,14 +553,15 @@ impl PartitionHealth {
 
 impl PlannedMove {
     fn from_pb(planned: pb::PlannedMove) -> Self {
-        let pb::PlannedMove { topic, partition, from, to, bytes } = planned;
-        Self { topic, partition, from, to, bytes }
+        let pb::PlannedMove { topic, partition, from, to, bytes, reason } = planned;
+        Self { topic, partition, from, to, bytes, reason: if_not_empty(reason) }
     }
 }
 
 impl MoveDescription {
     fn from_pb(described: pb::MoveDescription) -> Self {
-        let pb::MoveDescription { topic, partition, adding, removing, bytes_done, bytes_total, state } = described;
-        Self { topic, partition, adding, removing, bytes_done, bytes_total, state }
+        let pb::MoveDescription { topic, partition, adding, removing, bytes_done, bytes_total, state, autopilot_rule } = described;
+        let autopilot_rule = if_not_empty(autopilot_rule);
+        Self { topic, partition, adding, removing, bytes_done, bytes_total, state, autopilot_rule }
     }
 }

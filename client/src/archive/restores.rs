@@ -275,7 +275,7 @@ impl Archive {
         }
         let text = format!(
             "a restore by time, with groups, with a check of checksums or past lost files needs feature level \
-             {OPTIONS_LEVEL}, and the cluster has {level}; upgrade all brokers"
+             {OPTIONS_LEVEL}, and the cluster has {level}; upgrade all brokers, then run `flowstone cluster upgrade finish`"
         );
         Err(Error::new(ErrorCode::Unsupported, text))
     }

@@ -162,8 +162,13 @@ fn cluster(admin: Admin) {
         admin.describe_cluster().await?;
         admin.ask_broker(&name).await?;
         admin.cluster_health().await?;
+        admin.cluster_health_without(1).await?;
         admin.cluster_config().await?;
         admin.alter_cluster_config(AlterClusterConfig::new()).await?;
+        admin.describe_upgrade().await?;
+        admin.hold_upgrade().await?;
+        admin.resume_upgrade().await?;
+        admin.finish_upgrade(true).await?;
         admin.plan_drain(1).await?;
         admin.drain_broker(1).await?;
         admin.undo_drain(1).await?;
@@ -175,12 +180,19 @@ fn cluster(admin: Admin) {
         admin.move_partition(&name, 0, &[1]).await?;
         admin.cancel_move(&name, 0).await?;
         admin.list_moves().await?;
+        admin.describe_autopilot().await?;
+        admin.pause_autopilot().await?;
+        admin.resume_autopilot().await?;
+        admin.maintain_broker(1, SOON, true).await?;
+        admin.end_maintenance(1, true).await?;
+        admin.unpin(&name, None, true).await?;
         admin.transfer_leader(&name, 0, None).await?;
         admin.plan_rebalance(true).await?;
         admin.rebalance(true).await?;
         admin.plan_recovery(&name, 0, 1).await?;
         admin.plan_recovery_from_backup(&name, 0).await?;
         admin.recover_partition_from_backup(&name, 0).await?;
+        admin.recover_partitions(admin.plan_recoveries(Some(&name)).await?).await;
         admin.recover_partition(&name, 0, 1).await
     });
 }

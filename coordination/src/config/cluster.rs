@@ -11,6 +11,7 @@ use std::time::Duration;
 use flowstone_protocol::{Error, ErrorCode};
 
 use super::archive::{BACKUP_INTERVAL, BACKUP_RETENTION, INTERVALS, Interval, SWEEP_INTERVAL};
+use super::autopilot;
 use super::log_level;
 use super::topic::{self, TopicOverrides, inheritable_keys, topic_key};
 use super::units::did_you_mean;
@@ -24,6 +25,8 @@ pub const SECURITY_ACCESS: &str = "security.access";
 /// Config key for the name by which people tell the cluster from others.
 pub const NAME: &str = "cluster.name";
 const NAME_CHARS_MAX: usize = 64;
+/// Config key for the rate at which each broker copies replicas. If it is unset, each broker uses its own key.
+pub const COPY_LIMIT: &str = "limits.pull_bytes_per_second";
 /// Config key for the number of partitions of a topic that is created without one.
 pub const NUM_PARTITIONS: &str = "num.partitions";
 /// Config key for the number of replicas of a topic that is created without one.
@@ -90,6 +93,11 @@ impl ClusterConfig {
         self.settings.get(REPLICATION_FACTOR)?.parse().ok()
     }
 
+    /// Returns the bytes per second that each broker may copy; `None` if its own configuration decides.
+    pub fn copy_limit(&self) -> Option<u64> {
+        self.settings.get(COPY_LIMIT)?.parse().ok()
+    }
+
     /// Returns the time between two backups.
     pub fn backup_interval(&self) -> Duration {
         self.interval(&BACKUP_INTERVAL)
@@ -113,7 +121,7 @@ impl ClusterConfig {
     /// explicitly. The value of an unset `log.level` is empty. `security.access`, [`NAME`] and [`SIZES`] are listed only
     /// if they are set.
     pub fn entries(&self) -> impl Iterator<Item = (String, &str, bool)> {
-        let is_optional = |key: &str| key == SECURITY_ACCESS || key == NAME || SIZES.contains(&key);
+        let is_optional = |key: &str| key == SECURITY_ACCESS || key == NAME || key == COPY_LIMIT || SIZES.contains(&key);
         let mut listed: Vec<_> =
             keys().filter(|(key, _)| !is_optional(key) || self.settings.contains_key(key)).collect();
         listed.sort_unstable();
@@ -147,8 +155,10 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
     [(LOG_LEVEL.to_owned(), ""), (SECURITY_ACCESS.to_owned(), Mode::Open.as_str())]
         .into_iter()
         .chain(topics)
+        .chain(autopilot::KEYS.iter().map(|key| (key.name.to_owned(), key.default)))
         .chain(SIZES.map(|key| (key.to_owned(), "")))
         .chain(INTERVALS.iter().map(|key| (key.name.to_owned(), key.default)))
+        .chain([(COPY_LIMIT.to_owned(), "")])
         .chain([(NAME.to_owned(), "")])
 }
 
@@ -198,11 +208,18 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     if key == SECURITY_ACCESS {
         return canonical_mode(value.trim());
     }
+    if key == COPY_LIMIT {
+        return canonical_rate(value.trim());
+    }
     if key == NAME {
         return canonical_name(value.trim());
     }
     if SIZES.contains(&key) {
         return canonical_size(key, value.trim());
+    }
+    if let Some(setting) = autopilot::Key::named(key) {
+        topic::check_length(key, value)?;
+        return setting.canonical(value.trim());
     }
     if let Some(interval) = Interval::named(key) {
         topic::check_length(key, value)?;
@@ -220,6 +237,16 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     let invalid =
         |why: String| Error::new(ErrorCode::InvalidConfig, format!("cluster config {key} = `{level}`: {why}"));
     checked.map(|()| level.to_owned()).map_err(invalid)
+}
+
+fn canonical_rate(value: &str) -> Result<String, Error> {
+    topic::check_length(COPY_LIMIT, value)?;
+    let why = match super::units::parse_bytes(value) {
+        Ok(0) => "must be above 0".to_owned(),
+        Ok(bytes) => return Ok(bytes.to_string()),
+        Err(why) => why,
+    };
+    Err(Error::new(ErrorCode::InvalidConfig, format!("cluster config {COPY_LIMIT}: {why}")))
 }
 
 fn canonical_name(name: &str) -> Result<String, Error> {
@@ -274,7 +301,7 @@ mod tests {
         assert_eq!(**config.topic_defaults(), overrides(&[("flowstone.flush", "relaxed")]));
         assert_eq!(config.log_level(), Some("debug"));
         let entries: Vec<_> = config.entries().collect();
-        assert_eq!(entries.len(), 1 + inheritable_keys().count() + INTERVALS.len());
+        assert_eq!(entries.len(), 1 + autopilot::KEYS.len() + inheritable_keys().count() + INTERVALS.len());
         assert!(entries.is_sorted());
         let of =
             |key: &str| entries.iter().find(|(known, ..)| known == key).map(|(_, value, is_set)| (*value, *is_set));
@@ -332,6 +359,9 @@ mod tests {
         check("num.partitions", "0", "a number from 1");
         check("default.replication.factor", "40000", "from 1 to 32767");
         assert_eq!(canonical_value(NAME, " Zürich 2 ", &[]).as_deref(), Ok("Zürich 2"));
+        assert_eq!(canonical_value(COPY_LIMIT, "2 KiB", &[COPY_LIMIT]).as_deref(), Ok("2048"));
+        check(COPY_LIMIT, "0", "above 0");
+        check(COPY_LIMIT, "fast", "not a size");
         check(NAME, " ", "unset cluster.name");
         check(NAME, "a\nb", "control character");
         check(NAME, &"ü".repeat(65), "more than 64");

@@ -299,8 +299,8 @@ fn moves_without_live_source_do_not_block_drain() {
         .run(MetadataCommand::DrainBroker { broker: BrokerId::new(4), undo: false, seed: 1, validate_only: false })
         .expect("drains");
     let moved = |cluster: &Cluster| {
-        let due = super::upkeep::due(cluster.table(), 1, 1);
-        due.iter().any(|due| matches!(due, MetadataCommand::MovePartition(wanted) if wanted.topic == "waits"))
+        let due = super::upkeep::due(cluster.table(), &Default::default(), 1, 1);
+        due.iter().any(|due| matches!(due, MetadataCommand::ShiftPartition(wanted) if wanted.topic == "waits"))
     };
     assert!(!moved(&cluster), "one at a time");
     cluster.fence(1);
@@ -535,13 +535,13 @@ fn wiped_brokers_get_new_replicas_once_partition_has_leader() {
         cluster.try_register(id, 10 + id as u128).expect("its session has ended");
     }
     let wants = |cluster: &Cluster| {
-        let due = super::upkeep::due(cluster.table(), 9, 1);
+        let due = super::upkeep::due(cluster.table(), &Default::default(), 9, 1);
         due.into_iter().filter(|due| matches!(due, MetadataCommand::ReplaceReplica { tp: of, .. } if *of == tp)).count()
     };
     assert_eq!(wants(&cluster), 0, "there is no leader");
     cluster.lead(tp, 3, 9);
     assert_eq!(wants(&cluster), 2);
-    let due = super::upkeep::due(cluster.table(), 9, 1);
+    let due = super::upkeep::due(cluster.table(), &Default::default(), 9, 1);
     for command in due {
         // Commands about the metadata partition's own voters may fail. This test does not check them.
         drop(cluster.run(command));

@@ -4,6 +4,7 @@
 
 mod archive;
 mod assigned;
+mod autopilot;
 mod brokers;
 mod config;
 mod copied_access;
@@ -12,6 +13,7 @@ mod partitions;
 mod replica_count;
 mod restore;
 mod topics;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -22,15 +24,19 @@ use flowstone_protocol::{
 };
 
 use super::archive::BackupId;
+use super::change::Mover;
 use super::table::{KafkaListener, MetadataTable, ReplicaLocation, Topic};
+use super::usage::Usage;
 use crate::access::{self, AccessCommand, Authority};
 use crate::config::cluster::ClusterConfig;
 use crate::internal_topics::InternalTopic;
 
 pub use super::placement::PlannedMove;
 pub use super::table::MetadataRules;
+pub use super::upgrade::{Advance, feature_level_due};
 pub use archive::ArchiveCommand;
-pub use brokers::{feature_level_due, maybe_copy};
+pub use autopilot::AutopilotCommand;
+pub use brokers::{maybe_copy};
 pub use copied_access::{check_access_copy, may_copy_access};
 pub use mirrors::{MirrorCommand, check_mirror_level, copy_target, has_repairs_level};
 pub use partitions::{can_replace, waits_for_archive};
@@ -45,8 +51,10 @@ pub enum MetadataCommand {
     /// the cluster exists.
     Found { cluster: ClusterId, voters: Vec<ReplicaLocation>, feature_level: i32 },
     /// Raises the cluster's feature level (version of the storage formats) to the newest one that every registered
-    /// broker supports.
+    /// broker supports. It does so at once, also if the upgrade is held.
     RaiseFeatureLevel,
+    /// Stores the progress of an upgrade, and raises the feature level if its wait is over.
+    AdvanceUpgrade(Advance),
     /// Registers a broker that started.
     RegisterBroker(Registration),
     /// Fences a broker whose session with the controller has ended. `incarnation` identifies one run of the broker's
@@ -84,8 +92,10 @@ pub enum MetadataCommand {
     DeleteTopic { name: String },
     /// Deletes the topic with this id. A newer topic that reuses the name has another id, and so is not affected.
     DeleteTopicById(TopicId),
-    /// Moves a partition's replicas to the given brokers.
+    /// Moves a partition's replicas to brokers that a person has chosen. From feature level 4 on, this pins it.
     MovePartition(MovePartition),
+    /// Moves a partition's replicas to brokers that a program has chosen, as for a drain. A pin stays as it is.
+    ShiftPartition(MovePartition),
     /// Cancels a move: the replicas return to the brokers where they were.
     CancelMove { topic: String, partition: i32 },
     /// Replaces a replica that is no longer allowed to vote, for example because it lost data. The new replica is on
@@ -104,6 +114,31 @@ pub enum MetadataCommand {
     Restore(RestoreCommand),
     /// Changes mirror topics or frozen topics.
     Mirror(MirrorCommand),
+    /// Moves a partition for the autopilot, or changes its pause, a pin or a broker's maintenance.
+    Autopilot(AutopilotCommand),
+    /// Carries out `command`, which places replicas, with the brokers' disks and loads in mind.
+    Knowing { usage: Box<Usage>, command: Box<MetadataCommand> },
+}
+
+impl MetadataCommand {
+    /// Adds the result of `usage` to the command, if the controller chooses brokers for it.
+    #[must_use]
+    pub fn knowing(self, usage: impl FnOnce() -> Usage) -> Self {
+        match self {
+            Self::CreateTopic(_)
+            | Self::AddPartitions(_)
+            | Self::AlterTopic(_)
+            | Self::EnsureInternalTopic { .. }
+            | Self::EnsureAuditTopic { .. }
+            | Self::DrainBroker { .. }
+            | Self::ReplaceBroker(_)
+            | Self::Restore(RestoreCommand::Topic(_))
+            | Self::Mirror(MirrorCommand::Create { .. }) => {
+                Self::Knowing { usage: Box::new(usage()), command: Box::new(self) }
+            }
+            other => other,
+        }
+    }
 }
 
 /// Data with which a broker registers when it starts.
@@ -281,7 +316,17 @@ type Decided = (Vec<Kind>, MetadataReply);
 /// Evaluates `command` against the current cluster metadata in `table`. Returns the records to append to the metadata
 /// log, and the reply for the caller.
 pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -> Result<Decided, Error> {
+    decide_knowing(table, &Usage::default(), command, now)
+}
+
+fn decide_knowing(
+    table: &MetadataTable,
+    usage: &Usage,
+    command: MetadataCommand,
+    now: Timestamp,
+) -> Result<Decided, Error> {
     match command {
+        MetadataCommand::Knowing { usage, command } => decide_knowing(table, &usage, *command, now),
         MetadataCommand::CreateTopic(_)
         | MetadataCommand::CreateAssignedTopic { .. }
         | MetadataCommand::AddPartitions(_)
@@ -297,20 +342,21 @@ pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -
         MetadataCommand::Found { cluster, voters, feature_level } => {
             Ok(brokers::found(table, cluster, &voters, feature_level))
         }
-        MetadataCommand::RaiseFeatureLevel => Ok(brokers::raise_feature_level(table)),
-        MetadataCommand::RegisterBroker(registration) => brokers::register(table, registration),
+        MetadataCommand::RaiseFeatureLevel => Ok(upgrade::finish(table)),
+        MetadataCommand::AdvanceUpgrade(advance) => Ok(upgrade::advance(table, advance, now)),
+        MetadataCommand::RegisterBroker(registration) => upgrade::register(table, registration, now),
         MetadataCommand::FenceBroker { broker, incarnation } => Ok(brokers::fence(table, broker, incarnation, true)),
         MetadataCommand::UnfenceBroker { broker, incarnation } => Ok(brokers::fence(table, broker, incarnation, false)),
         MetadataCommand::DrainBroker { broker, undo: true, validate_only, .. } => {
             brokers::undo_drain(table, broker, validate_only)
         }
         MetadataCommand::DrainBroker { broker, undo: false, seed, validate_only } => {
-            brokers::drain(table, broker, seed, validate_only)
+            brokers::drain(table, usage, broker, seed, validate_only)
         }
         MetadataCommand::DecommissionBroker { broker, validate_only } => {
             brokers::decommission(table, broker, validate_only)
         }
-        MetadataCommand::ReplaceBroker(replace) => brokers::replace(table, &replace),
+        MetadataCommand::ReplaceBroker(replace) => brokers::replace(table, usage, &replace),
         MetadataCommand::AlterClusterConfig(alter) => config::alter(table, &alter),
         MetadataCommand::Access(command) => {
             access::check_level(table.feature_level(), "users, roles, ACLs and quotas")?;
@@ -319,23 +365,25 @@ pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -
             }
             Ok((access::decide(table.access(), &command, table.applied())?, MetadataReply::Done))
         }
-        MetadataCommand::CreateTopic(create) => topics::create(table, create, None),
-        MetadataCommand::CreateAssignedTopic { topic, assigned } => topics::create(table, topic, Some(&assigned)),
-        MetadataCommand::AddPartitions(add) => topics::add_partitions(table, &add),
-        MetadataCommand::AlterTopic(alter) => topics::alter(table, alter),
-        MetadataCommand::EnsureInternalTopic { topic, topic_id, seed } => topics::ensure(table, topic, topic_id, seed),
-        MetadataCommand::EnsureAuditTopic { topic_id, seed } => topics::ensure_audit(table, topic_id, seed),
+        MetadataCommand::CreateTopic(create) => topics::create(table, usage, create, None),
+        MetadataCommand::CreateAssignedTopic { topic, assigned } => topics::create(table, usage, topic, Some(&assigned)),
+        MetadataCommand::AddPartitions(add) => topics::add_partitions(table, usage, &add),
+        MetadataCommand::AlterTopic(alter) => topics::alter(table, usage, alter),
+        MetadataCommand::EnsureInternalTopic { topic, topic_id, seed } => topics::ensure(table, usage, topic, topic_id, seed),
+        MetadataCommand::EnsureAuditTopic { topic_id, seed } => topics::ensure_audit(table, usage, topic_id, seed),
         MetadataCommand::DeleteTopic { name } => topics::delete(table, &name),
         MetadataCommand::DeleteTopicById(id) => topics::delete_by_id(table, id),
-        MetadataCommand::MovePartition(wanted) => partitions::move_to(table, &wanted),
+        MetadataCommand::MovePartition(wanted) => partitions::move_to(table, &wanted, Mover::Person),
+        MetadataCommand::ShiftPartition(wanted) => partitions::move_to(table, &wanted, Mover::Other),
+        MetadataCommand::Autopilot(command) => autopilot::decide(table, command, now),
         MetadataCommand::CancelMove { topic, partition } => partitions::cancel_move(table, &topic, partition),
         MetadataCommand::ReplaceReplica { tp, replica, seed } => partitions::replace(table, tp, replica, seed),
         MetadataCommand::MoveProgress(progress) => Ok(partitions::progress(table, &progress)),
         MetadataCommand::LeadersChanged { broker, leaders } => Ok(partitions::leaders_changed(table, broker, &leaders)),
         MetadataCommand::RecoverPartition(recover) => partitions::recover(table, recover, now),
         MetadataCommand::Archive(command) => archive::decide(table, command),
-        MetadataCommand::Restore(command) => restore::decide(table, command, now),
-        MetadataCommand::Mirror(command) => mirrors::decide(table, command, now),
+        MetadataCommand::Restore(command) => restore::decide(table, usage, command, now),
+        MetadataCommand::Mirror(command) => mirrors::decide(table, usage, command, now),
     }
 }
 

@@ -2,32 +2,43 @@
 //!
 //! - [`commands`]: the changes that can be requested.
 //! - [`table`]: the state. [`archive`] is its part about backups and restores, [`mirror`] that about mirror topics.
-//! - [`placement`] and [`balance`]: which brokers hold and lead which replicas.
+//! - [`placement`] and [`balance`]: which brokers get new replicas, given the [`usage`] of their disks.
+//! - [`autopilot`]: the autopilot's pause, and the brokers in maintenance.
 //! - [`change`]: the steps in which a partition's replicas change.
 //! - [`liveness`], [`upkeep`] and [`lost`]: commands that the controller issues on its own.
+//! - [`upgrade`]: when the feature level rises.
+//! - [`degraded`] and [`unfit`]: brokers that are much slower than their peers, and all brokers that must not lead.
 //! - [`wanted_replica`] and [`group_goal`]: derive from the metadata which replicas a data directory should hold, and
 //!   which members a partition's Raft group should have.
 //!
 //! All modules are pure: time and random seeds are arguments.
 
 pub mod archive;
+pub mod autopilot;
 pub mod balance;
 pub mod change;
 pub mod chunked;
 pub mod commands;
+pub mod degraded;
 pub mod group_goal;
 pub mod liveness;
 pub mod losses;
 pub mod lost;
 pub mod mirror;
 pub mod placement;
+pub mod racks;
 mod records;
 pub mod table;
+pub mod unfit;
+pub mod upgrade;
 pub mod upkeep;
+pub mod usage;
 pub mod wanted_replica;
 
 #[cfg(test)]
 mod archive_tests;
+#[cfg(test)]
+mod autopilot_tests;
 #[cfg(test)]
 mod command_tests;
 #[cfg(test)]

@@ -14,7 +14,7 @@ use flowstone_protocol::{
 };
 
 use super::archive::{CutSource, Origin};
-use super::change::{Assignment, InitialVoters, Leader, PartitionEntry, Recovered};
+use super::change::{Assignment, InitialVoters, Leader, Mover, PartitionEntry, Recovered};
 use super::table::{
     BrokerEntry, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Recovery, ReplicaLocation, Topic,
 };
@@ -52,6 +52,7 @@ impl MetadataTable {
             .chain(show_config(self.config()))
             .chain(removed)
             .chain(brokers)
+            .chain(self.autopilot().checkpoint_record())
             .chain(metadata)
             .chain(topics)
             .chain(self.access().checkpoint_records())
@@ -114,6 +115,8 @@ impl MetadataTable {
             leaving: places(&shown.leaving)?,
             before: ids(&shown.before),
             may_remove: shown.may_remove,
+            is_pinned: shown.is_pinned,
+            mover: Mover::parse(shown.mover),
             recovered,
             restored: restored.map_err(|field| malformed(at, field))?,
         };
@@ -205,6 +208,8 @@ fn show_assignment_with(
         founders: initial_voters,
         leaving: assignment.leaving.iter().map(&place).collect(),
         may_remove: assignment.may_remove,
+        is_pinned: assignment.is_pinned,
+        mover: assignment.mover.show(),
         founders_gone,
         before: ids(&assignment.before),
         recovered_replica: assignment.recovered.map_or(0, |recovered| recovered.replica.get()),

@@ -12,10 +12,12 @@ use flowstone_protocol::{
 };
 
 use super::archive::{ArchiveState, Origin};
+use super::autopilot::AutopilotState;
 use super::change::PartitionEntry;
 use super::chunked::Chunked;
 use super::mirror::Mirror;
 use crate::access::AccessRules;
+use crate::config::autopilot::{Mode, Settings};
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::{self, TopicOverrides};
 
@@ -208,6 +210,8 @@ pub struct MetadataRules {
     pub control_format: ControlFormat,
     /// Default topic settings to store in the metadata if this broker bootstraps a new cluster.
     pub topic_defaults: TopicOverrides,
+    /// Time for which all brokers must have run a new release before the feature level rises.
+    pub upgrade_wait: std::time::Duration,
 }
 
 /// The cluster's metadata. Copies of the table share their entries, which makes copying cheap.
@@ -220,6 +224,7 @@ pub struct MetadataTable {
     config: ClusterConfig,
     access: Arc<AccessRules>,
     archive: Arc<ArchiveState>,
+    autopilot: Arc<AutopilotState>,
     brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
     /// Data directories of decommissioned brokers. No broker may register with one of these directories again.
     removed: BTreeMap<DirectoryId, BrokerId>,
@@ -264,6 +269,7 @@ impl MetadataTable {
             config: ClusterConfig::default(),
             access: Arc::default(),
             archive: Arc::default(),
+            autopilot: Arc::default(),
             brokers: BTreeMap::new(),
             removed: BTreeMap::new(),
             topics: HashMap::new(),
@@ -324,6 +330,28 @@ impl MetadataTable {
 
     pub fn archive(&self) -> &ArchiveState {
         &self.archive
+    }
+
+    pub fn autopilot(&self) -> &AutopilotState {
+        &self.autopilot
+    }
+
+    /// Returns whether the feature level lets the autopilot act, and the cluster store pins and maintenance.
+    pub fn has_autopilot(&self) -> bool {
+        self.feature_level() >= flowstone_storage::feature_level::AUTOPILOT.cast_signed()
+    }
+
+    /// Returns the autopilot's mode while `autopilot.mode` is unset: `on` if the cluster was formed with an autopilot.
+    pub fn autopilot_default_mode(&self) -> Mode {
+        if self.has_autopilot() && !self.autopilot.is_upgraded { Mode::On } else { Mode::Advise }
+    }
+
+    pub fn autopilot_settings(&self) -> Settings {
+        Settings::of(self.config.settings(), self.autopilot_default_mode())
+    }
+
+    pub fn is_maintained(&self, broker: BrokerId) -> bool {
+        self.autopilot.maintained.contains_key(&broker)
     }
 
     /// Returns whether the records of `topic` go to the archive.

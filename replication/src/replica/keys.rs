@@ -35,7 +35,10 @@ impl<M: Machine> Replica<M> {
     /// Queues a change of the erased keys as a Raft proposal, and returns its index.
     fn accept_erasure(&mut self, change: ErasureChange) -> Result<RaftIndex, Error> {
         if self.feature_level < feature_level::ERASURE {
-            let message = format!("erasing needs feature level {}; upgrade all brokers", feature_level::ERASURE);
+            let message = format!(
+                "erasing needs feature level {}; upgrade all brokers, then run `flowstone cluster upgrade finish`",
+                feature_level::ERASURE
+            );
             return Err(Error::new(ErrorCode::Unsupported, message).with_partition(self.config.tp.partition));
         }
         if self.parked.len() >= PARKED_MAX {

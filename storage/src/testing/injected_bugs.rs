@@ -240,9 +240,21 @@ pub enum Bug {
     TrustDamagedRuns,
     /// Injected bug: keeps runs that are ahead of the log, or that were made from other records.
     KeepRunsOfOtherLog,
+    /// Injected bug: the autopilot does not count what moves under way will write and delete.
+    IgnoreMovesUnderWay,
+    /// Injected bug: the autopilot balances however near the brokers are to the mean.
+    BalanceWithoutBand,
+    /// Injected bug: the autopilot acts although more than a third of the brokers are dead.
+    HealDuringSplit,
+    /// Injected bug: a new controller plans before it has the sizes and loads, and takes them for 0.
+    PlanWithoutLoads,
 }
 
 impl Bug {
+    /// The bugs that break a rule of the autopilot. The simulator's runs with the autopilot must find them.
+    pub const OF_AUTOPILOT: [Self; 4] =
+        [Self::IgnoreMovesUnderWay, Self::BalanceWithoutBand, Self::HealDuringSplit, Self::PlanWithoutLoads];
+
     /// The bugs that break a rule of mirroring. The simulator's runs with mirrors must find them.
     pub const OF_MIRRORS: [Self; 16] = [
         Self::CopyAtAnyOffset,

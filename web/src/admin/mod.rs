@@ -7,6 +7,7 @@ mod acls;
 mod answers;
 mod archive;
 mod asking;
+mod autopilot;
 mod brokers;
 mod cluster;
 mod groups;
@@ -21,6 +22,7 @@ mod topic_list;
 mod topics;
 mod transactions;
 mod trim;
+mod upgrade;
 mod users;
 
 use http::Method;
@@ -66,16 +68,26 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::POST, "brokers/{broker}/drain", DRY_RUN, brokers::drain),
         Route::new(Method::DELETE, "brokers/{broker}/drain", NONE, brokers::undo_drain),
         Route::new(Method::POST, "brokers/{broker}/replace", DRY_RUN, brokers::replace),
+        Route::new(Method::POST, "brokers/{broker}/maintenance", DRY_RUN, brokers::maintain),
+        Route::new(Method::DELETE, "brokers/{broker}/maintenance", DRY_RUN, brokers::end_maintenance),
+        Route::new(Method::GET, "autopilot", NONE, autopilot::describe),
+        Route::new(Method::POST, "autopilot/pause", NONE, autopilot::pause),
+        Route::new(Method::DELETE, "autopilot/pause", NONE, autopilot::resume),
+        Route::new(Method::DELETE, "topics/{topic}/pins", &["dry_run", "partition"], autopilot::unpin),
         Route::new(Method::GET, "moves", list![], moves::list),
         Route::new(Method::POST, "moves", DRY_RUN, moves::start),
         Route::new(Method::DELETE, "moves/{topic}/{partition}", NONE, moves::cancel),
         Route::new(Method::POST, "leaders", NONE, moves::transfer_leader),
         Route::new(Method::GET, "cluster", NONE, cluster::describe),
-        Route::new(Method::GET, "cluster/health", NONE, cluster::health),
+        Route::new(Method::GET, "cluster/health", &["without"], cluster::health),
         Route::new(Method::GET, "cluster/replicas", list!["internal", "topic", "broker"], replicas::map),
         Route::new(Method::POST, "cluster/rebalance", &["dry_run", "leaders_only"], moves::rebalance),
         Route::new(Method::GET, "cluster/config", NONE, cluster::config),
         Route::new(Method::PATCH, "cluster/config", DRY_RUN, cluster::alter_config),
+        Route::new(Method::GET, "cluster/upgrade", NONE, upgrade::describe),
+        Route::new(Method::POST, "cluster/upgrade/hold", NONE, upgrade::hold),
+        Route::new(Method::DELETE, "cluster/upgrade/hold", NONE, upgrade::resume),
+        Route::new(Method::POST, "cluster/upgrade/finish", DRY_RUN, upgrade::finish),
         Route::new(Method::POST, "cluster/restore", DRY_RUN, archive::restore_cluster),
         Route::new(Method::GET, "archive", NONE, archive::status),
         Route::new(Method::POST, "archive/enable", DRY_RUN, archive::enable),

@@ -1,6 +1,7 @@
 //! Reads and changes the settings of the cluster and of topics.
 
 use flowstone_coordination::config::archive::Interval;
+use flowstone_coordination::config::autopilot::{self, Mode};
 use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, TOPIC, check_key};
 use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{TopicOverrides, topic_key};
@@ -22,7 +23,7 @@ pub async fn describe(
     _request: pb::DescribeClusterConfigRequest,
 ) -> Result<pb::DescribeClusterConfigResponse, Error> {
     caller.check(Operation::DescribeConfigs, Resource::Cluster)?;
-    Ok(pb::DescribeClusterConfigResponse { configs: node.table.with(|table| show(table.config())) })
+    Ok(pb::DescribeClusterConfigResponse { configs: node.table.with(|table| show(table.config(), table.autopilot_default_mode())) })
 }
 
 #[inline(never)]
@@ -82,7 +83,7 @@ impl Runs<calls::AlterClusterConfig> for Node {
             else {
                 return Err(odd_answer());
             };
-            Ok(pb::AlterClusterConfigResponse { configs: show(&config) })
+            Ok(pb::AlterClusterConfigResponse { configs: show(&config, self.table.with(|table| table.autopilot_default_mode())) })
         })
     }
 }
@@ -135,10 +136,12 @@ pub async fn alter_cluster(
     change(node, caller, pb::AlterClusterConfigRequest { set, unset, validate_only }).await.map(drop)
 }
 
-fn show(config: &ClusterConfig) -> Vec<pb::ConfigValue> {
+fn show(config: &ClusterConfig, default_mode: Mode) -> Vec<pb::ConfigValue> {
     let configs = config.entries().map(|(key, value, is_set)| {
         let source = if is_set { pb::ConfigSource::Cluster } else { pb::ConfigSource::Default };
         let (default, help) = about(&key);
+        let default = if key == autopilot::MODE { default_mode.as_str() } else { default };
+        let value = if key == autopilot::MODE && !is_set { default } else { value };
         let (default_value, help) = (default.to_owned(), help.to_owned());
         pb::ConfigValue { key, value: value.to_owned(), source: source.into(), default_value, help }
     });
@@ -147,6 +150,9 @@ fn show(config: &ClusterConfig) -> Vec<pb::ConfigValue> {
 
 /// Returns the default and the description of a setting that is listed even while it is not set.
 fn about(key: &str) -> (&'static str, &'static str) {
+    if let Some(setting) = autopilot::Key::named(key) {
+        return (setting.default, setting.doc);
+    }
     if let Some(interval) = Interval::named(key) {
         return (interval.default, interval.doc);
     }

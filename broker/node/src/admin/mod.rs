@@ -8,6 +8,7 @@
 //! Most functions take and return protobuf messages, because brokers forward these to each other.
 
 pub mod archive_health;
+pub mod balancer;
 pub mod brokers;
 mod causes;
 pub mod config;
@@ -17,7 +18,7 @@ pub mod describe;
 pub mod elections;
 pub mod health;
 mod mirror_health;
-mod moves;
+pub mod moves;
 pub mod partitions;
 pub mod reassignments;
 mod recovery;
@@ -25,6 +26,7 @@ pub mod replica_sizes;
 pub mod security;
 mod spread;
 pub mod topics;
+pub mod upgrade;
 
 use flowstone_protocol::{Error, ErrorCode};
 

@@ -403,7 +403,7 @@ pub async fn list(
                 name: topic.name.clone(),
                 topic_id: topic.id.to_bytes().to_vec().into(),
                 partitions: topic.partitions.len() as i32,
-                replication_factor: topic.replication_factor as i32,
+                replication_factor: super::describe::replication_factor(topic),
                 internal: topic.internal,
                 mirror: topic.live_mirror().map(|mirror| mirror.name.clone()).unwrap_or_default(),
                 frozen: topic.is_frozen,

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use flowstone_broker_net::peer::PeerClient;
 use flowstone_protocol::peer::{
     AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
-    CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, TokenKeys, TransactionMarker,
+    CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, ReplicaSurvey, SurveyReplicaRequest,
+    TokenKeys, TransactionMarker,
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, pb};
 use futures::future::BoxFuture;
@@ -251,6 +252,10 @@ forwarded! {
     CancelMove(pb::CancelMoveRequest) -> pb::CancelMoveResponse, Harmful, "CancelMove";
     Rebalance(pb::RebalanceRequest) -> pb::RebalanceResponse, Harmful, "Rebalance";
     RecoverPartition(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverPartition";
+    /// Raises the feature level to the newest that all brokers support.
+    FinishUpgrade(()) -> pb::UpgradeStatus, Harmless, "FinishUpgrade";
+    /// Asks a broker what a forced recovery would keep of its replica.
+    SurveyReplica(SurveyReplicaRequest) -> ReplicaSurvey, Harmless, "SurveyReplica";
     /// Deletes the oldest records of a partition. The called broker must be the partition's leader.
     TrimPartition(pb::TrimPartitionRequest) -> pb::TrimPartitionResponse, Harmful, "TrimPartition";
     /// Looks up offsets in partitions that the called broker leads.

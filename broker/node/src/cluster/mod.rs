@@ -14,6 +14,8 @@
 //! | [`relay`] | connects the users of the HTTP port to the gRPC services of all brokers |
 //! | [`controller_state`], [`controller_loop`], [`broker_sessions`] | do the work of the controller |
 //! | [`lagging`] | holds the replicas that their leaders report as not in sync |
+//! | [`timings`], [`verdicts`], [`unfit`] | measure flushes and round trips; know which brokers must not lead |
+//! | [`copy_limit`] | keeps the limit on copying up to date |
 //! | [`soft_state_file`] | stores the facts by which a restored data directory is noticed |
 //! | [`recovery`] | recovers the metadata after its majority is lost |
 
@@ -25,6 +27,7 @@ pub mod cluster_session;
 pub mod controller_client;
 pub mod controller_loop;
 pub mod controller_state;
+pub mod copy_limit;
 pub mod feature_calls;
 mod forwarded_clients;
 pub mod heartbeat;
@@ -38,4 +41,8 @@ pub mod registration;
 pub mod relay;
 pub mod report;
 pub mod soft_state_file;
+pub mod timings;
 pub mod token_keys;
+pub mod unfit;
+mod usage;
+pub mod verdicts;

@@ -213,7 +213,8 @@ impl PeerCalls for PeerService {
     async fn report(&self, _from: PeerIdentity, request: ReportRequest) -> Result<ReportResponse, Error> {
         let topics = request.topic_ids.iter().map(|id| TopicId::from_slice(id).ok_or_else(malformed));
         let topics = topics.collect::<Result<Vec<_>, Error>>()?;
-        Ok(super::report::of_this_broker(self.node()?, &topics).await)
+        let probe_age_max = request.probe_age_ms_max.map(|age| std::time::Duration::from_millis(age.into()));
+        Ok(super::report::of_this_broker(self.node()?, &topics, probe_age_max).await)
     }
 
     async fn instruct(&self, _from: PeerIdentity, request: InstructRequest) -> Result<InstructResponse, Error> {

@@ -2,6 +2,8 @@
 
 pub(crate) mod added_transactions;
 pub mod calls;
+mod hand_over;
+pub(crate) mod losses;
 pub mod membership;
 pub mod membership_exchange;
 pub mod metadata_replica;
@@ -9,4 +11,5 @@ pub mod open;
 pub mod reconcile;
 mod replica_settings;
 pub mod restored;
+pub mod surveys;
 pub(crate) mod unassigned_files;

@@ -92,6 +92,21 @@ async fn restore_whose_partition_does_not_open_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backup_of_a_higher_feature_level_is_refused() {
+    let archive = TestArchive::new();
+    let (mut world, _) = archive.enabled(1).await;
+    create(&world, "orders", 1, &[]).await.expect("created");
+    backup(&world).await;
+    let old_id = cluster_id(&world);
+    kill_all(&mut world).await;
+    let (mut new, _) = archive.places(1).await;
+    new.install(1, 3);
+    new.start(1).await;
+    let refused = restore(&new, RestoreCluster::new(old_id)).await;
+    assert_refused(refused, ErrorCode::Unsupported, &["feature level 4", "cluster upgrade finish"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn options_that_an_older_broker_would_ignore_are_refused_below_their_level() {
     let archive = TestArchive::new();
     let (mut world, _) = archive.places(1).await;

@@ -1,6 +1,7 @@
 //! `flowstone cluster`: shows the state of the cluster, and shows and changes its configuration, and restores it.
 
 mod health;
+mod upgrade;
 
 use crate::command_line::args::{Common, key_value};
 use crate::commands::archive::{backup, restore};
@@ -35,6 +36,8 @@ Examples:
     /// Show or change the configuration of all topics and brokers
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Show where an upgrade stands, hold it, or finish it
+    Upgrade(upgrade::UpgradeArgs),
     /// Fill a new cluster from a backup of an old one
     Restore(restore::ClusterArgs),
 }
@@ -152,6 +155,7 @@ pub(crate) async fn run(command: ClusterCommand, common: &Common) -> Outcome {
         }
         ClusterCommand::Health(args) => health::run(&args, common).await,
         ClusterCommand::Config(command) => configure(command, common).await,
+        ClusterCommand::Upgrade(args) => upgrade::run(args, common).await,
         ClusterCommand::Restore(args) => restore::cluster(&args, common).await,
     }
 }

@@ -272,11 +272,12 @@ fn of_brokers(contents: &mut Contents, facts: &Facts) {
 }
 
 async fn of_cluster(contents: &mut Contents, admin: &Admin) {
-    let (info, health, config, moves, transactions, topics, groups) = tokio::join!(
+    let (info, health, config, moves, autopilot, transactions, topics, groups) = tokio::join!(
         admin.describe_cluster(),
         admin.cluster_health(),
         admin.cluster_config(),
         admin.list_moves(),
+        admin.describe_autopilot(),
         admin.list_transactions(None),
         admin.list_all_topics(),
         admin.list_groups(),
@@ -285,6 +286,7 @@ async fn of_cluster(contents: &mut Contents, admin: &Admin) {
     contents.answer("health.json", health);
     contents.answer("cluster-config.json", config);
     contents.answer("moves.json", moves);
+    contents.answer("autopilot.json", autopilot);
     contents.answer("transactions.json", transactions);
     let topics = topics.map(|topics| topics.into_iter().map(|topic| topic.name).collect());
     let groups = groups.map(|groups| groups.into_iter().map(|group| group.group).collect());

@@ -28,6 +28,8 @@ async fn leader_and_replicas_move() {
     let topic = filled_topic(&api, 1, 1).await;
     let map = format!("cluster/replicas?match={topic}&topic={topic}");
     let before = once(&api, &map, |map| map["items"][0]["under_replicated"] == 0).await;
+    once(&api, "cluster/health?without=2", |health| health["without"]["broker"] == 2).await;
+    api.get("cluster/health?without=9").await.fails(400, "there is no broker 9");
     assert_eq!((&before["by"], &before["brokers"]), (&json!("partition"), &json!([1, 2, 3])));
     let to = before["items"][0]["cells"][0]["leader"].as_u64().expect("a leader") % 3 + 1;
     assert_eq!(api.post("leaders", json!({"topic": topic, "partition": 0, "to": to})).await.ok()["leader"], to);
@@ -129,6 +131,7 @@ async fn read_without_a_controller(api: &Api) {
         get(path).await;
     }
     assert_eq!(get("topics?match=managed").await["items"][0]["leaderless"], 1);
+    api.get("autopilot").await.fails(503, "no controller");
     let health = get("cluster/health").await;
     assert_eq!(column(&health["brokers"], "state"), json!(["unknown", "unknown", "unknown"]));
     assert!(health["causes"][0]["what"].as_str().is_some_and(|what| what.contains("no controller")), "{health}");

@@ -2,6 +2,7 @@
 
 mod access;
 mod archive;
+mod autopilot;
 mod cluster;
 mod groups;
 mod mirrors;

@@ -50,6 +50,7 @@ fn bundle_has_configuration_and_metrics_but_no_records() {
         ("cluster.json", "cluster_id"),
         ("cluster-config.json", "topic.retention.ms"),
         ("health.json", "partitions_total"),
+        ("autopilot.json", "obstacles"),
         ("topics.json", "orders"),
         ("groups.json", "billing"),
         ("brokers/1/metrics.txt", "flowstone_process_open_files"),

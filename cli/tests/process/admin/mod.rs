@@ -1,6 +1,7 @@
 //! Tests the commands that inspect and change a cluster.
 
 mod apply;
+mod autopilot;
 mod backups;
 mod bundle;
 mod configuring;

@@ -24,6 +24,8 @@ fn operator_commands_print_json() {
     assert_eq!(run(&["broker-admin", "decommission", "4", "--dry-run"])[0]["id"], 4);
     let undone = run(&["broker-admin", "drain", "4", "--undo"]);
     assert_eq!((&undone[0]["id"], &undone[0]["draining"]), (&json!(4), &json!(false)), "{undone}");
+    let plan = cluster.run(&["partition", "rebalance", "--dry-run"]).text();
+    assert!(plan.contains("bytes to copy:") && plan.contains("REASON"), "{plan}");
     let rebalanced = run(&["partition", "rebalance", "--yes"]);
     assert!(rebalanced["moves"].is_array() && rebalanced["leader_transfers"].is_number(), "{rebalanced}");
     cluster.run(&["broker-admin", "drain", "4", "--yes"]).ok();

@@ -4,5 +4,7 @@ mod cluster;
 mod crash;
 mod hangup;
 mod healthy_start;
+mod hung_disk;
+mod recovery;
 mod resources;
 mod unknown_figures;

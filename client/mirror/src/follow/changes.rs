@@ -20,7 +20,7 @@ impl Follow {
                 if lacks_partitioner(cx, settings) {
                     let text = format!(
                         "topic {} gets its source's `flowstone.key.partitioner` and key index only once the destination \
-                         has feature level 4; upgrade it before a promotion",
+                         has feature level 4; upgrade it before a promotion, and run `flowstone cluster upgrade finish`",
                         topic.name
                     );
                     cx.problem(Lasts::UntilLook, text);

@@ -106,7 +106,9 @@ impl Reversal {
         // A broker of an earlier release would ignore the topic's id.
         let listing = pb::ListMirrorsRequest { name: self.request.mirror.clone(), with_partitions: false };
         if !copying.list(listing).await.map_err(|error| error.to_string())?.stores_passed_at {
-            return Err("that needs feature level 4 at the destination; upgrade all its brokers".to_owned());
+            let text = "that needs feature level 4 at the destination; upgrade all its brokers, then run `flowstone cluster \
+                        upgrade finish`";
+            return Err(text.to_owned());
         }
         let request = pb::CreateMirrorTopicRequest { validate_only: true, ..self.request.clone() };
         copying.create_topic(request).await.map_err(|error| error.to_string())?;

@@ -984,7 +984,7 @@ impl Admin for Service {
             }
             let from = std::mem::replace(&mut part.replicas, to.clone());
             part.before = Some(from.clone());
-            Ok(pb::MovePartitionResponse { r#move: Some(pb::PlannedMove { topic, partition, from, to, bytes: 0 }) })
+            Ok(pb::MovePartitionResponse { r#move: Some(pb::PlannedMove { topic, partition, from, to, ..Default::default() }) })
         })
     }
 
@@ -998,7 +998,7 @@ impl Admin for Service {
             let to =
                 part.before.take().ok_or_else(|| Error::new(ErrorCode::InvalidRequest, "it is not being moved"))?;
             let from = std::mem::replace(&mut part.replicas, to.clone());
-            Ok(pb::CancelMoveResponse { r#move: Some(pb::PlannedMove { topic, partition, from, to, bytes: 0 }) })
+            Ok(pb::CancelMoveResponse { r#move: Some(pb::PlannedMove { topic, partition, from, to, ..Default::default() }) })
         })
     }
 
@@ -1006,7 +1006,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RecoverPartitionRequest>,
     ) -> Result<Response<pb::RecoverPartitionResponse>, Status> {
-        let pb::RecoverPartitionRequest { topic, partition, from_broker_id: from, validate_only } =
+        let pb::RecoverPartitionRequest { topic, partition, from_broker_id: from, validate_only, .. } =
             request.into_inner();
         let recover = |state: &mut State| {
             let part = part_of(state, &topic, partition)?;
@@ -1021,7 +1021,7 @@ impl Admin for Service {
                 let recovery = pb::PartitionRecovery { topic, partition, at, survivor_id: from, ..Default::default() };
                 state.recoveries.push(recovery);
             }
-            Ok(pb::RecoverPartitionResponse { end_offset, last_epoch, detail: "kept".into(), backup: None })
+            Ok(pb::RecoverPartitionResponse { end_offset, last_epoch, detail: "kept".into(), ..Default::default() })
         };
         if validate_only { self.tell(recover) } else { self.administer(recover) }
     }
@@ -1043,6 +1043,14 @@ impl Admin for Service {
         })
     }
 
+    /// Answers as a release that does not know `without_broker_id`.
+    async fn cluster_health(
+        &self,
+        _: Request<pb::ClusterHealthRequest>,
+    ) -> Result<Response<pb::ClusterHealthResponse>, Status> {
+        Ok(Response::new(pb::ClusterHealthResponse::default()))
+    }
+
     async fn rebalance(&self, _: Request<pb::RebalanceRequest>) -> Result<Response<pb::RebalanceResponse>, Status> {
         let answer = self.administer(|_| Ok(pb::RebalanceResponse::default()));
         self.delay().await;
@@ -1054,7 +1062,9 @@ impl Admin for Service {
         trim_partition: TrimPartitionRequest -> TrimPartitionResponse,
         describe_cluster_config: DescribeClusterConfigRequest -> DescribeClusterConfigResponse,
         alter_cluster_config: AlterClusterConfigRequest -> AlterClusterConfigResponse,
-        cluster_health: ClusterHealthRequest -> ClusterHealthResponse,
+        describe_upgrade: DescribeUpgradeRequest -> DescribeUpgradeResponse,
+        hold_upgrade: HoldUpgradeRequest -> HoldUpgradeResponse,
+        finish_upgrade: FinishUpgradeRequest -> FinishUpgradeResponse,
         drain_broker: DrainBrokerRequest -> DrainBrokerResponse,
         replace_broker: ReplaceBrokerRequest -> ReplaceBrokerResponse,
         list_partitions: ListPartitionsRequest -> ListPartitionsResponse,

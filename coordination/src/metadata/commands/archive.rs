@@ -10,6 +10,7 @@ use flowstone_storage::feature_level;
 use super::super::archive::{BackupId, HoldId, show_adoption, show_enabled};
 use super::super::losses::Losses;
 use super::super::table::MetadataTable;
+use super::super::upgrade::check_level;
 use super::{AlterClusterConfig, Decided, MetadataReply, being_restored, config};
 use crate::access::Authority;
 use crate::config::archive::ENABLE;
@@ -42,14 +43,14 @@ pub(super) fn decide(table: &MetadataTable, command: ArchiveCommand) -> Result<D
         ArchiveCommand::Enable { id, validate_only } => return enable(table, id, validate_only),
         ArchiveCommand::StartAfresh { id, validate_only } => {
             check_enabled(table)?;
-            check_level(table, feature_level::ARCHIVE_LOSSES, "an archive can be started afresh")?;
+            check_level(table, feature_level::ARCHIVE_LOSSES, "starting an archive afresh")?;
             let losses = Losses { doubted_through: Some(state.last_backup()), ..Losses::clone(state.losses()) };
             let records = if validate_only { Vec::new() } else { vec![losses.show(), show_enabled(id)] };
             return Ok((records, MetadataReply::Done));
         }
         ArchiveCommand::SetLosses { old, new } => {
             check_enabled(table)?;
-            check_level(table, feature_level::ARCHIVE_LOSSES, "the archive's losses can be stored")?;
+            check_level(table, feature_level::ARCHIVE_LOSSES, "storing the archive's losses")?;
             if *state.losses() != old {
                 return Err(Error::new(ErrorCode::Overloaded, "the archive's losses have just changed; try again"));
             }
@@ -80,7 +81,7 @@ pub(super) fn decide(table: &MetadataTable, command: ArchiveCommand) -> Result<D
 }
 
 fn enable(table: &MetadataTable, id: u128, validate_only: bool) -> Result<Decided, Error> {
-    check_level(table, feature_level::ARCHIVE, "the archive can be used")?;
+    check_level(table, feature_level::ARCHIVE, "the archive")?;
     match table.archive().id() {
         Some(known) if known == id => return Ok((Vec::new(), MetadataReply::Done)),
         Some(_) => {
@@ -101,20 +102,9 @@ fn enable(table: &MetadataTable, id: u128, validate_only: bool) -> Result<Decide
 
 /// Returns this cluster's id, if it has enabled the archive.
 pub(super) fn check_enabled(table: &MetadataTable) -> Result<ClusterId, Error> {
-    check_level(table, feature_level::ARCHIVE, "the archive can be used")?;
+    check_level(table, feature_level::ARCHIVE, "the archive")?;
     table.cluster_id().filter(|_| table.archive().id().is_some()).ok_or_else(|| {
         Error::new(ErrorCode::InvalidConfig, "the archive is not enabled; run `flowstone archive enable` first")
     })
 }
 
-fn check_level(table: &MetadataTable, needed: u32, what: &str) -> Result<(), Error> {
-    let level = table.feature_level();
-    if level >= needed.cast_signed() {
-        return Ok(());
-    }
-    let text = format!(
-        "{what} from feature level {needed} on, but the cluster is at level {level}; upgrade all \
-         brokers, and check with `flowstone cluster describe`"
-    );
-    Err(Error::new(ErrorCode::Unsupported, text))
-}

@@ -12,6 +12,8 @@ use super::super::records::{
     show_broker, show_config, show_draining, show_fenced, show_place, show_reassigned, show_removed,
 };
 use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, ReplicaLocation};
+use super::super::upgrade::feature_level_due;
+use super::super::usage::Usage;
 use super::partitions::{can_replace, fresh_place, planned};
 use super::{Decided, MetadataReply, Registration, ReplaceBroker, unknown_broker};
 use crate::config::cluster::ClusterConfig;
@@ -37,20 +39,6 @@ pub(super) fn found(
     let config = ClusterConfig::of_topics(&table.rules().topic_defaults);
     let records = std::iter::once(Kind::ClusterFounded(record)).chain(show_config(&config));
     (records.collect(), MetadataReply::Done)
-}
-
-/// Returns the feature level (version of the storage formats) to which the cluster can be raised: the newest that every
-/// broker supports. Returns `None` if that level is no higher than the current one, or if one of the metadata log's
-/// initial voters has not registered yet.
-pub fn feature_level_due(table: &MetadataTable) -> Option<i32> {
-    let bootstrap_record = table.bootstrap_record()?;
-    let has_come =
-        |voter: &ReplicaLocation| table.broker(voter.broker).is_some() || table.removed(voter.directory).is_some();
-    if !bootstrap_record.voters.iter().all(has_come) {
-        return None;
-    }
-    let known = table.brokers().map(|broker| broker.feature_level).min()?;
-    (known > bootstrap_record.feature_level).then_some(known)
 }
 
 pub(super) fn raise_feature_level(table: &MetadataTable) -> Decided {
@@ -168,9 +156,9 @@ pub(super) fn undo_drain(table: &MetadataTable, broker: BrokerId, validate_only:
     Ok((records, MetadataReply::Moves { moves: Vec::new(), more: false }))
 }
 
-pub(super) fn drain(table: &MetadataTable, broker: BrokerId, seed: u64, validate_only: bool) -> Result<Decided, Error> {
+pub(super) fn drain(table: &MetadataTable, usage: &Usage, broker: BrokerId, seed: u64, validate_only: bool) -> Result<Decided, Error> {
     let known = table.broker(broker).ok_or_else(|| unknown_broker(table, broker))?;
-    let emptied = balance::emptied(table, broker, usize::MAX, &mut SeededRandom::from_seed(seed));
+    let emptied = balance::emptied(table, usage, broker, usize::MAX, &mut SeededRandom::from_seed(seed));
     if let Some(tp) = emptied.stuck.first() {
         let (topic, entry) =
             table.topic(tp.topic).zip(table.partition(*tp)).ok_or_else(|| unknown_broker(table, broker))?;
@@ -224,7 +212,7 @@ pub(super) fn decommission(table: &MetadataTable, broker: BrokerId, validate_onl
     Ok((records, MetadataReply::Done))
 }
 
-pub(super) fn replace(table: &MetadataTable, replace: &ReplaceBroker) -> Result<Decided, Error> {
+pub(super) fn replace(table: &MetadataTable, usage: &Usage, replace: &ReplaceBroker) -> Result<Decided, Error> {
     let ReplaceBroker { old, new, seed, validate_only } = *replace;
     let refuse = |text: String| Err(Error::new(ErrorCode::InvalidRequest, text));
     let old_broker = table.broker(old).ok_or_else(|| unknown_broker(table, old))?;
@@ -245,7 +233,7 @@ pub(super) fn replace(table: &MetadataTable, replace: &ReplaceBroker) -> Result<
         return refuse(format!("broker {new} is {why} and accepts no new replicas; {remedy}, or name another one"));
     }
 
-    let (mut placement, mut draws) = (Placement::of(table), SeededRandom::from_seed(seed));
+    let (mut placement, mut draws) = (Placement::of(table).knowing(table, usage), SeededRandom::from_seed(seed));
     let mut records = Vec::new();
     if !old_broker.draining {
         records.push(show_draining(old, true));
@@ -263,7 +251,8 @@ pub(super) fn replace(table: &MetadataTable, replace: &ReplaceBroker) -> Result<
         let taken: Vec<BrokerId> = entry.places().map(|place| place.broker).collect();
         let target = if taken.contains(&new) {
             let is_preferred = entry.replicas()[0] == lost;
-            placement.choose(&taken, &taken, is_preferred, &mut draws).and_then(|other| table.broker(other.broker))
+            let chosen = placement.choose_for(usage.bytes_of(tp), &taken, &taken, is_preferred, &mut draws);
+            chosen.and_then(|other| table.broker(other.broker))
         } else {
             Some(new_broker)
         };

@@ -8,6 +8,7 @@ use flowstone_storage::feature_level;
 
 use super::super::records::show_configs;
 use super::super::table::{MetadataTable, Topic};
+use super::super::upgrade::level_refusal;
 use super::replica_count::{default_replicas, fewest_replicas, replicas_under};
 use super::{AlterClusterConfig, Decided, MetadataReply};
 use crate::access;
@@ -15,7 +16,7 @@ use crate::config::cluster::{
     ClusterConfig, NAME, NUM_PARTITIONS, SECURITY_ACCESS, SIZES, TOPIC, canonical_value, check_key,
 };
 use crate::config::topic::{KEY_INDEX, TopicConfig, TopicOverrides, is_archived};
-use crate::config::{archive, given};
+use crate::config::{archive, autopilot, given};
 
 pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result<Decided, Error> {
     let before = table.config();
@@ -137,16 +138,16 @@ fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
     let level = match key {
         KEY_INDEX => feature_level::KEY_INDEX,
         NAME => feature_level::CLUSTER_NAME,
+        crate::config::cluster::COPY_LIMIT => feature_level::COPY_LIMIT,
         KEY_PARTITIONER => feature_level::KEY_PARTITIONER,
+        _ if autopilot::Key::named(key).is_some() => feature_level::AUTOPILOT,
         _ if is_of_topics || archive::Interval::named(key).is_some() => feature_level::ARCHIVE,
         _ => return Ok(()),
     };
     if table.feature_level() >= level.cast_signed() {
         return Ok(());
     }
-    let text = format!(
-        "`{key}` can be set once all brokers run a release that supports feature level {level}; see flowstone cluster info"
-    );
+    let text = level_refusal(table.feature_level(), level, &format!("`{key}`"));
     Err(Error::new(ErrorCode::InvalidConfig, text))
 }
 

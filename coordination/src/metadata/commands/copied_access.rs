@@ -5,6 +5,7 @@ use flowstone_storage::feature_level;
 
 use crate::metadata::mirror::Mirror;
 use crate::metadata::table::MetadataTable;
+use crate::metadata::upgrade::level_refusal;
 
 /// Checks that the cluster may carry out `request`.
 ///
@@ -17,8 +18,7 @@ pub fn check_access_copy(table: &MetadataTable, request: &pb::CopyAccessRequest)
     let (level, needed) = (table.feature_level(), feature_level::MIRROR_REPAIRS);
     let (topics, source) = (topics_of(table, &request.mirror), &request.source_cluster_id);
     let (code, text) = if level < needed.cast_signed() {
-        let text = format!("that needs feature level {needed}, and the destination has {level}; upgrade all brokers");
-        (ErrorCode::Unsupported, text)
+        (ErrorCode::Unsupported, level_refusal(level, needed, "at the destination, that"))
     } else if topics.is_empty() && request.validate_only && !request.mirror.is_empty() {
         return Ok(());
     } else if topics.is_empty() {

@@ -11,6 +11,8 @@ use flowstone_storage::feature_level;
 use super::super::mirror::{Mirror, MirrorProgress, MirrorSource};
 use super::super::records::{show_created, show_topic};
 use super::super::table::{MetadataTable, Topic};
+use super::super::upgrade::check_level;
+use super::super::usage::Usage;
 use super::topics::{planned, user_topic};
 use super::{CreateTopic, Decided, MetadataReply, unknown_partition, unknown_topic_id};
 
@@ -34,10 +36,10 @@ pub enum MirrorCommand {
     Freeze { topics: Vec<String>, undo: bool, validate_only: bool },
 }
 
-pub(super) fn decide(table: &MetadataTable, command: MirrorCommand, now: Timestamp) -> Result<Decided, Error> {
+pub(super) fn decide(table: &MetadataTable, usage: &Usage, command: MirrorCommand, now: Timestamp) -> Result<Decided, Error> {
     check_mirror_level(table)?;
     let (records, validate_only) = match command {
-        MirrorCommand::Create { topic, mirror, source } => return create(table, topic, mirror, source, now),
+        MirrorCommand::Create { topic, mirror, source } => return create(table, usage, topic, mirror, source, now),
         MirrorCommand::Reverse { topic, mirror, source } => return reverse(table, &topic, mirror, source, now),
         MirrorCommand::ChangeSource { topic, from, to } => (change_source(table, topic, &from, &to)?, false),
         MirrorCommand::Report(reports) => (report(table, reports), false),
@@ -99,6 +101,7 @@ fn check_source(source: &MirrorSource) -> Result<(), Error> {
 
 fn create(
     table: &MetadataTable,
+    usage: &Usage,
     create: CreateTopic,
     name: String,
     source: MirrorSource,
@@ -114,7 +117,7 @@ fn create(
     let mirror = Mirror { name, source, created_at: now, end: None, progress: MirrorProgress::default() };
     // An election must not take an offset, since all offsets belong to the source.
     let control_format = ControlFormat::WithoutOffset;
-    let topic = Topic { mirror: Some(Arc::new(mirror)), control_format, ..planned(table, create, None)? };
+    let topic = Topic { mirror: Some(Arc::new(mirror)), control_format, ..planned(table, usage, create, None)? };
     let records = if validate_only { Vec::new() } else { vec![show_created(&topic)] };
     Ok((records, MetadataReply::Topic(Arc::new(topic))))
 }
@@ -126,10 +129,7 @@ fn reverse(
     source: MirrorSource,
     now: Timestamp,
 ) -> Result<Decided, Error> {
-    if !has_repairs_level(table) {
-        let text = "a topic can become a mirror only at feature level 4; upgrade all brokers";
-        return Err(Error::new(ErrorCode::Unsupported, text));
-    }
+    check_level(table, feature_level::MIRROR_REPAIRS, "making a mirror of a frozen topic")?;
     check_names(&name, &source)?;
     let topic = user_topic(table, &wanted.name)?;
     let why = match topic.live_mirror() {

@@ -5,7 +5,7 @@ use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{LeadersChanged, PartitionLeader};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, Timestamp, TopicPartition};
 
-use super::super::change::{Assignment, NotCancelled, PartitionEntry};
+use super::super::change::{Assignment, Mover, NotCancelled, PartitionEntry};
 use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{show_broker, show_fenced, show_reassigned, show_recovered, show_topic};
 use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, Recovery, ReplicaLocation, Topic};
@@ -58,7 +58,7 @@ pub(super) fn planned(topic: &Topic, tp: TopicPartition, from: &PartitionEntry, 
     PlannedMove { topic: topic.name.clone(), tp, from: brokers(from.replicas()), to: brokers(to) }
 }
 
-fn find<'a>(
+pub(super) fn find<'a>(
     table: &'a MetadataTable,
     name: &str,
     partition: i32,
@@ -69,7 +69,7 @@ fn find<'a>(
     Ok((topic, tp, entry))
 }
 
-pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition) -> Result<Decided, Error> {
+pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition, mover: Mover) -> Result<Decided, Error> {
     let (topic, tp, entry) = find(table, &wanted.topic, wanted.partition)?;
     let in_partition = |error: Error| error.with_topic(topic.name.as_str()).with_partition(tp.partition);
     let refuse = |text: String| Err(in_partition(Error::new(ErrorCode::InvalidRequest, text)));
@@ -119,8 +119,10 @@ pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition) -> Result<D
         }
     }
     let moves = vec![planned(topic, tp, entry, &places)];
-    if places != entry.replicas() {
-        records.push(show_reassigned(tp, &Assignment::moved(entry, places)));
+    let mover = if table.has_autopilot() { mover } else { Mover::Other };
+    // A person who names the present brokers pins the partition there.
+    if places != entry.replicas() || (mover == Mover::Person && !entry.is_pinned()) {
+        records.push(show_reassigned(tp, &Assignment::moved(entry, places).by(mover)));
     }
     if wanted.validate_only {
         records.clear();
@@ -335,7 +337,8 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
         }
     }
     let recovery = Recovery { tp, survivor: survives, given_up: given_up.clone(), at: now, reason, backup: 0 };
-    records.push(show_recovered(&recovery, &Assignment::recovered(survives, survivor, others)));
+    let next = Assignment { is_pinned: entry.is_pinned(), ..Assignment::recovered(survives, survivor, others) };
+    records.push(show_recovered(&recovery, &next));
     if validate_only {
         records.clear();
     }

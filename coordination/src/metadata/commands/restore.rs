@@ -16,6 +16,8 @@ use super::super::mirror::{Mirror, MirrorEnd};
 use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{show_configs, show_created, show_recovered};
 use super::super::table::{MetadataTable, Recovery, Topic};
+use super::super::upgrade::stored;
+use super::super::usage::Usage;
 use super::archive::check_enabled;
 use super::partitions::{check_majority_lost, companions};
 use super::{CreateTopic, Decided, MetadataReply, being_restored, topics, unknown_partition, unknown_topic_id};
@@ -92,14 +94,14 @@ pub struct LostMajority {
     pub validate_only: bool,
 }
 
-pub(super) fn decide(table: &MetadataTable, command: RestoreCommand, now: Timestamp) -> Result<Decided, Error> {
+pub(super) fn decide(table: &MetadataTable, usage: &Usage, command: RestoreCommand, now: Timestamp) -> Result<Decided, Error> {
     check_enabled(table)?;
     let is_restoring = table.archive().is_restoring() || is_injected(Bug::TopicsBeforeRestoreBegan);
     let done = |records| Ok((records, MetadataReply::Done));
     match command {
         RestoreCommand::Begin { hold } => done(begin(table, hold)?),
         RestoreCommand::Topic(topic) if topic.hold.is_some() && table.archive().is_restoring() => Err(being_restored()),
-        RestoreCommand::Topic(topic) if topic.hold.is_some() || is_restoring => create(table, *topic, now),
+        RestoreCommand::Topic(topic) if topic.hold.is_some() || is_restoring => create(table, usage, *topic, now),
         RestoreCommand::Partition(partition) => recover(table, partition, now),
         RestoreCommand::Settings(wanted) if is_restoring => done(Vec::from_iter(settings(table, wanted))),
         RestoreCommand::Access(old) if is_restoring => {
@@ -157,9 +159,10 @@ fn held(table: &MetadataTable, id: HoldId) -> Result<Kind, Error> {
 
 fn settings(table: &MetadataTable, mut wanted: BTreeMap<String, String>) -> Option<Kind> {
     let before = table.config().settings();
-    let unset = before.keys().filter(|key| *key != SECURITY_ACCESS && !wanted.contains_key(*key));
+    let is_kept = |key: &str| key == SECURITY_ACCESS || stored::is_key(key);
+    let unset = before.keys().filter(|key| !is_kept(key) && !wanted.contains_key(*key));
     let unset: Vec<String> = unset.cloned().collect();
-    wanted.retain(|key, value| key != SECURITY_ACCESS && before.get(key) != Some(value));
+    wanted.retain(|key, value| !is_kept(key) && before.get(key) != Some(value));
     (!wanted.is_empty() || !unset.is_empty()).then(|| changed(&wanted, unset))
 }
 
@@ -167,12 +170,12 @@ fn changed(set: &BTreeMap<String, String>, unset: Vec<String>) -> Kind {
     Kind::ClusterConfigChanged(ClusterConfigChanged { set: show_configs(set), unset })
 }
 
-fn create(table: &MetadataTable, restore: RestoreTopic, now: Timestamp) -> Result<Decided, Error> {
+fn create(table: &MetadataTable, usage: &Usage, restore: RestoreTopic, now: Timestamp) -> Result<Decided, Error> {
     let RestoreTopic { create, control_format, origins, cuts, has_records, hold, writers } = restore;
     if let Some(existing) = table.topic_named(&create.name).filter(|it| it.id == create.topic_id) {
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
-    let empty = topics::planned(table, create, None)?;
+    let empty = topics::planned(table, usage, create, None)?;
     let partitions = empty.partitions.iter().enumerate().map(|(number, entry)| {
         PartitionEntry::new(Assignment { restored: cuts.get(number).copied().flatten(), ..entry.assignment() })
     });
@@ -216,6 +219,7 @@ fn recover(table: &MetadataTable, restore: RestorePartition, now: Timestamp) -> 
     let backup = cut.backup.number;
     let reason = format!("an operator asked to recover the partition, and it continues from backup {backup}");
     let recovery = Recovery { tp, survivor: first, given_up: given_up.clone(), at: now, reason, backup };
-    let records = vec![held(table, hold)?, show_recovered(&recovery, &Assignment::restored(first, cut, others))];
+    let next = Assignment { is_pinned: entry.is_pinned(), ..Assignment::restored(first, cut, others) };
+    let records = vec![held(table, hold)?, show_recovered(&recovery, &next)];
     Ok((records, MetadataReply::Recovered { given_up }))
 }

@@ -13,6 +13,7 @@ use flowstone_protocol::{
 };
 
 use super::super::archive::Origin;
+use super::super::autopilot::AutopilotState;
 use super::super::change::{Assignment, Leader, PartitionEntry};
 use super::super::chunked::Chunked;
 use super::super::mirror::{Mirror, MirrorEnd, MirrorProgress, MirrorSource};
@@ -354,6 +355,7 @@ impl MetadataTable {
                 let id = BrokerId::new(record.broker_id);
                 // In a checkpoint this record only contributes the directory: the broker is not in the table.
                 self.brokers.remove(&id);
+                Arc::make_mut(&mut self.autopilot).maintained.remove(&id);
                 let directory =
                     DirectoryId::from_slice(&record.directory_id).ok_or_else(|| malformed(at, "directory_id"))?;
                 self.removed.insert(directory, id);
@@ -362,11 +364,19 @@ impl MetadataTable {
             }
             Kind::FeatureLevelRaised(record) => {
                 self.check_level(record.feature_level)?;
+                let had_autopilot = self.has_autopilot();
                 let bootstrap_record = self
                     .bootstrap_record
                     .as_mut()
                     .ok_or_else(|| contradiction(at, "the cluster is not bootstrapped"))?;
                 bootstrap_record.feature_level = record.feature_level;
+                if self.has_autopilot() && !had_autopilot {
+                    Arc::make_mut(&mut self.autopilot).is_upgraded = true;
+                }
+                Ok(())
+            }
+            Kind::AutopilotChanged(record) => {
+                self.autopilot = Arc::new(AutopilotState::parse(&record));
                 Ok(())
             }
             Kind::ClusterConfigChanged(record) => self.configure(record, at),

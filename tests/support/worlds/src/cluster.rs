@@ -358,7 +358,7 @@ impl Client {
     }
 
     pub async fn health(&mut self) -> Result<pb::ClusterHealthResponse, Error> {
-        let response = soon("health", self.admin.cluster_health(pb::ClusterHealthRequest {})).await;
+        let response = soon("health", self.admin.cluster_health(pb::ClusterHealthRequest::default())).await;
         response.map(tonic::Response::into_inner).map_err(error_of)
     }
 

@@ -10,6 +10,8 @@ use flowstone_broker_node::node::Node;
 use flowstone_coordination::config::given;
 use flowstone_coordination::config::units::did_you_mean;
 use flowstone_kafka::messages::IncrementalAlterableConfig;
+use flowstone_protocol::partitioner::KEY_PARTITIONER;
+use flowstone_storage::feature_level;
 
 use super::key::{Key, Place};
 use super::stored::Stored;
@@ -101,6 +103,11 @@ impl<'a> Translator<'a> {
     /// Returns the stored key to unset in order to reset `key`. The controller removes a setting's given text with it.
     fn removal(&self, key: &Key) -> Option<String> {
         let setting = key.stored_name(self.stored.place)?;
+        let level = || self.node.table.with(|table| table.feature_level()).unsigned_abs();
+        // Below its level this setting is not set, and an older controller would refuse its name.
+        if setting == KEY_PARTITIONER && level() < feature_level::KEY_PARTITIONER {
+            return None;
+        }
         match key.has_effect() {
             // Older controllers know neither the settings that only the cluster has, nor those of the archive.
             true => (self.stores_texts || key.in_topic.is_some() && !key.is_of_archive()).then_some(setting),

@@ -50,6 +50,7 @@ impl World {
             batch_bytes_max: 8 << 20,
             internal_partitions: 4,
             broker_keys: Vec::new(),
+            upgrade_wait: Default::default(),
             control_format: ControlFormat::WithOffset,
             topic_defaults: TopicOverrides::new(),
         };

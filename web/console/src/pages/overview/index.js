@@ -12,7 +12,7 @@ import { denied, empty, loaded } from '../../kit/states.js';
 import { table } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
 import { archiveCauses, summary } from '../backups/words.js';
-import { healthCauses } from '../brokers/health.js';
+import { healthCauses, healthNotes } from '../brokers/health.js';
 import { BROKER_ROWS, brokerColumns, versions } from '../brokers/table.js';
 import { worstGroups } from '../groups/load.js';
 import { isTrouble } from '../groups/outlook.js';
@@ -59,6 +59,7 @@ function wholeCluster(page, groups) {
         ...mirrorCauses(health.data),
         ...groupCauses(groups.data?.items ?? []),
         ...transactionCauses(transactions.error ? [] : transactions.data?.items ?? []),
+        ...healthNotes(health.data),
       ]),
       isNew ? [firstSteps(), brokersCard(health)] : [
         loaded(history, (data) => trafficCharts(page, data, 'cluster', (times) => lagChart(data, times, groups))),
