@@ -60,6 +60,61 @@ pub enum InitialVoters {
     These(Vec<ReplicaId>),
 }
 
+/// A rule of the autopilot. The rules apply in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rule {
+    /// Replaces the replicas of a dead broker.
+    Heal,
+    /// Moves replicas off a disk that is too full.
+    Disks,
+    /// Spreads a partition's replicas over the racks.
+    Racks,
+    /// Balances by changing preferred leaders.
+    Leaders,
+    /// Balances by moving replicas.
+    Replicas,
+}
+
+impl Rule {
+    pub const ALL: [Self; 5] = [Self::Heal, Self::Disks, Self::Racks, Self::Leaders, Self::Replicas];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Heal => "heal",
+            Self::Disks => "disks",
+            Self::Racks => "racks",
+            Self::Leaders => "leaders",
+            Self::Replicas => "replicas",
+        }
+    }
+}
+
+/// Who has begun the reassignment that is in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mover {
+    /// Anybody else, such as a drain. Also used while no reassignment is in progress.
+    Other,
+    /// A person, whose move has pinned the partition. Cancelling the move removes that pin.
+    Person,
+    Autopilot(Rule),
+}
+
+impl Mover {
+    /// Returns the value of the field `mover` in a metadata record.
+    pub(super) fn show(self) -> u32 {
+        match self {
+            Self::Other => 0,
+            Self::Person => 1,
+            Self::Autopilot(rule) => 2 + rule as u32,
+        }
+    }
+
+    pub(super) fn parse(shown: u32) -> Self {
+        let mut known = Rule::ALL.into_iter().map(Self::Autopilot).chain([Self::Person]);
+        known.find(|mover| mover.show() == shown).unwrap_or(Self::Other)
+    }
+}
+
 /// Target replicas of a partition, and the state of any reassignment in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
@@ -77,6 +132,9 @@ pub struct Assignment {
     pub recovered: Option<Recovered>,
     /// The state from a backup with which the initial voters begin; `None` if they begin with an empty log.
     pub restored: Option<CutSource>,
+    /// Whether a person has chosen the brokers. The autopilot then moves only the replicas of dead brokers.
+    pub is_pinned: bool,
+    pub mover: Mover,
 }
 
 /// State of a partition in the metadata. It is small while no reassignment is in progress, because a cluster has
@@ -85,8 +143,8 @@ pub struct Assignment {
 pub struct PartitionEntry {
     replicas: Box<[ReplicaLocation]>,
     leader: Leader,
-    /// Rarely needed state: a reassignment in progress, the outcome of a recovery from a lost majority, or initial Raft
-    /// voters that differ from the partition's replicas. `None` if the partition has none of these.
+    /// Rarely needed state: a reassignment in progress, the outcome of a recovery from a lost majority, a pin, or initial
+    /// Raft voters that differ from the partition's replicas. `None` if the partition has none of these.
     unsettled: Option<Box<Unsettled>>,
 }
 
@@ -100,20 +158,25 @@ struct Unsettled {
     may_remove: bool,
     recovered: Option<Recovered>,
     restored: Option<Box<CutSource>>,
+    is_pinned: bool,
+    mover: Mover,
 }
 
 impl PartitionEntry {
     pub fn new(assignment: Assignment) -> Self {
-        let Assignment { replicas, initial_voters, leaving, before, may_remove, recovered, restored } = assignment;
+        let Assignment { replicas, initial_voters, leaving, before, may_remove, recovered, restored, is_pinned, mover } =
+            assignment;
         let (leaving, before) = (leaving.into_boxed_slice(), before.into_boxed_slice());
+        let restored = restored.map(Box::new);
         let unsettled =
-            Unsettled { initial_voters, leaving, before, may_remove, recovered, restored: restored.map(Box::new) };
+            Unsettled { initial_voters, leaving, before, may_remove, recovered, restored, is_pinned, mover };
         let at_rest = unsettled.initial_voters == InitialVoters::Replicas
             && unsettled.leaving.is_empty()
             && unsettled.before.is_empty()
             && !unsettled.may_remove
             && unsettled.recovered.is_none()
-            && unsettled.restored.is_none();
+            && unsettled.restored.is_none()
+            && !unsettled.is_pinned;
         let unsettled = if at_rest { None } else { Some(Box::new(unsettled)) };
         Self { replicas: replicas.into_boxed_slice(), leader: Leader::NONE, unsettled }
     }
@@ -160,6 +223,19 @@ impl PartitionEntry {
     /// the current reassignment drops.
     pub fn may_remove(&self) -> bool {
         self.unsettled.as_ref().is_some_and(|unsettled| unsettled.may_remove)
+    }
+
+    /// Returns whether a person has chosen the brokers of the partition.
+    pub fn is_pinned(&self) -> bool {
+        self.unsettled.as_ref().is_some_and(|unsettled| unsettled.is_pinned)
+    }
+
+    /// Returns the rule by which the autopilot moves the partition; `None` if it is at rest, or somebody else moves it.
+    pub fn autopilot_rule(&self) -> Option<Rule> {
+        match self.unsettled.as_ref()?.mover {
+            Mover::Autopilot(rule) => Some(rule),
+            Mover::Person | Mover::Other => None,
+        }
     }
 
     pub fn recovered(&self) -> Option<Recovered> {
@@ -247,15 +323,19 @@ impl PartitionEntry {
         let replicas = self.replicas.to_vec();
         match self.unsettled.as_deref().cloned() {
             None => Assignment::new(replicas),
-            Some(Unsettled { initial_voters, leaving, before, may_remove, recovered, restored }) => Assignment {
-                replicas,
-                initial_voters,
-                leaving: leaving.into_vec(),
-                before: before.into_vec(),
-                may_remove,
-                recovered,
-                restored: restored.map(|cut| *cut),
-            },
+            Some(Unsettled { initial_voters, leaving, before, may_remove, recovered, restored, is_pinned, mover }) => {
+                Assignment {
+                    replicas,
+                    initial_voters,
+                    leaving: leaving.into_vec(),
+                    before: before.into_vec(),
+                    may_remove,
+                    recovered,
+                    restored: restored.map(|cut| *cut),
+                    is_pinned,
+                    mover,
+                }
+            }
         }
     }
 }
@@ -280,6 +360,8 @@ impl Assignment {
             may_remove: false,
             recovered: None,
             restored: None,
+            is_pinned: false,
+            mover: Mover::Other,
         }
     }
 
@@ -292,6 +374,14 @@ impl Assignment {
         next.before = ids(entry.replicas());
         next.replicas = wanted;
         next.normal()
+    }
+
+    /// Notes who has begun this reassignment. [`Mover::Person`] pins the partition.
+    #[must_use]
+    pub fn by(mut self, mover: Mover) -> Self {
+        self.mover = if mover == Mover::Person && self.is_pinned { Mover::Other } else { mover };
+        self.is_pinned |= mover == Mover::Person;
+        self.normal()
     }
 
     /// Returns the assignment that cancels the current reassignment and restores the previous replicas.
@@ -311,6 +401,8 @@ impl Assignment {
         next.replicas = entry.voters();
         next.leaving = entry.places().filter(|place| !entry.before().contains(&place.replica)).copied().collect();
         next.may_remove = true;
+        next.is_pinned &= next.mover != Mover::Person;
+        next.mover = Mover::Other;
         Ok(next.normal())
     }
 
@@ -389,6 +481,7 @@ impl Assignment {
         if self.leaving.is_empty() {
             self.may_remove = false;
             self.before.clear();
+            self.mover = Mover::Other;
         }
         if let InitialVoters::These(initial_voters) = &mut self.initial_voters {
             if !initial_voters.iter().any(|initial_voter| members.contains(initial_voter)) {

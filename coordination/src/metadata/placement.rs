@@ -1,11 +1,14 @@
 //! Decides which brokers get new replicas. Criteria, in this order:
 //!
-//! 1. The replicas of a partition are in different racks.
-//! 2. The topic's replicas are spread evenly over the brokers.
-//! 3. All replicas are spread evenly over the brokers.
+//! 1. The broker is alive, and its disk has space for the replica.
+//! 2. The replicas of a partition are in different racks.
+//! 3. The broker is neither in maintenance nor degraded, and its disk stays below `autopilot.disk_max`.
+//! 4. The topic's replicas are spread evenly over the brokers.
+//! 5. The broker's load and stored bytes are not well above the mean.
+//! 6. All replicas are spread evenly over the brokers.
 //!
-//! The second criterion comes before the third because a new and empty broker would otherwise get every partition of
-//! the next topic, and all of its load.
+//! These are preferences: a broker that fails them is chosen if there is no other. The fourth comes before the later
+//! ones because a new and empty broker would otherwise get every partition of the next topic, and all of its load.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,6 +17,7 @@ use flowstone_random::{Random, mix};
 
 use super::change::ReplicaLocation;
 use super::table::{BrokerEntry, MetadataTable, Topic};
+use super::usage::Usage;
 
 /// A move of a partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,11 +60,33 @@ pub struct Candidate {
     pub directory: DirectoryId,
     /// Whether the broker is fenced. A fenced broker gets a new replica only if there are too few unfenced brokers.
     absent: bool,
+    /// Whether the broker is in maintenance or degraded.
+    unfit: bool,
+    busy: bool,
+    /// Free bytes of the disk, less those of the replicas that are on their way to it.
+    free_bytes: u64,
+    /// The part of `free_bytes` that is below `autopilot.disk_max`.
+    spare_bytes: u64,
     rack: usize,
     replicas: u32,
     preferred: u32,
     replicas_here: u32,
     preferred_here: u32,
+}
+
+impl Candidate {
+    fn reserve(&mut self, bytes: u64) {
+        self.free_bytes = self.free_bytes.saturating_sub(bytes);
+        self.spare_bytes = self.spare_bytes.saturating_sub(bytes);
+    }
+}
+
+/// A replica for which a broker is sought.
+#[derive(Clone, Copy, Debug)]
+struct Sought {
+    is_preferred: bool,
+    bytes: u64,
+    minds_disk_max: bool,
 }
 
 /// State for placing new replicas: the candidate brokers and their loads, which are updated after each placement.
@@ -97,6 +123,10 @@ impl Placement {
                 broker: broker.id,
                 directory: broker.directory,
                 absent: broker.fenced,
+                unfit: table.is_maintained(broker.id),
+                busy: false,
+                free_bytes: u64::MAX,
+                spare_bytes: u64::MAX,
                 rack: racks[&broker.id],
                 replicas: load.replicas,
                 preferred: load.preferred,
@@ -105,6 +135,28 @@ impl Placement {
             }
         });
         Self { candidates: candidates.collect(), racks }
+    }
+
+    /// Takes the brokers' disks and loads into account, and the bytes that moves under way bring to them.
+    #[must_use]
+    pub fn knowing(mut self, table: &MetadataTable, usage: &Usage) -> Self {
+        let mut incoming: HashMap<BrokerId, u64> = HashMap::new();
+        for (tp, entry) in table.changing() {
+            for place in entry.joining() {
+                let bytes = incoming.entry(place.broker).or_default();
+                *bytes = bytes.saturating_add(usage.bytes_of(tp));
+            }
+        }
+        let disk_max = table.autopilot_settings().disk_max();
+        for candidate in &mut self.candidates {
+            let broker = candidate.broker;
+            candidate.unfit |= usage.degraded.contains(&broker);
+            candidate.busy = usage.measured.busy.contains(&broker);
+            candidate.free_bytes = usage.free_bytes(broker);
+            candidate.spare_bytes = usage.bytes_below(broker, disk_max);
+            candidate.reserve(incoming.get(&broker).copied().unwrap_or_default());
+        }
+        self
     }
 
     /// Excludes `broker` from the brokers on which new replicas may be placed.
@@ -118,7 +170,7 @@ impl Placement {
         self.candidates.len()
     }
 
-    pub fn rack(&self, broker: BrokerId) -> Option<usize> {
+    fn rack(&self, broker: BrokerId) -> Option<usize> {
         self.racks.get(&broker).copied()
     }
 
@@ -145,9 +197,14 @@ impl Placement {
     pub fn partition(&mut self, replicas: u32, draws: &mut SeededRandom) -> Vec<ReplicaLocation> {
         assert!(self.len() >= replicas as usize, "{} candidates for {replicas} replicas", self.len());
         let mut places: Vec<ReplicaLocation> = Vec::with_capacity(replicas as usize);
+        // If the partition must use a disk above the limit anyway, such a broker may also lead. Otherwise the few others
+        // would lead everything.
+        let spare = self.candidates.iter().filter(|candidate| !candidate.absent && candidate.spare_bytes > 0).count();
         for order in 0..replicas {
+            let sought =
+                Sought { is_preferred: order == 0, bytes: 0, minds_disk_max: order > 0 || spare >= replicas as usize };
             let taken: Vec<BrokerId> = places.iter().map(|place| place.broker).collect();
-            if let Some(chosen) = self.choose(&taken, &taken, order == 0, draws) {
+            if let Some(chosen) = self.pick(&taken, &taken, sought, draws) {
                 places.push(ReplicaLocation {
                     broker: chosen.broker,
                     directory: chosen.directory,
@@ -168,6 +225,28 @@ impl Placement {
         is_preferred: bool,
         draws: &mut SeededRandom,
     ) -> Option<Candidate> {
+        self.choose_for(0, kept, excluded, is_preferred, draws)
+    }
+
+    /// Does the same as [`Self::choose`] for a replica that will copy `bytes`.
+    pub fn choose_for(
+        &mut self,
+        bytes: u64,
+        kept: &[BrokerId],
+        excluded: &[BrokerId],
+        is_preferred: bool,
+        draws: &mut SeededRandom,
+    ) -> Option<Candidate> {
+        self.pick(kept, excluded, Sought { is_preferred, bytes, minds_disk_max: true }, draws)
+    }
+
+    fn pick(
+        &mut self,
+        kept: &[BrokerId],
+        excluded: &[BrokerId],
+        Sought { is_preferred, bytes, minds_disk_max }: Sought,
+        draws: &mut SeededRandom,
+    ) -> Option<Candidate> {
         // Ties are broken at random, so that brokers do not form fixed groups that share all their partitions. When a
         // broker dies, all others then take over a part of its load.
         let salt = draws.next();
@@ -178,11 +257,13 @@ impl Placement {
             .enumerate()
             .filter(|(_, candidate)| !excluded.contains(&candidate.broker))
             .min_by_key(|(_, candidate)| {
-                let order = if is_preferred { (candidate.preferred_here, candidate.preferred) } else { (0, 0) };
-                let even = (candidate.replicas_here, candidate.replicas);
+                let leading = (candidate.preferred_here, candidate.busy, candidate.preferred);
+                let order = is_preferred.then_some(leading);
+                let even = (candidate.replicas_here, candidate.busy, candidate.replicas);
                 (
-                    candidate.absent,
+                    (candidate.absent, bytes >= candidate.free_bytes),
                     in_rack(candidate.rack),
+                    (candidate.unfit, minds_disk_max && bytes >= candidate.spare_bytes),
                     order,
                     even,
                     mix(salt ^ candidate.broker.get() as u64),
@@ -191,6 +272,7 @@ impl Placement {
             })
             .map(|(index, _)| index)?;
         let chosen = &mut self.candidates[best];
+        chosen.reserve(bytes);
         chosen.replicas += 1;
         chosen.replicas_here += 1;
         chosen.preferred += u32::from(is_preferred);

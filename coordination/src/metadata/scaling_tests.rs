@@ -17,6 +17,7 @@ use super::liveness::Liveness;
 use super::placement::SeededRandom;
 use super::table::{BrokerLoad, MetadataTable};
 use super::testing::{Cluster, rules};
+use super::usage::Usage;
 use super::{balance, upkeep};
 use crate::coordinator::{Coordinator, StateMachine};
 
@@ -251,7 +252,7 @@ fn measure_large_cluster() {
         }
     });
     let (_, due) = timed(|| liveness.due(cluster.table(), start));
-    let (_, kept) = timed(|| upkeep::due(cluster.table(), 20, 1));
+    let (_, kept) = timed(|| upkeep::due(cluster.table(), &Usage::default(), 20, 1));
     eprintln!("all heartbeats handled: {heard:?}; dead brokers found: {due:?}; upkeep: {kept:?}");
     let caller = Caller {
         protocol_version: 1,
@@ -298,12 +299,7 @@ fn measure_large_cluster() {
         validate_only: true,
     };
     let (_, created) = timed(|| cluster.run(MetadataCommand::CreateTopic(create)).expect("decided"));
-    let (plan, planned) = timed(|| balance::plan(cluster.table(), &Default::default(), 50, false));
-    let (_, emptied) =
-        timed(|| balance::emptied(cluster.table(), BrokerId::new(5), usize::MAX, &mut SeededRandom::from_seed(1)));
-    eprintln!(
-        "a topic of 100 partitions placed in {created:?}; a plan of {} moves in {planned:?}; a drain planned in \
-         {emptied:?}",
-        plan.moves.len()
-    );
+    let (usage, mut draws) = (Usage::default(), SeededRandom::from_seed(1));
+    let (_, emptied) = timed(|| balance::emptied(cluster.table(), &usage, BrokerId::new(5), usize::MAX, &mut draws));
+    eprintln!("a topic of 100 partitions placed in {created:?}; a drain planned in {emptied:?}");
 }

@@ -429,6 +429,7 @@ fn check_counts(table: &MetadataTable, seed: u64) {
 fn check_same(table: &MetadataTable, live: &MetadataTable) {
     assert_eq!(table.bootstrap_record(), live.bootstrap_record());
     assert_eq!(table.config(), live.config());
+    assert_eq!(table.autopilot(), live.autopilot());
     assert!(table.brokers().eq(live.brokers()), "brokers differ");
     assert!(table.removed_directories().eq(live.removed_directories()), "decommissioned directories differ");
     assert!(table.recoveries().eq(live.recoveries()), "recoveries differ");

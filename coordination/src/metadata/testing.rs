@@ -32,6 +32,7 @@ pub(super) fn rules() -> MetadataRules {
         batch_bytes_max: 1 << 24,
         internal_partitions: 4,
         broker_keys: Vec::new(),
+        upgrade_wait: Default::default(),
         control_format: ControlFormat::WithoutOffset,
         topic_defaults: Default::default(),
     }

@@ -3,19 +3,23 @@
 //! - It replaces replicas whose data directory is gone.
 //! - It moves replicas off draining brokers.
 //! - It adds replicas to internal topics that were created when there were too few brokers.
+//! - It ends the maintenance of brokers whose time is up.
 //!
 //! This module keeps no state: each call of [`due`] examines the cluster metadata, so a new controller continues where
 //! the last one stopped.
 
 use std::collections::BTreeMap;
 
-use flowstone_protocol::{BrokerId, TopicPartition};
+use flowstone_protocol::{BrokerId, Timestamp, TopicPartition};
 
 use super::balance;
 use super::change::PartitionEntry;
-use super::commands::{MetadataCommand, MovePartition, REPLICATION_FACTOR_DEFAULT, can_replace, waits_for_archive};
+use super::commands::{
+    AutopilotCommand, MetadataCommand, MovePartition, REPLICATION_FACTOR_DEFAULT, can_replace, waits_for_archive,
+};
 use super::placement::SeededRandom;
 use super::table::{MetadataTable, ReplicaLocation};
+use super::usage::Usage;
 use crate::internal_topics::{AUDIT_TOPIC, InternalTopic};
 
 /// Maximum number of replicas that one call of [`due`] replaces. Each replacement is a record in the log, and starts
@@ -24,7 +28,7 @@ const REPLACEMENTS_MAX: usize = 100;
 
 /// Returns the controller's maintenance commands that are due now. At most `moves_max` partitions are moved at a time.
 /// Run the returned commands before calling this again, and pass a different random `seed` each time.
-pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCommand> {
+pub fn due(table: &MetadataTable, usage: &Usage, moves_max: usize, seed: u64) -> Vec<MetadataCommand> {
     let mut draws = SeededRandom::from_seed(seed);
     let mut due: Vec<MetadataCommand> = replacements(table)
         .take(REPLACEMENTS_MAX)
@@ -44,10 +48,10 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
         if moves_left == 0 {
             break;
         }
-        let moves = balance::emptied(table, broker.id, moves_left, &mut draws).moves;
+        let moves = balance::emptied(table, usage, broker.id, moves_left, &mut draws).moves;
         moves_left -= moves.len();
         due.extend(moves.into_iter().map(|planned| {
-            MetadataCommand::MovePartition(MovePartition {
+            MetadataCommand::ShiftPartition(MovePartition {
                 topic: planned.topic,
                 partition: planned.tp.partition.get(),
                 brokers: planned.to,
@@ -56,13 +60,19 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
             })
         }));
     }
-    due.extend(raises(table, moves_left, &mut draws));
+    due.extend(raises(table, usage, moves_left, &mut draws));
     due
+}
+
+/// Returns the command that ends the maintenance of brokers, if the time of one is up.
+pub fn maintenance_due(table: &MetadataTable, now: Timestamp) -> Option<MetadataCommand> {
+    let is_due = table.autopilot().maintained.values().any(|until| *until <= now);
+    is_due.then_some(MetadataCommand::Autopilot(AutopilotCommand::EndMaintenance { at: now }))
 }
 
 /// Returns commands that raise the replication factor of internal topics to the default, or to the number of available
 /// brokers if that is lower. Changes at most `moves_left` partitions.
-fn raises(table: &MetadataTable, moves_left: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
+fn raises(table: &MetadataTable, usage: &Usage, moves_left: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
     let able: Vec<_> = table.brokers().filter(|broker| broker.takes_replicas()).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);
     let names = InternalTopic::ALL.into_iter().map(InternalTopic::name).chain([AUDIT_TOPIC]);
@@ -73,6 +83,7 @@ fn raises(table: &MetadataTable, moves_left: usize, draws: &mut SeededRandom) ->
             // Partitions with a replica on a fenced or draining broker wait.
             !entry.is_changing() && entry.replicas().len() < wanted && staying.count() == entry.replicas().len()
         });
+    let disk_max = table.autopilot_settings().disk_max();
     let mut given: BTreeMap<BrokerId, u32> = BTreeMap::new();
     let mut due = Vec::new();
     for (topic, tp, entry) in short.take(moves_left) {
@@ -82,13 +93,15 @@ fn raises(table: &MetadataTable, moves_left: usize, draws: &mut SeededRandom) ->
                 able.iter().filter(|it| brokers.contains(&it.id)).map(|it| it.rack.as_str()).collect();
             let next = able.iter().filter(|broker| !brokers.contains(&broker.id)).min_by_key(|broker| {
                 let load = table.load(broker.id).replicas + given.get(&broker.id).copied().unwrap_or_default();
-                (racks.contains(&broker.rack.as_str()), load, broker.id)
+                let is_unfit = table.is_maintained(broker.id) || usage.degraded.contains(&broker.id);
+                let is_avoided = is_unfit || usage.bytes_below(broker.id, disk_max) == 0;
+                (usage.free_bytes(broker.id) == 0, racks.contains(&broker.rack.as_str()), is_avoided, load, broker.id)
             });
             let Some(next) = next else { break };
             *given.entry(next.id).or_default() += 1;
             brokers.push(next.id);
         }
-        due.push(MetadataCommand::MovePartition(MovePartition {
+        due.push(MetadataCommand::ShiftPartition(MovePartition {
             topic: topic.name.clone(),
             partition: tp.partition.get(),
             brokers,
@@ -125,7 +138,7 @@ mod tests {
     fn settle(cluster: &mut Cluster, moves_max: usize) -> usize {
         for round in 0..200 {
             let seed = cluster.draw();
-            let due = due(cluster.table(), moves_max, seed);
+            let due = due(cluster.table(), &Usage::default(), moves_max, seed);
             if due.is_empty() {
                 return round;
             }
@@ -216,11 +229,11 @@ mod tests {
             .run(MetadataCommand::DrainBroker { broker, undo: false, seed: 3, validate_only: false })
             .expect("drains");
         let seed = cluster.draw();
-        let moves = due(cluster.table(), 2, seed);
+        let moves = due(cluster.table(), &Usage::default(), 2, seed);
         assert_eq!(moves.len(), 2);
         cluster.run_all(moves);
         let seed = cluster.draw();
-        assert_eq!(due(cluster.table(), 2, seed).len(), 0, "two are under way");
+        assert_eq!(due(cluster.table(), &Usage::default(), 2, seed).len(), 0, "two are under way");
         cluster
             .run(MetadataCommand::DrainBroker { broker, undo: true, seed: 0, validate_only: false })
             .expect("undone");
@@ -240,9 +253,9 @@ mod tests {
         cluster
             .run(MetadataCommand::DrainBroker { broker, undo: false, seed: 3, validate_only: false })
             .expect("drains");
-        assert_eq!(due(cluster.table(), 2, 1).len(), 0, "two are under way");
+        assert_eq!(due(cluster.table(), &Usage::default(), 2, 1).len(), 0, "two are under way");
         cluster.fence(4);
-        assert_eq!(due(cluster.table(), 2, 1).len(), 2);
+        assert_eq!(due(cluster.table(), &Usage::default(), 2, 1).len(), 2);
     }
 
     #[test]

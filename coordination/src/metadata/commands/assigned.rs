@@ -8,7 +8,7 @@ use super::super::table::{MetadataTable, ReplicaLocation};
 use super::unknown_broker;
 
 /// Creates the metadata of `count` new partitions with `replicas` replicas each. `assigned` lists, for each partition,
-/// the brokers that the user chose.
+/// the brokers that the user chose. The partitions are pinned.
 ///
 /// # Errors
 /// `INVALID_REPLICATION_FACTOR` if `assigned` does not have `count` lists of `replicas` brokers each, or names a broker
@@ -55,7 +55,7 @@ fn place(
              the others, or name other ones"
         ));
     }
-    Ok(PartitionEntry::new(Assignment::new(places)))
+    Ok(PartitionEntry::new(Assignment { is_pinned: table.has_autopilot(), ..Assignment::new(places) }))
 }
 
 #[cfg(test)]

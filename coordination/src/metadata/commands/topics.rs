@@ -12,6 +12,7 @@ use super::super::change::{Assignment, PartitionEntry};
 use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{show_assignment, show_configs, show_created, show_topic};
 use super::super::table::{MetadataTable, Topic};
+use super::super::usage::Usage;
 use super::assigned::place_assigned;
 use super::config::{canonical, changed, check_config, check_stays_archived};
 use super::replica_count::{automatic_replicas, check_replicas, fewest_replicas};
@@ -25,6 +26,7 @@ use crate::internal_topics::{AUDIT_TOPIC, InternalTopic, audit_overrides};
 
 pub(super) fn create(
     table: &MetadataTable,
+    usage: &Usage,
     create: CreateTopic,
     assigned: Option<&[Vec<BrokerId>]>,
 ) -> Result<Decided, Error> {
@@ -33,7 +35,7 @@ pub(super) fn create(
     if let Some(existing) = table.topic_named(&create.name).filter(|it| it.id == create.topic_id && !validate_only) {
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
-    let topic = planned(table, create, assigned)?;
+    let topic = planned(table, usage, create, assigned)?;
     let records = if validate_only { Vec::new() } else { vec![show_created(&topic)] };
     Ok((records, MetadataReply::Topic(Arc::new(topic))))
 }
@@ -41,6 +43,7 @@ pub(super) fn create(
 /// Checks a new topic, and places its replicas.
 pub(super) fn planned(
     table: &MetadataTable,
+    usage: &Usage,
     create: CreateTopic,
     assigned: Option<&[Vec<BrokerId>]>,
 ) -> Result<Topic, Error> {
@@ -81,7 +84,8 @@ pub(super) fn planned(
     let overrides = canonical(table, &create.configs, canonical_value).map_err(in_topic)?;
     check_config(table, table.config().topic_defaults(), &overrides, replicas).map_err(in_topic)?;
 
-    let (mut placement, mut draws) = (Placement::of_new(table), SeededRandom::from_seed(create.seed));
+    let (mut placement, mut draws) =
+        (Placement::of_new(table).knowing(table, usage), SeededRandom::from_seed(create.seed));
     let partitions = match assigned {
         Some(assigned) => place_assigned(table, assigned, partitions, replicas, &mut draws).map_err(in_topic)?,
         None => (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect(),
@@ -110,6 +114,7 @@ pub(super) fn planned(
 /// Creates the internal topic `wanted`, in which group or transaction coordinators store their state, unless it exists.
 pub(super) fn ensure(
     table: &MetadataTable,
+    usage: &Usage,
     wanted: InternalTopic,
     topic_id: TopicId,
     seed: u64,
@@ -120,15 +125,20 @@ pub(super) fn ensure(
         overrides: wanted.overrides(),
         control_format: ControlFormat::WithOffset,
     };
-    ensure_internal(table, shape, topic_id, seed)
+    ensure_internal(table, usage, shape, topic_id, seed)
 }
 
 /// Creates `__audit` if it does not exist.
-pub(super) fn ensure_audit(table: &MetadataTable, topic_id: TopicId, seed: u64) -> Result<Decided, Error> {
+pub(super) fn ensure_audit(
+    table: &MetadataTable,
+    usage: &Usage,
+    topic_id: TopicId,
+    seed: u64,
+) -> Result<Decided, Error> {
     access::check_level(table.feature_level(), "the topic `__audit`")?;
     let control_format = table.rules().control_format;
     let shape = InternalShape { name: AUDIT_TOPIC, partitions: 1, overrides: audit_overrides(), control_format };
-    ensure_internal(table, shape, topic_id, seed)
+    ensure_internal(table, usage, shape, topic_id, seed)
 }
 
 /// Name, partition count and settings of an internal topic that is to be created.
@@ -142,6 +152,7 @@ struct InternalShape {
 /// Creates an internal topic if it does not exist. Internal topics do not count towards the cluster's limits.
 fn ensure_internal(
     table: &MetadataTable,
+    usage: &Usage,
     shape: InternalShape,
     topic_id: TopicId,
     seed: u64,
@@ -152,7 +163,7 @@ fn ensure_internal(
     }
     let replicas = check_replicas(table, automatic_replicas(table).max(1).cast_signed())
         .map_err(|error| error.with_topic(name))?;
-    let (mut placement, mut draws) = (Placement::of_new(table), SeededRandom::from_seed(seed));
+    let (mut placement, mut draws) = (Placement::of_new(table).knowing(table, usage), SeededRandom::from_seed(seed));
     let topic = Topic {
         id: topic_id,
         name: name.to_owned(),
@@ -182,7 +193,7 @@ fn underscore_name(name: &str) -> Error {
     Error::new(ErrorCode::InternalTopic, message).with_topic(name)
 }
 
-pub(super) fn alter(table: &MetadataTable, alter: AlterTopic) -> Result<Decided, Error> {
+pub(super) fn alter(table: &MetadataTable, usage: &Usage, alter: AlterTopic) -> Result<Decided, Error> {
     let topic = user_topic(table, &alter.name)?;
     let in_topic = |error: Error| error.with_topic(alter.name.as_str());
     let mut altered = Topic::clone(topic);
@@ -207,7 +218,7 @@ pub(super) fn alter(table: &MetadataTable, alter: AlterTopic) -> Result<Decided,
         let wanted = check_partitions(table, alter.partitions, before).map_err(in_topic)?;
         if wanted > before {
             check_may_grow(&altered)?;
-            let added = place_more(table, topic, wanted - before, topic.replicas(), alter.seed);
+            let added = place_more(table, usage, topic, wanted - before, topic.replicas(), alter.seed);
             records.push(extend(&mut altered, added.map_err(in_topic)?));
         }
     }
@@ -217,7 +228,7 @@ pub(super) fn alter(table: &MetadataTable, alter: AlterTopic) -> Result<Decided,
     Ok((records, MetadataReply::Topic(Arc::new(altered))))
 }
 
-pub(super) fn add_partitions(table: &MetadataTable, add: &AddPartitions) -> Result<Decided, Error> {
+pub(super) fn add_partitions(table: &MetadataTable, usage: &Usage, add: &AddPartitions) -> Result<Decided, Error> {
     let topic = user_topic(table, &add.name)?;
     let in_topic = |error: Error| error.with_topic(add.name.as_str());
     let before = topic.partitions.len() as u32;
@@ -231,7 +242,7 @@ pub(super) fn add_partitions(table: &MetadataTable, add: &AddPartitions) -> Resu
     let replicas = topic.partitions.get(0).map_or(topic.replication_factor, |first| first.replicas().len() as u32);
     let added = match &add.assigned {
         Some(assigned) => place_assigned(table, assigned, count, replicas, &mut SeededRandom::from_seed(add.seed)),
-        None => place_more(table, topic, count, replicas, add.seed),
+        None => place_more(table, usage, topic, count, replicas, add.seed),
     };
     let mut altered = Topic::clone(topic);
     let record = extend(&mut altered, added.map_err(in_topic)?);
@@ -254,13 +265,14 @@ fn check_may_grow(topic: &Topic) -> Result<(), Error> {
 /// Chooses the brokers that will hold the replicas of `count` new partitions of `topic`.
 fn place_more(
     table: &MetadataTable,
+    usage: &Usage,
     topic: &Topic,
     count: u32,
     replicas: u32,
     seed: u64,
 ) -> Result<Vec<PartitionEntry>, Error> {
     let replicas = check_replicas(table, replicas as i32)?;
-    let (mut placement, mut draws) = (Placement::of_new(table), SeededRandom::from_seed(seed));
+    let (mut placement, mut draws) = (Placement::of_new(table).knowing(table, usage), SeededRandom::from_seed(seed));
     placement.focus(topic);
     Ok((0..count).map(|_| place(&mut placement, replicas, &mut draws)).collect())
 }

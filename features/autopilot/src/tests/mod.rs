@@ -1,0 +1,9 @@
+//! Tests of the autopilot, through its public interface, on a [`world::World`].
+
+mod balancing;
+mod brakes;
+mod healing;
+mod random;
+mod rebalancing;
+mod repairs;
+pub(crate) mod world;
