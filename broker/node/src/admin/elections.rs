@@ -4,7 +4,7 @@ use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{BrokerId, Error, TopicPartition};
 
-use super::partitions::{partition_of, transfer};
+use super::partitions::{note_chosen_leader, partition_of, transfer};
 use crate::access::{Caller, Operation, Resource};
 use crate::node::Node;
 
@@ -62,7 +62,10 @@ pub async fn elect(
         return Ok(Elected::Impossible(format!("broker {broker} is down; start it")));
     }
     Ok(match transfer(node, tp, Some((broker, preferred.replica))).await {
-        Ok(leader) if leader == Some(broker) => Elected::Done,
+        Ok(leader) if leader == Some(broker) => {
+            note_chosen_leader(node, tp);
+            Elected::Done
+        }
         Ok(_) => Elected::Impossible(format!("broker {broker} lost the election; try again")),
         Err(error) => Elected::Impossible(error.message),
     })

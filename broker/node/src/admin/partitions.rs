@@ -230,10 +230,15 @@ pub async fn transfer_leader(
         }
     };
     let leader = transfer(node, tp, to).await.map_err(in_partition)?;
+    note_chosen_leader(node, tp);
+    Ok(pb::TransferLeaderResponse { leader_id: leader.map_or(-1, BrokerId::get) })
+}
+
+/// Tells the autopilot that a person has chosen the leader of `tp`.
+pub(super) fn note_chosen_leader(node: &Node, tp: TopicPartition) {
     if let Some(balancer) = node.balancer.get().and_then(Weak::upgrade) {
         balancer.leader_chosen(tp);
     }
-    Ok(pb::TransferLeaderResponse { leader_id: leader.map_or(-1, BrokerId::get) })
 }
 
 /// Asks the leader of a partition to transfer its leadership to the replica `to`, or to any other replica if `to` is
