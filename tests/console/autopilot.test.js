@@ -17,7 +17,7 @@ unit('the mean of stored bytes leaves dead brokers out, and is unknown while a l
   assert.deepEqual([mean, band, meanText], [null, undefined, '–']);
 });
 
-test('the autopilot is paused, a broker maintained and a partition unpinned', async ({ cluster, open, t }) => {
+test('the autopilot is paused, a broker maintained and a partition unpinned', { long: true }, async ({ cluster, open, t }) => {
   t.after(() => Promise.all([cluster.cli('autopilot', 'resume'), cluster.cli('broker-admin', 'maintain', 3, '--end')]));
   const page = await open('#/autopilot');
   const act = async (of, item) => {
@@ -66,7 +66,7 @@ test('the page shows 100 brokers, an upgrade, a denial, and a cluster without a 
   await audit(page);
 
   await answer(403, { error: { code: 'PERMISSION_DENIED', message: 'denied' } });
-  await page.getByText('may not describe').waitFor();
+  await page.getByText('may not see the cluster').waitFor();
   await answer(503, { error: { code: 'NO_LEADER', message: 'the cluster has no controller' } });
   await page.getByText('The autopilot is not running').waitFor();
 });

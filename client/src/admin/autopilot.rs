@@ -225,7 +225,7 @@ fn naming_the_upgrade(error: Error) -> Error {
         return error;
     }
     let text = "the cluster runs a release without the autopilot, pins and maintenance; upgrade all brokers";
-    Error::new(ErrorCode::Unsupported, text).caused_by(error)
+    Error::new(ErrorCode::Unsupported, text)
 }
 
 impl Autopilot {
