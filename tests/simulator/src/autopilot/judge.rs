@@ -8,7 +8,7 @@ use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{BrokerId, TopicPartition};
 
-use super::state::{Disk, Machine, Piloting};
+use super::state::{Disk, LOAD_UNIT, Machine, Piloting};
 use crate::broker::broker_index;
 use crate::coordination::METADATA;
 use crate::invariants::Held;
@@ -152,8 +152,8 @@ impl Judge<'_> {
         if let Some(broker) = self.live().find(|broker| !self.told.reporters.contains(broker)) {
             return Err(format!("stale loads: broker {broker} has not reported to this controller"));
         }
-        // Partitions without a known weight are balanced by their counts.
-        let has_weight = |tp: &TopicPartition| self.told.loads.get(tp).is_some_and(|[low, _]| *low > 0);
+        // Partitions with a small or unknown load may be balanced by their counts.
+        let has_weight = |tp: &TopicPartition| self.told.loads.get(tp).is_some_and(|[low, _]| *low > LOAD_UNIT / 2);
         if !self.truth.weights.keys().all(has_weight) {
             return Ok(());
         }

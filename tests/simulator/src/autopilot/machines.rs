@@ -21,6 +21,7 @@ impl World {
     pub(crate) fn measure(&mut self, broker: usize, is_registered: bool) {
         let Some(plan) = self.plan.autopilot.as_ref().filter(|_| !self.piloting.is_over) else { return };
         let (noise, lost_permille) = (plan.noise_percent, plan.lost_reports_permille);
+        let scale = plan.small_mean_load.map_or(1.0, |mean| self.piloting.scale_for(mean));
         let step_bytes = plan.copy_gib_per_second * GIB * DRIVE_EVERY.as_millis() as u64 / 1_000;
         let copies = self.copy(broker, step_bytes);
         let Some(to) = self.leader_of(self.metadata()).filter(|_| is_registered) else { return };
@@ -31,7 +32,7 @@ impl World {
         for (&tp, weight) in &piloting.weights {
             if it.handle(tp).is_some_and(|handle| handle.status().role == Role::Leader) {
                 let percent = 100 - noise + piloting.random.below(2 * noise + 1);
-                let leader_load = weight.leader_load / 100 * percent as u32;
+                let leader_load = (f64::from(weight.leader_load) * scale * percent as f64 / 100.0) as u32;
                 led.insert(
                     tp,
                     PartitionReport { tp, bytes: weight.bytes, leader_load, follower_load: leader_load / 2 },

@@ -36,6 +36,8 @@ pub struct AutopilotPlan {
     pub lost_reports_permille: u64,
     /// Whether the first copy that the autopilot begins never makes progress.
     pub has_stuck_copy: bool,
+    /// Mean load of a live broker, if the loads lie around the floor below which the autopilot ignores them.
+    pub small_mean_load: Option<u32>,
 }
 
 impl Plan {
@@ -68,6 +70,7 @@ impl Plan {
             copy_gib_per_second: random.one_of(&[2, 6, 20]),
             lost_reports_permille: random.one_of(&[0, 100, 700]),
             has_stuck_copy: random.one_in(12),
+            small_mean_load: random.one_in(4).then(|| random.one_of(&[500, 1_000, 1_250, 2_500, 5_000, 5_000, 5_000])),
         });
         plan
     }

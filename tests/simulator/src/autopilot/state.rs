@@ -138,6 +138,13 @@ impl Piloting {
         self.table.as_ref().and_then(|table| table.broker(broker_id(broker))).is_some_and(|known| !known.fenced)
     }
 
+    /// Returns the factor on all loads that gives the live brokers the mean load `mean`.
+    pub(super) fn scale_for(&self, mean: u32) -> f64 {
+        let live = (0..self.machines.len()).filter(|broker| self.is_alive(*broker)).count();
+        let of_all_replicas: u32 = self.weights.values().map(|weight| 2 * weight.leader_load).sum();
+        f64::from(mean) * live as f64 / f64::from(of_all_replicas.max(1))
+    }
+
     pub(super) fn bytes_of(&self, tp: TopicPartition) -> u64 {
         self.weights.get(&tp).map_or(0, |weight| weight.bytes)
     }

@@ -38,29 +38,38 @@ fn seeds_with_the_autopilot_hold_and_heal_balance_and_cancel() {
 
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod injected_bugs {
+    use std::time::Duration;
+
     use flowstone_simulator::{AutopilotPlan, Fault, Plan, World};
     use flowstone_storage::injected_bugs::{Bug, inject};
 
     use crate::{known_seeds, panics};
 
     /// About ten times the number of seeds that the slowest search takes.
-    const SEEDS_MAX: u64 = 200;
+    const SEEDS_MAX: u64 = 500;
 
-    /// Searches for a seed that fails with `what`, with these numbers of first brokers and of all brokers, and only
+    /// Searches for a seed that fails with all parts of `what`, with these numbers of first brokers and of all brokers, and only
     /// these faults. The same run must hold without the bug.
-    fn expect_found(bug: Bug, what: &str, brokers: (usize, usize), faults: &[Fault], change: fn(&mut AutopilotPlan)) {
+    fn expect_found(
+        bug: Bug,
+        what: &[&str],
+        brokers: (usize, usize),
+        faults: &[Fault],
+        change: fn(&mut AutopilotPlan),
+    ) {
         let _recording = panics::record();
         let run = |seed| {
             let mut plan = Plan::with_autopilot(seed);
             let autopilot = plan.autopilot.as_mut().expect("the plan has the autopilot");
             (autopilot.first_brokers, plan.brokers, plan.faults) = (brokers.0, brokers.1, faults.to_vec());
-            (autopilot.has_weights, autopilot.has_stuck_copy) = (true, false);
+            (autopilot.has_weights, autopilot.has_stuck_copy, autopilot.small_mean_load) = (true, false, None);
             change(autopilot);
             World::new(plan).run().broken
         };
         inject(Some(bug));
-        let found =
-            known_seeds::search(&format!("{bug:?}"), SEEDS_MAX, |seed| run(seed).filter(|it| it.contains(what)));
+        let found = known_seeds::search(&format!("{bug:?}"), SEEDS_MAX, |seed| {
+            run(seed).filter(|it| what.iter().all(|part| it.contains(part)))
+        });
         inject(None);
         let (seed, found) = found.expect("not found, or told as something else");
         eprintln!("{bug:?}: {found}");
@@ -69,28 +78,34 @@ mod injected_bugs {
 
     #[test]
     fn uncounted_moves_fill_a_disk() {
-        expect_found(Bug::IgnoreMovesUnderWay, "disk: moves fill", (4, 4), &[Fault::LoseBroker], |plan| {
+        expect_found(Bug::IgnoreMovesUnderWay, &["disk: moves fill"], (4, 4), &[Fault::LoseBroker], |plan| {
             (plan.disk_used_percent, plan.copy_gib_per_second) = (70, 2);
         });
     }
 
     #[test]
     fn balancing_without_a_band_moves_in_an_even_cluster() {
-        expect_found(Bug::BalanceWithoutBand, "no band", (3, 3), &[], |plan| {
+        expect_found(Bug::BalanceWithoutBand, &["no band"], (3, 3), &[], |plan| {
             (plan.idle_partitions, plan.noise_percent, plan.has_unequal_machines) = (8, 0, false);
         });
     }
 
     #[test]
     fn healing_during_a_split_passes_the_brake() {
-        expect_found(Bug::HealDuringSplit, "more than a third", (5, 5), &[Fault::CutHalves], |plan| {
-            plan.disk_used_percent = 20;
-        });
+        expect_found(
+            Bug::HealDuringSplit,
+            &["more than a third", "kind: Move, rule: Heal"],
+            (5, 5),
+            &[Fault::CutHalves],
+            |plan| {
+                (plan.disk_used_percent, plan.dead_after) = (20, Duration::from_secs(1));
+            },
+        );
     }
 
     #[test]
     fn new_controller_that_does_not_wait_plans_with_stale_loads() {
-        expect_found(Bug::PlanWithoutLoads, "stale loads", (4, 4), &[Fault::DeposeController], |plan| {
+        expect_found(Bug::PlanWithoutLoads, &["stale loads"], (4, 4), &[Fault::DeposeController], |plan| {
             plan.lost_reports_permille = 700;
         });
     }
