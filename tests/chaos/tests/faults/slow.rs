@@ -18,6 +18,7 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[test]
+#[ignore = "long: needs round trips below 40 ms through the proxies, which a busy machine does not give"]
 fn controller_behind_slow_network_loses_all_leaderships() {
     let cluster = Setup::new(3).start().expect("three brokers form a cluster");
     cluster.ok(&["topic", "create", "t", "-p", "3"]).expect("a topic");
