@@ -61,6 +61,7 @@ test('the page shows 100 brokers, an upgrade, a denial, and a cluster without a 
   await page.getByText('the cluster has 3.').waitFor();
   await page.locator('.cause', { hasText: HOSTILE_SHOWN }).waitFor();
   assert.match(await page.getByRole('button', { name: 'Pause…' }).getAttribute('title'), /upgrade finish/);
+  await page.getByRole('cell', { name: 'under way', exact: true }).waitFor();
   const load = page.locator('.shares').first();
   assert.deepEqual([await load.locator('.known').count(), await load.locator('.unknown').count()], [99, 1]);
   await audit(page);

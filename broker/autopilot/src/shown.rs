@@ -44,12 +44,14 @@ pub(crate) fn response(
             stored_bytes: it.bytes,
             disk_used_bytes: disk.map(|disk| disk.total_bytes.saturating_sub(disk.free_bytes)),
             disk_total_bytes: disk.map(|disk| disk.total_bytes),
+            disk_full: disk.is_some_and(|disk| disk.is_full),
         })
     });
     let actions = status.history.iter().map(|past| pb::AutopilotAction {
         at_ms: past.at.get(),
         step: Some(step(&past.action)),
         error: if let Outcome::Refused(why) = &past.outcome { why.clone() } else { String::new() },
+        outcome: past.outcome.as_str().to_owned(),
     });
     let obstacles = status.obstacles.iter().filter_map(|it| {
         let (rule, broker_id) = (broken_rule(it)?.as_str().to_owned(), it.broker.map(BrokerId::get));

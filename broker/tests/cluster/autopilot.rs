@@ -113,6 +113,8 @@ async fn new_broker_gets_its_share_and_a_lost_one_is_healed_while_pins_stay() {
     pause(&world, false).await;
     let grown = described_once(&world, "its share", |it| broker(it, 4).replicas >= 5 && it.moves.is_empty()).await;
     assert!(grown.actions.iter().flat_map(|it| &it.step).any(|step| step.rule == "replicas"), "{grown:?}");
+    let has_arrived = |it: &pb::AutopilotAction| it.outcome == "done" && it.step.iter().any(|step| step.kind == "move");
+    described_once(&world, "a finished move", |it| it.actions.iter().any(has_arrived)).await;
     let partitions = world.described(1, "orders").await.partitions;
     assert_eq!(partitions[0].replicas, [1, 2, 3]);
     assert!(partitions.iter().all(|it| it.pinned == (it.partition == 0)), "{partitions:?}");

@@ -126,6 +126,9 @@ async fn drain(admin: &Admin, args: &DrainArgs, format: Format) -> Outcome {
         return output::print_done(format, &List(vec![known(admin, id).await?]));
     }
     let planned = admin.plan_drain(id).await?;
+    output::full_disks::warn(admin, &planned).await;
+    let remark = format!("will still copy to broker {id} first, unless `flowstone partition cancel-move` stops that");
+    moves::tell_under_way(admin, |moving| moving.adding.contains(&id), &remark).await;
     if args.dry_run {
         return moves::show_plan(planned, format);
     }
@@ -185,6 +188,7 @@ async fn replace(admin: &Admin, args: &ReplaceArgs, format: Format) -> Outcome {
     known(admin, old).await?;
     known(admin, new).await?;
     let planned = admin.plan_replace(old, new).await?;
+    output::full_disks::warn(admin, &planned).await;
     if args.dry_run {
         return moves::show_plan(planned, format);
     }

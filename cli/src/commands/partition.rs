@@ -1,21 +1,19 @@
 //! `flowstone partition`: shows, moves and repairs partitions, and changes their leaders.
 
 mod pins;
+mod rebalance;
 mod recover;
 
 use crate::command_line::args::Common;
 use crate::connect::{connect, connect_lazy};
 use crate::failure::Outcome;
 use crate::output::moves::{self, Awaited};
-use crate::output::stdio::{confirm, say};
-use crate::output::{self, Format, List, Row, Shown};
+use crate::output::stdio::say;
+use crate::output::{self, Format, List, Row};
 use crate::values::topics;
 use clap::{Args, Subcommand};
-use flowstone_client::{Admin, Client, RebalancePlan};
+use flowstone_client::{Admin, Client};
 use serde::Serialize;
-
-/// Maximum number of topics listed in the note about unreplicated topics.
-const SINGLE_NAMED_MAX: usize = 10;
 
 /// Manage partitions: which brokers hold them, and which one leads
 #[derive(Debug, Subcommand)]
@@ -57,7 +55,7 @@ Rebalancing adds no replicas; use `flowstone topic alter -r` for that.
 Examples:
   flowstone partition rebalance --dry-run    # what would move, how many bytes, and why
   flowstone partition rebalance --yes        # begins up to 100 moves; repeat until --dry-run shows none")]
-    Rebalance(RebalanceArgs),
+    Rebalance(rebalance::RebalanceArgs),
     /// Restore partitions from one broker's copy, or a backup, after their other copies are lost; records may be lost
     #[command(after_help = "\
 Only for partitions that have lost most of their replicas, or whose only replica is damaged. All that can be read of the
@@ -126,22 +124,6 @@ pub(crate) struct TransferArgs {
     to: Option<i32>,
 }
 
-#[derive(Args, Debug)]
-pub(crate) struct RebalanceArgs {
-    /// Transfer only leaderships, and move no data
-    #[arg(long)]
-    leaders_only: bool,
-    /// Only show what would move
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not ask for confirmation; scripts are never asked
-    #[arg(short, long)]
-    yes: bool,
-    /// Return once the moves have begun
-    #[arg(long)]
-    no_wait: bool,
-}
-
 /// A partition in the output of `partition list`.
 #[derive(Debug, Serialize)]
 struct Listed {
@@ -203,17 +185,6 @@ impl Row for Led {
     }
 }
 
-impl Shown for RebalancePlan {
-    fn table(&self, wide: bool) -> String {
-        let transfers = output::pairs([("leaderships to move", self.leader_transfers.to_string()), ("bytes to copy", output::bytes(moves::bytes_to_copy(&self.moves)))]);
-        format!("{transfers}\n{}", moves::table_with_reasons(&self.moves, wide))
-    }
-
-    fn name(&self) -> String {
-        self.moves.iter().map(Row::name).collect::<Vec<_>>().join("\n")
-    }
-}
-
 pub(crate) async fn run(command: PartitionCommand, common: &Common) -> Outcome {
     let client = match &command {
         PartitionCommand::Recover(args) if args.is_of_metadata() => connect_lazy(common)?,
@@ -239,7 +210,7 @@ pub(crate) async fn run(command: PartitionCommand, common: &Common) -> Outcome {
             }
             output::print_done(common.output, &List(vec![Led { topic, partition, leader }]))
         }
-        PartitionCommand::Rebalance(args) => rebalance(&admin, &args, common.output).await,
+        PartitionCommand::Rebalance(args) => rebalance::run(&admin, &args, common.output).await,
         PartitionCommand::Recover(args) => recover::run(&admin, &args, common.output).await,
     }
 }
@@ -286,9 +257,12 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
         return pins::unpin(admin, topic, args.partition, args.dry_run, format).await;
     };
     if args.dry_run {
-        return moves::show_plan(vec![admin.plan_move(topic, partition, &args.to).await?], format);
+        let planned = vec![admin.plan_move(topic, partition, &args.to).await?];
+        output::full_disks::warn(admin, &planned).await;
+        return moves::show_plan(planned, format);
     }
     let planned = admin.move_partition(topic, partition, &args.to).await.map_err(moves::not_confirmed)?;
+    output::full_disks::warn(admin, std::slice::from_ref(&planned)).await;
     if args.no_wait {
         say(format_args!("{topic}/{partition} is moving; `flowstone partition list --moving` shows the progress"));
     } else {
@@ -297,67 +271,4 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
     }
     pins::tell(admin, topic, partition).await;
     output::print_done(format, &List(vec![planned]))
-}
-
-async fn rebalance(admin: &Admin, args: &RebalanceArgs, format: Format) -> Outcome {
-    let plan = admin.plan_rebalance(args.leaders_only).await?;
-    if args.dry_run {
-        moves::tell_plan(&plan.moves);
-        tell_single_copies(admin).await;
-        return output::print(format, &plan);
-    }
-    if plan.moves.is_empty() && plan.leader_transfers == 0 {
-        say(format_args!("replicas and leaders are already balanced"));
-        tell_single_copies(admin).await;
-        return output::print_done(format, &plan);
-    }
-    let question = format!("Move {} and {} leaderships?", moves::counted(plan.moves.len()), plan.leader_transfers);
-    confirm(&question, args.yes)?;
-    let plan = admin.rebalance(args.leaders_only).await.map_err(moves::not_confirmed)?;
-    let (moves, leaders) = (moves::counted(plan.moves.len()), plan.leader_transfers);
-    if args.no_wait {
-        say(format_args!("{moves} began to move; `flowstone partition list --moving` shows the progress"));
-    } else {
-        moves::wait(admin, Awaited::Moved(&plan.moves)).await?;
-        say(format_args!("{moves} and {leaders} leaderships moved"));
-    }
-    tell_single_copies(admin).await;
-    output::print_done(format, &plan)
-}
-
-/// Prints a note listing the topics that have only one replica in a cluster of several brokers. Users who have added
-/// brokers may expect a rebalance to add replicas, but it does not. Prints nothing if the lookup fails.
-async fn tell_single_copies(admin: &Admin) {
-    let Ok((brokers, single)) = single_copies(admin).await else { return };
-    let Some(first) = single.first() else { return };
-    let count = brokers.len().min(3);
-    say(format_args!(
-        "note: topics with one copy of their records, which rebalancing does not change: {}; give them more, as in \
-         `flowstone topic alter {first} -r {count}`",
-        single.join(", ")
-    ));
-}
-
-/// Returns the ids of all brokers, and the names of topics with replication factor 1. The list of topics is empty if
-/// the cluster has only one broker.
-async fn single_copies(admin: &Admin) -> flowstone_client::Result<(Vec<i32>, Vec<String>)> {
-    let brokers: Vec<i32> = admin.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect();
-    if brokers.len() < 2 {
-        return Ok((brokers, Vec::new()));
-    }
-    let mut single = Vec::new();
-    for topic in admin.list_topics().await?.into_iter().filter(|topic| topic.replication_factor == 1) {
-        if single.len() == SINGLE_NAMED_MAX {
-            single.push("...".to_owned());
-            break;
-        }
-        match admin.describe_topic(&topic.name).await {
-            Ok(described) if described.partitions.iter().all(|partition| partition.replicas.len() > 1) => {}
-            Ok(_) => single.push(topic.name),
-            // The topic was deleted after the list was made.
-            Err(error) if error.is_not_found() => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok((brokers, single))
 }

@@ -70,8 +70,7 @@ pub(crate) fn table_with_reasons(moves: &[PlannedMove], wide: bool) -> String {
 
 /// Returns the number of bytes that these moves copy.
 pub(crate) fn bytes_to_copy(moves: &[PlannedMove]) -> u64 {
-    let added = |planned: &PlannedMove| planned.to.iter().filter(|id| !planned.from.contains(id)).count() as u64;
-    moves.iter().map(|planned| planned.bytes * added(planned)).sum()
+    moves.iter().map(|planned| planned.bytes).sum()
 }
 
 /// Condition that a command waits for after it has started moving replicas between brokers.
@@ -79,6 +78,8 @@ pub(crate) fn bytes_to_copy(moves: &[PlannedMove]) -> u64 {
 pub(crate) enum Awaited<'a> {
     /// Wait until these partitions have the planned replicas.
     Moved(&'a [PlannedMove]),
+    /// Wait until these partitions have the planned number of replicas. The autopilot may choose other brokers meanwhile.
+    Resized(&'a [PlannedMove]),
     /// Wait until the broker with this id, which is being drained, has no replicas.
     Emptied(i32),
 }
@@ -87,9 +88,15 @@ impl Awaited<'_> {
     fn concerns(&self, moving: &MoveDescription) -> bool {
         let is_it = |planned: &PlannedMove| planned.topic == moving.topic && planned.partition == moving.partition;
         match self {
-            Awaited::Moved(moves) => moves.iter().any(is_it),
-            Awaited::Emptied(broker) => moving.removing.contains(broker),
+            Awaited::Moved(moves) | Awaited::Resized(moves) => moves.iter().any(is_it),
+            // A replica that is still arriving moves on afterwards.
+            Awaited::Emptied(broker) => moving.removing.contains(broker) || moving.adding.contains(broker),
         }
+    }
+
+    /// Returns whether a partition with `replicas` is where a move to `planned` should have brought it.
+    fn accepts(&self, replicas: &[i32], planned: &[i32]) -> bool {
+        if matches!(self, Awaited::Resized(_)) { replicas.len() == planned.len() } else { replicas == planned }
     }
 }
 
@@ -154,14 +161,14 @@ async fn look(admin: &Admin, wanted: Awaited<'_>) -> Outcome<Option<String>> {
     // Ask for this number before the list of moves. If a replica's move begins in between, the replica is still counted
     // here.
     let left = match wanted {
-        Awaited::Moved(_) => 0,
+        Awaited::Moved(_) | Awaited::Resized(_) => 0,
         Awaited::Emptied(broker) => left_on(admin, broker).await?,
     };
     let moving: Vec<MoveDescription> =
         admin.list_moves().await?.into_iter().filter(|moving| wanted.concerns(moving)).collect();
     if moving.is_empty() && left == 0 {
         let behind = match wanted {
-            Awaited::Moved(moves) => behind(admin, moves).await?,
+            Awaited::Moved(moves) | Awaited::Resized(moves) => behind(admin, wanted, moves).await?,
             Awaited::Emptied(_) => 0,
         };
         return Ok((behind > 0).then(|| format!("new replicas of {} to catch up", counted(behind))));
@@ -202,7 +209,7 @@ async fn left_on(admin: &Admin, id: i32) -> Outcome<i32> {
 ///
 /// # Errors
 /// Fails if a partition is not on the planned brokers.
-async fn behind(admin: &Admin, moves: &[PlannedMove]) -> Outcome<usize> {
+async fn behind(admin: &Admin, wanted: Awaited<'_>, moves: &[PlannedMove]) -> Outcome<usize> {
     let mut by_topic: BTreeMap<&str, Vec<&PlannedMove>> = BTreeMap::new();
     for planned in moves {
         by_topic.entry(&planned.topic).or_default().push(planned);
@@ -217,9 +224,9 @@ async fn behind(admin: &Admin, moves: &[PlannedMove]) -> Outcome<usize> {
         for planned in moves {
             let (name, to) = (planned.name(), output::numbers(&planned.to));
             match partitions.iter().find(|known| known.partition == planned.partition) {
-                Some(known) if known.replicas == planned.to => {
+                Some(known) if wanted.accepts(&known.replicas, &planned.to) => {
                     let counts = |id: &i32| planned.from.contains(id) || known.in_sync.contains(id);
-                    behind += usize::from(!planned.to.iter().all(counts));
+                    behind += usize::from(!known.replicas.iter().all(counts));
                 }
                 Some(known) => elsewhere.push(format!(
                     "{name} is on brokers {} and not on {to}: its move was cancelled, or a later move replaced it",
@@ -237,6 +244,20 @@ async fn behind(admin: &Admin, moves: &[PlannedMove]) -> Outcome<usize> {
     Err(Failure::failed(format!("{first}{others}; `flowstone partition list` shows the replicas of all partitions")))
 }
 
+/// Prints a note if moves for which `matters` holds are under way, or if that is not known. `remark` says what follows
+/// from them. Returns whether it has printed one.
+pub(crate) async fn tell_under_way(admin: &Admin, matters: impl Fn(&MoveDescription) -> bool, remark: &str) -> bool {
+    match admin.list_moves().await.map(|moves| moves.into_iter().filter(matters).count()) {
+        Ok(0) => return false,
+        Ok(count) => say(format_args!(
+            "note: {} under way {remark}; see `flowstone partition list --moving`",
+            output::counted(count as u64, "move")
+        )),
+        Err(error) => say(format_args!("warning: the moves under way are not known: {error}")),
+    }
+    true
+}
+
 /// Prints the planned moves of a dry run.
 pub(crate) fn show_plan(planned: Vec<PlannedMove>, format: Format) -> Outcome {
     tell_plan(&planned);
@@ -245,7 +266,7 @@ pub(crate) fn show_plan(planned: Vec<PlannedMove>, format: Format) -> Outcome {
 
 /// Prints the summary of a dry run: how many partitions and bytes would move.
 pub(crate) fn tell_plan(moves: &[PlannedMove]) {
-    let bytes: u64 = moves.iter().map(|planned| planned.bytes).sum();
+    let bytes = bytes_to_copy(moves);
     say(format_args!("dry run: {} would move, {} each way at most", counted(moves.len()), output::bytes(bytes)));
 }
 
@@ -282,5 +303,12 @@ mod tests {
         assert_eq!(progress(2, (1 << 20, 5 << 20), 0), "2 partitions on the move, 1.0 MiB of 5.0 MiB");
         assert_eq!(progress(1, (0, 1024), 0), "1 partition on the move, 0 B of 1.0 KiB");
         assert_eq!(progress(0, (0, 0), 7), "0 partitions on the move, 0 B of 0 B, 7 replicas left on the broker");
+    }
+
+    #[test]
+    fn new_replication_factor_is_reached_on_any_brokers() {
+        let (moved, resized) = (Awaited::Moved(&[]), Awaited::Resized(&[]));
+        assert!(resized.accepts(&[1, 3], &[1, 2]) && !resized.accepts(&[1], &[1, 2]));
+        assert!(moved.accepts(&[1, 2], &[1, 2]) && !moved.accepts(&[1, 3], &[1, 2]));
     }
 }

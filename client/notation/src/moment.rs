@@ -26,6 +26,19 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
     span.ok_or_else(|| format!("`{text}` is not a span of time; write 500ms, 10s, 5m, 1h or 7d"))
 }
 
+/// Parses a duration as [`parse_span`] does, but refuses a number without a unit. It is for spans that are usually
+/// hours, and that would do harm as seconds.
+///
+/// # Errors
+/// A text that describes the mistake, for a usage error.
+pub fn parse_span_with_unit(text: &str) -> Result<Duration, String> {
+    let span = parse_span(text)?;
+    match duration::parse(text, BareNumber::Refused) {
+        Ok(_) => Ok(span),
+        Err(_) => Err(format!("`{text}` has no unit; write {text}m for minutes, or {text}h for hours")),
+    }
+}
+
 /// Parses a point in time, such as the text after the `@` in `--from @-1h`. Accepts RFC 3339, milliseconds since 1970,
 /// or a duration before now (`-1h`). Returns milliseconds since 1970.
 ///

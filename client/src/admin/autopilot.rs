@@ -98,6 +98,8 @@ pub struct AutopilotBroker {
     pub disk_used_bytes: Option<u64>,
     /// Size of that file system, in bytes.
     pub disk_total_bytes: Option<u64>,
+    /// Whether the broker has reported that it refuses writes for lack of disk space.
+    pub disk_full: bool,
 }
 
 /// One change of one partition.
@@ -132,6 +134,9 @@ pub struct AutopilotAction {
     pub step: AutopilotStep,
     /// Why the step could not be begun; `None` if it was.
     pub error: Option<String>,
+    /// `under_way`, `done`, `cancelled` (a move that has ended without its new replicas) or `refused` (see `error`).
+    /// Later releases may add more.
+    pub outcome: String,
 }
 
 /// Something that the autopilot should do and cannot.
@@ -181,7 +186,7 @@ impl Admin {
     }
 
     /// Takes a broker into maintenance for `duration` from now on, and returns the end in milliseconds since 1970. The
-    /// broker begins to hand over its leaderships. The autopilot moves no replica from or to it, even while it is dead.
+    /// broker begins to hand over its leaderships. The autopilot begins no move from or to it, even while it is dead.
     /// Changes nothing with `validate_only`.
     ///
     /// # Errors
@@ -241,6 +246,7 @@ impl Autopilot {
             at_ms: it.at_ms,
             step: it.step.map(AutopilotStep::from_pb).unwrap_or_default(),
             error: if_not_empty(it.error),
+            outcome: it.outcome,
         };
         Self {
             mode: match answer.mode.as_str() {
@@ -297,6 +303,7 @@ impl AutopilotBroker {
             stored_bytes: broker.stored_bytes,
             disk_used_bytes: broker.disk_used_bytes,
             disk_total_bytes: broker.disk_total_bytes,
+            disk_full: broker.disk_full,
         }
     }
 }

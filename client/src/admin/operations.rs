@@ -83,6 +83,8 @@ pub struct BrokerHealth {
     pub state: BrokerState,
     /// Whether the broker's replicas are being moved to other brokers.
     pub draining: bool,
+    /// Whether the broker is much slower than its peers. A [note](ClusterHealth::notes) has the measured times.
+    pub degraded: bool,
     /// End of the broker's maintenance, in milliseconds since 1970; `None` if it is in none.
     pub maintenance_until_ms: Option<i64>,
     /// `HOST:PORT` of the broker's client listener.
@@ -150,7 +152,7 @@ pub struct PlannedMove {
     pub from: Vec<i32>,
     /// Ids of the brokers that will have the replicas, the preferred leader first.
     pub to: Vec<i32>,
-    /// Number of bytes to copy for each new replica.
+    /// Number of bytes that all new replicas together copy at most.
     pub bytes: u64,
     /// For people: why the partition moves. Only a rebalance gives reasons.
     pub reason: Option<String>,
@@ -188,6 +190,14 @@ pub struct RebalancePlan {
     pub leader_transfers: i32,
 }
 
+/// What a request to move a partition does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Move {
+    Pins,
+    KeepsPin,
+    DryRun,
+}
+
 impl Admin {
     /// Returns the health of the cluster, with its problems.
     ///
@@ -217,7 +227,8 @@ impl Admin {
                 );
                 return Err(Error::new(ErrorCode::Unsupported, text));
             }
-            let mut brokers: Vec<BrokerHealth> = health.brokers.into_iter().map(BrokerHealth::from_pb).collect();
+            let mut brokers: Vec<BrokerHealth> =
+                health.brokers.into_iter().map(|broker| BrokerHealth::from_pb(broker, &health.notes)).collect();
             brokers.sort_by_key(|broker| broker.id);
             let causes: Vec<HealthCause> = health.causes.into_iter().map(HealthCause::from_pb).collect();
             Ok(ClusterHealth {
@@ -341,14 +352,34 @@ impl Admin {
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if a broker is unknown or dead, or another move of the
     /// partition is in progress.
     pub async fn move_partition(&self, topic: &str, partition: i32, brokers: &[i32]) -> Result<PlannedMove> {
+        self.begin_move(topic, partition, brokers, Move::Pins).await
+    }
+
+    /// Like [`move_partition`](Self::move_partition), but the partition stays pinned only if it was before. For tools
+    /// that choose the brokers themselves.
+    ///
+    /// # Errors
+    /// As [`move_partition`](Self::move_partition).
+    pub async fn shift_partition(&self, topic: &str, partition: i32, brokers: &[i32]) -> Result<PlannedMove> {
+        self.begin_move(topic, partition, brokers, Move::KeepsPin).await
+    }
+
+    async fn begin_move(&self, topic: &str, partition: i32, brokers: &[i32], kind: Move) -> Result<PlannedMove> {
         let mut retried = false;
-        match self.move_to(topic, partition, brokers, false, &mut retried).await {
+        match self.move_to(topic, partition, brokers, kind, &mut retried).await {
             // The first attempt started the move, but its answer was lost.
             Err(error) if retried && !error.is_retriable() => {
                 let begun = self.describe_partition(topic, partition).await?.filter(|known| known.replicas == brokers);
                 let Some(begun) = begun else { return Err(error) };
                 let to = begun.replicas;
-                Ok(PlannedMove { topic: topic.to_owned(), partition, from: begun.leaving, to, bytes: begun.log_bytes, reason: None })
+                Ok(PlannedMove {
+                    topic: topic.to_owned(),
+                    partition,
+                    from: begun.leaving,
+                    to,
+                    bytes: begun.log_bytes,
+                    reason: None,
+                })
             }
             answer => answer,
         }
@@ -359,7 +390,7 @@ impl Admin {
     /// # Errors
     /// As [`move_partition`](Self::move_partition).
     pub async fn plan_move(&self, topic: &str, partition: i32, brokers: &[i32]) -> Result<PlannedMove> {
-        self.move_to(topic, partition, brokers, true, &mut false).await
+        self.move_to(topic, partition, brokers, Move::DryRun, &mut false).await
     }
 
     #[inline(never)]
@@ -368,12 +399,13 @@ impl Admin {
         topic: &'a str,
         partition: i32,
         brokers: &'a [i32],
-        validate_only: bool,
+        kind: Move,
         retried: &'a mut bool,
     ) -> BoxFuture<'a, Result<PlannedMove>> {
         Box::pin(async move {
             let (name, brokers) = (topic.to_owned(), brokers.to_vec());
-            let request = pb::MovePartitionRequest { topic: name, partition, brokers, validate_only };
+            let (validate_only, keep_pin) = (kind == Move::DryRun, kind == Move::KeepsPin);
+            let request = pb::MovePartitionRequest { topic: name, partition, brokers, validate_only, keep_pin };
             let answer = self.cluster.call_admin_once(&request, retried);
             told(answer.await.map_err(|error| error.at(topic, partition))?.r#move)
         })
@@ -502,7 +534,7 @@ fn planned(moves: Vec<pb::PlannedMove>) -> Vec<PlannedMove> {
 }
 
 impl BrokerHealth {
-    fn from_pb(broker: pb::BrokerHealth) -> Self {
+    fn from_pb(broker: pb::BrokerHealth, notes: &[pb::HealthNote]) -> Self {
         Self {
             state: match broker.state() {
                 pb::BrokerState::Alive => BrokerState::Alive,
@@ -510,6 +542,7 @@ impl BrokerHealth {
             },
             id: broker.broker_id,
             draining: broker.draining,
+            degraded: notes.iter().any(|note| note.kind == "degraded" && note.broker_id == broker.broker_id),
             maintenance_until_ms: broker.maintenance_until_ms,
             address: broker.address,
             peer_address: broker.peer_address,
@@ -560,7 +593,8 @@ impl PlannedMove {
 
 impl MoveDescription {
     fn from_pb(described: pb::MoveDescription) -> Self {
-        let pb::MoveDescription { topic, partition, adding, removing, bytes_done, bytes_total, state, autopilot_rule } = described;
+        let pb::MoveDescription { topic, partition, adding, removing, bytes_done, bytes_total, state, autopilot_rule } =
+            described;
         let autopilot_rule = if_not_empty(autopilot_rule);
         Self { topic, partition, adding, removing, bytes_done, bytes_total, state, autopilot_rule }
     }

@@ -2,7 +2,7 @@
 
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Admin, ErrorCode};
-use flowstone_notation::moment::parse_span;
+use flowstone_notation::moment::parse_span_with_unit;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
@@ -38,7 +38,7 @@ async fn named(call: &Call) -> Result<(Admin, i32), Failure> {
 
 pub(super) async fn maintain(call: Call) -> Answer {
     let (dry_run, Maintenance { duration }) = (call.is_dry_run()?, call.json().await?);
-    let duration = parse_span(&duration).map_err(|why| Failure::invalid(format!("`duration`: {why}")))?;
+    let duration = parse_span_with_unit(&duration).map_err(|why| Failure::invalid(format!("`duration`: {why}")))?;
     let (admin, broker) = named(&call).await?;
     let until_ms = admin.maintain_broker(broker, duration, dry_run).await?;
     ok(&json!({ "broker": broker, "until_ms": until_ms, "dry_run": dry_run }))

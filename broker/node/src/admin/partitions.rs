@@ -77,8 +77,8 @@ pub(super) async fn begin_move(node: &Node, request: pb::MovePartitionRequest) -
         seed: rand::random(),
         validate_only: request.validate_only,
     };
-    let MetadataReply::Moves { moves, .. } = node.control.command(MetadataCommand::MovePartition(command)).await?
-    else {
+    let kind = if request.keep_pin { MetadataCommand::ShiftPartition } else { MetadataCommand::MovePartition };
+    let MetadataReply::Moves { moves, .. } = node.control.command(kind(command)).await? else {
         return Err(odd_answer());
     };
     Ok(moves)
@@ -190,12 +190,19 @@ fn describe_move(
         row.log_bytes.min(total)
     };
     let bytes_done = joining.iter().map(|place| done(place.replica)).min().unwrap_or(total);
+    let failure = |place: &ReplicaLocation| {
+        let (_, _, row) = reports.replicas().find(|(_, of, row)| *of == tp && row.replica_id == place.replica.get())?;
+        let error = row.error.as_ref().filter(|error| error.code() == ErrorCode::DiskFull)?;
+        Some(format!("waits for broker {}: {}", place.broker, error.message))
+    };
     let state = match (leader, entry.may_remove(), down) {
         (None, _, _) => "waits for a leader".to_owned(),
         (Some(_), _, Some(broker)) => {
             format!("waits for broker {broker}, which is down: start it, or cancel the move and begin another")
         }
-        (Some(_), false, None) => "new replicas are catching up".to_owned(),
+        (Some(_), false, None) => {
+            joining.iter().find_map(failure).unwrap_or_else(|| "new replicas are catching up".to_owned())
+        }
         (Some(_), true, None) => "old replicas are being removed".to_owned(),
     };
     pb::MoveDescription {

@@ -102,6 +102,7 @@ pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
         return Ok(());
     }
     let planned: Vec<_> = plan.altered.iter().flat_map(|topic| topic.moves.clone()).collect();
+    output::full_disks::warn(&admin, &planned).await;
     if args.dry_run {
         for topic in &plan.altered {
             topic.tell_loss(&admin).await;
@@ -117,7 +118,7 @@ pub(crate) async fn run(args: ApplyArgs, common: &Common) -> Outcome {
     let unfinished = "stopped before all changes were made (--dry-run shows the rest)";
     plan.carry_out(&client).await.map_err(|failure| failure.context(unfinished))?;
     if !planned.is_empty() && !args.no_wait {
-        moves::wait(&admin, Awaited::Moved(&planned)).await?;
+        moves::wait(&admin, Awaited::Resized(&planned)).await?;
     }
     say(format_args!("{count} change(s) made"));
     Ok(())

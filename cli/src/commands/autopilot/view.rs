@@ -139,6 +139,7 @@ impl Row for AutopilotBroker {
             (!self.alive, "dead"),
             (self.draining, "draining"),
             (self.degraded, "degraded"),
+            (self.disk_full, "full"),
             (self.maintenance_until_ms.is_some(), "maintenance"),
         ];
         let states: Vec<_> = states.into_iter().filter_map(|(holds, name)| holds.then_some(name)).collect();
@@ -203,11 +204,12 @@ impl Row for Moving<'_> {
 }
 
 impl Row for AutopilotAction {
-    const HEADINGS: &'static [&'static str] = &["TIME", "PARTITION", "STEP", "FROM", "TO", "SIZE", "RULE", "REASON"];
-    const NARROW: usize = 8;
+    const HEADINGS: &'static [&'static str] =
+        &["TIME", "RESULT", "PARTITION", "STEP", "FROM", "TO", "SIZE", "RULE", "REASON"];
+    const NARROW: usize = 9;
 
     fn cells(&self) -> Vec<String> {
-        let mut cells = vec![moment::rfc3339(self.at_ms)];
+        let mut cells = vec![moment::rfc3339(self.at_ms), self.outcome.clone()];
         cells.extend(self.step.cells());
         if let (Some(error), Some(reason)) = (&self.error, cells.last_mut()) {
             *reason = format!("{reason}; FAILED: {error}");

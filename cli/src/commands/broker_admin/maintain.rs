@@ -7,7 +7,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, List, moves};
 use crate::values::moment;
 use clap::Args;
-use flowstone_client::{Admin, BrokerHealth, BrokerState};
+use flowstone_client::{Admin, BrokerHealth, BrokerState, MoveDescription};
 use std::time::{Duration, Instant};
 
 /// Interval at which the broker's leaderships are counted.
@@ -22,7 +22,7 @@ pub(crate) struct MaintainArgs {
     /// Id of the broker
     broker: i32,
     /// How long the maintenance lasts from now on, up to 30d; repeat the command to change that
-    #[arg(long = "for", value_name = "SPAN", default_value = "1h", value_parser = moment::parse_span)]
+    #[arg(long = "for", value_name = "SPAN", default_value = "1h", value_parser = moment::parse_span_with_unit)]
     span: Duration,
     /// End the maintenance now: the broker gets its leaderships back
     #[arg(long, alias = "undo", conflicts_with_all = ["span", "no_wait"])]
@@ -53,9 +53,13 @@ pub(super) async fn run(admin: &Admin, args: &MaintainArgs, format: Format) -> O
             say(format_args!(
                 "broker {id} is in maintenance until {until}, or until `flowstone broker-admin maintain {id} --end`"
             ));
-            if !args.no_wait {
-                wait(admin, id).await?;
-            }
+        }
+        let touches = |moving: &MoveDescription| moving.adding.contains(&id) || moving.removing.contains(&id);
+        let remark =
+            format!("from or to broker {id} will continue, unless `flowstone partition cancel-move` stops that");
+        moves::tell_under_way(admin, touches, &remark).await;
+        if !args.dry_run && !args.no_wait {
+            wait(admin, id).await?;
         }
     }
     if format == Format::Table { Ok(()) } else { output::print(format, &List(vec![known(admin, id).await?])) }
@@ -68,7 +72,9 @@ async fn wait(admin: &Admin, id: i32) -> Outcome {
     loop {
         let health = known(admin, id).await?;
         if health.state != BrokerState::Alive {
-            say(format_args!("broker {id} is down; its replicas are not replaced during the maintenance"));
+            say(format_args!(
+                "broker {id} is down; the autopilot begins to replace none of its replicas during the maintenance"
+            ));
             return Ok(());
         }
         let led = Led::by(admin, &health).await?;

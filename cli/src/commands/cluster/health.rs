@@ -135,6 +135,7 @@ impl Row for BrokerHealth {
             _ => "dead",
         };
         let draining = if self.draining { ",draining" } else { "" };
+        let degraded = if self.degraded { ",degraded" } else { "" };
         let maintenance = if self.maintenance_until_ms.is_some() { ",maintenance" } else { "" };
         let rack = if self.rack.is_empty() { "-" } else { &self.rack };
         // A total of 0 does not mean a full disk. It means that the broker has not reported its disk to this
@@ -142,7 +143,7 @@ impl Row for BrokerHealth {
         let disk = |bytes| if self.disk_total_bytes > 0 { output::bytes(bytes) } else { "-".to_owned() };
         vec![
             self.id.to_string(),
-            format!("{state}{draining}{maintenance}"),
+            format!("{state}{draining}{degraded}{maintenance}"),
             self.address.clone(),
             self.replicas.to_string(),
             self.leaders.to_string(),

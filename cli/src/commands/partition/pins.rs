@@ -3,7 +3,8 @@
 use crate::failure::Outcome;
 use crate::output::stdio::say;
 use crate::output::{self, Done, Format, List, moves};
-use flowstone_client::Admin;
+use flowstone_client::{Admin, PlannedMove};
+use std::collections::BTreeSet;
 
 /// Unpins one partition, or all of the topic.
 pub(super) async fn unpin(
@@ -34,6 +35,24 @@ pub(super) async fn tell(admin: &Admin, topic: &str, partition: i32) {
         say(format_args!(
             "note: {topic}/{partition} is pinned: the autopilot moves it only off a dead broker, until `flowstone \
              partition move {topic} {partition} --unpin`"
+        ));
+    }
+}
+
+/// Prints a note if the moves of a rebalance include pinned partitions. Skips topics that cannot be described.
+pub(super) async fn tell_moving(admin: &Admin, planned: &[PlannedMove]) {
+    let mut pinned = Vec::new();
+    let topics: BTreeSet<&str> = planned.iter().map(|it| it.topic.as_str()).collect();
+    for name in topics {
+        let Ok(topic) = admin.describe_topic(name).await else { continue };
+        let is_moved = |partition: i32| planned.iter().any(|it| it.topic == name && it.partition == partition);
+        let moved = topic.partitions.iter().filter(|it| it.pinned && is_moved(it.partition));
+        pinned.extend(moved.map(|it| format!("{name}/{}", it.partition)));
+    }
+    if !pinned.is_empty() {
+        say(format_args!(
+            "note: the plan changes pinned partitions, which stay pinned on their new brokers: {}",
+            pinned.join(", ")
         ));
     }
 }

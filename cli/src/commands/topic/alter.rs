@@ -104,6 +104,7 @@ async fn with_moves(admin: &Admin, changes: Vec<Change>, count: i32, args: &Alte
     }
     topics.iter().for_each(|topic| warn_of_two_replicas(&topic.change.name, count));
     let planned: Vec<_> = topics.iter().flat_map(|topic| topic.moves.clone()).collect();
+    output::full_disks::warn(admin, &planned).await;
     if args.dry_run {
         for topic in &topics {
             topic.tell_loss(admin).await;
@@ -120,7 +121,7 @@ async fn with_moves(admin: &Admin, changes: Vec<Change>, count: i32, args: &Alte
         let moving = moves::counted(planned.len());
         say(format_args!("{moving} began to move; `flowstone partition list --moving` shows the progress"));
     } else {
-        moves::wait(admin, Awaited::Moved(&planned)).await?;
+        moves::wait(admin, Awaited::Resized(&planned)).await?;
         topics.iter().for_each(|topic| say(format_args!("topic {} has {count} replica(s)", topic.change.name)));
     }
     output::print_done(format, &List(planned))

@@ -11,6 +11,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// Number of calls about moves that are in flight at once.
 const CALLS_AT_ONCE: usize = 8;
+/// The default of `autopilot.disk_max`, for a release without the autopilot.
+const DISK_MAX_PERCENT: u32 = 80;
 
 /// A change of one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,11 +35,34 @@ pub(crate) struct Checked {
     pub(crate) moves: Vec<PlannedMove>,
 }
 
-/// Asks the cluster for its brokers and their loads.
+/// Asks the cluster for its brokers, with their loads and disks.
 pub(crate) async fn hosts(admin: &Admin) -> Outcome<Hosts> {
-    let brokers = admin.cluster_health().await?.brokers.into_iter().map(|broker| {
-        let takes_replicas = broker.state == BrokerState::Alive && !broker.draining;
-        (broker.id, Host { rack: broker.rack, takes_replicas, replicas: broker.replicas })
+    let health = admin.cluster_health().await?;
+    let autopilot = match admin.describe_autopilot().await {
+        Ok(autopilot) => Some(autopilot),
+        Err(error) if error.code() == ErrorCode::Unsupported => None,
+        Err(error) => return Err(error.into()),
+    };
+    let disk_max_percent = autopilot.as_ref().map_or(DISK_MAX_PERCENT, |it| it.disk_max_percent);
+    let brokers = health.brokers.into_iter().map(|broker| {
+        let seen = autopilot.iter().flat_map(|it| &it.brokers).find(|it| it.id == broker.id);
+        let total_bytes = seen.and_then(|it| it.disk_total_bytes).unwrap_or(broker.disk_total_bytes);
+        let free_bytes = match total_bytes {
+            _ if seen.is_some_and(|it| it.disk_full) => 0,
+            0 => u64::MAX,
+            _ => broker.disk_free_bytes,
+        };
+        let above_limit = total_bytes / 100 * u64::from(100_u32.saturating_sub(disk_max_percent));
+        let host = Host {
+            takes_replicas: broker.state == BrokerState::Alive && !broker.draining,
+            replicas: broker.replicas,
+            is_unfit: broker.maintenance_until_ms.is_some() || seen.is_some_and(|it| it.degraded),
+            free_bytes,
+            spare_bytes: free_bytes.saturating_sub(above_limit),
+            planned_bytes: 0,
+            rack: broker.rack,
+        };
+        (broker.id, host)
     });
     Ok(brokers.collect())
 }
@@ -107,8 +132,11 @@ async fn plan_moves(
     count: usize,
     hosts: &mut Hosts,
 ) -> Outcome<Vec<PlannedMove>> {
-    let placed: Vec<_> =
-        topic.partitions.iter().map(|it| Placed { replicas: &it.replicas, in_sync: &it.in_sync }).collect();
+    let placed: Vec<_> = topic
+        .partitions
+        .iter()
+        .map(|it| Placed { replicas: &it.replicas, in_sync: &it.in_sync, bytes: it.log_bytes })
+        .collect();
     let targets = replicas::resize(&placed, count, hosts)
         .map_err(|why| Failure::usage(format!("topic {}: {why}", topic.name)))?;
     let changed = topic.partitions.iter().zip(targets).filter(|(partition, to)| partition.replicas != *to);
@@ -116,7 +144,7 @@ async fn plan_moves(
         // This checks the permission, and that no other move is under way. It names the present brokers, because the
         // target would be checked against the settings from before the change.
         let mut planned = admin.plan_move(&topic.name, partition.partition, &partition.replicas).await?;
-        planned.bytes = if to.len() > planned.from.len() { partition.log_bytes } else { 0 };
+        planned.bytes = partition.log_bytes * to.len().saturating_sub(planned.from.len()) as u64;
         planned.to = to;
         Ok::<_, Failure>(planned)
     });
@@ -146,24 +174,11 @@ impl Checked {
             }
             (rest.set, rest.unset) = (Vec::new(), Vec::new());
         }
-        let begun = stream::iter(&self.moves).map(|planned| self.begin_move(admin, planned));
-        let () = begun.buffered(CALLS_AT_ONCE).try_collect().await.map_err(moves::not_confirmed)?;
+        let begun = stream::iter(&self.moves).map(|it| admin.shift_partition(&it.topic, it.partition, &it.to));
+        let _: Vec<PlannedMove> = begun.buffered(CALLS_AT_ONCE).try_collect().await.map_err(moves::not_confirmed)?;
         if let Some(request) = rest.request() {
             admin.alter_topic(request).await?;
         }
         Ok(())
-    }
-
-    /// Begins one move. The user has not chosen its brokers, so the partition stays pinned only if it was before.
-    async fn begin_move(&self, admin: &Admin, planned: &PlannedMove) -> flowstone_client::Result<()> {
-        admin.move_partition(&planned.topic, planned.partition, &planned.to).await?;
-        if self.before.partitions.iter().any(|known| known.partition == planned.partition && known.pinned) {
-            return Ok(());
-        }
-        match admin.unpin(&planned.topic, Some(planned.partition), false).await {
-            // The cluster has no pins yet.
-            Err(error) if error.code() == ErrorCode::Unsupported => Ok(()),
-            unpinned => unpinned.map(drop),
-        }
     }
 }

@@ -3,11 +3,16 @@
 //! A partition only gains or only loses replicas, so no record is copied without need. The criteria, in this order:
 //!
 //! 1. Replicas that work are kept, the preferred leader before the others.
-//! 2. The replicas of a partition are in different racks.
-//! 3. The topic's replicas are spread evenly over the brokers.
-//! 4. All replicas are spread evenly over the brokers.
+//! 2. A new replica fits on its broker's disk.
+//! 3. The replicas of a partition are in different racks.
+//! 4. The disk stays below `autopilot.disk_max`, and a new replica's broker is neither in maintenance nor degraded.
+//! 5. The topic's replicas are spread evenly over the brokers.
+//! 6. All replicas are spread evenly over the brokers.
 
 use std::collections::BTreeMap;
+
+/// Number of times that all choices are corrected at most. Choices that compete for disk space may never settle.
+const CORRECTIONS_MAX: usize = 100;
 
 /// A broker, as far as placing replicas is concerned.
 #[derive(Clone, Debug)]
@@ -17,6 +22,14 @@ pub(crate) struct Host {
     pub(crate) takes_replicas: bool,
     /// Number of the broker's replicas, of all topics.
     pub(crate) replicas: i32,
+    /// Whether the broker is in maintenance or degraded.
+    pub(crate) is_unfit: bool,
+    /// Bytes that the broker can still write; `u64::MAX` if that is unknown.
+    pub(crate) free_bytes: u64,
+    /// The part of `free_bytes` that is below `autopilot.disk_max`.
+    pub(crate) spare_bytes: u64,
+    /// Bytes of the new replicas that were planned for the broker so far.
+    pub(crate) planned_bytes: u64,
 }
 
 /// The brokers of a cluster, by id.
@@ -28,6 +41,15 @@ pub(super) struct Placed<'a> {
     /// Brokers with a replica, the preferred leader first.
     pub(super) replicas: &'a [i32],
     pub(super) in_sync: &'a [i32],
+    /// Size of one replica.
+    pub(super) bytes: u64,
+}
+
+impl Placed<'_> {
+    /// Returns the bytes that broker `id` would copy; `None` if it has a replica already.
+    fn copied_by(&self, id: i32) -> Option<u64> {
+        (!self.replicas.contains(&id)).then_some(self.bytes)
+    }
 }
 
 /// Returns `count` brokers for each partition, and updates the loads in `hosts` for the next topic.
@@ -49,18 +71,22 @@ pub(super) fn resize(partitions: &[Placed<'_>], count: usize, hosts: &mut Hosts)
         for id in choice.placed.replicas {
             spread.hosts.entry(*id).and_modify(|host| host.replicas -= 1);
         }
-        choice.brokers.iter().for_each(|id| spread.count(*id, 1));
+        choice.brokers.iter().for_each(|id| spread.count(choice.placed, *id, 1));
     }
     for choice in &mut choices {
         while choice.brokers.len() < count
             && let Some(best) = spread.best(choice)
         {
-            spread.count(best, 1);
+            spread.count(choice.placed, best, 1);
             choice.brokers.push(best);
         }
     }
-    // An early choice did not know the later ones. Each correction lowers a cost, so the loop ends.
-    while choices.iter_mut().map(|choice| spread.correct(choice)).sum::<usize>() > 0 {}
+    // An early choice did not know the later ones.
+    for _ in 0..CORRECTIONS_MAX {
+        if choices.iter_mut().map(|choice| spread.correct(choice)).sum::<usize>() == 0 {
+            break;
+        }
+    }
     Ok(choices.into_iter().map(|choice| choice.brokers).collect())
 }
 
@@ -101,19 +127,27 @@ struct Spread<'a> {
 }
 
 impl Spread<'_> {
-    fn count(&mut self, id: i32, change: i32) {
+    /// Counts a replica of `placed` on broker `id` if `change` is 1, and takes that back if it is -1.
+    fn count(&mut self, placed: Placed<'_>, id: i32, change: i32) {
         *self.of_topic.entry(id).or_default() += change;
-        self.hosts.entry(id).and_modify(|host| host.replicas += change);
+        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let bytes = placed.copied_by(id).unwrap_or(0);
+        host.replicas += change;
+        host.planned_bytes = if change > 0 { host.planned_bytes + bytes } else { host.planned_bytes - bytes };
     }
 
     /// Returns the cost of adding broker `id` to a choice. Lower is better.
-    fn cost(&self, choice: &Choice<'_>, id: i32) -> ((bool, bool), usize, i32, i32) {
+    fn cost(&self, choice: &Choice<'_>, id: i32) -> ((bool, bool), bool, usize, bool, i32, i32) {
+        let (host, copied) = (self.hosts.get(&id), choice.placed.copied_by(id));
+        let needed = |host: &Host| host.planned_bytes + copied.unwrap_or(0);
         let rack = |id: i32| self.hosts.get(&id).map(|host| &host.rack);
         (
             defects(choice.placed, id, self.hosts),
+            host.is_some_and(|host| copied.is_some() && needed(host) >= host.free_bytes),
             choice.brokers.iter().filter(|other| rack(**other) == rack(id)).count(),
+            host.is_some_and(|host| (copied.is_some() && host.is_unfit) || needed(host) >= host.spare_bytes),
             self.of_topic.get(&id).copied().unwrap_or_default(),
-            self.hosts.get(&id).map_or(0, |host| host.replicas),
+            host.map_or(0, |host| host.replicas),
         )
     }
 
@@ -126,9 +160,9 @@ impl Spread<'_> {
         let mut replaced = 0;
         for at in choice.fixed..choice.brokers.len() {
             let old = choice.brokers.remove(at);
-            self.count(old, -1);
+            self.count(choice.placed, old, -1);
             let new = self.best(choice).filter(|new| self.cost(choice, *new) < self.cost(choice, old)).unwrap_or(old);
-            self.count(new, 1);
+            self.count(choice.placed, new, 1);
             choice.brokers.insert(at, new);
             replaced += usize::from(new != old);
         }
@@ -147,12 +181,17 @@ mod tests {
             rack: rack.to_ascii_lowercase().to_string(),
             takes_replicas: rack.is_lowercase(),
             replicas: 0,
+            is_unfit: false,
+            free_bytes: u64::MAX,
+            spare_bytes: u64::MAX,
+            planned_bytes: 0,
         };
         (1..).zip(racks.chars().map(host)).collect()
     }
 
     fn resized(partitions: &[Vec<i32>], count: usize, hosts: &mut Hosts) -> Result<Vec<Vec<i32>>, String> {
-        let placed: Vec<_> = partitions.iter().map(|replicas| Placed { replicas, in_sync: replicas }).collect();
+        let placed: Vec<_> =
+            partitions.iter().map(|replicas| Placed { replicas, in_sync: replicas, bytes: 10 }).collect();
         resize(&placed, count, hosts)
     }
 
@@ -190,7 +229,7 @@ mod tests {
 
     #[test]
     fn replica_that_is_behind_is_dropped_first() {
-        let placed = Placed { replicas: &[1, 2, 3], in_sync: &[3] };
+        let placed = Placed { replicas: &[1, 2, 3], in_sync: &[3], bytes: 10 };
         assert_eq!(resize(&[placed], 1, &mut hosts("abc")), Ok(vec![vec![3]]));
     }
 
@@ -198,5 +237,34 @@ mod tests {
     fn next_topic_goes_to_other_brokers() {
         let mut hosts = hosts("aaa");
         assert_eq!([(); 2].map(|()| resized(&[vec![1]], 2, &mut hosts)), [Ok(vec![vec![1, 2]]), Ok(vec![vec![1, 3]])]);
+    }
+
+    #[test]
+    fn full_disk_and_unfit_broker_get_replicas_last() {
+        // Racks; the free and the spare bytes of broker 2, and whether it is unfit; its share of 4 replicas of 10 bytes.
+        let rows = [
+            ("aaa", 99, 99, false, 2),
+            ("aaa", 99, 15, false, 1),
+            ("aaa", 99, 0, false, 0),
+            ("aaa", 99, 99, true, 0),
+            ("aba", 99, 0, true, 4),
+            ("aba", 25, 0, false, 2),
+            ("aba", 0, 0, false, 0),
+            ("aa", 0, 0, false, 4),
+        ];
+        for row @ (racks, free_bytes, spare_bytes, is_unfit, expected) in rows {
+            let mut hosts = hosts(racks);
+            let second = Host { free_bytes, spare_bytes, is_unfit, ..hosts[&2].clone() };
+            hosts.insert(2, second);
+            let after = resized(&vec![vec![1]; 4], 2, &mut hosts).expect("enough brokers");
+            assert_eq!(after.iter().filter(|to| to.contains(&2)).count(), expected, "{row:?}");
+        }
+    }
+
+    #[test]
+    fn replica_on_disk_above_the_limit_is_dropped_first() {
+        let mut hosts = hosts("aaa");
+        hosts.entry(2).and_modify(|host| host.spare_bytes = 0);
+        assert_eq!(resized(&[vec![1, 2, 3]], 2, &mut hosts), Ok(vec![vec![1, 3]]));
     }
 }

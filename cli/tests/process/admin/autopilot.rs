@@ -34,12 +34,14 @@ fn autopilot_is_paused_partitions_are_pinned_and_a_broker_is_maintained() {
     run("partition move t --to 1").fails(2, &["PARTITION"]);
 
     run("broker-admin maintain 9").fails(3, &["no broker 9"]);
+    run("broker-admin maintain 2 --for 2").fails(2, &["has no unit"]);
     run("broker-admin maintain 2 --for 31d").fails(1, &["30d"]);
     assert_eq!(run("broker-admin maintain 2 --dry-run -o json").json()[0]["maintenance_until_ms"], Value::Null);
     until("broker 2 to lead", || cluster.leader("t", 1) == 2);
     let maintained = run("broker-admin maintain 2 --for 2h -o json").json();
     assert!(maintained[0]["leaders"] == 0 && maintained[0]["maintenance_until_ms"].is_i64(), "{maintained}");
     assert!(run("broker-admin list").text().contains("alive,maintenance"));
+    run("partition rebalance --dry-run").fails(0, &["broker 2 (in maintenance)"]);
     run("broker-admin maintain 2 --end").fails(0, &["has ended"]);
     until("broker 2 to lead again", || cluster.leader("t", 1) == 2);
 

@@ -330,7 +330,7 @@ impl Balancer<'_, '_> {
     }
 
     fn above(&self, host: usize, dimension: usize) -> String {
-        let what = if dimension == LOAD { "load" } else { "use of disks" };
+        let what = if dimension == LOAD { "load" } else { "stored bytes" };
         format!(
             "broker {} has {:.0}% of the mean {what}",
             self.model.hosts[host].id,

@@ -135,8 +135,12 @@ pub(crate) fn rebalance(
         let could_lead = preferred.leads && part.is_stored_on(preferred.id);
         (part.entry.leader()?.broker != preferred.id && could_lead).then_some((part.tp, preferred.id))
     });
+    let reason = |action: &Action| match facts.table.partition(action.tp) {
+        Some(entry) if entry.is_pinned() => format!("{}; it is pinned, and its pin moves with it", action.reason),
+        _ => action.reason.clone(),
+    };
     Rebalance {
-        reasons: actions.iter().map(|action| action.reason.clone()).collect(),
+        reasons: actions.iter().map(reason).collect(),
         moves: actions
             .into_iter()
             .map(|Action { topic, tp, from, to, .. }| PlannedMove { topic, tp, from, to })

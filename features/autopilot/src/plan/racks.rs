@@ -19,6 +19,7 @@ pub(super) fn apply(model: &mut Model<'_>, facts: &Facts<'_>) -> Option<Obstacle
     open.sort_unstable();
     open.dedup();
     let (mut pinned, mut stuck) = (0, 0);
+    let mut first_pinned = None;
     // The internal topics come first, because the metadata's vote matters most.
     let (mut order, others): (Vec<usize>, Vec<usize>) =
         (0..model.parts.len()).partition(|it| model.parts[*it].topic.internal);
@@ -30,7 +31,10 @@ pub(super) fn apply(model: &mut Model<'_>, facts: &Facts<'_>) -> Option<Obstacle
         if part.draft.is_some() || !is_due() {
             continue;
         }
-        pinned += usize::from(part.entry.is_pinned());
+        if part.entry.is_pinned() {
+            pinned += 1;
+            first_pinned.get_or_insert_with(|| format!("{} {}", part.topic.name, part.tp.partition));
+        }
         if !part.may_move || part.rests {
             continue;
         }
@@ -49,11 +53,14 @@ pub(super) fn apply(model: &mut Model<'_>, facts: &Facts<'_>) -> Option<Obstacle
         model.replace(index, position, target);
         model.explain(index, Rule::Racks, reason);
     }
+    let unpin = format!("as with `flowstone partition move {} --unpin`", first_pinned.unwrap_or_default());
     let text = match (pinned, stuck) {
         (0, 0) => return None,
-        (_, 0) => "they are pinned: move them, or run `flowstone partition move --unpin`".to_owned(),
+        (_, 0) => format!("they are pinned: move them, or unpin them, {unpin}"),
         (0, _) => "no broker in another rack can take a replica: start or add one".to_owned(),
-        _ => format!("{pinned} are pinned, and no broker in another rack can take a replica of the others"),
+        _ => format!(
+            "{pinned} are pinned, and no broker in another rack can take a replica of the others; unpin them, {unpin}"
+        ),
     };
     let text = format!("{} partition(s) would lose their majority with one rack; {text}", pinned + stuck);
     Some(Obstacle { kind: ObstacleKind::Racks, broker: None, text })

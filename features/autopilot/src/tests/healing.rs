@@ -144,6 +144,18 @@ fn move_without_progress_is_given_up_and_tried_elsewhere() {
 }
 
 #[test]
+fn move_that_a_low_limit_on_copying_may_hold_is_given_up_later() {
+    let mut world = World::of(5);
+    world.create_on("t", &[&[1, 2, 3]], 20 * GIB, 0);
+    // 64 MiB take 68 minutes.
+    world.set("limits.pull_bytes_per_second", "16KiB");
+    world.stuck.extend([4, 5]);
+    world.kill(3);
+    let mut gives_up = |minutes: usize| world.pass(minutes).iter().any(|action| action.kind == ActionKind::GiveUp);
+    assert_eq!([gives_up(80), gives_up(10)], [false, true]);
+}
+
+#[test]
 fn own_move_that_waits_for_a_dead_replica_makes_way_for_healing() {
     let mut world = World::of(5);
     world.create_on("t", &[&[1, 2, 3]], 100 * GIB, 0);

@@ -60,6 +60,7 @@ fn replicas_sharing_rack_are_separated_despite_equal_counts_and_pins() {
     assert_eq!(world.rebalance(0, false).moves, [], "the move limit holds");
     let plan = world.rebalance(9, false);
     assert_eq!(plan.moves.len(), 2);
+    assert!(plan.reasons.iter().all(|reason| reason.ends_with("its pin moves with it")), "{plan:?}");
     for planned in &plan.moves {
         assert_eq!(planned.to[0], planned.from[0], "the preferred leader stays");
         assert_ne!(planned.to[0].get() <= 2, planned.to[1].get() <= 2, "{planned:?}");
@@ -94,7 +95,9 @@ fn large_partitions_move_despite_equal_counts_also_on_a_shared_full_disk() {
     world.create_on("large", &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2], &[1, 2, 3]], 12 << 20, 0);
     world.create_on("empty", &[&[4, 1, 2][..], &[2, 3, 4], &[3, 4, 1]].repeat(4), 0, 0);
     world.foreign.extend((1..=4).map(|id| (id, 900 * GIB)));
-    world.shift(&world.rebalance(100, false));
+    let plan = world.rebalance(100, false);
+    assert!(plan.reasons.iter().any(|reason| reason.contains("% of the mean stored bytes")), "{plan:?}");
+    world.shift(&plan);
     assert!(world.shares().iter().all(|(_, bytes)| *bytes == 36 << 20), "{:?}", world.shares());
     assert!(spread(world.counts().iter().map(|(replicas, _)| *replicas)) <= 2, "{:?}", world.counts());
     assert_eq!(world.rebalance(100, false).moves, []);

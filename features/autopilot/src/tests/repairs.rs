@@ -69,6 +69,7 @@ fn majority_in_one_rack_loses_a_follower_and_the_metadata_a_vote() {
         ObstacleKind::Racks,
         "1 partition(s) would lose their majority with one rack; they are pinned",
     );
+    world.assert_obstacle(ObstacleKind::Racks, "`flowstone partition move pinned 0 --unpin`");
 }
 
 #[test]

@@ -56,7 +56,9 @@ fn controller_behind_slow_network_loses_all_leaderships() {
             let says = |text: &str| note["what"].as_str().is_some_and(|what| what.contains(text));
             note["kind"] == "degraded" && says(&format!("broker {slow} ")) && says("slow round trips")
         });
-        is_named && health["controller"] != slow
+        let is_listed =
+            health["brokers"].as_array().into_iter().flatten().any(|it| it["id"] == slow && it["degraded"] == true);
+        is_named && is_listed && health["controller"] != slow
     });
     let refused = cluster.run(&["partition", "transfer-leader", "t", "0", "--to", &slow.to_string()]);
     let said = String::from_utf8_lossy(&refused.expect("the command runs").stderr).into_owned();

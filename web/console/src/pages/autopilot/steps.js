@@ -58,6 +58,7 @@ export function actionsCard(page, { actions, controller }) {
       COLUMNS.partition,
       COLUMNS.change,
       COLUMNS.size,
+      { title: 'Result', cell: ({ outcome }) => shown(outcome.replaceAll('_', ' ')) },
       { title: 'Why', cell: ({ reason, error }) => h('div.wrap.why', sentence(reason), error !== null && [' ', flag('warn', `Failed. ${sentence(error)}`)]) },
     ],
   }));

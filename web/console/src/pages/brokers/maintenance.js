@@ -30,7 +30,7 @@ function maintain({ id }) {
   return change({
     title: `Maintain broker ${id}`,
     verb: 'Maintain broker',
-    intro: 'Other brokers take over its leaderships, except of partitions without another replica. The autopilot leaves its replicas alone, even while it is down.',
+    intro: 'Other brokers take over its leaderships, except of partitions without another replica. The autopilot leaves its replicas alone, even while it is down. Moves under way continue.',
     fields: () => field('Duration', 'duration', { value: '1h', required: true, hint: 'From now on, such as 30m, 2h or 3d.' }),
     command: ({ duration }) => commandLine('broker-admin maintain', [id], { for: duration }),
     run: ({ duration = '' }) => api.post('/brokers/{broker}/maintenance', { path: { broker: id }, body: { duration } }),

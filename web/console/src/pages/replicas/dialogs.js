@@ -113,7 +113,7 @@ function rebalance() {
     command: (values) => commandLine('partition rebalance', [], { 'leaders-only': leadersOnly(values) }),
     plan: (values, signal) => api.post('/cluster/rebalance', { query: { dry_run: true, leaders_only: leadersOnly(values) }, signal }),
     showPlan: planView,
-    refuse: (plan) => plan.moves.length + plan.leader_transfers === 0 && 'The cluster is balanced already.',
+    refuse: (plan) => plan.moves.length + plan.leader_transfers === 0 && 'The cluster is balanced already, apart from moves under way and from brokers that are down, degraded, full or in maintenance.',
     run: (values) => api.post('/cluster/rebalance', { query: { leaders_only: leadersOnly(values) } }),
     done: (plan) => `Rebalancing: ${plural(plan.moves.length, 'move')} and ${plural(plan.leader_transfers, 'new leader')}`,
   });

@@ -11,7 +11,7 @@ const LISTED_MAX = 200;
 
 /** @param {Schemas['Plan']} plan */
 export function planView({ moves, leader_transfers: transfers }) {
-  const total = moves.reduce((sum, move) => sum + copied(move), 0);
+  const total = moves.reduce((sum, move) => sum + Number(move.bytes), 0);
   const summary = [
     moves.length > 0 && `${plural(moves.length, 'partition')} will move, which copies ${bytes(total)}.`,
     transfers > 0 && `${plural(transfers, 'partition')} will get another leader.`,
@@ -25,7 +25,7 @@ export function planView({ moves, leader_transfers: transfers }) {
         { title: 'Partition', cell: placeName },
         { title: 'From brokers', cell: ({ from }) => from.join(', ') },
         { title: 'To brokers', cell: ({ from, to }) => to.map((id, index) => [index > 0 && ', ', from.includes(id) ? id : h('b.link', id)]) },
-        { title: 'Copies', right: true, wide: true, cell: (move) => bytes(copied(move)) },
+        { title: 'Copies', right: true, wide: true, cell: (move) => bytes(move.bytes) },
         moves.some(({ reason }) => reason) && { title: 'Why', wide: true, cell: ({ reason }) => h('div.wrap.dim', shown(reason ?? '')) },
       ],
     }),
@@ -36,9 +36,4 @@ export function planView({ moves, leader_transfers: transfers }) {
 /** orders / 3 @param {Schemas['TopicPartition']} place */
 export function placeName({ topic, partition }) {
   return `${shown(topic)} / ${partition}`;
-}
-
-/** @param {Schemas['PlannedMove']} move */
-function copied({ from, to, bytes: size }) {
-  return Number(size) * to.filter((id) => !from.includes(id)).length;
 }
