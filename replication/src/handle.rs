@@ -3,6 +3,7 @@
 mod archive;
 mod keys;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -51,6 +52,17 @@ impl<M: Machine> ReplicaHandle<M> {
         self.status.read()
     }
 
+    /// Returns the lowest and the highest offset at which a read or the scrubber has found damage that is not repaired.
+    /// Opening the replica forgets them.
+    pub fn unreadable(&self) -> Option<RangeInclusive<Offset>> {
+        self.status.unreadable()
+    }
+
+    /// Returns whether the log start is too high, because the first segments were missing when the log was opened.
+    pub fn lacks_first_segments(&self) -> bool {
+        self.status.lacks_first_segments()
+    }
+
     /// Returns whether the disk is slow: a recent or ongoing flush, for any replica on the same shard thread, has taken
     /// about as long as an election. While the disk is slow, leadership should not be moved back to this replica.
     pub fn is_disk_slow(&self, now: Instant) -> bool {
@@ -85,7 +97,7 @@ impl<M: Machine> ReplicaHandle<M> {
     }
 
     /// Returns a job that finds out what a forced recovery would keep of this replica. Fails with `LEADER_NOT_READY`
-    /// unless the replica is out of service.
+    /// unless the replica is out of service, or has [unreadable](Self::unreadable) records.
     pub fn survey_job(&self) -> impl Future<Output = Result<SurveyJob, Error>> + Send + use<M> {
         let (reply, answer) = archive::channel();
         self.request(Message::Survey { slot: self.slot, reply });

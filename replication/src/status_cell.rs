@@ -1,5 +1,6 @@
 //! [`StatusCell`]: a replica's status, readable without sending a message to the shard thread that runs the replica.
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -41,6 +42,9 @@ pub(crate) struct StatusCell {
     erasures: Mutex<Erasures>,
     // Notified at every change of `erasures`.
     erased: Notify,
+    // Lowest and highest offset at which damage was found and not repaired. Locked only for a copy.
+    damage: Mutex<Option<(Offset, Offset)>>,
+    lacks_first_segments: AtomicBool,
 }
 
 impl StatusCell {
@@ -64,6 +68,8 @@ impl StatusCell {
             progressed: Notify::new(),
             erasures: Mutex::default(),
             erased: Notify::new(),
+            damage: Mutex::new(None),
+            lacks_first_segments: AtomicBool::new(false),
         }
     }
 
@@ -129,6 +135,32 @@ impl StatusCell {
             self.erased.notify_waiters();
         }
         is_newer
+    }
+
+    /// Returns the lowest and the highest offset of known damage; `None` if all of it is repaired or deleted.
+    pub(crate) fn unreadable(&self) -> Option<RangeInclusive<Offset>> {
+        let (first, last) = (*self.damage.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let start = self.read().local_start();
+        let first = if first < start { last } else { first };
+        (last >= start).then_some(first..=last)
+    }
+
+    pub(crate) fn note_damage(&self, offset: Offset) {
+        let mut known = self.damage.lock().unwrap_or_else(PoisonError::into_inner);
+        let (first, last) = known.unwrap_or((offset, offset));
+        *known = Some((first.min(offset), last.max(offset)));
+    }
+
+    pub(crate) fn forget_damage(&self) {
+        *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    pub(crate) fn lacks_first_segments(&self) -> bool {
+        self.lacks_first_segments.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_lacks_first_segments(&self, lacks: bool) {
+        self.lacks_first_segments.store(lacks, Ordering::Relaxed);
     }
 
     /// Returns the clock tick since which the replica's Raft group has been quiesced (idle, without heartbeats of its
@@ -209,5 +241,26 @@ const fn role_from_u8(role: u8) -> Role {
         5 => Role::Learner,
         6 => Role::Pulling,
         _ => Role::Opening,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_is_known_until_it_is_repaired_or_trimmed() {
+        let cell = StatusCell::new(Arc::default());
+        let known = || cell.unreadable().map(|offsets| (offsets.start().get(), offsets.end().get()));
+        cell.note_damage(Offset::new(7));
+        cell.note_damage(Offset::new(3));
+        for (log_start, expected) in [(0, Some((3, 7))), (4, Some((7, 7))), (8, None)] {
+            cell.publish(&ReplicaStatus { log_start: Offset::new(log_start), ..cell.read() });
+            assert_eq!(known(), expected, "log start {log_start}");
+        }
+        cell.note_damage(Offset::new(9));
+        assert_eq!(known(), Some((9, 9)));
+        cell.forget_damage();
+        assert_eq!(known(), None);
     }
 }

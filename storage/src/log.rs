@@ -84,6 +84,8 @@ pub struct Log {
     /// Whether the directory may have an older checkpoint from before the catalog was needed. Cleared by the first
     /// offloading after the log was opened.
     pub(crate) may_have_checkpoint_without_catalog: bool,
+    /// Whether opening has raised the log start of the newest checkpoint, and no entry has confirmed that since.
+    pub(crate) lacks_first_segments: bool,
     /// The partition's objects in the archive, after all applied entries.
     pub(crate) catalog: Catalog,
     /// The partition's erased keys, after all applied entries.

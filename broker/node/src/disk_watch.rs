@@ -1,12 +1,13 @@
 //! [`DiskWatch`]: notices that the disk of the data directory hangs, also while no client writes.
 //!
 //! A probe writes one byte and flushes it. The write blocks on a frozen file system, and the flush on a device that does
-//! not answer. The byte goes into the directory's lock file, whose content no release reads.
+//! not answer. The byte goes into the directory's lock file, whose content no release reads. A probe
+//! also fails if that file is gone, because writes to the files of a deleted directory still succeed.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,8 @@ const HANG_STEPS: u32 = 10;
 const RETURN_STEPS: u32 = HANG_STEPS / 2;
 /// Key of the reason in [`Readiness`].
 const CONCERN: &str = "disk";
+/// Key of the reason for a data directory that is gone.
+const GONE: &str = "data directory";
 
 /// State of this broker's disk, by its latest probes.
 #[derive(Clone, Debug, Default)]
@@ -91,7 +94,7 @@ impl DiskWatch {
             loop {
                 let (began, mut steps) = (Instant::now(), 0);
                 let (opened, path) = (file.take(), path.clone());
-                let mut probing = tokio::task::spawn_blocking(move || probe(opened, path));
+                let mut probing = tokio::task::spawn_blocking(move || probe(opened, &path));
                 let ended = loop {
                     if let Ok(ended) = timeout(STEP, &mut probing).await {
                         break ended;
@@ -106,6 +109,10 @@ impl DiskWatch {
                     && self.state() != DiskProbe::Fails
                 {
                     tracing::error!(%error, "cannot write to the data directory: check the disk");
+                }
+                match &written {
+                    Err(error) if error.kind() == ErrorKind::NotFound => readiness.hold(GONE, error.to_string()),
+                    _ => readiness.release(GONE),
                 }
                 self.publish(judged(self.state(), steps, Some(written.is_ok())), began, &readiness);
                 if !self.hangs() {
@@ -152,7 +159,14 @@ fn judged(before: DiskProbe, steps: u32, has_succeeded: Option<bool>) -> DiskPro
 }
 
 /// Writes and flushes one byte. Returns the file, which stays open so that a lack of descriptors fails no probe.
-fn probe(opened: Option<File>, path: PathBuf) -> (Option<File>, io::Result<()>) {
+fn probe(opened: Option<File>, path: &Path) -> (Option<File>, io::Result<()>) {
+    if matches!(path.try_exists(), Ok(false)) {
+        let text = format!(
+            "{} is gone: if the directory was deleted, moved or unmounted, new records are not kept; stop this broker",
+            path.display()
+        );
+        return (opened, Err(io::Error::new(ErrorKind::NotFound, text)));
+    }
     let file = match opened.map_or_else(|| File::options().write(true).open(path), Ok) {
         Ok(file) => file,
         Err(error) => return (None, Err(error)),
@@ -187,5 +201,16 @@ mod tests {
         for (before, steps, has_succeeded, expected) in rows {
             assert_eq!(judged(before, steps, has_succeeded), expected, "{before:?}, {steps}, {has_succeeded:?}");
         }
+    }
+
+    #[test]
+    fn probe_of_deleted_file_fails_although_it_is_open() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let path = folder.path().join(LOCK_NAME);
+        std::fs::write(&path, "").expect("written");
+        let (opened, written) = probe(None, &path);
+        written.expect("it works");
+        std::fs::remove_file(&path).expect("removed");
+        assert_eq!(probe(opened, &path).1.expect_err("it is gone").kind(), ErrorKind::NotFound);
     }
 }

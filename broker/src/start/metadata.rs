@@ -292,6 +292,9 @@ impl Joining {
         // changes it by asking for votes.
         let mut heard = Instant::now();
         while !is_here() {
+            if seen.health == Health::DiskFull {
+                self.readiness.hold("metadata", "the disk has no space for the cluster metadata: free some");
+            }
             match &seen.health {
                 Health::Lost { .. } => return Ok(false),
                 Health::Quarantined { message } => {

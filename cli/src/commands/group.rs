@@ -493,10 +493,23 @@ async fn describe(admin: &Admin, group: &str, common: &Common) -> Outcome<Descri
         ));
     }
     remark_unread(group, &unread_topics(&described));
+    remark_beyond_end(group, &lag);
     if described.offsets.is_empty() {
         remark_hidden(common);
     }
     Ok(Described::new(described, &lag))
+}
+
+/// Warns of committed offsets beyond the end of their partitions, whose lag is 0.
+fn remark_beyond_end(group: &str, lag: &[PartitionLag]) {
+    for PartitionLag { topic, partition, committed, end, .. } in lag {
+        if let Some(committed) = committed.filter(|committed| committed > end) {
+            say(format_args!(
+                "warning: group {group} is at offset {committed} of {topic}/{partition}, beyond its end {end}; if the \
+                 partition was recovered, move the group with `flowstone group seek`, or it may skip new records"
+            ));
+        }
+    }
 }
 
 /// Prints a group's lag. If a partition's leader does not answer, prints the other partitions, and then fails.
@@ -508,6 +521,7 @@ async fn lag(admin: &Admin, group: &str, common: &Common) -> Outcome {
         Err(error) => return Err(error.into()),
     };
     remark_unread(group, &lag.iter().filter(|lag| !lag.subscribed).map(|lag| lag.topic.clone()).collect());
+    remark_beyond_end(group, &lag);
     if lag.is_empty() && missing.is_none() {
         remark_hidden(common);
     }

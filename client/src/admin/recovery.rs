@@ -1,5 +1,6 @@
 //! Forced recovery of partitions that have lost their majority or their only replica.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -105,8 +106,9 @@ impl Admin {
         self.ask_until_done(request(topic, partition, NO_SURVIVOR)).await
     }
 
-    /// Plans the recovery of each partition without a working leader: of `topic`, or else of all topics, the internal
-    /// ones too. Each plan has the best replica on a running broker, or the newest backup if that has more. The list is
+    /// Plans the recovery of each partition without a working leader, or whose leader has found damaged records: of
+    /// `topic`, or else of all topics, the internal ones too.
+    /// Each plan has the best replica on a running broker, or the newest backup if that has more. The list is
     /// sorted, and is the input of [`recover_partitions`](Self::recover_partitions).
     ///
     /// # Errors
@@ -128,28 +130,43 @@ impl Admin {
             if let Some(topic) = only {
                 self.describe_topic(topic).await?;
             }
-            let listed = self.cluster.call_admin(&pb::ListPartitionsRequest { include_internal: true }).await?;
-            let mut leaderless = Vec::new();
-            for topic in listed.topics {
-                for partition in topic.partitions.into_iter().filter(has_no_leader) {
-                    leaderless.push((topic.name.clone(), partition.partition));
-                }
-            }
-            if leaderless.iter().any(|(topic, _)| topic == METADATA_TOPIC) {
+            let mut needy = self.needing_recovery().await?;
+            if needy.iter().any(|(topic, _)| topic == METADATA_TOPIC) {
                 let text = format!(
                     "the cluster has no controller; start the metadata's voters, or first run `flowstone partition \
                      recover {METADATA_TOPIC} 0 --from BROKER`"
                 );
                 return Err(Error::new(ErrorCode::NoLeader, text));
             }
-            leaderless.retain(|(topic, _)| only.is_none_or(|only| only == topic));
-            leaderless.sort_unstable();
-            let plans = stream::iter(leaderless).map(|(topic, partition): (String, i32)| async move {
+            needy.retain(|(topic, _)| only.is_none_or(|only| only == topic));
+            let plans = stream::iter(needy).map(|(topic, partition): (String, i32)| async move {
                 let planned = self.ask_until_done(request(&topic, partition, BEST_SURVIVOR)).await;
                 RecoveryOutcome::of(topic, partition, planned)
             });
-            Ok(plans.buffered(AT_ONCE).collect().await)
+            let mut plans: Vec<RecoveryOutcome> = plans.buffered(AT_ONCE).collect().await;
+            // An election, or a recovery that had begun earlier, may have ended meanwhile.
+            if plans.iter().any(|plan| plan.error.is_some())
+                && let Ok(still) = self.needing_recovery().await
+            {
+                plans.retain(|plan| plan.error.is_none() || still.contains(&(plan.topic.clone(), plan.partition)));
+            }
+            Ok(plans)
         })
+    }
+
+    /// Returns the partitions that have no working leader, or whose leader has found damaged records.
+    async fn needing_recovery(&self) -> Result<BTreeSet<(String, i32)>> {
+        let listed = self.cluster.call_admin(&pb::ListPartitionsRequest { include_internal: true }).await?;
+        let mut needy = BTreeSet::new();
+        for topic in listed.topics {
+            for partition in topic.partitions {
+                let is_damaged = partition.unreadable_offset.is_some() && topic.name != METADATA_TOPIC;
+                if is_damaged || has_no_leader(&partition) {
+                    needy.insert((topic.name.clone(), partition.partition));
+                }
+            }
+        }
+        Ok(needy)
     }
 
     #[inline(never)]

@@ -13,7 +13,7 @@ use flowstone_storage::{
 
 use crate::state_machine::{Machine, MachineBody, MachineEntry};
 
-/// Finds out what a forced recovery would keep of a replica that is out of service. Its methods wait for the disk.
+/// Finds out what a forced recovery would keep of a damaged replica. Its methods wait for the disk.
 #[derive(Debug)]
 pub struct SurveyJob {
     pub(crate) data_dir: Arc<DataDir>,

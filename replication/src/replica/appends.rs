@@ -220,6 +220,7 @@ impl<M: Machine> Replica<M> {
             TrimTo::Offset(to) => to,
             TrimTo::HighWatermark => high_watermark,
         };
+        let accepts_loss = to == log_start && self.log().lacks_first_segments();
         let result = if let Some(error) = self.unavailable() {
             Err(error)
         } else if to > high_watermark || to < Offset::ZERO {
@@ -228,7 +229,7 @@ impl<M: Machine> Replica<M> {
                 format!("cannot trim to offset {to}: {log_start} to {high_watermark} are valid"),
             )
             .with_partition(self.config.tp.partition))
-        } else if to <= log_start && self.unshared_log_start() != Some(to) {
+        } else if to <= log_start && self.unshared_log_start() != Some(to) && !accepts_loss {
             Ok(log_start)
         } else {
             match self.accept_log_start(to) {

@@ -117,6 +117,7 @@ impl<M: Machine> Shard<M> {
         let writer = &self.hard_states[&self.shared.data_dir.hard_state_file_of(slot.spec.tp)];
         let before = slot.spec.start.survivor().and_then(|from| writer.state(from));
         slot.state = State::Opening;
+        slot.status.forget_damage();
         slot.jobs += 1;
         let job = OpenJob {
             disk: Arc::clone(&self.disk),
@@ -155,10 +156,12 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Returns the job that surveys the files of a replica. Fails if the replica may be changing its log.
+    /// Returns the job that surveys the files of a replica. Fails if the replica may be changing its log, unless
+    /// that log is known to be damaged. The survey then lacks the entries that are appended meanwhile.
     pub(super) fn survey_job(&self, key: SlotKey) -> Result<SurveyJob, Error> {
         let slot = self.slots.get(key.index as usize).filter(|slot| slot.life == key.life).ok_or_else(gone)?;
-        if matches!(slot.state, State::Free | State::Opening | State::Running(_) | State::Ending) {
+        let works = matches!(slot.state, State::Running(_)) && slot.status.unreadable().is_none();
+        if works || matches!(slot.state, State::Free | State::Opening | State::Ending) {
             return Err(Error::new(ErrorCode::LeaderNotReady, "the replica is being opened; try again in a moment"));
         }
         let (spec, data_dir) = (&slot.spec, &self.shared.data_dir);

@@ -388,6 +388,7 @@ impl<M: Machine> Shard<M> {
             }
             None => {
                 slot.repair = None;
+                slot.status.forget_damage();
                 self.mended(index);
             }
         }

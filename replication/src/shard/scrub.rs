@@ -122,6 +122,10 @@ impl<M: Machine> Shard<M> {
         let index = key.index;
         let Some(slot) = self.slots.get_mut(index as usize).filter(|slot| slot.life == key.life) else { return };
         let State::Running(replica) = &mut slot.state else { return };
+        if !slot.spec.has_peers() {
+            // The scrub below does not reach the active segment.
+            slot.status.note_damage(offset);
+        }
         if slot.closing.is_some() || self.stopping.is_some() || slot.repair.is_some() {
             return;
         }
@@ -158,13 +162,14 @@ impl<M: Machine> Shard<M> {
             return;
         }
         let slot = &mut self.slots[index as usize];
+        slot.status.note_damage(rotten.first_offset);
         let (tp, offset, detail) = (slot.spec.tp, rotten.first_offset, &rotten.detail);
         let segment = rotten.segment.log_file();
         if !slot.spec.has_peers() {
             tracing::error!(
                 %tp, segment, position = rotten.position, bytes = rotten.bytes, %offset, detail,
                 "records are damaged on the disk, and there is no other replica to repair them from; read them from a \
-                 backup with `flowstone topic restore --as`, or trim the partition above them"
+                 backup with `flowstone topic restore --as`, or give them up with `flowstone partition recover`"
             );
             return;
         }

@@ -20,7 +20,10 @@ impl<M: Machine> Shard<M> {
             self.compacting.hurry(self.now);
         }
         let mut now = match &slot.state {
-            State::Running(replica) => replica.status(),
+            State::Running(replica) => {
+                slot.status.set_lacks_first_segments(replica.log().lacks_first_segments());
+                replica.status()
+            }
             // A diverged replica has not failed. It is lost as soon as its files are set aside.
             State::Failed { message, .. } if slot.diverged.as_deref() == Some(message.as_str()) => {
                 ReplicaStatus { role: Role::Opening, ..slot.shown.clone() }

@@ -131,8 +131,15 @@ impl Log {
     /// Applies a log-start control batch: readers get no records below `offset` from now on. Never moves the log start
     /// back, nor beyond the high watermark. Objects below it leave the catalog.
     pub fn set_log_start(&mut self, offset: Offset) {
+        self.lacks_first_segments &= offset < self.log_start;
         self.log_start = self.log_start.max(offset.min(self.high_watermark));
         self.catalog.trim(self.log_start);
+    }
+
+    /// Returns whether segments below the log start were missing when the log was opened, although no entry is known
+    /// to have deleted their records. An entry that sets this log start, or a higher one, ends that.
+    pub fn lacks_first_segments(&self) -> bool {
+        self.lacks_first_segments
     }
 
     /// Deletes the old segments that the newest durable checkpoint no longer needs, and returns how many were deleted.

@@ -147,6 +147,19 @@ impl Log {
                 format!("the segments from offset {from} up to {log_first} are missing"),
             ));
         };
+        // This is reported instead of refused, because crashes and one damaged checkpoint can leave the same files:
+        // 1. Retention deletes segments under a checkpoint that gets damaged.
+        // 2. The log is opened from the older checkpoint, and the damaged one is removed.
+        // 3. The process is killed before it writes the next checkpoint.
+        let is_newest = found.checkpoints.first() == Some(&checkpoint.applied);
+        let lacks_first_segments = is_newest && log_start > checkpoint.log_start;
+        if lacks_first_segments {
+            tracing::error!(
+                dir = %dir.display(), from = %checkpoint.log_start, to = %log_start,
+                "the first segments of a log are missing, although its checkpoint does not say that they were deleted: \
+                 this replica has lost their records, and begins after them; see `flowstone cluster health`"
+            );
+        }
 
         // All decisions are made; from here on files change. Flush the directory first: an earlier process may have
         // been killed after it renamed the checkpoint and before it flushed the directory. What the checkpoint replaces
@@ -227,6 +240,7 @@ impl Log {
             checkpoint,
             spare_checkpoint: None,
             may_have_checkpoint_without_catalog: true,
+            lacks_first_segments,
             disk,
         };
         log.sealed.extend(cleaned.iter().map(|segment| segment.sealed(&log.disk, &log.dir)));

@@ -199,6 +199,25 @@ fn missing_segment_is_quarantined_with_its_offset() {
 }
 
 #[test]
+fn missing_first_segment_is_reported_until_an_entry_sets_the_log_start() {
+    let (_, disk, last) = simulated(30);
+    let mut log = open(&disk, last).expect("opens");
+    assert!(!log.lacks_first_segments());
+    let applied = log.last_index();
+    log.commit_to(applied);
+    let checkpoint = log.new_checkpoint(applied, Default::default(), Default::default());
+    log.write_checkpoint(checkpoint).expect("written");
+    drop(log);
+    disk.remove_file(&files(&disk, ".log")[0]).expect("removed");
+    let mut log = open(&disk, last).expect("opens");
+    let start = log.log_start();
+    log.set_log_start(start.plus(-1));
+    assert!(start.get() > 0 && log.lacks_first_segments());
+    log.set_log_start(start);
+    assert!(!log.lacks_first_segments());
+}
+
+#[test]
 fn log_without_segments_is_quarantined() {
     let (_, disk, last) = simulated(5);
     for path in files(&disk, ".log") {

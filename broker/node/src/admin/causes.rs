@@ -4,13 +4,20 @@ use std::collections::BTreeMap;
 
 use flowstone_protocol::{BrokerId, pb};
 
+/// Maximum number of partitions that the text of a cause names.
+const NAMED_MAX: i32 = 20;
+
 /// A cause of unhealthy partitions. The variants are ordered by severity, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     /// The broker has set aside this many replicas, because their leaders lack records that they had committed.
     Diverged(BrokerId, u32),
+    /// The first segments of replicas were missing when the broker opened them.
+    FirstSegmentsMissing(BrokerId),
     /// A partition cannot elect a leader, because the data of too many voters is gone.
     MajorityLost,
+    /// Running replicas on the broker have damaged records that are not repaired.
+    Unreadable(BrokerId),
     /// The broker is down, and replicas are still assigned to it.
     Down(BrokerId),
     /// A write to the broker's disk has not ended for ten seconds.
@@ -50,6 +57,8 @@ impl Cause {
     fn broker(&self) -> Option<BrokerId> {
         match self {
             Self::Diverged(broker, _)
+            | Self::FirstSegmentsMissing(broker)
+            | Self::Unreadable(broker)
             | Self::Down(broker)
             | Self::Outdated(broker)
             | Self::DiskHangs(broker)
@@ -80,6 +89,20 @@ impl Cause {
                     "the log of broker {broker} names partitions and offsets; save the records that you need from \
                      `set-aside/*.diverged` in its data directory, then delete these folders"
                 ),
+            ),
+            Self::FirstSegmentsMissing(broker) => (
+                format!("broker {broker} has lost the files with the oldest records of {detail}"),
+                format!(
+                    "if there are other replicas, move the partition off broker {broker} (`flowstone partition move`); \
+                     otherwise only a backup has the records (`flowstone topic restore --as`), and `flowstone topic \
+                     trim` to that offset accepts the loss"
+                ),
+            ),
+            Self::Unreadable(broker) => (
+                format!("records on the disk of broker {broker} are damaged, and cannot be read or copied: {detail}"),
+                "they are repaired from another replica that has them, so start its broker; otherwise `flowstone \
+                 partition recover --all --dry-run` shows how to go on without them"
+                    .to_owned(),
             ),
             Self::MajorityLost => (
                 "partitions have lost the disks of too many replicas, and waiting does not help".to_owned(),
@@ -118,7 +141,7 @@ impl Cause {
             Self::DiskFull(broker) => (
                 format!("the disk of broker {broker} is full"),
                 "free some space there, lower retention.ms or retention.bytes, or delete topics; until then, the \
-                 partitions that it leads refuse writes"
+                 partitions that it leads refuse writes; if `df` shows free space, see `df -i`"
                     .to_owned(),
             ),
             Self::Unanswering(broker) => (
@@ -168,6 +191,18 @@ impl Causes {
         self.found.entry(cause).or_default();
     }
 
+    /// Counts one more partition for `cause`, and adds `name` to the list in the cause's description.
+    pub(super) fn names(&mut self, cause: Cause, name: &str) {
+        let (partitions, names) = self.found.entry(cause).or_default();
+        match *partitions {
+            0 => names.push_str(name),
+            1..NAMED_MAX => names.extend([", ", name]),
+            NAMED_MAX => names.push_str(", and more"),
+            _ => {}
+        }
+        *partitions += 1;
+    }
+
     /// Records why one partition is leaderless or under-replicated: adds 1 to the count of affected partitions for each
     /// cause. Each element of `causes` pairs a cause with a detail text for the operator. If `is_leaderless` is set,
     /// only causes that can explain a missing leader count; if there is none, `Cause::NoLeader` counts instead.
@@ -187,7 +222,16 @@ impl Causes {
 
     /// Converts the collected causes of bad cluster health to protobuf messages for clients. `controller` is the
     /// controller's broker id, for use in the descriptions.
-    pub(super) fn told(self, controller: BrokerId) -> Vec<pb::HealthCause> {
+    pub(super) fn told(mut self, controller: BrokerId) -> Vec<pb::HealthCause> {
+        // A broker that starts on a full disk cannot store the metadata, and answers nothing until it can.
+        let brokers: Vec<BrokerId> = self.found.keys().filter_map(Cause::broker).collect();
+        for broker in brokers {
+            if self.found.contains_key(&Cause::DiskFull(broker))
+                && let Some((partitions, _)) = self.found.remove(&Cause::Unanswering(broker))
+            {
+                self.found.entry(Cause::DiskFull(broker)).or_default().0 += partitions;
+            }
+        }
         let told = self.found.into_iter().map(|(cause, (partitions, detail))| {
             let (what, remedy) = cause.explained(&detail, controller);
             pb::HealthCause { what, remedy, broker_id: cause.broker().map_or(-1, BrokerId::get), partitions }
@@ -214,9 +258,13 @@ mod tests {
         concern(&[Cause::Behind(broker(1)), Cause::Behind(broker(2))], true);
         concern(&[Cause::Behind(broker(2))], false);
         causes.holds(Cause::DiskFull(broker(2)));
+        causes.holds(Cause::Unanswering(broker(2)));
+        causes.names(Cause::Unreadable(broker(1)), "a/0");
+        causes.names(Cause::Unreadable(broker(1)), "b/1");
         let told = causes.told(broker(1));
         let told: Vec<_> = told.iter().map(|cause| (cause.what.as_str(), cause.broker_id, cause.partitions)).collect();
         let expected = [
+            ("records on the disk of broker 1 are damaged, and cannot be read or copied: a/0, b/1", 1, 2),
             ("broker 3 is down", 3, 58),
             ("the disk of broker 2 is full", 2, 0),
             ("some partitions have no leader, although their brokers are running", -1, 1),

@@ -110,6 +110,7 @@ fn without_configs(
             description.local_start = report.local_start;
             description.archived_end = report.archived_end;
             description.archived_bytes = report.archived_bytes;
+            description.unreadable_offset = report.unreadable_offset;
             description.error = report.error.clone().or_else(|| {
                 (!confirmed(report)).then(|| {
                     stale(format!(
@@ -154,6 +155,7 @@ fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb
             description.end_offset = status.end_offset.get();
             description.log_bytes = status.size_bytes;
             description.records = status.records;
+            description.unreadable_offset = partition.replica.unreadable().map(|offsets| offsets.start().get());
             description.local_start = status.archive.map(|archive| archive.local_start.get());
             description.archived_end = status.archived_end().map(Offset::get);
             description.archived_bytes = status.archive.map_or(0, |archive| archive.stored_bytes);
@@ -209,6 +211,7 @@ fn empty(tp: TopicPartition, entry: &PartitionEntry, led: Led) -> pb::PartitionD
         archived_end: None,
         archived_bytes: 0,
         pinned: entry.is_pinned(),
+        unreadable_offset: None,
     }
 }
 

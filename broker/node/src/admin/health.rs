@@ -91,6 +91,7 @@ impl Runs<calls::ClusterHealth> for Node {
                     // The partition has all its replicas, but cannot be written to.
                     causes.concern([(Cause::DiskFull(broker), String::new())], false);
                 }
+                add_damage(&mut causes, &rows, topic, tp, entry);
                 let Some((unhealthy, why)) = partition_health(&table, &reports, &rows, topic, tp, entry, leader) else {
                     continue;
                 };
@@ -106,6 +107,9 @@ impl Runs<calls::ClusterHealth> for Node {
             for (&broker, report) in &reports.by_broker {
                 if report.diverged_replicas > 0 {
                     causes.holds(Cause::Diverged(broker, report.diverged_replicas));
+                }
+                if report.is_disk_full {
+                    causes.holds(Cause::DiskFull(broker));
                 }
                 if report.is_outdated {
                     causes.holds(Cause::Outdated(broker));
@@ -153,6 +157,21 @@ fn notes(node: &Node, table: &MetadataTable) -> Vec<pb::HealthNote> {
     notes
 }
 
+/// Adds the causes for replicas of a partition that run, but cannot read all of its records.
+fn add_damage(causes: &mut Causes, rows: &Rows<'_>, topic: &Topic, tp: TopicPartition, entry: &PartitionEntry) {
+    let (name, number) = (&topic.name, tp.partition);
+    for place in entry.places() {
+        let Some(row) = rows.of(tp, place) else { continue };
+        if let Some(offset) = row.unreadable_offset {
+            causes.names(Cause::Unreadable(place.broker), &format!("{name}/{number} at offset {offset}"));
+        }
+        if row.lacks_first_segments {
+            let named = format!("{name}/{number} below offset {}", row.log_start);
+            causes.names(Cause::FirstSegmentsMissing(place.broker), &named);
+        }
+    }
+}
+
 /// Returns the cause for a disk in the state `disk`; `None` if it is not known to be faulty.
 fn disk_cause(broker: BrokerId, disk: DiskProbe) -> Option<Cause> {
     match disk {
@@ -183,7 +202,9 @@ fn broker_health(
     let state = if broker.fenced { pb::BrokerState::Dead } else { pb::BrokerState::Alive };
     let is_here = broker.id == node.id;
     let mut detail = Vec::new();
-    if is_silent {
+    if is_silent && is_disk_full(node, broker, now) {
+        detail.push("does not answer: a start cannot end without disk space".to_owned());
+    } else if is_silent {
         // The broker's heartbeats still arrive. Its partitions may be healthy, although they are counted as partitions
         // without a leader.
         detail.push(format!("does not answer broker {}, the controller: check the network between the two", node.id));

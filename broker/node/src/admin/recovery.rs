@@ -1,5 +1,5 @@
-//! The controller's part of `partition recover`: a partition that has lost its majority continues from one replica, or
-//! from its newest backup.
+//! The controller's part of `partition recover`: a partition that has lost its majority, or whose only replica is
+//! damaged, continues from one replica or from its newest backup.
 
 mod survivors;
 
@@ -73,8 +73,17 @@ async fn recover(
         return Err(not_a_replica(node, from, entry));
     }
     let is_archived = node.table.with(|table| table.is_archived(topic));
-    let reports = Reports::of(node, entry.places().map(|place| place.broker).collect::<Vec<_>>(), &[topic.id]).await;
-    let mut lost = lost_majority(node, &reports, tp, request.validate_only)?;
+    let reports = Reports::of_partition(node, entry.places().map(|place| place.broker).collect(), tp).await;
+    // While replicas are being changed, the metadata does not show whether the Raft group has a majority. The report of
+    // its leader does.
+    let leader = reports.leaders().get(&tp).copied().filter(|(_, row)| confirmed(row));
+    if let Some((leader, row)) = leader {
+        check_leader_may_be_replaced(leader, row, entry, request.from_broker_id)?;
+    }
+    // A leader has all acknowledged records, also those after any backup.
+    let may_use_backup = is_archived && leader.is_none();
+    let mut lost = lost_majority(node, &reports, tp, request.validate_only);
+    lost.known_lost.extend(leader.map(|(_, row)| ReplicaId::new(row.replica_id)));
     let Found { survivor, damaged, unusable } = match place {
         Some(place)
             if node.table.with(|table| table.broker(from).is_some_and(|it| it.directory != place.directory)) =>
@@ -94,7 +103,7 @@ async fn recover(
         let failed = reports.replicas().filter(|(_, of, row)| *of == tp && (is_quarantined(row) || is_unusable(row)));
         let places = failed.flat_map(|(broker, ..)| entry.places().filter(move |place| place.broker == broker));
         lost.known_lost.extend(places.map(|place| place.replica));
-        let recovered = if is_archived { from_backup(node, lost).await? } else { None };
+        let recovered = if may_use_backup { from_backup(node, lost).await? } else { None };
         return recovered.ok_or_else(|| nothing_left(request.from_broker_id, &unusable));
     };
     let from = place.broker;
@@ -106,7 +115,7 @@ async fn recover(
         return Ok(pb::RecoverPartitionResponse { is_pending: true, ..unknown(from, detail) });
     }
     // The catalog of a survivor that is behind a backup may name deleted objects.
-    if is_archived {
+    if may_use_backup {
         lost.survivor = match &survey {
             _ if is_open(row) && row.last_index == 0 => {
                 let text = format!("the replica on broker {from} still follows a leader; try again in a moment");
@@ -143,6 +152,9 @@ async fn recover(
         return Ok(unknown(from, detail));
     };
     let mut response = described(&survey, from, &given_up);
+    if leader.is_some() {
+        response.detail += "; records that were written after the log was read are kept too";
+    }
     if is_archived && survey.lost_offsets > 0 {
         response.detail += "; `flowstone topic restore --as` may find the skipped records in a backup";
     }
@@ -150,24 +162,35 @@ async fn recover(
     Ok(response)
 }
 
-/// Collects which replicas of `tp` cannot vote. Fails if the partition has a leader with a majority.
-fn lost_majority(
-    node: &Node,
-    reports: &Reports,
-    tp: TopicPartition,
-    validate_only: bool,
-) -> Result<LostMajority, Error> {
-    // While replicas are being changed, the metadata does not show whether the Raft group has a majority. The report of
-    // its leader does.
-    if let Some((leader, _)) = reports.leaders().get(&tp).filter(|(_, row)| confirmed(row)) {
-        return Err(Error::new(
-            ErrorCode::InvalidRequest,
-            format!(
-                "broker {leader} leads the partition with a majority of its voters, and recovering would discard \
-                 acknowledged records; check the other replicas with `flowstone cluster health`"
-            ),
-        ));
-    }
+/// Refuses to recover a partition whose leader has a majority, unless that leader is the only replica and has
+/// unreadable records. Other replicas could have these records, or acknowledge new ones during the recovery.
+fn check_leader_may_be_replaced(
+    leader: BrokerId,
+    row: &ReplicaReport,
+    entry: &PartitionEntry,
+    from_broker_id: i32,
+) -> Result<(), Error> {
+    let is_alone = entry.places().all(|place| place.replica.get() == row.replica_id);
+    let text = match row.unreadable_offset {
+        Some(_) if is_alone && from_broker_id != NO_SURVIVOR => return Ok(()),
+        Some(_) if is_alone => format!(
+            "broker {leader} leads the partition, and has newer records than a backup; use `--from {leader}`, and read \
+             the damaged records from a backup with `flowstone topic restore --as`"
+        ),
+        Some(offset) => format!(
+            "broker {leader} leads the partition, and tries to repair offset {offset} from the other replicas; if none \
+             has it, first leave only one replica (`flowstone partition cancel-move` or `partition move`)"
+        ),
+        None => format!(
+            "broker {leader} leads the partition with a majority of its voters, and recovering would discard \
+             acknowledged records; see `flowstone cluster health`, which shows damaged records once they were read"
+        ),
+    };
+    Err(Error::new(ErrorCode::InvalidRequest, text))
+}
+
+/// Collects which replicas of `tp` cannot vote.
+fn lost_majority(node: &Node, reports: &Reports, tp: TopicPartition, validate_only: bool) -> LostMajority {
     let rows = || reports.replicas().filter(|(_, of, _)| *of == tp).map(|(.., row)| row);
     // A replica that is still being copied is not a voter yet, even if the metadata lists it as one. A quarantined
     // replica that is the only one is not reported as lost, but cannot continue by itself either.
@@ -175,7 +198,7 @@ fn lost_majority(
     let mut known_lost = node.control.state.known_lost(tp);
     known_lost.extend(voteless.map(|row| ReplicaId::new(row.replica_id)));
     let epoch = rows().filter_map(|row| LeaderEpoch::from_term(Term::new(row.term))).max();
-    Ok(LostMajority { tp, survivor: None, known_lost, epoch: epoch.unwrap_or(LeaderEpoch::NONE), validate_only })
+    LostMajority { tp, survivor: None, known_lost, epoch: epoch.unwrap_or(LeaderEpoch::NONE), validate_only }
 }
 
 /// Returns the response for a survivor of which it is not known what it has.
@@ -224,7 +247,7 @@ async fn takes_writes_soon(node: &Node, tp: TopicPartition) -> Result<bool, Erro
 /// Returns whether the partition has a leader that takes writes. The error says why waiting does not help.
 async fn takes_writes(node: &Node, tp: TopicPartition) -> Result<bool, String> {
     let entry = node.table.with(|table| table.partition(tp).cloned()).ok_or("its topic was deleted")?;
-    let reports = Reports::of(node, entry.places().map(|place| place.broker).collect::<Vec<_>>(), &[tp.topic]).await;
+    let reports = Reports::of_partition(node, entry.places().map(|place| place.broker).collect(), tp).await;
     let is_current = |row: &ReplicaReport| entry.place(ReplicaId::new(row.replica_id)).is_some();
     let leader = reports.leaders().get(&tp).copied().filter(|(_, row)| is_current(row) && confirmed(row));
     if let Some((leader, row)) = leader {
@@ -246,5 +269,31 @@ async fn takes_writes(node: &Node, tp: TopicPartition) -> Result<bool, String> {
     match row.filter(|row| row.replica_id == 0 || is_current(row)).and_then(|row| row.error.as_ref()) {
         Some(error) => Err(format!("broker {}: {}", first.broker, error.message)),
         None => Ok(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flowstone_coordination::metadata::change::Assignment;
+
+    use super::*;
+    use crate::cluster::report::tests::place;
+
+    #[test]
+    fn leader_is_replaced_only_if_it_is_alone_and_damaged() {
+        let rows = [
+            (1, Some(60), BEST_SURVIVOR, true),
+            (1, Some(60), 1, true),
+            (1, Some(60), NO_SURVIVOR, false),
+            (1, None, 1, false),
+            (3, Some(60), 1, false),
+        ];
+        for (replicas, unreadable_offset, from, expected) in rows {
+            let places = [place(1, 11), place(2, 12), place(3, 13)];
+            let entry = PartitionEntry::new(Assignment::new(places[..replicas].to_vec()));
+            let row = ReplicaReport { replica_id: 11, unreadable_offset, ..ReplicaReport::default() };
+            let checked = check_leader_may_be_replaced(BrokerId::new(1), &row, &entry, from);
+            assert_eq!(checked.is_ok(), expected, "{replicas}, {unreadable_offset:?}, {from}");
+        }
     }
 }

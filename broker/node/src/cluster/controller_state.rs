@@ -223,6 +223,12 @@ impl ControllerState {
         self.detector.lock().judge(table, verdicts, now);
     }
 
+    /// Drops the part of an upgrade's wait that is not stored yet. The wait stands still while this is called before
+    /// each [`Self::due`].
+    pub(super) fn pause_upgrade(&self) {
+        self.state.lock().upgrade = Stopwatch::default();
+    }
+
     /// Returns the metadata commands that the controller must submit now, for example to fence silent brokers, replace
     /// lost replicas or continue draining a broker.
     pub(super) fn due(&self, table: &MetadataTable, usage: &Usage, now: Instant) -> Vec<MetadataCommand> {

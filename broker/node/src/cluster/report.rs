@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flowstone_coordination::metadata::change::ReplicaLocation;
 use flowstone_protocol::peer::{DiskProbe, MemberReport, ReplicaReport, ReportRequest, ReportResponse};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicId, TopicPartition};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::error::names_full_disk;
 use futures::future::BoxFuture;
@@ -23,6 +23,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Timeout for asking a local replica for the status of its Raft group. After a timeout the replica is described
 /// without that status, so that one faulty disk does not hold up the admin request.
 const GROUP_MAX: Duration = Duration::from_millis(200);
+/// Timeout for measuring the free disk space. After a timeout, the periodic measurement counts.
+const MEASURE_MAX: Duration = Duration::from_secs(1);
 /// Role name reported for a replica whose log is being opened.
 const OPENING: &str = "opening";
 /// Role name reported for a replica that is receiving a snapshot transfer from another broker.
@@ -33,11 +35,13 @@ const FAILED: &str = "failed";
 const AT_ONCE: usize = 64;
 
 /// Returns the status of this broker's replicas of `topics`, or of all its replicas if `topics` is empty. With
-/// `probe_age_max`, the state of the disk is that of a probe which is no older.
+/// `only`, it has that partition of each topic. With `probe_age_max`, the state of the disk is that of a probe which is
+/// no older.
 #[inline(never)]
 pub(crate) fn of_this_broker<'a>(
     node: &'a Node,
     topics: &'a [TopicId],
+    only: Option<PartitionId>,
     probe_age_max: Option<Duration>,
 ) -> BoxFuture<'a, ReportResponse> {
     Box::pin(async move {
@@ -49,7 +53,18 @@ pub(crate) fn of_this_broker<'a>(
         let gives_up = is_stuck(disk).then(AtomicBool::default);
         let gives_up = gives_up.as_ref();
         let wanted: HashSet<TopicId> = topics.iter().copied().collect();
-        let slots = node.replicas.all().into_iter().filter(|(tp, _)| wanted.is_empty() || wanted.contains(&tp.topic));
+        let slots: Vec<(TopicPartition, LocalReplica)> = match only {
+            Some(partition) => {
+                let named = wanted.into_iter().map(|topic| TopicPartition { topic, partition });
+                named.filter_map(|tp| Some((tp, node.replicas.get(tp)?))).collect()
+            }
+            None => node
+                .replicas
+                .all()
+                .into_iter()
+                .filter(|(tp, _)| wanted.is_empty() || wanted.contains(&tp.topic))
+                .collect(),
+        };
         let replicas = stream::iter(slots)
             .map(|(tp, slot)| async move {
                 match slot {
@@ -75,8 +90,11 @@ pub(crate) fn of_this_broker<'a>(
         } else {
             0
         };
+        let wants_newest = probe_age_max == Some(Duration::ZERO) && !is_stuck(disk);
+        let is_disk_full = node.disk_space.is_full() || (wants_newest && has_just_filled(node).await);
         ReportResponse {
             replicas,
+            is_disk_full,
             disk_free_bytes: node.disk_space.free_bytes(),
             disk_total_bytes: node.disk_space.total_bytes(),
             is_outdated: node.control.book.generations().is_outdated(),
@@ -84,6 +102,14 @@ pub(crate) fn of_this_broker<'a>(
             disk: disk.into(),
         }
     })
+}
+
+/// Measures whether the disk is full. The periodic measurement may be half a second old.
+async fn has_just_filled(node: &Node) -> bool {
+    let data_dir = node.config.node.data_dir.clone();
+    let measuring = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&data_dir));
+    let Ok(Ok(Ok(stat))) = tokio::time::timeout(MEASURE_MAX, measuring).await else { return false };
+    stat.f_bavail.saturating_mul(stat.f_frsize) < node.config.storage.free_bytes_min
 }
 
 /// Describes one replica. With `gives_up`, no further Raft group is asked for its status once one has not answered.
@@ -109,6 +135,8 @@ async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) ->
         archived_bytes: status.archive.map_or(0, |archive| archive.stored_bytes),
         last_term: 0,
         last_index: 0,
+        unreadable_offset: partition.replica.unreadable().map(|offsets| offsets.start().get()),
+        lacks_first_segments: partition.replica.lacks_first_segments(),
     };
     // A recovery compares the log of such a replica with the newest backup.
     let may_survive = status.archive.is_some() && (status.leader.is_none() || status.role == Role::Learner);
@@ -188,7 +216,12 @@ impl Reports {
     /// Asks `brokers` in parallel for the status of their replicas of `topics`, or of all topics if `topics` is empty.
     /// Skips brokers that the controller has fenced.
     pub async fn of(node: &Node, brokers: impl IntoIterator<Item = BrokerId>, topics: &[TopicId]) -> Self {
-        Self::with_probes(node, brokers, topics, None).await
+        Self::ask(node, brokers, topics, None, None).await
+    }
+
+    /// Like [`Self::of`], for one partition. Brokers of older releases report its whole topic.
+    pub(crate) async fn of_partition(node: &Node, brokers: Vec<BrokerId>, tp: TopicPartition) -> Self {
+        Self::ask(node, brokers, &[tp.topic], Some(tp.partition), None).await
     }
 
     /// Like [`Self::of`]. With `probe_age_max`, each broker probes its disk unless it has done so within that time.
@@ -198,6 +231,16 @@ impl Reports {
         topics: &[TopicId],
         probe_age_max: Option<Duration>,
     ) -> Self {
+        Self::ask(node, brokers, topics, None, probe_age_max).await
+    }
+
+    async fn ask(
+        node: &Node,
+        brokers: impl IntoIterator<Item = BrokerId>,
+        topics: &[TopicId],
+        only: Option<PartitionId>,
+        probe_age_max: Option<Duration>,
+    ) -> Self {
         // A fenced broker would only use up the timeout.
         let is_up =
             |broker: &BrokerId| node.table.with(|table| table.broker(*broker).is_some_and(|known| !known.fenced));
@@ -205,10 +248,11 @@ impl Reports {
             brokers.into_iter().filter(|broker| *broker == node.id || is_up(broker)).collect();
         let asked = brokers.into_iter().map(|broker| async move {
             if broker == node.id {
-                return Ok((broker, of_this_broker(node, topics, probe_age_max).await));
+                return Ok((broker, of_this_broker(node, topics, only, probe_age_max).await));
             }
             let request = ReportRequest {
                 caller: None,
+                partition: only.map(PartitionId::get),
                 topic_ids: topics.iter().map(|topic| topic.to_bytes().to_vec().into()).collect(),
                 probe_age_ms_max: probe_age_max.map(|age| u32::try_from(age.as_millis()).unwrap_or(u32::MAX)),
             };
@@ -302,7 +346,7 @@ impl Rows<'_> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use flowstone_protocol::{DirectoryId, PartitionId, ReplicaId};
+    use flowstone_protocol::{DirectoryId, ReplicaId};
 
     use super::*;
 

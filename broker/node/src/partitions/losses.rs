@@ -93,10 +93,14 @@ pub(crate) fn damage(survey: &ReplicaSurvey) -> Vec<String> {
         ));
     }
     if survey.aborted_transactions > 0 {
-        parts.push(format!("{} transaction(s) that were open at a loss are aborted", survey.aborted_transactions));
+        parts.push(format!(
+            "{} transaction(s) that were open at a loss are aborted, even if they were committed: only `consume \
+             --isolation read_uncommitted` shows their intact records",
+            survey.aborted_transactions
+        ));
     }
     if !survey.set_aside.is_empty() {
-        parts.push(format!("the damaged files are set aside in {}", survey.set_aside));
+        parts.push(format!("the recovery sets the damaged files aside in {}", survey.set_aside));
     }
     parts
 }

@@ -477,7 +477,10 @@ impl Reconciler {
     ) {
         let mut wanted = wanted.clone();
         if let Some((from, earlier)) = wanted.start.survivor().zip(earlier.as_ref()) {
-            wanted.start = Start::recovered(from, &earlier.replica.status());
+            wanted.start = match earlier.replica.unreadable() {
+                Some(_) => Start::Rebuilt { from },
+                None => Start::recovered(from, &earlier.replica.status()),
+            };
         }
         let WantedReplica { tp, replica: replica_id, peers, start, .. } = wanted.clone();
         self.replicas.set(tp, LocalReplica::Opening);

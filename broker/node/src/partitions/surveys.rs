@@ -4,6 +4,7 @@
 //! result is kept until the files change. There is at most one result for each partition.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,10 +45,13 @@ impl Default for Surveys {
 }
 
 impl Surveys {
-    /// Returns what a recovery from `partition` would keep. Reads no file of a replica that works.
+    /// Returns what a recovery from `partition` would keep. Reads no file of a replica that works, unless it has found
+    /// damage.
     pub(crate) async fn of(&self, partition: &OpenPartition) -> Result<ReplicaSurvey, Error> {
         let status = partition.replica.status();
-        if !matches!(status.role, Role::Opening | Role::Pulling) {
+        let is_open = !matches!(status.role, Role::Opening | Role::Pulling);
+        let unreadable = partition.replica.unreadable().filter(|_| is_open);
+        if is_open && unreadable.is_none() {
             let view = group(&partition.replica).await?;
             return Ok(ReplicaSurvey {
                 log_start: status.log_start.get(),
@@ -60,6 +64,13 @@ impl Surveys {
         let job = partition.replica.survey_job().await?;
         let looked = tokio::task::spawn_blocking(move || (job.fingerprint(), job)).await;
         let (files, job) = looked.map_err(|_| Error::shutting_down())?;
+        // The only replica goes on taking writes. If each began a new reading, none would ever be used.
+        let files = match unreadable.filter(|_| !partition.has_peers()) {
+            Some(offsets) => {
+                BuildHasherDefault::<DefaultHasher>::default().hash_one((offsets.start().get(), offsets.end().get()))
+            }
+            None => files,
+        };
         let mut reading = self.reading(partition, files, job);
         let result = match tokio::time::timeout(WAIT_MAX, reading.wait_for(Option::is_some)).await {
             Ok(done) => done.ok().and_then(|result| Option::clone(&result)),

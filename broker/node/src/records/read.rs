@@ -206,7 +206,11 @@ impl PartitionReader {
         if let Err(damage) = answer.bytes.verify() {
             let is_local = answer.bytes.next > self.partition.replica.status().local_start();
             let is_repairable = is_local && self.partition.has_peers();
-            if let (true, ReadError::Corrupt { offset, .. }) = (is_repairable, &damage) {
+            // Each report of damage that cannot be repaired would be examined and logged again.
+            let is_known = |offset: &Offset| self.partition.replica.unreadable().is_some_and(|it| it.contains(offset));
+            if let ReadError::Corrupt { offset, .. } = &damage
+                && (is_repairable || (is_local && !is_known(offset)))
+            {
                 self.partition.replica.found_corrupt(*offset);
             }
             if !std::mem::replace(&mut self.one_by_one, true) {
@@ -272,8 +276,9 @@ fn corrupt(damage: &ReadError) -> Error {
     Error::new(
         ErrorCode::CorruptLog,
         format!(
-            "{damage}; continue reading after the damage, or read the records from a backup with `flowstone topic \
-             restore --as`: other partitions, and offsets after the damage, are not affected"
+            "{damage}; other partitions, and offsets after the damage, are not affected: `flowstone partition recover \
+             --all --dry-run` names the lost offsets, and after that recovery readers skip them; a backup may have \
+             the records (`flowstone topic restore --as`)"
         ),
     )
 }

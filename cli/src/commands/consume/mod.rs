@@ -293,7 +293,8 @@ async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, 
                     return Err(Failure::new(
                         Exit::Unreachable,
                         format!(
-                            "no records came from {} for {}; is the broker running? --timeout waits longer",
+                            "no records came from {} for {}; is the broker running? `flowstone cluster health` shows other \
+                             causes; --timeout waits longer",
                             common.server,
                             moment::span(i64::try_from(common.timeout.as_millis()).unwrap_or(i64::MAX))
                         ),

@@ -64,6 +64,8 @@ pub(crate) struct Health {
     pub(crate) under_replicated: i32,
     pub(crate) brokers: Vec<ControllerView>,
     pub(crate) notes: Vec<Note>,
+    /// Description and remedy of each reason why the cluster is not healthy.
+    pub(crate) causes: Vec<(String, String)>,
 }
 
 /// What the controller remarks, although it does not make the cluster unhealthy.
@@ -208,6 +210,7 @@ impl From<flowstone_client::ClusterHealth> for Health {
         };
         Health {
             notes: health.notes.into_iter().map(noted).collect(),
+            causes: health.causes.into_iter().map(|cause| (cause.what, cause.remedy)).collect(),
             controller: health.controller,
             partitions: health.partitions_total,
             leaderless: health.leaderless,

@@ -6,10 +6,16 @@ use crate::output::{self, Format, List, Row, Shown};
 use crate::values::moment;
 use clap::{ArgGroup, Args};
 use flowstone_client::{Admin, RecoveredPartition, RecoveryOutcome};
+use futures::StreamExt;
+use futures::future::{BoxFuture, FutureExt};
+use futures::stream::FuturesUnordered;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// Name of the topic with the cluster's metadata.
 const METADATA_TOPIC: &str = "__cluster_metadata";
+/// Maximum number of partitions that are recovered at once.
+const AT_ONCE: usize = 16;
 
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("source").args(["from", "from_backup"]).requires("partition")))]
@@ -17,7 +23,7 @@ pub(crate) struct RecoverArgs {
     /// Name of the topic
     #[arg(required_unless_present = "all")]
     topic: Option<String>,
-    /// Number of the partition, starting at 0; without it, each of the topic's partitions that has no leader
+    /// Number of the partition, starting at 0; without it, each of the topic's partitions that needs it
     #[arg(requires = "source", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
     /// Id of the broker whose copy the partition continues with
@@ -26,7 +32,7 @@ pub(crate) struct RecoverArgs {
     /// Continue with the partition's newest backup, because no broker has a copy
     #[arg(long)]
     from_backup: bool,
-    /// Recover every partition that has no leader, each from its best copy or from a backup
+    /// Recover every partition without a leader or with damaged records, each from its best copy or from a backup
     #[arg(long, conflicts_with_all = ["topic", "partition", "from", "from_backup"])]
     all: bool,
     /// Change nothing, and show which records would be kept
@@ -139,6 +145,9 @@ async fn recover_one(admin: &Admin, (topic, partition): (&str, i32), args: &Reco
         true => say(format_args!("{topic}/{partition} was recovered from {source}")),
         false => say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail)),
     }
+    if !args.is_of_metadata() {
+        warn_of_groups(admin, vec![(topic, partition, &recovered)]).await;
+    }
     output::print_done(format, &recovered)
 }
 
@@ -146,7 +155,7 @@ async fn recover_many(admin: &Admin, args: &RecoverArgs, format: Format) -> Outc
     let plans = waiting_for(reading, admin.plan_recoveries(args.topic.as_deref())).await?;
     let (total, possible) = (plans.len(), plans.iter().filter(|plan| plan.error.is_none()).count());
     if total == 0 {
-        say(format_args!("nothing needs a recovery: every partition has a leader"));
+        say(format_args!("nothing needs a recovery: every partition has a leader, and none has found damaged records"));
         return output::print_done(format, &listed(plans, "planned"));
     }
     if args.dry_run {
@@ -161,13 +170,66 @@ async fn recover_many(admin: &Admin, args: &RecoverArgs, format: Format) -> Outc
         let question =
             format!("Recover {partitions} in this way? All other acknowledged records are lost permanently.");
         confirm(&question, args.yes)?;
-        let outcomes = waiting_for(opening, admin.recover_partitions(plans)).await;
-        tell(&outcomes, "was recovered", "was not recovered");
+        say(format_args!(
+            "recovering; this goes on after Ctrl-C for those begun, which `flowstone cluster info` lists"
+        ));
+        let outcomes = waiting_for(opening, recover_each(admin, plans)).await;
+        let done = outcomes.iter().filter_map(|it| Some((it.topic.as_str(), it.partition, it.recovered.as_ref()?)));
+        let done: Vec<_> = done.collect();
+        warn_of_groups(admin, done).await;
         outcomes
     };
     let failed = outcomes.iter().filter(|outcome| outcome.error.is_some()).count();
     output::print_done(format, &listed(outcomes, "recovered"))?;
     unless_some_fail(failed, total, "could not be recovered")
+}
+
+/// Carries out `plans`, and reports each outcome at once, because the command may be interrupted.
+async fn recover_each(admin: &Admin, plans: Vec<RecoveryOutcome>) -> Vec<RecoveryOutcome> {
+    let (mut waiting, mut outcomes) = (plans.into_iter(), Vec::new());
+    let mut running: FuturesUnordered<BoxFuture<'_, Vec<RecoveryOutcome>>> = FuturesUnordered::new();
+    loop {
+        while running.len() < AT_ONCE
+            && let Some(plan) = waiting.next()
+        {
+            running.push(admin.recover_partitions(vec![plan]).boxed());
+        }
+        let Some(done) = running.next().await else { break };
+        tell(&done, "was recovered", "was not recovered");
+        outcomes.extend(done);
+    }
+    outcomes.sort_by(|left, right| (&left.topic, left.partition).cmp(&(&right.topic, right.partition)));
+    outcomes
+}
+
+/// Names the groups whose committed offsets lie beyond the end of a recovered partition.
+async fn warn_of_groups(admin: &Admin, recovered: Vec<(&str, i32, &RecoveredPartition)>) {
+    let mut ends: BTreeMap<&str, BTreeMap<i32, i64>> = BTreeMap::new();
+    for (topic, partition, it) in recovered {
+        // A replica that has lost nothing at its end may have taken writes since it was read.
+        if let Some(end) = it.end_offset.filter(|_| it.lost_batches != Some(0)) {
+            ends.entry(topic).or_default().insert(partition, end);
+        }
+    }
+    for (topic, ends) in ends {
+        let found = admin.survey_groups(Some(topic)).await;
+        let missing = found.as_ref().map_or_else(ToString::to_string, |found| found.missing.join("; "));
+        for group in found.iter().flat_map(|found| &found.items) {
+            for committed in &group.offsets {
+                if let Some(end) = ends.get(&committed.partition).filter(|end| committed.offset > **end) {
+                    say(format_args!(
+                        "warning: group {} is at offset {} of {topic}/{}, beyond its end {end}; move it now with \
+                         `flowstone group seek`, or it may skip new records",
+                        group.group, committed.offset, committed.partition
+                    ));
+                }
+            }
+        }
+        // The next topic would wait for the same brokers.
+        if !missing.is_empty() {
+            return say(format_args!("not all groups were checked for offsets beyond the end: {missing}"));
+        }
+    }
 }
 
 fn tell(outcomes: &[RecoveryOutcome], good: &str, bad: &str) {

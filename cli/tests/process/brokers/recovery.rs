@@ -28,6 +28,7 @@ fn damaged_partitions_continue_with_all_that_can_be_read() {
             broker.feed(&["produce", "t", "-p", &partition.to_string()], value.as_bytes()).ok();
         }
     }
+    broker.run(&["consume", "t", "-g", "ahead", "-e"]).ok();
     broker.stop();
     let find = |text| segment_with(&data.join("topics"), text).expect("stored");
     let (path, bytes, position) = find("end-1");
@@ -57,8 +58,11 @@ fn damaged_partitions_continue_with_all_that_can_be_read() {
     assert_eq!(recovered[0]["recovered"], planned[0]["recovered"]);
     let aside = recovered[1]["recovered"]["set_aside"].as_str().expect("a folder");
     assert!(segment_with(Path::new(aside), "mid-0").is_some(), "the damaged file is kept");
-    broker.run(&["partition", "recover", "t", "2", "--from", "1"]).fails(0, &["was recovered", "starts empty"]);
+    broker.run(&["group", "list"]).ok();
+    let says = ["was recovered", "starts empty", "group ahead is at offset 1 of t/2"];
+    broker.run(&["partition", "recover", "t", "2", "--from", "1"]).fails(0, &says);
     broker.run(&["partition", "recover", "--all"]).fails(0, &["nothing needs a recovery"]);
+    broker.run(&["group", "lag", "ahead"]).fails(0, &["offset 1 of t/2, beyond its end 0"]);
     for partition in ["0", "1", "2"] {
         broker.feed(&["produce", "t", "-p", partition], b"new").ok();
     }
@@ -68,4 +72,36 @@ fn damaged_partitions_continue_with_all_that_can_be_read() {
     for (partition, values) in [("0", "end-0\nnew\n"), ("1", "mid-0\nmid-2\nnew\n"), ("2", "new\n")] {
         assert_eq!(broker.run(&["consume", "t", "-p", partition, "-e"]).text(), values);
     }
+}
+
+#[test]
+fn damage_that_leaves_a_leader_is_named_and_can_be_given_up() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let data = folder.path().join("data");
+    let setup = Setup::new(&data);
+    let broker = setup.start();
+    broker.run(&["topic", "create", "rotten", "emptied"]).ok();
+    for (topic, value) in [("rotten", "rot-0"), ("rotten", "rot-1"), ("rotten", "rot-2"), ("emptied", "oldest")] {
+        broker.feed(&["produce", topic], value.as_bytes()).ok();
+    }
+    broker.stop();
+    let find = |text| segment_with(&data.join("topics"), text).expect("stored");
+    let (path, mut bytes, position) = find("rot-1");
+    bytes[position] ^= 1;
+    std::fs::write(path, bytes).expect("written");
+    std::fs::remove_file(find("oldest").0).expect("removed");
+
+    let broker = setup.start();
+    broker.run(&["consume", "rotten", "-e"]).fails(1, &["partition recover"]);
+    let health = broker.run(&["cluster", "health", "-o", "json"]);
+    let health: Value = serde_json::from_slice(&health.stdout).expect("a report");
+    let causes = health["causes"].to_string();
+    assert!(causes.contains("rotten/0 at offset 1") && causes.contains("emptied/0 below offset 1"), "{causes}");
+
+    broker.run(&["partition", "recover", "--all", "--dry-run"]).ok();
+    broker.feed(&["produce", "rotten"], b"new").ok();
+    broker.run(&["partition", "recover", "--all"]).fails(0, &["rotten/0 was recovered", "1 offset(s) cannot be read"]);
+    assert_eq!(broker.run(&["consume", "rotten", "-e"]).text(), "rot-0\nrot-2\nnew\n");
+    broker.run(&["topic", "trim", "emptied", "0", "1", "--yes"]).ok();
+    broker.run(&["cluster", "health", "--wait", "30s"]).ok();
 }

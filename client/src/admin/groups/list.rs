@@ -1,6 +1,7 @@
 //! Lists the consumer groups of all coordinators, with their lag.
 
 use std::collections::{BTreeMap, HashSet};
+use std::time::{Duration, Instant};
 
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::CoordinatorKind;
@@ -12,7 +13,10 @@ use super::{CommittedOffset, GroupState, committed, state};
 use crate::admin::Admin;
 use crate::admin::survey::{Gathered, missing};
 use crate::cluster::coordinator::ask_all_coordinators;
-use crate::error::Result;
+use crate::error::{Error, ErrorCode, Result};
+
+/// Pause before the coordinators are asked again, if one of them has not loaded its groups yet.
+const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// A consumer group in the result of [`Admin::list_groups`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -56,7 +60,7 @@ impl Admin {
     /// Returns all consumer groups, sorted by name.
     ///
     /// # Errors
-    /// `TIMED_OUT` if a coordinator does not answer.
+    /// `TIMED_OUT` if a coordinator does not answer; `NO_LEADER` if one does not load its groups in time.
     pub async fn list_groups(&self) -> Result<Vec<GroupSummary>> {
         self.list_groups_boxed().await
     }
@@ -64,13 +68,17 @@ impl Admin {
     #[inline(never)]
     fn list_groups_boxed(&self) -> BoxFuture<'_, Result<Vec<GroupSummary>>> {
         Box::pin(async move {
-            let answers = ask_all_coordinators(
-                &self.cluster,
-                CoordinatorKind::Group,
-                &pb::ListGroupsRequest { with_lag: true, topic: String::new() },
-            )
-            .await?;
-            Ok(summaries(answers))
+            let request = pb::ListGroupsRequest { with_lag: true, topic: String::new() };
+            let deadline = Instant::now() + self.cluster.request_timeout();
+            loop {
+                let answers = ask_all_coordinators(&self.cluster, CoordinatorKind::Group, &request).await?;
+                let Some(gap) = gap_in(&answers) else { return Ok(summaries(answers)) };
+                if Instant::now() + ASK_EVERY >= deadline {
+                    return Err(Error::new(ErrorCode::NoLeader, format!("{gap}; try again")));
+                }
+                self.cluster.mark_stale("__consumer_offsets");
+                tokio::time::sleep(ASK_EVERY).await;
+            }
         })
     }
 
@@ -146,6 +154,15 @@ impl Coverage {
     }
 }
 
+/// Describes which groups `answers` lack. Returns `None` if they are complete, or if a broker is too old to tell.
+fn gap_in(answers: &[pb::ListGroupsResponse]) -> Option<String> {
+    let mut coverage = Coverage::default();
+    for answer in answers {
+        coverage.add(answer.coverage.as_ref()?);
+    }
+    (coverage.partitions > 0 && !coverage.is_complete()).then(|| coverage.gap())
+}
+
 /// Returns the groups in `answers`, sorted by name. Two brokers may list a group while its coordinator moves.
 fn summaries(answers: Vec<pb::ListGroupsResponse>) -> Vec<GroupSummary> {
     let listings = answers.into_iter().flat_map(|answer| answer.groups);
@@ -171,5 +188,21 @@ fn summary(listing: pb::GroupListing) -> GroupSummary {
         lag_seconds: total(|topic| topic.lag_seconds, u64::max),
         offsets: listing.offsets.into_iter().filter(|offset| offset.offset >= 0).map(committed).collect(),
         topics,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partition_that_no_coordinator_has_loaded_is_a_gap() {
+        let answer = |listed: &[i32]| pb::ListGroupsResponse {
+            coverage: Some(pb::GroupCoverage { partitions: 3, listed: listed.to_vec() }),
+            ..pb::ListGroupsResponse::default()
+        };
+        assert_eq!(gap_in(&[answer(&[0, 2]), answer(&[1])]), None);
+        assert!(gap_in(&[answer(&[0, 2]), answer(&[])]).is_some_and(|gap| gap.contains("1 of 3")));
+        assert_eq!(gap_in(&[answer(&[0, 2]), pb::ListGroupsResponse::default()]), None, "an older release");
     }
 }

@@ -119,6 +119,7 @@ impl Evidence<'_> {
             DiskProbe::Fails => Some(Fault::DiskFails),
             DiskProbe::Stalls => Some(Fault::DiskStalls),
             _ if !self.reports.by_broker.contains_key(&place.broker) => Some(Fault::Absent),
+            _ if self.reports.by_broker.get(&place.broker).is_some_and(|it| it.is_disk_full) => Some(Fault::DiskFull),
             _ if self.full.contains(&place.broker) || error == Some(ErrorCode::DiskFull) => Some(Fault::DiskFull),
             _ => (error.is_some() || self.rows.is_away(tp, place)).then_some(Fault::NotInSync),
         }

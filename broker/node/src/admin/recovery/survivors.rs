@@ -30,7 +30,7 @@ pub(super) struct Survivor<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Found<'a> {
     pub(super) survivor: Option<Survivor<'a>>,
-    /// Replicas whose files were found to be damaged. They cannot be part of a majority.
+    /// Replicas that are out of service because their files are damaged. They cannot be part of a majority.
     pub(super) damaged: Vec<ReplicaId>,
     /// Why other replicas on running brokers cannot be used.
     pub(super) unusable: Vec<String>,
@@ -54,7 +54,8 @@ pub(super) async fn named<'a>(
 ) -> Result<Found<'a>, Error> {
     let from = place.broker;
     let row = row_of(reports, tp, &place)?;
-    let survey = if is_open(row) { Some(of_row(row)) } else { survey(node, tp, &place, row).await? };
+    let works = is_open(row) && row.unreadable_offset.is_none();
+    let survey = if works { Some(of_row(row)) } else { survey(node, tp, &place, row).await? };
     // The files of a replaced replica stay until the copy is complete. They count like a learner's log.
     let as_learner = survey
         .as_ref()
@@ -67,7 +68,12 @@ pub(super) async fn named<'a>(
         let text = format!("broker {from} does not have a complete replica yet: {better}");
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
-    let damaged = survey.as_ref().filter(|survey| is_damaged(survey)).map(|_| place.replica).into_iter().collect();
+    let damaged = survey
+        .as_ref()
+        .filter(|survey| !is_open(row) && is_damaged(survey))
+        .map(|_| place.replica)
+        .into_iter()
+        .collect();
     Ok(Found { survivor: Some(Survivor { place, row, survey }), damaged, unusable: Vec::new() })
 }
 
@@ -103,7 +109,7 @@ pub(super) async fn chosen<'a>(
                 return Ok(Found { survivor: Some(Survivor { place, row, survey: Some(survey) }), ..found });
             }
             Ok(Some(survey)) => {
-                found.damaged.extend(is_damaged(&survey).then_some(place.replica));
+                found.damaged.extend((!is_open(row) && is_damaged(&survey)).then_some(place.replica));
                 match has_no_files(&survey) {
                     true if row.role == "pulling" => {}
                     true => found.unusable.push(format!(

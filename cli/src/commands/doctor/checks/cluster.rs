@@ -74,6 +74,10 @@ pub(super) fn partitions(facts: &Facts, findings: &mut Findings) {
         let what = format!("{} lack a replica: they tolerate fewer failures", of(health.under_replicated));
         findings.warning(CHECK, None, what, REMEDY);
     }
+    // Some causes, such as damaged records, take neither a leader nor a replica away.
+    for (what, remedy) in health.causes.iter().filter(|_| health.leaderless == 0 && health.under_replicated == 0) {
+        findings.problem(CHECK, None, what.clone(), remedy);
+    }
     findings.ok_unless_found(CHECK, format!("all {} have a leader and all replicas", health.partitions));
 }
 

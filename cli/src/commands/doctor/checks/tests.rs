@@ -251,4 +251,6 @@ fn broker_faults_are_reported_by_their_check() {
     );
     let leaderless = |facts: &mut Facts| facts.health.as_mut().expect("health").leaderless = 2;
     check(leaderless, Problem, "partitions", &["2 of 12 partitions have no leader"]);
+    let cause = ("records are damaged".to_owned(), "recover".to_owned());
+    check(|facts| facts.health.as_mut().expect("health").causes = vec![cause], Problem, "partitions", &["damaged"]);
 }
