@@ -31,8 +31,9 @@ use command_line::args::Common;
 use command_line::{Cli, Command, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
-    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
-    export, group, key, mirror, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
+    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
+    dev, doctor, export, group, key, mirror, partition, produce, profile, quota, role, topic, txn, user, verify,
+    whoami,
 };
 use failure::{Exit, Failure, Outcome};
 use output::{status, stdio};

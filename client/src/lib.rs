@@ -112,17 +112,15 @@ pub mod transaction;
 mod waiting;
 
 pub use admin::{
-    Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode, AutopilotObstacle, AutopilotStep,
-    BrokerRelease, Upgrade, UpgradeState,
-    HealthNote, NotedTopic, StopCheck,
-    Admin, AlterClusterConfig, AlterTopic, Boundary, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerStart,
-    BrokerState, ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered,
-    GroupDescription, GroupMember, GroupState, GroupSummary, HealthCause, History, HistoryItem, HistoryOf, HistorySpan,
-    MemberPartition, MoveDescription, NewTopic, OffsetChange, OffsetInfo, OffsetSpec, PartitionDescription,
-    PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove, RebalancePlan, RecoveredPartition,
-    RecoveryOutcome,
-    ResetTo, RetentionLoss, SeekPlan, SeekTo, TopicDescription, TopicLag, TopicSummary, TransactionDescription,
-    TransactionState, TransactionSummary,
+    Admin, AlterClusterConfig, AlterTopic, Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode,
+    AutopilotObstacle, AutopilotStep, Boundary, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerRelease,
+    BrokerStart, BrokerState, ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered,
+    GroupDescription, GroupMember, GroupState, GroupSummary, HealthCause, HealthNote, History, HistoryItem, HistoryOf,
+    HistorySpan, MemberPartition, MoveDescription, NewTopic, NotedTopic, OffsetChange, OffsetInfo, OffsetSpec,
+    PartitionDescription, PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove,
+    RebalancePlan, RecoveredPartition, RecoveryOutcome, ResetTo, RetentionLoss, SeekPlan, SeekTo, StopCheck,
+    TopicDescription, TopicLag, TopicSummary, TransactionDescription, TransactionState, TransactionSummary, Upgrade,
+    UpgradeState,
 };
 pub use archive::Archive;
 pub use client::{Client, ClientBuilder};

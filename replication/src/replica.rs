@@ -425,10 +425,7 @@ impl<M: Machine> Replica<M> {
         }
         let fetches = self.raft.fetches();
         // Every broker answers clients from its copy of the metadata, which must not queue behind large copies.
-        if !fetches.is_empty()
-            && !self.config.internal
-            && self.raft.let_learners_copy(&fetches)
-        {
+        if !fetches.is_empty() && !self.config.internal && self.raft.let_learners_copy(&fetches) {
             fx.send_now.extend(self.raft.offers_due());
             // A learner whose entries are deleted meanwhile needs a checkpoint at or after the offered index.
             self.checkpoints.want();

@@ -15,9 +15,9 @@ use super::keys::KEYS;
 use super::origin::{ConfigError, Explained, Origin};
 use super::paths::data_dir_warning;
 use super::settings::{
-    Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, KeyIndexConfig, UpgradeConfig, LimitsConfig,
+    Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, KeyIndexConfig, LimitsConfig,
     LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig,
-    TlsConfig, TransactionConfig,
+    TlsConfig, TransactionConfig, UpgradeConfig,
 };
 
 /// Prefix of environment variables that set configuration keys. After the prefix, `__` must separate the section from

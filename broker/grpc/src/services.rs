@@ -13,7 +13,9 @@ use tonic::service::Routes;
 
 use crate::bodies::Sizes;
 use crate::calls::{Call, Parts};
-use crate::{admin, archive, auth, autopilot, coordinators, groups, keys, log, mirrors, security, standard, transactions};
+use crate::{
+    admin, archive, auth, autopilot, coordinators, groups, keys, log, mirrors, security, standard, transactions,
+};
 
 /// Maximum size of a response of the service `Log`, apart from those of `Produce` and `Fetch`. The metadata of very many
 /// partitions comes close to it.

@@ -109,7 +109,8 @@ impl DiskSpace {
             // On a blocking thread, because the system call may hang on a failing disk.
             let asking = tokio::task::spawn_blocking(move || {
                 let sizes = rustix::fs::statvfs(&path).map_or([0, 0], |stat| {
-                    [stat.f_blocks, stat.f_bfree.saturating_sub(stat.f_bavail)].map(|it| it.saturating_mul(stat.f_frsize))
+                    [stat.f_blocks, stat.f_bfree.saturating_sub(stat.f_bavail)]
+                        .map(|it| it.saturating_mul(stat.f_frsize))
                 });
                 (disk.available_bytes(&path), sizes)
             });

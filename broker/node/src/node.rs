@@ -96,7 +96,9 @@ impl Node {
     /// Returns the counters of a partition, which also count for its topic. Only the first call for a partition takes locks.
     pub(crate) fn counters<'a>(&self, partition: &'a OpenPartition) -> &'a PartitionCounters {
         let OpenPartition { tp, topic, counters, .. } = partition;
-        counters.get_or_init(|| Box::new(PartitionCounters::new(self.metrics.topics.counters(tp.topic, topic, &self.table))))
+        counters.get_or_init(|| {
+            Box::new(PartitionCounters::new(self.metrics.topics.counters(tp.topic, topic, &self.table)))
+        })
     }
 
     /// Adds records that a client has read by key to the counters of the partition's topic.

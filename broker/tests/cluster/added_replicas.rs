@@ -20,7 +20,7 @@ async fn added_replica_is_listed_as_a_move_until_it_votes() {
     world.kill(added).await;
     let to = vec![holder, added];
     let request =
-        pb::MovePartitionRequest { topic: "orders".to_owned(), partition: 0, brokers: to, validate_only: false };
+        pb::MovePartitionRequest { topic: "orders".to_owned(), partition: 0, brokers: to, ..Default::default() };
     until("the move", async || {
         let asked = soon("move", world.client(holder).admin.move_partition(request.clone())).await;
         asked.map(drop).map_err(|status| error_of(status).to_string())

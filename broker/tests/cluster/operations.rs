@@ -7,7 +7,7 @@ use super::world::{World, error_of, soon, until};
 /// Builds a request to move the replicas of partition 0 of a topic to `brokers`.
 fn move_request(topic: &str, brokers: &[i32]) -> pb::MovePartitionRequest {
     let brokers = brokers.to_vec();
-    pb::MovePartitionRequest { topic: topic.to_owned(), partition: 0, brokers, validate_only: false }
+    pb::MovePartitionRequest { topic: topic.to_owned(), partition: 0, brokers, ..Default::default() }
 }
 
 async fn no_moves(world: &World) {

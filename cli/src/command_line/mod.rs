@@ -9,8 +9,9 @@ pub(crate) mod tips;
 
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
-    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor,
-    export, group, key, mirror, partition, produce, profile, quota, role, topic, txn, user, verify, whoami,
+    acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
+    dev, doctor, export, group, key, mirror, partition, produce, profile, quota, role, topic, txn, user, verify,
+    whoami,
 };
 use crate::failure::{Failure, Outcome};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};

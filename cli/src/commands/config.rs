@@ -71,8 +71,8 @@ impl Row for Explained {
 /// Returns whether a key of a broker or of the cluster was added after release 0.1.0. `-o name` lists such a key only
 /// if it is set, so that scripts for that release see the same names.
 pub(crate) fn is_new_key(key: &str) -> bool {
-    let of_the_archive = ["archive.", "backup.", "topic.local.retention.", "topic.remote.storage."];
-    NEW_KEYS.contains(&key) || of_the_archive.iter().any(|prefix| key.starts_with(prefix))
+    let new_prefixes = ["archive.", "autopilot.", "backup.", "topic.local.retention.", "topic.remote.storage."];
+    NEW_KEYS.contains(&key) || new_prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
 
 pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {

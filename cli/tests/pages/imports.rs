@@ -40,7 +40,8 @@ const ALLOWED: [(&str, &str); 4] = [
     (
         "tests/simulator/src/lib.rs",
         "archive archive::archiver archive::losses archive::needed archive::operator archive::plan archive::scenario
-         archive::store archive::writers broker broker::host broker::outbox broker::process clients
+         archive::store archive::writers autopilot autopilot::judge autopilot::pilot autopilot::plan autopilot::state
+         broker broker::host broker::outbox broker::process clients
          clients::callers clients::keyed
          clients::members clients::transactors controller faults group_coordinators groups index index::batches
          index::indexes mirror mirror::destination plan transactions transcript world world::queue world::transfers",

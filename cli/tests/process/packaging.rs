@@ -120,7 +120,10 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let mut text = scraped(admin);
     // The broker updates some metrics only every few seconds.
     let began = Instant::now();
-    while !["flowstone_group_lag{", "flowstone_kafka_errors_total{", "flowstone_autopilot_broker_load{"].iter().all(|metric| text.contains(metric)) {
+    while !["flowstone_group_lag{", "flowstone_kafka_errors_total{", "flowstone_autopilot_broker_load{"]
+        .iter()
+        .all(|metric| text.contains(metric))
+    {
         assert!(began.elapsed() < Duration::from_secs(90), "a metric is missing: {text}");
         std::thread::sleep(Duration::from_millis(50));
         text = scraped(admin);

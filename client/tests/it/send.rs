@@ -178,6 +178,7 @@ fn cluster(admin: Admin) {
         admin.replace_broker(1, 2).await?;
         admin.plan_move(&name, 0, &[1]).await?;
         admin.move_partition(&name, 0, &[1]).await?;
+        admin.shift_partition(&name, 0, &[1]).await?;
         admin.cancel_move(&name, 0).await?;
         admin.list_moves().await?;
         admin.describe_autopilot().await?;

@@ -121,7 +121,8 @@ impl ClusterConfig {
     /// explicitly. The value of an unset `log.level` is empty. `security.access`, [`NAME`] and [`SIZES`] are listed only
     /// if they are set.
     pub fn entries(&self) -> impl Iterator<Item = (String, &str, bool)> {
-        let is_optional = |key: &str| key == SECURITY_ACCESS || key == NAME || key == COPY_LIMIT || SIZES.contains(&key);
+        let is_optional =
+            |key: &str| key == SECURITY_ACCESS || key == NAME || key == COPY_LIMIT || SIZES.contains(&key);
         let mut listed: Vec<_> =
             keys().filter(|(key, _)| !is_optional(key) || self.settings.contains_key(key)).collect();
         listed.sort_unstable();

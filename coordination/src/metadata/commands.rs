@@ -36,7 +36,7 @@ pub use super::table::MetadataRules;
 pub use super::upgrade::{Advance, feature_level_due};
 pub use archive::ArchiveCommand;
 pub use autopilot::AutopilotCommand;
-pub use brokers::{maybe_copy};
+pub use brokers::maybe_copy;
 pub use copied_access::{check_access_copy, may_copy_access};
 pub use mirrors::{MirrorCommand, check_mirror_level, copy_target, has_repairs_level};
 pub use partitions::{can_replace, waits_for_archive};
@@ -366,10 +366,14 @@ fn decide_knowing(
             Ok((access::decide(table.access(), &command, table.applied())?, MetadataReply::Done))
         }
         MetadataCommand::CreateTopic(create) => topics::create(table, usage, create, None),
-        MetadataCommand::CreateAssignedTopic { topic, assigned } => topics::create(table, usage, topic, Some(&assigned)),
+        MetadataCommand::CreateAssignedTopic { topic, assigned } => {
+            topics::create(table, usage, topic, Some(&assigned))
+        }
         MetadataCommand::AddPartitions(add) => topics::add_partitions(table, usage, &add),
         MetadataCommand::AlterTopic(alter) => topics::alter(table, usage, alter),
-        MetadataCommand::EnsureInternalTopic { topic, topic_id, seed } => topics::ensure(table, usage, topic, topic_id, seed),
+        MetadataCommand::EnsureInternalTopic { topic, topic_id, seed } => {
+            topics::ensure(table, usage, topic, topic_id, seed)
+        }
         MetadataCommand::EnsureAuditTopic { topic_id, seed } => topics::ensure_audit(table, usage, topic_id, seed),
         MetadataCommand::DeleteTopic { name } => topics::delete(table, &name),
         MetadataCommand::DeleteTopicById(id) => topics::delete_by_id(table, id),

@@ -15,7 +15,7 @@ use crate::coordination::{
 };
 use flowstone_autopilot::PartitionReport;
 use flowstone_coordination::partition_machine::MachineView;
-use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, ReplicaId, Term, TopicPartition};
+use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, Offset, ReplicaId, Term, TopicPartition};
 use flowstone_random::{Random, mix};
 use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, ReplicaHandle, ReplicaSpec};
 use flowstone_replication::{Reconfigure, ShardsConfig, Start};
@@ -113,6 +113,8 @@ pub(crate) struct Running {
     pub(crate) metadata: Group,
     /// Committed metadata that this broker has applied. `None` if it has no metadata replica.
     pub(crate) view: Option<MetadataView>,
+    /// Offset of the last record in `view` when the simulator last looked.
+    pub(crate) viewed_at: Option<Offset>,
     /// Highest feature level that the software version of this process supports.
     release: u32,
     /// Random number that distinguishes this run of the simulated broker's process from its other runs.
@@ -274,6 +276,7 @@ impl SimBroker {
             seen: BTreeMap::new(),
             metadata: metadata.clone(),
             view: None,
+            viewed_at: None,
             incarnation: mix(plan.seed ^ (index as u64) << 40 ^ self.life) | 1,
             upkeep: None,
             pilot: None,

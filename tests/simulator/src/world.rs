@@ -17,7 +17,7 @@ use flowstone_replication::{GroupMessage, JobKind, PeerBody, Role};
 use flowstone_storage::LogStart;
 use flowstone_storage::sim_disk::Crash;
 
-use crate::coordination::METADATA;
+use crate::coordination::{METADATA, MetadataView};
 
 use self::queue::Queue;
 use self::transfers::Asked;
@@ -497,6 +497,13 @@ impl World {
         }
         if let Some(view) = running.view.clone().filter(|_| has_news) {
             self.on_metadata(broker, &view);
+        }
+        // An observer may get all that it lacks by a copy, without a later entry. That wakes a real broker too.
+        if !self.plan.assigns(METADATA) {
+            let viewed_at = running.view.as_ref().map(MetadataView::applied);
+            if std::mem::replace(&mut running.viewed_at, viewed_at) != viewed_at && !has_news {
+                self.schedule(Duration::from_millis(1), Event::Table { broker });
+            }
         }
         let mut there = 0;
         for replica in running.shards.replicas() {

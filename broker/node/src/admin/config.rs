@@ -23,7 +23,9 @@ pub async fn describe(
     _request: pb::DescribeClusterConfigRequest,
 ) -> Result<pb::DescribeClusterConfigResponse, Error> {
     caller.check(Operation::DescribeConfigs, Resource::Cluster)?;
-    Ok(pb::DescribeClusterConfigResponse { configs: node.table.with(|table| show(table.config(), table.autopilot_default_mode())) })
+    Ok(pb::DescribeClusterConfigResponse {
+        configs: node.table.with(|table| show(table.config(), table.autopilot_default_mode())),
+    })
 }
 
 #[inline(never)]
@@ -83,7 +85,9 @@ impl Runs<calls::AlterClusterConfig> for Node {
             else {
                 return Err(odd_answer());
             };
-            Ok(pb::AlterClusterConfigResponse { configs: show(&config, self.table.with(|table| table.autopilot_default_mode())) })
+            Ok(pb::AlterClusterConfigResponse {
+                configs: show(&config, self.table.with(|table| table.autopilot_default_mode())),
+            })
         })
     }
 }

@@ -56,7 +56,7 @@ pub async fn reassign(
         let text = format!("the number of replicas would change from {before} to {after}, which the request forbids");
         return Err(Error::new(ErrorCode::InvalidReplicationFactor, text).into());
     }
-    let request = pb::MovePartitionRequest { topic: topic.name.clone(), partition, brokers, validate_only: false };
+    let request = pb::MovePartitionRequest { topic: topic.name.clone(), partition, brokers, ..Default::default() };
     node.control.run(node, caller, calls::BeginMove(request)).await.map_err(|error| match error.code {
         ErrorCode::InvalidRequest => NotReassigned::UnfitBrokers(error.message),
         _ => error.into(),

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use flowstone_broker_net::peer::PeerClient;
 use flowstone_protocol::peer::{
     AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
-    CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, ReplicaSurvey, SurveyReplicaRequest,
-    TokenKeys, TransactionMarker,
+    CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, ReplicaSurvey, SurveyReplicaRequest, TokenKeys,
+    TransactionMarker,
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, pb};
 use futures::future::BoxFuture;

@@ -214,7 +214,8 @@ impl PeerCalls for PeerService {
         let topics = request.topic_ids.iter().map(|id| TopicId::from_slice(id).ok_or_else(malformed));
         let topics = topics.collect::<Result<Vec<_>, Error>>()?;
         let probe_age_max = request.probe_age_ms_max.map(|age| std::time::Duration::from_millis(age.into()));
-        Ok(super::report::of_this_broker(self.node()?, &topics, probe_age_max).await)
+        let only = request.partition.map(flowstone_protocol::PartitionId::new);
+        Ok(super::report::of_this_broker(self.node()?, &topics, only, probe_age_max).await)
     }
 
     async fn instruct(&self, _from: PeerIdentity, request: InstructRequest) -> Result<InstructResponse, Error> {

@@ -299,7 +299,12 @@ impl BrokerCollector {
         let longest = self.timings.borrow().round_trips.iter().map(|trip| trip.recent).max();
         let longest = ConstGauge::new(longest.unwrap_or_default().as_secs_f64());
         let help = "Median round trip to the slowest of the brokers that this one measures; 0 if it measures none";
-        longest.encode(encoder.encode_descriptor("peer_round_trip", help, Some(&Unit::Seconds), longest.metric_type())?)?;
+        longest.encode(encoder.encode_descriptor(
+            "peer_round_trip",
+            help,
+            Some(&Unit::Seconds),
+            longest.metric_type(),
+        )?)?;
         gauges(
             encoder,
             &[

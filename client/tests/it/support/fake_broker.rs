@@ -984,7 +984,9 @@ impl Admin for Service {
             }
             let from = std::mem::replace(&mut part.replicas, to.clone());
             part.before = Some(from.clone());
-            Ok(pb::MovePartitionResponse { r#move: Some(pb::PlannedMove { topic, partition, from, to, ..Default::default() }) })
+            Ok(pb::MovePartitionResponse {
+                r#move: Some(pb::PlannedMove { topic, partition, from, to, ..Default::default() }),
+            })
         })
     }
 
@@ -998,7 +1000,9 @@ impl Admin for Service {
             let to =
                 part.before.take().ok_or_else(|| Error::new(ErrorCode::InvalidRequest, "it is not being moved"))?;
             let from = std::mem::replace(&mut part.replicas, to.clone());
-            Ok(pb::CancelMoveResponse { r#move: Some(pb::PlannedMove { topic, partition, from, to, ..Default::default() }) })
+            Ok(pb::CancelMoveResponse {
+                r#move: Some(pb::PlannedMove { topic, partition, from, to, ..Default::default() }),
+            })
         })
     }
 

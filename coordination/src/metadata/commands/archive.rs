@@ -107,4 +107,3 @@ pub(super) fn check_enabled(table: &MetadataTable) -> Result<ClusterId, Error> {
         Error::new(ErrorCode::InvalidConfig, "the archive is not enabled; run `flowstone archive enable` first")
     })
 }
-

@@ -156,7 +156,13 @@ pub(super) fn undo_drain(table: &MetadataTable, broker: BrokerId, validate_only:
     Ok((records, MetadataReply::Moves { moves: Vec::new(), more: false }))
 }
 
-pub(super) fn drain(table: &MetadataTable, usage: &Usage, broker: BrokerId, seed: u64, validate_only: bool) -> Result<Decided, Error> {
+pub(super) fn drain(
+    table: &MetadataTable,
+    usage: &Usage,
+    broker: BrokerId,
+    seed: u64,
+    validate_only: bool,
+) -> Result<Decided, Error> {
     let known = table.broker(broker).ok_or_else(|| unknown_broker(table, broker))?;
     let emptied = balance::emptied(table, usage, broker, usize::MAX, &mut SeededRandom::from_seed(seed));
     if let Some(tp) = emptied.stuck.first() {

@@ -36,7 +36,12 @@ pub enum MirrorCommand {
     Freeze { topics: Vec<String>, undo: bool, validate_only: bool },
 }
 
-pub(super) fn decide(table: &MetadataTable, usage: &Usage, command: MirrorCommand, now: Timestamp) -> Result<Decided, Error> {
+pub(super) fn decide(
+    table: &MetadataTable,
+    usage: &Usage,
+    command: MirrorCommand,
+    now: Timestamp,
+) -> Result<Decided, Error> {
     check_mirror_level(table)?;
     let (records, validate_only) = match command {
         MirrorCommand::Create { topic, mirror, source } => return create(table, usage, topic, mirror, source, now),

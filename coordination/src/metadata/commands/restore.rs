@@ -94,7 +94,12 @@ pub struct LostMajority {
     pub validate_only: bool,
 }
 
-pub(super) fn decide(table: &MetadataTable, usage: &Usage, command: RestoreCommand, now: Timestamp) -> Result<Decided, Error> {
+pub(super) fn decide(
+    table: &MetadataTable,
+    usage: &Usage,
+    command: RestoreCommand,
+    now: Timestamp,
+) -> Result<Decided, Error> {
     check_enabled(table)?;
     let is_restoring = table.archive().is_restoring() || is_injected(Bug::TopicsBeforeRestoreBegan);
     let done = |records| Ok((records, MetadataReply::Done));
