@@ -90,7 +90,7 @@ pub enum ObstacleKind {
     HotPartition,
     /// A broker is far above the mean, and no move would help.
     Unbalanced,
-    /// The autopilot waits for something that needs nobody, such as the brokers' reports.
+    /// The autopilot waits for something that comes by itself, such as the brokers' reports.
     Waiting,
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{BrokerId, TopicId, TopicPartition};
+use flowstone_protocol::{BrokerId, ReplicaId, TopicId, TopicPartition};
 
 use crate::LOAD_FLOOR;
 use crate::times::Times;
@@ -87,7 +87,8 @@ pub(crate) struct Heard {
     pub(crate) cores: u32,
     /// When any copy on this broker last grew.
     pub(crate) copied_at: Option<Instant>,
-    copies: BTreeMap<TopicPartition, u64>,
+    /// The new replicas on this broker, with their bytes.
+    copies: BTreeMap<TopicPartition, (ReplicaId, u64)>,
     incarnation: u64,
 }
 
@@ -114,8 +115,12 @@ impl Loads {
             return false;
         }
         let is_here = |tp| table.partition(tp).is_some_and(|entry| entry.places().any(|place| place.broker == broker));
-        let copies: BTreeMap<_, _> = report.copies.into_iter().filter(|(tp, _)| is_here(*tp)).collect();
-        let has_copied = copies.iter().any(|(tp, bytes)| *bytes > self.copied(broker, *tp));
+        let of_replica = |(tp, bytes): (TopicPartition, u64)| {
+            let place = table.partition(tp)?.places().find(|place| place.broker == broker)?;
+            Some((tp, (place.replica, bytes)))
+        };
+        let copies: BTreeMap<_, _> = report.copies.into_iter().filter_map(of_replica).collect();
+        let has_copied = copies.iter().any(|(tp, (_, bytes))| *bytes > self.copied(broker, *tp));
         let copied_at = if has_copied { Some(now) } else { before.and_then(|heard| heard.copied_at) };
         self.brokers.insert(broker, Heard { at: now, cores: report.cores.max(1), copied_at, copies, incarnation });
 
@@ -161,6 +166,13 @@ impl Loads {
         }
     }
 
+    /// Forgets the progress of replicas that were removed. A later move to the same broker begins with nothing.
+    pub(crate) fn forget_removed_copies(&mut self, table: &MetadataTable) {
+        for heard in self.brokers.values_mut() {
+            heard.copies.retain(|tp, (replica, _)| table.partition(*tp).is_some_and(|it| it.place(*replica).is_some()));
+        }
+    }
+
     /// Returns the partitions of `topic` in order. The list ends after the last one that was reported.
     pub(crate) fn of_topic(&self, topic: TopicId) -> &[Option<Measure>] {
         self.topics.get(&topic).map_or(&[], Vec::as_slice)
@@ -177,7 +189,7 @@ impl Loads {
 
     /// Returns the bytes that the new replica of `tp` on `broker` has reported.
     pub(crate) fn copied(&self, broker: BrokerId, tp: TopicPartition) -> u64 {
-        self.heard(broker).and_then(|heard| heard.copies.get(&tp)).copied().unwrap_or_default()
+        self.heard(broker).and_then(|heard| heard.copies.get(&tp)).map_or(0, |(_, bytes)| *bytes)
     }
 
     /// Returns a live broker without a recent report, if there is one.

@@ -89,6 +89,7 @@ impl Autopilot {
     #[must_use]
     pub fn step(&mut self, table: &MetadataTable, usage: &Usage, now: Instant) -> Vec<Action> {
         let (settings, times) = (table.autopilot_settings(), Times::of(table));
+        self.loads.forget_removed_copies(table);
         self.loads.sample(table, &times, now);
         for (tp, has_arrived) in self.watch.observe(table, &self.loads, &times, now) {
             self.has_news = true;

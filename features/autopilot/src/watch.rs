@@ -33,7 +33,7 @@ pub(crate) fn has_majority(table: &MetadataTable, entry: &PartitionEntry) -> boo
 }
 
 /// Returns the numbers of dead brokers and of all brokers, if more than a third are dead. That is more likely a split
-/// of the network than a loss. Dead brokers without replicas do not count: nobody has to decommission a healed one.
+/// of the network than a loss. Dead brokers without replicas do not count: a healed one need not be decommissioned.
 pub(crate) fn split(table: &MetadataTable) -> Option<(usize, usize)> {
     let dead = table.brokers().filter(|broker| broker.fenced && holds_replicas(table, broker.id)).count();
     let all = dead + table.brokers().filter(|broker| !broker.fenced).count();
@@ -45,7 +45,7 @@ fn holds_replicas(table: &MetadataTable, broker: BrokerId) -> bool {
     load.replicas + load.leaving > 0
 }
 
-/// A move under way, whoever has begun it.
+/// A move under way, of the autopilot or of a person.
 #[derive(Clone, Debug)]
 pub(crate) struct Flight {
     to: Vec<BrokerId>,

@@ -50,8 +50,8 @@ def grow(context: Context) -> str:
     expect_equal(shown["actions"], actions, "actions after ten more windows")
     return "\n".join([
         f"{len(actions)} actions; the first moves took {took:.0f} s, the last began after {settled:.0f} s",
-        f"busiest broker / mean: {peak(broker['load'] for broker in shown['brokers']):.2f} by the autopilot's estimate,"
-        f" {peak(used):.2f} by the processor time of the processes",
+        f"busiest broker / mean: {peak(broker['load'] for broker in shown['brokers']):.2f} by the autopilot's estimate",
+        f"busiest broker / mean: {peak(used):.2f} by the processor time of the processes",
         f"fullest disk / mean: {peak(map(log_bytes, cluster.brokers)):.2f}",
         f"bytes copied / two fifths of all: {(copied(cluster) - copied_before) / (stored * 2 / 5):.2f}",
         f"p99: {before:.0f} ms before, {meanwhile:.0f} ms during the first moves, {after:.0f} ms afterwards",

@@ -282,7 +282,7 @@ impl Model<'_> {
             return None;
         }
         if part.is_metadata() {
-            // The controller stays, or else a broker that votes already. Another controller would have to wait anew.
+            // The controller stays, or else a broker that votes already. Another controller would have to wait again.
             let controller = part.entry.leader().map(|leader| leader.broker);
             to.sort_by_key(|broker| (Some(*broker) != controller, !from.contains(broker)));
         }

@@ -65,7 +65,20 @@ fn returning_broker_cancels_only_own_moves_below_half() {
 }
 
 #[test]
-fn new_controller_waits_anew_unless_healing_has_begun() {
+fn second_move_to_a_broker_gets_no_credit_for_the_cancelled_copy() {
+    let mut world = with_dead_broker(|world| world.create_on("t", &[&[1, 2, 3]], 10 * GIB, 0));
+    let progress = |world: &World| world.status().moves.iter().find(|it| it.topic == "t").map(|it| it.bytes_done);
+    world.copy_rate = GIB;
+    world.pass(3);
+    assert_eq!(progress(&world), Some(2 * GIB));
+    world.silent.insert(4);
+    world.run(MetadataCommand::CancelMove { topic: "t".to_owned(), partition: 0 });
+    world.pass(1);
+    assert_eq!(progress(&world), Some(0));
+}
+
+#[test]
+fn new_controller_waits_again_unless_healing_has_begun() {
     let mut world = with_dead_broker(|world| world.create_on("t", &[&[1, 2, 3][..]; 12], GIB, 0));
     world.new_controller();
     assert_eq!(world.pass(15), []);
