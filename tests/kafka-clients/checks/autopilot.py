@@ -30,8 +30,18 @@ SLOW_FOR = 20
 
 @check("autopilot/grow", default=False)
 def grow(context: Context) -> str:
+    return grow_to_five(context, RATE)
+
+
+@check("autopilot/grow-lightly-loaded", default=False)
+def grow_lightly_loaded(context: Context) -> str:
+    """On a small machine, five brokers with the full load slow each other down even while nothing moves."""
+    return grow_to_five(context, RATE // 4)
+
+
+def grow_to_five(context: Context, rate: int) -> str:
     cluster = filled(context, 3)
-    steady = Steady(context, cluster, TOPIC, RATE, LOADS)
+    steady = Steady(context, cluster, TOPIC, rate, LOADS)
     before = steady.p99_of_next(SAMPLE)
     stored, copied_before = sum(map(log_bytes, cluster.brokers)), copied(cluster)
 

@@ -127,7 +127,7 @@ fn without_configs(
     pb::TopicDescription {
         name: topic.name.clone(),
         topic_id: topic.id.to_bytes().to_vec().into(),
-        replication_factor: replication_factor(topic),
+        replication_factor: topic.replication_factor as i32,
         internal: topic.internal,
         configs: Vec::new(),
         partitions: partitions.collect(),
@@ -138,7 +138,7 @@ fn without_configs(
     }
 }
 
-/// Returns the replication factor that clients are shown: the fewest replicas that a partition of the topic has now.
+/// Returns the replication factor that lists show: the fewest replicas that a partition of the topic has now.
 pub(super) fn replication_factor(topic: &Topic) -> i32 {
     topic.entries().map(|(_, entry)| entry.replicas().len() as i32).min().unwrap_or(0)
 }

@@ -128,7 +128,8 @@ pub(super) fn topic_tables(
         pairs.push(("internal", topic.internal.to_string()));
     }
     pairs.push(("partitions", topic.partitions.len().to_string()));
-    pairs.push(("replicas", topic.replication_factor.to_string()));
+    let fewest = topic.partitions.iter().map(|partition| partition.replicas.len()).min();
+    pairs.push(("replicas", fewest.map_or_else(|| topic.replication_factor.to_string(), |count| count.to_string())));
     pairs.extend(keys.map(|keys| ("keys", keys)));
     if let Some(origin) = topic.origins.first() {
         pairs.push(("restored", format!("from backup {} of cluster {}", origin.backup, origin.cluster_id)));

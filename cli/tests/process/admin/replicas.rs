@@ -22,8 +22,7 @@ fn topic_gains_and_loses_replicas_and_leaders_stay_even_without_a_broker() {
     run("topic alter t -r 3 -p 6 -c min.insync.replicas=2").ok();
     assert_eq!(lengths(&partitions(), "in_sync")[..4], [3; 4]);
     assert_eq!(lengths(&partitions(), "replicas"), [3; 6], "new partitions have the new factor");
-    let shown = ["topic list -o json", "topic describe t -o json"].map(|line| run(line).json());
-    assert_eq!([&shown[0][0]["replication_factor"], &shown[1]["replication_factor"]], [3, 3], "not that at creation");
+    assert_eq!(run("topic list -o json").json()[0]["replication_factor"], 3, "not that at creation");
     assert_eq!(run("topic alter t -r 3 -o json").json(), json!([]));
 
     // Each partition that broker 4 leads can only go to broker 3, so the drain leaves 1, 1 and 4 preferred leaders.

@@ -127,6 +127,12 @@ impl Judge<'_> {
     fn disk_space(&self, action: &Action, earlier: &[Action], target: BrokerId, removed: &[BrokerId]) -> Held {
         let disk = self.told.disks.get(&target).ok_or(format!("disk: that of broker {target} is unknown"))?;
         let under_way = self.table.changing().filter(|(_, entry)| entry.joining().any(|place| place.broker == target));
+        // No leader reports the size of a partition without a majority, so a new controller cannot know it.
+        let under_way = under_way.filter(|(tp, entry)| {
+            let voters = entry.voters();
+            let live = voters.iter().filter(|place| !self.is_fenced(place.broker)).count();
+            2 * live > voters.len() || self.told.loads.contains_key(tp)
+        });
         let planned = earlier.iter().filter(|it| it.kind == ActionKind::Move && !it.from.contains(&target));
         let planned = planned.chain([action]).filter(|it| it.to.contains(&target)).map(|it| it.tp);
         let missing = |tp| self.truth.bytes_of(tp) - disk.replicas.get(&tp).map_or(0, |(_, bytes)| *bytes);
