@@ -115,7 +115,7 @@ pub struct TopicDescription {
     pub name: String,
     /// Id of the topic, as a UUID.
     pub topic_id: String,
-    /// Number of replicas that each partition has now; the lowest if they differ.
+    /// Number of replicas with which the topic was created. `partitions` has the present ones.
     pub replication_factor: i32,
     /// Whether the topic is an internal topic of the cluster.
     pub internal: bool,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// Interval at which the writes are judged and the rate changes.
 pub const PACE_STEP: Duration = Duration::from_secs(1);
-/// Time without copying after which the next copy starts anew.
+/// Time without copying after which the next copy starts slowly again.
 const PAUSE: Duration = Duration::from_secs(10);
 /// Share of the limit with which a copy starts beside writing clients.
 const SHARE_FIRST: f64 = 1.0 / 8.0;
