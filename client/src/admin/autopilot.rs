@@ -62,7 +62,7 @@ pub struct Autopilot {
     pub obstacles: Vec<AutopilotObstacle>,
     /// For people: why the autopilot holds back at the moment.
     pub brakes: Vec<String>,
-    /// The last 200 actions of this controller, the latest first. The audit log has those of earlier controllers.
+    /// The last 200 actions of this controller, the latest first. The brokers' logs have earlier ones.
     pub actions: Vec<AutopilotAction>,
     /// Number of partitions that the autopilot moves only off a dead broker.
     pub pinned_partitions: u32,

@@ -9,7 +9,7 @@ use flowstone_protocol::BrokerId;
 use crate::loads::Loads;
 use crate::{BAND_START, BYTES_FLOOR, LOAD_FLOOR};
 
-/// Size from which placement is told the size of a partition.
+/// Placement gets the sizes of partitions that are at least this large.
 const LARGE_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -323,7 +323,7 @@ impl World {
     }
 
     /// Takes the replicas of the metadata partition from `view`. A real broker learns of its own from the controller's
-    /// answers, so all brokers are told, whatever they have applied.
+    /// answers, without reading the metadata. So every broker is updated, even one whose metadata is behind.
     fn follow_metadata_replicas(&mut self, view: &MetadataView) {
         let Some(partition) = view.partition(METADATA) else { return };
         let (group, observers) = (self.metadata(), Vec::from_iter(view.observers().iter().map(ReplicaLocation::from)));

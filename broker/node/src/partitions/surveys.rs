@@ -1,7 +1,7 @@
 //! Finds out what a forced recovery would keep of this broker's replicas.
 //!
-//! A damaged replica is read completely, which can take longer than any call. So the reading goes on by itself, and its
-//! result is kept until the files change. There is at most one result for each partition.
+//! A damaged replica is read completely, which can take longer than a call may wait. So a background thread reads it,
+//! and the result is kept until the files change. There is at most one result for each partition.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};

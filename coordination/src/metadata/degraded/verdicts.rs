@@ -1,7 +1,7 @@
 //! Which brokers are degraded, and until when.
 //!
 //! A degraded controller gives up its office, so the verdicts cannot stay in its memory alone. Every broker has a copy,
-//! and sends it with its heartbeats. A verdict ends only through time, so a copy also ends without a controller.
+//! and sends it with its heartbeats. A verdict has an expiry time, so a copy also ends without a controller.
 
 use std::collections::BTreeMap;
 use std::fmt;
