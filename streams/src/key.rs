@@ -122,6 +122,13 @@ pub(crate) fn is_absent<K: Key>() -> bool {
     TypeId::of::<K>() == TypeId::of::<()>()
 }
 
+/// Returns a key's bytes.
+pub(crate) fn bytes_of(key: &impl Key) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    key.encode(&mut bytes);
+    bytes
+}
+
 /// Decodes the key of a record. The error is a whole reason to refuse the record.
 #[inline]
 pub(crate) fn of_record<K: Key>(bytes: Option<&[u8]>) -> Result<K, String> {

@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_client::placement::KeyPartitioner;
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::origins::Origins;
 use crate::plan::{InputId, OperatorId, Plan, tasks_topic};
+use crate::timestamp::millis;
+
+/// Stands for the retention of the sources, where that is not known.
+const USUAL_RETENTION: Duration = Duration::from_secs(7 * 86_400);
 
 /// A topic that exists in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +61,11 @@ pub(crate) struct Layout {
     pub(crate) record_bytes_max: BTreeMap<String, usize>,
     /// Local state of another generation is thrown away.
     pub(crate) generation: u64,
+    /// Whether the app may store what corrections and lookups by time need. If not, the clock moves the firm time, and a
+    /// lookup gets the newest value.
+    pub(crate) corrects: bool,
+    /// For how long a quiet partition keeps results open to corrections, in milliseconds.
+    pub(crate) corrects_for: i64,
 }
 
 impl Layout {
@@ -64,6 +74,8 @@ impl Layout {
         let mut layout = Self {
             partitions: vec![0; plan.inputs.len()],
             partitioners: vec![KeyPartitioner::default(); plan.inputs.len()],
+            corrects: true,
+            corrects_for: millis(plan.settings.correct_for.unwrap_or(USUAL_RETENTION)),
             plan,
             stages: Vec::new(),
             origins: BTreeMap::new(),

@@ -25,8 +25,8 @@
 //! - Results, state and positions are committed in one transaction. No crash, of a process or of a broker, counts a record
 //!   twice or skips one.
 //! - State is kept in compacted topics. A process has a copy on its disk, which may be lost at any time.
-//! - Whether a record is late depends only on its own partition, and a window closes when all partitions have passed it.
-//!   So a replay gives the same windows.
+//! - The last result for each key and window depends on the records, not on pauses, speed or the clock. So a replay gives
+//!   the same. A result that the clock has caused is [corrected](RecordInfo::is_correction) if a record changes it.
 //! - What cannot go on correctly stops, with an [`Error`] that says what to do.
 //!
 //! `docs/streams.md` is the manual, and `docs/internals/streams.md` has the reasons. The crate knows only the public API of
@@ -59,8 +59,8 @@ mod timestamp;
 mod topic;
 
 pub use api::{
-    Aggregate, App, Context, Everywhere, InWindow, Pattern, Processor, Row, Sink, Stream, Table, Window, Windowed,
-    Within,
+    Aggregate, App, Context, Everywhere, InWindow, Number, Pattern, Processor, RecordInfo, Row, Sink, Stream, Table,
+    Window, Windowed, Within,
 };
 pub use error::{BoxError, Error, ErrorKind};
 pub use flowstone_client::Client;

@@ -144,7 +144,7 @@ impl Manifest {
         let inputs = plan.inputs.iter().map(|input| InputEntry {
             topic: input.topic.clone(),
             is_shuffle: input.is_shuffle(),
-            is_timed: input.is_timed,
+            is_timed: input.holds_results,
         });
         next.app = AppEntry {
             format: if next.stores.values().any(|store| store.partitioner.is_some()) {

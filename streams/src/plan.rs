@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::engine::{Operator, Raw, Scope, State};
 use crate::error::{BoxError, Error, ErrorKind, Result};
+use crate::layout::Layout;
 
 /// Index in [`Plan::inputs`].
 pub(crate) type InputId = usize;
@@ -55,6 +56,10 @@ pub(crate) struct Settings {
     pub(crate) delivery: Delivery,
     pub(crate) commit_every: Duration,
     pub(crate) quiet_after: Option<Duration>,
+    /// `None` stands for the retention of the sources.
+    pub(crate) correct_for: Option<Duration>,
+    pub(crate) jump_max: Duration,
+    pub(crate) lookup_history: Duration,
     pub(crate) session_timeout: Duration,
     pub(crate) call_timeout: Duration,
     pub(crate) standbys: u16,
@@ -70,6 +75,9 @@ impl Default for Settings {
             delivery: Delivery::ExactlyOnce,
             commit_every: Duration::from_millis(100),
             quiet_after: Some(Duration::from_secs(10)),
+            correct_for: None,
+            jump_max: Duration::from_secs(3600),
+            lookup_history: Duration::from_secs(3600),
             session_timeout: Duration::from_secs(10),
             call_timeout: Duration::from_secs(30),
             standbys: 0,
@@ -93,6 +101,12 @@ pub(crate) struct Input {
     pub(crate) time: TimeSource,
     /// Whether a step depends on this input's time.
     pub(crate) is_timed: bool,
+    /// Whether results wait for this input's time. A time that cannot be right then makes a bad record.
+    pub(crate) holds_results: bool,
+    /// Whether a lookup waits until this input is caught up.
+    pub(crate) is_awaited: bool,
+    /// Whether it feeds the table of a lookup, and the stream of none. Its records are taken before all others.
+    pub(crate) goes_first: bool,
     pub(crate) is_table: bool,
 }
 
@@ -109,17 +123,21 @@ pub(crate) enum TimeSource {
 }
 
 /// The time of an input, as a later step sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Clock {
     pub(crate) input: InputId,
-    /// How far the results of the steps in between can lie behind the input's time, in milliseconds.
+    /// How far the results of the steps in between usually lie behind the input's time, in milliseconds.
     pub(crate) delay: i64,
+    /// How far they can lie behind, with their corrections. Each of `lookups` adds the app's history to that.
+    pub(crate) firm_delay: i64,
+    /// The lookups in between.
+    pub(crate) lookups: Vec<OperatorId>,
     /// Whether the records have passed `event_time` or `processing_time`.
     pub(crate) is_assigned: bool,
 }
 
 /// Creates an operator for one task. It gets a [`State`] if its plan has a store.
-pub(crate) type Opener = Box<dyn Fn(Option<State>) -> Result<Box<dyn Operator>> + Send + Sync>;
+pub(crate) type Opener = Box<dyn Fn(Option<State>, &Layout, OperatorId) -> Result<Box<dyn Operator>> + Send + Sync>;
 
 /// A step that remembers something. Each task that reads one of its `feeds` has an instance of it.
 pub(crate) struct OperatorPlan {
@@ -127,6 +145,12 @@ pub(crate) struct OperatorPlan {
     pub(crate) feeds: Vec<InputId>,
     /// Empty if the operator does not depend on time.
     pub(crate) clocks: Vec<Clock>,
+    /// Whether its results wait for that time. If not, it only forgets by it.
+    pub(crate) waits_for_time: bool,
+    /// For a lookup: the clocks of its table.
+    pub(crate) awaits: Vec<Clock>,
+    /// For the store of a table: the lookups that ask it for earlier values.
+    pub(crate) lookups: Vec<OperatorId>,
     pub(crate) store: Option<StorePlan>,
     pub(crate) open: Opener,
 }
@@ -156,6 +180,11 @@ impl Input {
     pub(crate) fn is_shuffle(&self) -> bool {
         matches!(self.time, TimeSource::Writers(_))
     }
+
+    /// Returns whether a task has read all that it knows of this input, before it takes a record for a lookup.
+    pub(crate) fn is_ahead(&self) -> bool {
+        self.goes_first && !self.is_shuffle()
+    }
 }
 
 impl Plan {
@@ -174,7 +203,19 @@ impl Plan {
     }
 
     pub(crate) fn input(&mut self, topic: String, step: StepId, time: TimeSource) -> InputId {
-        self.inputs.push(Input { topic, step, decoders: Vec::new(), time, is_timed: false, is_table: false });
+        let (is_timed, holds_results, is_awaited, goes_first, is_table) = Default::default();
+        let decoders = Vec::new();
+        self.inputs.push(Input {
+            topic,
+            step,
+            decoders,
+            time,
+            is_timed,
+            holds_results,
+            is_awaited,
+            goes_first,
+            is_table,
+        });
         self.inputs.len() - 1
     }
 
@@ -207,25 +248,51 @@ impl Plan {
 
     /// Finds the inputs whose time matters, and checks the program.
     pub(crate) fn finish(mut self) -> Result<Self> {
-        let mut clocks: Vec<Clock> = self.operators.iter().flat_map(|operator| operator.clocks.clone()).collect();
-        while let Some(clock) = clocks.pop() {
-            let input = &mut self.inputs[clock.input];
-            let was_timed = std::mem::replace(&mut input.is_timed, true);
-            match &input.time {
-                TimeSource::Writers(writers) if !was_timed => clocks.extend(writers),
-                TimeSource::Event | TimeSource::Processing if !clock.is_assigned => self.mistakes.push(format!(
-                    "one branch of `{}` sets its time, and another uses its records' timestamps; a source has one \
-                     time, so call `event_time` or `processing_time` before it branches",
-                    input.topic
-                )),
-                _ => {}
-            }
-        }
+        self.find_timed_inputs();
         self.check_names();
         self.check_settings();
         match self.mistakes.first() {
             Some(mistake) => Err(Error::new(ErrorKind::Definition, format!("app `{}`: {mistake}", self.name))),
             None => Ok(self),
+        }
+    }
+
+    /// Returns the clocks that `of` has for the operators, and those from which the shuffles among them get their time.
+    fn clocks_behind(&self, of: impl Fn(&OperatorPlan) -> &[Clock]) -> Vec<Clock> {
+        let (mut left, mut found): (Vec<_>, Vec<Clock>) = (self.operators.iter().flat_map(of).collect(), Vec::new());
+        while let Some(clock) = left.pop() {
+            if let TimeSource::Writers(writers) = &self.inputs[clock.input].time
+                && found.iter().all(|known| known.input != clock.input)
+            {
+                left.extend(writers);
+            }
+            found.push(clock.clone());
+        }
+        found
+    }
+
+    fn find_timed_inputs(&mut self) {
+        for clock in self.clocks_behind(|operator| &operator.clocks) {
+            self.inputs[clock.input].is_timed = true;
+        }
+        for clock in self.clocks_behind(|operator| if operator.waits_for_time { &operator.clocks } else { &[] }) {
+            let input = &mut self.inputs[clock.input];
+            input.holds_results = true;
+            if matches!(input.time, TimeSource::Event | TimeSource::Processing) && !clock.is_assigned {
+                self.mistakes.push(format!(
+                    "one branch of `{}` sets its time, and another uses its records' timestamps; a source has one \
+                     time, so call `event_time` or `processing_time` before it branches",
+                    input.topic
+                ));
+            }
+        }
+        for clock in self.clocks_behind(|operator| &operator.awaits) {
+            (self.inputs[clock.input].is_timed, self.inputs[clock.input].is_awaited) = (true, true);
+        }
+        let lookups = || self.operators.iter().filter(|operator| !operator.awaits.is_empty());
+        for (id, input) in self.inputs.iter_mut().enumerate() {
+            input.goes_first = lookups().flat_map(|it| &it.awaits).any(|clock| clock.input == id)
+                && lookups().flat_map(|it| &it.clocks).all(|clock| clock.input != id);
         }
     }
 

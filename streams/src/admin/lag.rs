@@ -53,7 +53,10 @@ pub async fn lag(access: &Access, name: &str) -> Outcome<Lag> {
     let mut inputs = Vec::new();
     for progress in of_inputs(&app).await? {
         let record = ledgers.get(progress.partition as usize).and_then(|ledger| ledger.inputs.get(&progress.topic));
-        inputs.push(InputLag { time: record.map(|record| record.time).filter(|time| *time > NO_TIME), progress });
+        inputs.push(InputLag {
+            time: record.map(|it| it.provisional.unwrap_or(it.time)).filter(|time| *time > NO_TIME),
+            progress,
+        });
     }
     let is_awaited =
         |topic: &str| app.manifest.app.inputs.iter().any(|it| it.topic == topic && it.is_timed && !it.is_shuffle);

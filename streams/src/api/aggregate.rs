@@ -3,73 +3,145 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Stream, Table};
+use super::lineage::TimeUse;
+use super::{Aggregate, Number, Stream, Table};
+use crate::engine::{Moment, Standing};
+use crate::error::BoxError;
 use crate::key::Key;
-use crate::operators::combiner::{Adder, Combiner, Piece};
-use crate::operators::table::Values;
+use crate::operators::adder::{Adder, Piece};
+use crate::operators::combiner::Combiner;
+use crate::operators::shape::Shape;
+use crate::operators::table::{Apply, TableStore};
 use crate::plan::StepId;
 use crate::topic::{Data, Value, message_pack};
-
-/// A sum of values that can be merged with another one.
-///
-/// Merging is what makes it cheap: values are added up before a shuffle, a sliding window keeps each slice of time once,
-/// and two sessions can grow together. Adding values one by one must give the same as adding them in parts and merging
-/// those. The values of one partition are added in their order, except across slices and sessions, which merge by time.
-pub trait Aggregate<V>: Data + Default {
-    /// Adds one value.
-    fn add(&mut self, value: V);
-
-    /// Adds the values of another sum.
-    fn merge(&mut self, later: Self);
-}
-
-impl<V, A: Aggregate<V>> Adder<V, A> {
-    pub(super) const OF_AGGREGATE: Self = Self { add: A::add, merge: A::merge };
-}
-
-impl<V> Adder<V, u64> {
-    pub(super) const COUNT: Self = Self { add: |count, _| *count += 1, merge: |count, later| *count += later };
-}
 
 /// Which values of a key may be added up before a shuffle.
 pub(super) enum Combine {
     /// All, until the flag is set.
     Unless(Arc<AtomicBool>),
+    /// Those in the same slice, if they count for all its windows.
+    InSlice(Shape),
     /// Those in the same span of time of this length.
     Within(i64),
     Never,
+}
+
+impl Combine {
+    /// Returns what the values that may be added to this one have in common, or `None` if it goes alone.
+    #[inline]
+    fn span(&self, moment: Moment) -> Option<i64> {
+        match self {
+            Self::Unless(flag) => (!flag.load(Ordering::Relaxed)).then_some(0),
+            Self::InSlice(shape) => Some(shape.slice_of(moment.time)).filter(|slice| *slice > shape.closed_to(moment)),
+            Self::Within(length) => Some(moment.time.div_euclid(*length)),
+            Self::Never => None,
+        }
+    }
+}
+
+/// How the values of a stream change a table.
+pub(super) struct Changes<A, Change, Encode> {
+    pub(super) change: Change,
+    /// Turns a value into the bytes for `apply`, which does the same as `change`.
+    pub(super) encode: Encode,
+    pub(super) apply: Apply<A>,
+}
+
+pub(super) fn encoded<T: Data>(value: &T) -> Result<Option<Vec<u8>>, BoxError> {
+    let mut bytes = Vec::new();
+    (message_pack().encode)(value, &mut bytes).map(|()| Some(bytes))
+}
+
+pub(super) fn decoded<T: Data>(bytes: Option<&[u8]>) -> Result<T, BoxError> {
+    (message_pack().decode)(bytes.unwrap_or_default())
 }
 
 impl<K: Key, V: Value> Stream<K, V> {
     /// Counts the records of each key. `name` is the name of the store.
     #[track_caller]
     pub fn count(&self, name: &str) -> Table<K, u64> {
-        self.add_up(name, "count", Adder::COUNT)
+        self.add_up(name, "count", Adder::count())
+    }
+
+    /// Adds up a number of each record, for each key. `name` is the name of the store.
+    #[track_caller]
+    pub fn sum<N: Number>(&self, name: &str, number: impl Fn(&V) -> N + Send + Sync + 'static) -> Table<K, N> {
+        self.add_up(name, "sum", Adder::sum(number))
+    }
+
+    /// Keeps the least of what `of` returns, for each key. `name` is the name of the store.
+    #[track_caller]
+    pub fn min<A: Data + PartialOrd>(&self, name: &str, of: impl Fn(&V) -> A + Send + Sync + 'static) -> Table<K, A> {
+        self.add_up(name, "minimum", Adder::best(of, A::lt))
+    }
+
+    /// Keeps the greatest of what `of` returns, for each key. `name` is the name of the store.
+    #[track_caller]
+    pub fn max<A: Data + PartialOrd>(&self, name: &str, of: impl Fn(&V) -> A + Send + Sync + 'static) -> Table<K, A> {
+        self.add_up(name, "maximum", Adder::best(of, A::gt))
+    }
+
+    /// Combines the values of each key: `f` gets the result so far, and a later value. `name` is the name of the store.
+    ///
+    /// Values are combined in parts, so the later value may itself be a result. `f` must be associative, as `max` is.
+    /// For any other function, use [`fold`](Self::fold).
+    #[track_caller]
+    pub fn reduce(&self, name: &str, f: impl Fn(&V, V) -> V + Send + Sync + 'static) -> Table<K, V>
+    where
+        V: Data,
+    {
+        self.add_up(name, "reduction", Adder::merging(|value| value, move |sum, later| *sum = f(sum, later)))
     }
 
     /// Adds up the values of each key. `name` is the name of the store.
     #[track_caller]
     pub fn aggregate<A: Aggregate<V>>(&self, name: &str) -> Table<K, A> {
-        self.add_up(name, "aggregate", Adder::OF_AGGREGATE)
+        self.add_up(name, "aggregate", Adder::of_aggregate())
     }
 
     /// Changes a value for each key with each record. It is for sums that cannot be merged, so every record goes through
     /// the shuffle. `name` is the name of the store.
+    ///
+    /// If a record is corrected, the key's value is computed again without it, and then gets the correction.
     #[track_caller]
     pub fn fold<A: Data + Default>(&self, name: &str, f: impl Fn(&mut A, V) + Send + Sync + 'static) -> Table<K, A>
     where
         V: Data,
     {
-        let step = self.step(name);
-        self.in_place(name, step)
-            .into_table(name, "fold", step, move |sum, value| f(sum.get_or_insert_default(), value))
+        let (step, f) = (self.step(name), Arc::new(f));
+        let change = move |sum: &mut Option<A>, value| f(sum.get_or_insert_default(), value);
+        self.in_place(name, step).changing(name, "fold", step, change)
+    }
+
+    /// Returns a table whose values the records change. They must be in the partitions of their keys.
+    pub(super) fn changing<A: Data>(
+        self,
+        name: &str,
+        kind: &str,
+        step: StepId,
+        change: impl Fn(&mut Option<A>, V) + Clone + Send + Sync + 'static,
+    ) -> Table<K, A>
+    where
+        V: Data,
+    {
+        let again = change.clone();
+        let apply: Apply<A> = Arc::new(move |sum, bytes| decoded(bytes).map(|value| again(sum, value)));
+        self.into_table(name, kind, step, Changes { change, encode: |value| encoded(&value), apply })
     }
 
     #[track_caller]
-    fn add_up<A: Data + Default>(&self, name: &str, kind: &str, adder: Adder<V, A>) -> Table<K, A> {
+    pub(super) fn add_up<A: Data>(&self, name: &str, kind: &str, adder: Adder<V, A>) -> Table<K, A> {
         let (step, wants_each_change) = (self.step(name), Arc::new(AtomicBool::new(false)));
-        let pieces = self.pieces(name, step, adder, Combine::Unless(wants_each_change.clone()));
-        let mut table = pieces.into_table(name, kind, step, move |sum, piece| piece.add_to(adder, sum));
+        let pieces = self.pieces(name, step, &adder, Combine::Unless(wants_each_change.clone()));
+        let of_piece = adder.clone();
+        let encode = move |piece: Piece<V, A>| encoded(&piece.into_sum(&of_piece));
+        let change = move |sum: &mut Option<A>, piece: Piece<V, A>| {
+            piece.add_to(&adder, sum);
+            adder.tidy(sum);
+        };
+        let again = change.clone();
+        let apply: Apply<A> = Arc::new(move |sum, bytes| decoded(bytes).map(|later| again(sum, Piece::Sum(0, later))));
+        let mut table = pieces.into_table(name, kind, step, Changes { change, encode, apply });
         table.wants_each_change.push(wants_each_change);
         table
     }
@@ -79,43 +151,80 @@ impl<K: Key, V: Value> Stream<K, V> {
         name: &str,
         kind: &str,
         step: StepId,
-        change: impl Fn(&mut Option<A>, V) + Send + Sync + 'static,
+        Changes { change, encode, apply }: Changes<
+            A,
+            impl Fn(&mut Option<A>, V) + Send + Sync + 'static,
+            impl Fn(V) -> Result<Option<Vec<u8>>, BoxError> + Send + Sync + 'static,
+        >,
     ) -> Table<K, A> {
-        let (table, id) = Table::stored(&self.lineage.after(name, 0), kind, step, message_pack());
+        let time = if self.lineage.is_correctable { TimeUse::Forgets } else { TimeUse::Ignores };
+        let (table, id) = Table::stored(&self.lineage.after(name), (kind, step, time), message_pack(), apply);
         let touched = table.touched.clone();
         self.outlet.add(move |scope, key, value| {
-            scope.with(id, |values: &mut Values<K, A>, _| values.update(&key, |sum| change(sum, value)))?;
-            touched.push(scope, key, ())
+            let refusal =
+                scope.with(id, |store: &mut TableStore<K, A>, scope| match store.keeps_change(scope, &key)? {
+                    true => match encode(value) {
+                        Ok(bytes) => store.change(scope, &key, bytes).map(|()| None),
+                        Err(error) => Ok(Some(error)),
+                    },
+                    false => store.values.update(&key, |sum| change(sum, value)).map(|()| None),
+                })?;
+            match refusal {
+                Some(error) => scope.reject(format_args!("its value cannot be encoded: {error}")),
+                None => scope.at(scope.moment.firm(), |scope| touched.push(scope, key, ())),
+            }
         });
         table
     }
 
     /// Returns the values in the partitions of their keys. If that takes a shuffle, sums go through it, not values.
-    pub(super) fn pieces<A: Data + Default>(
+    ///
+    /// If the adder has an inverse, all pieces are firm.
+    pub(super) fn pieces<A: Data>(
         &self,
         name: &str,
         step: StepId,
-        adder: Adder<V, A>,
+        adder: &Adder<V, A>,
         combine: Combine,
     ) -> Stream<K, Piece<V, A>> {
-        if !self.lineage.is_moved {
-            return self.then(step, |scope, key, value, out| out.push(scope, key, Piece::One(value)));
+        let negate = adder.inverse.as_ref().map(|inverse| inverse.negate);
+        let (first, adder) = (adder.first.clone(), adder.clone());
+        let piece_of = move |moment: Moment, value| match negate {
+            Some(negate) if moment.standing.is_withdrawal() => {
+                (moment.firm(), Piece::Sum(moment.time, negate(first(value))))
+            }
+            Some(_) => (moment.firm(), Piece::One(value)),
+            None => (moment, Piece::One(value)),
+        };
+        let mut lineage = self.lineage.clone();
+        lineage.is_correctable &= negate.is_none();
+        if !lineage.is_moved {
+            let pieces = self.then(step, move |scope, key, value, out| {
+                let (moment, piece) = piece_of(scope.moment, value);
+                scope.at(moment, |scope| out.push(scope, key, piece))
+            });
+            return Stream { lineage, ..pieces };
         }
-        let sums: Stream<K, (i64, A)> = Stream::new(self.lineage.clone());
+        let sums: Stream<K, (i64, A)> = Stream::new(lineage);
         let (for_combiner, out) = (sums.outlet.clone(), sums.outlet.clone());
         let id = self.lineage.operator(step, move || Combiner::new(for_combiner.clone()));
         self.outlet.add(move |scope, key, value| {
-            let time = scope.moment.time;
-            let span = match &combine {
-                Combine::Unless(flag) if !flag.load(Ordering::Relaxed) => 0,
-                Combine::Within(length) => time.div_euclid(*length),
-                Combine::Unless(_) | Combine::Never => {
-                    scope.step = step;
-                    return out.push(scope, key, (time, Piece::One(value).into_sum(adder)));
+            let (moment, piece) = piece_of(scope.moment, value);
+            match combine.span(moment) {
+                Some(span) if moment.standing == Standing::Firm => {
+                    scope.with(id, |combiner: &mut Combiner<K, A>, _| {
+                        combiner.add((key, span), moment.time, &adder, piece)
+                    });
+                    return Ok(());
                 }
-            };
-            scope.with(id, |combiner: &mut Combiner<K, A>, _| (adder.add)(combiner.sum(key, span, time), value));
-            Ok(())
+                Some(span) => {
+                    scope.with(id, |combiner: &mut Combiner<K, A>, scope| {
+                        combiner.release(scope, &(key.clone(), span))
+                    })?;
+                }
+                None => scope.step = step,
+            }
+            scope.at(moment, |scope| out.push(scope, key, (moment.time, piece.into_sum(&adder))))
         });
         sums.shuffled(name, step)
             .then(step, |scope, key, (first, sum), out| out.push(scope, key, Piece::Sum(first, sum)))

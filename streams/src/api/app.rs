@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use flowstone_client::Client;
 
-use super::lineage::Lineage;
+use super::lineage::{Lineage, TimeUse};
 use super::{Everywhere, Sink, Stream, Table};
+use crate::engine::Notice;
 use crate::error::Result;
 use crate::key::{self, Key};
 use crate::locked;
-use crate::operators::table::Values;
+use crate::operators::table::{Apply, TableStore};
 use crate::plan::{Delivery, Plan, Settings, WholeCopy};
 use crate::runtime::{self, Running, SinkRunner};
 use crate::testing::Test;
@@ -61,10 +62,29 @@ impl App {
         self.set(|settings| settings.delivery = Delivery::AtMostOnce)
     }
 
-    /// Sets after which silence a partition counts as quiet; 10 s by default. The time of a quiet partition follows the
-    /// clock, by this much behind, so that windows close. `None` is for loads of old records, which would then be late.
+    /// Sets after which silence a partition counts as quiet; 10 s by default. Results are then given as if its time
+    /// followed the clock, by this much behind, and are corrected if an older record follows. With `None`, they wait for
+    /// its records.
     pub fn quiet_after(self, time: Option<Duration>) -> Self {
         self.set(|settings| settings.quiet_after = time)
+    }
+
+    /// Sets for how long results stay open to corrections by a quiet partition. Their state is kept that long. After it, a
+    /// record that is older than this is late. By default it is the longest retention of the sources.
+    pub fn correct_for(self, time: Duration) -> Self {
+        self.set(|settings| settings.correct_for = Some(time))
+    }
+
+    /// Sets how far one record may move its partition's time; an hour by default. A larger jump counts only once the
+    /// partition's next record confirms it. So one wrong clock does not make all later records late.
+    pub fn jump_max(self, time: Duration) -> Self {
+        self.set(|settings| settings.jump_max = time)
+    }
+
+    /// Sets how far a stream and the table of its [`lookup`](Stream::lookup) may be apart; an hour by default. The table
+    /// keeps old values for that long, and the lookup keeps the stream's records.
+    pub fn lookup_history(self, time: Duration) -> Self {
+        self.set(|settings| settings.lookup_history = time)
     }
 
     /// Sets the folder for this process's copy of the state. By default it is the first of `flowstone-state/APP/1`,
@@ -100,9 +120,25 @@ impl App {
         self.set(|settings| settings.dead_letters = Some(topic.to_owned()))
     }
 
-    /// Reads the committed records of a topic, from its start. A record without a value is a bad record.
+    /// Reads the committed records of a topic, from its start. It skips tombstones.
     #[track_caller]
     pub fn stream<K: Key, V: Value>(&self, topic: Topic<K, V>) -> Stream<K, V> {
+        self.read(topic, |value| value)
+    }
+
+    /// As [`stream`](Self::stream). A tombstone gives `None`.
+    #[track_caller]
+    pub fn stream_with_tombstones<K: Key, V: Value>(&self, topic: Topic<K, V>) -> Stream<K, Option<V>> {
+        self.read(topic, Some)
+    }
+
+    /// Reads a topic. `keep` gets `None` for a tombstone, and returns `None` to skip it.
+    #[track_caller]
+    fn read<K: Key, V: Value, U: Value>(
+        &self,
+        topic: Topic<K, V>,
+        keep: impl Fn(Option<V>) -> Option<U> + Send + Sync + 'static,
+    ) -> Stream<K, U> {
         let mut plan = locked(&self.plan);
         let step = plan.step("stream");
         let input = plan.source(topic.name(), step);
@@ -111,8 +147,13 @@ impl App {
         let (out, codec) = (stream.outlet.clone(), topic.codec);
         plan.inputs[input].decoders.push(Box::new(move |scope, raw| {
             scope.step = step;
-            let no_value = || "it has no value; read a topic with tombstones as a table".to_owned();
-            let value = raw.value.ok_or_else(no_value).and_then(|bytes| codec.of_record(bytes));
+            let value = raw.value.map(|bytes| codec.of_record(bytes)).transpose().map(&keep);
+            let Some(value) = value.transpose() else {
+                scope.note(Notice::Tombstone, |scope| {
+                    format!("{} is a tombstone, and is skipped; `stream_with_tombstones` passes it on", scope.place())
+                });
+                return Ok(());
+            };
             match key::of_record(raw.key).and_then(|key| Ok((key, value?))) {
                 Ok((key, value)) => out.push(scope, key, value),
                 Err(reason) => scope.reject(reason),
@@ -128,7 +169,8 @@ impl App {
         let step = locked(&self.plan).step("table");
         let input = locked(&self.plan).source(topic.name(), step);
         let (lineage, codec) = (Lineage::of(self.plan.clone(), topic.name(), input), topic.codec);
-        let (table, id) = Table::stored(&lineage, "table", step, codec);
+        let apply: Apply<V> = Arc::new(move |value, bytes| bytes.map(codec.decode).transpose().map(|new| *value = new));
+        let (table, id) = Table::stored(&lineage, ("table", step, TimeUse::Ignores), codec, apply);
         let (mut plan, touched) = (locked(&self.plan), table.touched.clone());
         if key::is_absent::<K>() {
             plan.mistakes.push(format!("the table `{}` needs a key other than `()`", topic.name()));
@@ -142,7 +184,13 @@ impl App {
                 Err(reason) => return scope.reject(reason),
             };
             let changed = touched.is_used().then(|| key.clone());
-            scope.with(id, |values: &mut Values<K, V>, _| values.set(key, value));
+            scope.with(id, |store: &mut TableStore<K, V>, scope| {
+                if store.keeps_change(scope, &key)? {
+                    return store.change(scope, &key, raw.value.map(<[u8]>::to_vec));
+                }
+                store.values.set(key, value);
+                Ok(())
+            })?;
             changed.map_or(Ok(()), |key| touched.push(scope, key, ()))
         }));
         table

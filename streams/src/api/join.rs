@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Stream;
-use super::lineage::NewStore;
+use super::lineage::{NewStore, TimeUse};
 use crate::key::Key;
 use crate::operators::join::{Join, Joiner, Span};
 use crate::timestamp::millis;
@@ -27,11 +27,20 @@ impl Within {
         Self(Span { before: millis(time), after: millis(time), grace: Self::GRACE })
     }
 
-    /// Sets how far a record may lie behind the newest one of its partition; a minute by default. A record that is
-    /// further behind is late: it is counted and dropped.
+    /// Sets how long a record's window stays open after its end; a minute by default. A record is late if its own partition
+    /// has passed that: it is counted, logged and dropped.
     #[must_use]
     pub fn grace(self, time: Duration) -> Self {
         Self(Span { grace: millis(time), ..self.0 })
+    }
+
+    /// Returns the records of one side that come too late for a join within this span.
+    #[track_caller]
+    pub fn late<K: Key, V: Value>(self, side: &Stream<K, V>) -> Stream<K, V> {
+        side.then(side.step("late"), move |scope, key, value, out| {
+            let is_late = scope.moment.time + self.0.behind_max(scope.layout.corrects) < scope.moment.seen;
+            if is_late { out.push(scope, key, value) } else { Ok(()) }
+        })
     }
 }
 
@@ -50,7 +59,8 @@ impl<K: Key, V: Data> Stream<K, V> {
     }
 
     /// As [`join`](Self::join). Besides, a record of this stream that has found no partner gives a result with `None`,
-    /// once its window and the grace have passed.
+    /// once its window and the grace have passed. A partner that counts after that
+    /// [corrects](crate::RecordInfo::is_correction) the result.
     #[track_caller]
     pub fn left_join<W: Data, U: Value>(
         &self,
@@ -75,12 +85,17 @@ impl<K: Key, V: Data> Stream<K, V> {
         let (left, right) =
             (self.in_place(&format!("{name}.left"), step), other.in_place(&format!("{name}.right"), step));
         let lineage = left.lineage.with(&right.lineage);
-        let results = Stream::new(lineage.after(name, if is_left { span.keeps_left() } else { span.grace }));
+        let (delay, firm_delay) =
+            if is_left { (span.waits(), span.keeps_left(true)) } else { (span.grace, span.waits()) };
+        let mut results = Stream::new(lineage.after(name).delayed(delay, firm_delay));
+        results.lineage.is_correctable = is_left || lineage.is_correctable;
+        results.lineage.is_looked_up = lineage.is_looked_up;
         let (what, out) = (if is_left { "left join" } else { "join" }, results.outlet.clone());
         let kind = format!("{what} from {} ms before to {} ms after", span.before, span.after);
-        let store = NewStore { name, kind, step, is_timed: true, query: None };
-        let id =
-            lineage.store::<K, _>(store, move |state| Ok(Join::new(state, span, is_left, joiner.clone(), out.clone())));
+        let store = NewStore { name, kind, step, time: TimeUse::Waits, query: None };
+        let id = lineage.store::<K, _>(store, move |state, layout, _| {
+            Join::open(state, layout, (span, is_left), joiner.clone(), out.clone())
+        });
         left.outlet.add(move |scope, key, value| {
             scope.with(id, |join: &mut Join<K, V, W, U>, scope| join.add_left(scope, key, value))
         });

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::engine::{Operator, State};
 use crate::error::Result;
 use crate::key::Key;
+use crate::layout::Layout;
 use crate::locked;
-use crate::plan::{Clock, InputId, OperatorId, OperatorPlan, Plan, Query, StepId, StorePlan};
+use crate::plan::{Clock, InputId, Opener, OperatorId, OperatorPlan, Plan, Query, StepId, StorePlan};
 
 #[derive(Clone)]
 pub(super) struct Lineage {
@@ -20,6 +21,10 @@ pub(super) struct Lineage {
     pub(super) clocks: Vec<Clock>,
     /// Whether the records may be in another partition than their key.
     pub(super) is_moved: bool,
+    /// Whether values may be withdrawn.
+    pub(super) is_correctable: bool,
+    /// Whether a lookup may correct a record, as opposed to a result of several.
+    pub(super) is_looked_up: bool,
     /// The source, while the records have passed only steps without state.
     pub(super) source: Option<InputId>,
 }
@@ -29,24 +34,35 @@ pub(super) struct NewStore<'a> {
     pub(super) name: &'a str,
     pub(super) kind: String,
     pub(super) step: StepId,
-    pub(super) is_timed: bool,
+    pub(super) time: TimeUse,
     pub(super) query: Option<Query>,
+}
+
+/// What an operator does with the time of its records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TimeUse {
+    Ignores,
+    /// It keeps something until the time has passed, but its results do not wait.
+    Forgets,
+    Waits,
 }
 
 impl Lineage {
     /// Returns the lineage of the records of an input.
     pub(super) fn of(plan: Arc<Mutex<Plan>>, name: &str, input: InputId) -> Self {
-        let clocks = vec![Clock { input, delay: 0, is_assigned: false }];
-        Self { plan, name: name.to_owned(), feeds: vec![input], clocks, is_moved: false, source: None }
+        let clocks = vec![Clock { input, delay: 0, firm_delay: 0, lookups: Vec::new(), is_assigned: false }];
+        let (is_moved, is_correctable, is_looked_up, source) = Default::default();
+        Self { plan, name: name.to_owned(), feeds: vec![input], clocks, is_moved, is_correctable, is_looked_up, source }
     }
 
     pub(super) fn plan(&self) -> MutexGuard<'_, Plan> {
         locked(&self.plan)
     }
 
-    /// Returns the lineage of another input of the same app.
+    /// Returns the lineage of the same records behind a shuffle.
     pub(super) fn behind(&self, input: InputId) -> Self {
-        Self::of(self.plan.clone(), &self.name, input)
+        let Self { is_correctable, is_looked_up, .. } = *self;
+        Self { is_correctable, is_looked_up, ..Self::of(self.plan.clone(), &self.name, input) }
     }
 
     /// Returns the lineage of the records of both.
@@ -57,15 +73,30 @@ impl Lineage {
     pub(super) fn with(&self, other: &Self) -> Self {
         assert!(Arc::ptr_eq(&self.plan, &other.plan), "`{}` and `{}` belong to different apps", self.name, other.name);
         let mut both = Self { is_moved: self.is_moved || other.is_moved, source: None, ..self.clone() };
+        both.is_correctable |= other.is_correctable;
+        both.is_looked_up |= other.is_looked_up;
         both.feeds.extend(other.feeds.iter().filter(|feed| !self.feeds.contains(feed)));
-        both.clocks.extend(other.clocks.iter().filter(|clock| !self.clocks.contains(clock)));
+        both.clocks.extend(other.clocks.iter().filter(|clock| !self.clocks.contains(clock)).cloned());
         both
     }
 
-    /// Returns the lineage of the results of a named step, which can lie `delay` behind its time.
-    pub(super) fn after(&self, name: &str, delay: i64) -> Self {
-        let clocks = self.clocks.iter().map(|clock| Clock { delay: clock.delay + delay, ..*clock }).collect();
-        Self { name: name.to_owned(), clocks, source: None, ..self.clone() }
+    /// Returns the lineage of the firm results of a named step.
+    pub(super) fn after(&self, name: &str) -> Self {
+        Self { name: name.to_owned(), is_correctable: false, is_looked_up: false, source: None, ..self.clone() }
+    }
+
+    /// Returns the lineage of results that may be corrected. They usually lie `delay` behind the step's time, and at
+    /// most `firm_delay`.
+    pub(super) fn delayed(mut self, delay: i64, firm_delay: i64) -> Self {
+        for clock in &mut self.clocks {
+            (clock.delay, clock.firm_delay) = (clock.delay + delay, clock.firm_delay + firm_delay);
+        }
+        Self { is_correctable: true, ..self }
+    }
+
+    /// Returns whether all records of a task come from one partition of a source, in its order.
+    pub(super) fn is_one_source(&self) -> bool {
+        matches!(self.feeds[..], [feed] if !self.plan().inputs[feed].is_shuffle())
     }
 
     /// Makes one task read the partitions of one number of all feeds.
@@ -79,35 +110,27 @@ impl Lineage {
         step: StepId,
         open: impl Fn() -> O + Send + Sync + 'static,
     ) -> OperatorId {
-        let open = Box::new(move |_| Ok(Box::new(open()) as _));
-        self.add(OperatorPlan { step, feeds: self.feeds.clone(), clocks: Vec::new(), store: None, open })
+        self.add(step, TimeUse::Ignores, None, Box::new(move |_, _, _| Ok(Box::new(open()))))
     }
 
     /// Adds an operator with a store. The records must be in the partitions of their keys.
     pub(super) fn store<K: Key, O: Operator>(
         &self,
-        NewStore { name, kind, step, is_timed, query }: NewStore<'_>,
-        open: impl Fn(State) -> Result<O> + Send + Sync + 'static,
+        NewStore { name, kind, step, time, query }: NewStore<'_>,
+        open: impl Fn(State, &Layout, OperatorId) -> Result<O> + Send + Sync + 'static,
     ) -> OperatorId {
         self.meet();
-        self.add(OperatorPlan {
-            step,
-            feeds: self.feeds.clone(),
-            clocks: if is_timed { self.clocks.clone() } else { Vec::new() },
-            store: Some(StorePlan {
-                name: name.to_owned(),
-                kind,
-                key_name: K::name(),
-                key_type: TypeId::of::<K>(),
-                query,
-            }),
-            open: Box::new(move |state| Ok(Box::new(open(state.expect("the state of a store"))?))),
-        })
+        let store = StorePlan { name: name.to_owned(), kind, key_name: K::name(), key_type: TypeId::of::<K>(), query };
+        let open: Opener =
+            Box::new(move |state, layout, id| Ok(Box::new(open(state.expect("the state of a store"), layout, id)?)));
+        self.add(step, time, Some(store), open)
     }
 
-    fn add(&self, operator: OperatorPlan) -> OperatorId {
-        let mut plan = self.plan();
-        plan.operators.push(operator);
+    fn add(&self, step: StepId, time: TimeUse, store: Option<StorePlan>, open: Opener) -> OperatorId {
+        let (mut plan, feeds) = (self.plan(), self.feeds.clone());
+        let clocks = if time == TimeUse::Ignores { Vec::new() } else { self.clocks.clone() };
+        let (waits_for_time, awaits, lookups) = (time == TimeUse::Waits, Vec::new(), Vec::new());
+        plan.operators.push(OperatorPlan { step, feeds, clocks, waits_for_time, awaits, lookups, store, open });
         plan.operators.len() - 1
     }
 }

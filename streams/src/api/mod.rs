@@ -2,24 +2,30 @@
 
 mod aggregate;
 mod app;
+mod everywhere;
+mod info;
 mod join;
 mod lineage;
+mod lookup;
 mod pattern;
 mod processor;
 mod sink;
 mod stream;
+mod sums;
 mod table;
 mod window;
 mod writer;
 
-pub use aggregate::Aggregate;
 pub use app::App;
+pub use everywhere::Everywhere;
+pub use info::RecordInfo;
 pub use join::Within;
 pub use pattern::Pattern;
 pub use processor::{Context, Processor};
 pub use sink::{Row, Sink};
 pub use stream::Stream;
+pub use sums::{Aggregate, Number};
 pub(crate) use table::Getter;
-pub use table::{Everywhere, Table};
+pub use table::Table;
 pub use window::{InWindow, Window, Windowed};
 pub(crate) use writer::Writer;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Stream;
-use super::lineage::NewStore;
+use super::lineage::{NewStore, TimeUse};
 use crate::key::Key;
 use crate::operators::pattern::Detector;
 use crate::timestamp::millis;
@@ -69,9 +69,29 @@ impl<V> Pattern<V> {
     }
 
     /// Sets how far an event may lie behind the newest one of its partition; a second by default. An event that is further
-    /// behind is late: it is counted and dropped. A match is found this much later.
+    /// behind is late: it is counted, logged and dropped. A match is found this much later.
     pub fn grace(self, time: Duration) -> Self {
         Self { grace: millis(time), ..self }
+    }
+
+    /// Returns the events that come too late for this pattern. Call it before [`detect`](Stream::detect).
+    #[track_caller]
+    pub fn late<K: Key>(&self, events: &Stream<K, V>) -> Stream<K, V>
+    where
+        V: Value,
+    {
+        let (grace, matters) = (self.grace, self.matters());
+        events.then(events.step("late"), move |scope, key, event, out| {
+            let is_late = scope.moment.time + grace < scope.moment.seen && matters(&event);
+            if is_late { out.push(scope, key, event) } else { Ok(()) }
+        })
+    }
+
+    /// Returns the test for events that can change a match. One that no step accepts can, by coming between two others.
+    fn matters(&self) -> impl Fn(&V) -> bool + Send + Sync + use<V> {
+        let wants_all = self.steps.iter().any(|step| step.is_adjacent);
+        let tests: Vec<_> = self.steps.iter().map(|step| step.accepts.clone()).collect();
+        move |event| wants_all || tests.iter().any(|accepts| accepts(event))
     }
 }
 
@@ -91,18 +111,17 @@ impl<K: Key, V: Data> Stream<K, V> {
         if !(1..=STEPS_MAX).contains(&pattern.steps.len()) {
             self.lineage.plan().mistakes.push(format!("the pattern of `{name}` must have 1 to {STEPS_MAX} events"));
         }
-        // An event that no step accepts matters only by coming between two others.
-        let (steps, wants_all) = (pattern.clone(), pattern.steps.iter().any(|step| step.is_adjacent));
-        let events = self.then(step, move |scope, key, event, out| {
-            let matters = wants_all || steps.steps.iter().any(|step| (step.accepts)(&event));
-            if matters { out.push(scope, key, event) } else { Ok(()) }
-        });
+        let matters = pattern.matters();
+        let events = self.then(
+            step,
+            move |scope, key, event, out| if matters(&event) { out.push(scope, key, event) } else { Ok(()) },
+        );
         let events = events.in_place(name, step);
-        let matches: Stream<K, Vec<V>> = Stream::new(events.lineage.after(name, pattern.grace));
+        let matches: Stream<K, Vec<V>> = Stream::new(events.lineage.after(name).delayed(pattern.grace, pattern.grace));
         let (kind, out) = (format!("pattern of {} events", pattern.steps.len()), matches.outlet.clone());
-        let store = NewStore { name, kind, step, is_timed: true, query: None };
+        let store = NewStore { name, kind, step, time: TimeUse::Waits, query: None };
         let id =
-            events.lineage.store::<K, _>(store, move |state| Ok(Detector::new(state, pattern.clone(), out.clone())));
+            events.lineage.store::<K, _>(store, move |state, _, _| Detector::open(state, pattern.clone(), out.clone()));
         events.outlet.add(move |scope, key, event| {
             scope.with(id, |detector: &mut Detector<K, V>, scope| detector.add(scope, &key, &event))
         });

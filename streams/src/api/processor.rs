@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Stream;
-use super::lineage::NewStore;
-use crate::engine::{Keyed, Timer, keyed_query};
+use super::lineage::{NewStore, TimeUse};
+use crate::engine::{Timer, keyed_query};
 use crate::error::BoxError;
 use crate::key::Key;
 use crate::operators::processor::Processing;
@@ -32,7 +32,24 @@ pub trait Processor: Send + Sync + 'static {
     /// Any reason to refuse the record.
     fn record(&self, at: &mut Context<'_, Self>, value: Self::In) -> Result<(), BoxError>;
 
+    /// Handles the [correction](crate::RecordInfo::is_correction) of a value that [`record`](Self::record) has got. `value`
+    /// is `None` if nothing takes its place.
+    ///
+    /// By default, the new result of a window, a join, a pattern or a timer goes to `record`. After a
+    /// [lookup](Stream::lookup) it does not, so that no record is handled twice. What is left out gets a line in the log.
+    ///
+    /// # Errors
+    /// Any reason to refuse the record.
+    fn correct(&self, at: &mut Context<'_, Self>, _earlier: Self::In, value: Option<Self::In>) -> Result<(), BoxError> {
+        let value = value.filter(|_| at.repeats);
+        at.has_ignored = value.is_none();
+        value.map_or(Ok(()), |value| self.record(at, value))
+    }
+
     /// Handles a timer of the key. It does nothing by default.
+    ///
+    /// While a partition is quiet, a timer of [`wake_at`](Context::wake_at) fires by the clock. If a record from before it
+    /// then arrives, the timer is undone: this is called once more, to learn which results to withdraw.
     ///
     /// # Errors
     /// Any reason to stop.
@@ -54,6 +71,9 @@ pub struct Context<'a, P: Processor + ?Sized> {
     pub(crate) due: [Option<i64>; 2],
     pub(crate) now: i64,
     pub(crate) earliest_wake: i64,
+    /// Whether [`Processor::correct`] passes a value on by default, and whether it has left one out.
+    pub(crate) repeats: bool,
+    pub(crate) has_ignored: bool,
 }
 
 impl<P: Processor + ?Sized> Context<'_, P> {
@@ -85,13 +105,14 @@ impl<K: Key, V: Data> Stream<K, V> {
     #[track_caller]
     pub fn process<P: Processor<Key = K, In = V>>(&self, name: &str, processor: P) -> Stream<K, P::Out> {
         let (step, processor) = (self.step(name), Arc::new(processor));
-        let placed = self.in_place(name, step);
-        let results = Stream::new(placed.lineage.after(name, 0));
+        let placed = self.in_place(name, step).paired(step);
+        let results = Stream::new(placed.lineage.after(name).delayed(0, 0));
         let (query, out) = (Some(keyed_query::<P::State>()), results.outlet.clone());
-        let store = NewStore { name, kind: "processor".to_owned(), step, is_timed: true, query };
-        let id = placed.lineage.store::<K, _>(store, move |state| {
-            Ok(Processing { processor: processor.clone(), keyed: Keyed::new(state), out: out.clone() })
-        });
+        let store = NewStore { name, kind: "processor".to_owned(), step, time: TimeUse::Waits, query };
+        let repeats = !placed.lineage.is_looked_up;
+        let id = placed
+            .lineage
+            .store::<K, _>(store, move |state, _, _| Processing::open(state, processor.clone(), repeats, out.clone()));
         placed.outlet.add(move |scope, key, value| {
             scope.with(id, |processing: &mut Processing<P>, scope| processing.record(scope, &key, value))
         });

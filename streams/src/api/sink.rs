@@ -1,5 +1,8 @@
 //! Sinks: what copies a topic into a database.
 
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::error::BoxError;
 use crate::timestamp::Timestamp;
 
@@ -35,8 +38,41 @@ pub trait Sink<K, V>: Send + 'static {
     /// Writes 1 to 1000 rows of one partition, in their order.
     fn write(&mut self, rows: &[Row<K, V>]) -> impl Future<Output = Result<(), BoxError>> + Send;
 
+    /// Handles the [correction](crate::RecordInfo::is_correction) of a result. `earlier` has the value that was written
+    /// before, with the place of the correction. `row` is `None` if nothing takes the place of that value.
+    ///
+    /// By default, `row` goes to [`write`](Self::write), which is right for upserts, and a withdrawal is ignored.
+    fn correct(
+        &mut self,
+        _earlier: Row<K, V>,
+        row: Option<Row<K, V>>,
+    ) -> impl Future<Output = Result<(), BoxError>> + Send
+    where
+        K: Send + Sync,
+        V: Send + Sync,
+    {
+        async move {
+            match row {
+                Some(row) => self.write(&[row]).await,
+                None => {
+                    ignored_withdrawal(std::any::type_name::<Self>());
+                    Ok(())
+                }
+            }
+        }
+    }
+
     /// Handles tombstones, as [`write`](Self::write) handles values. By default it ignores them.
     fn delete(&mut self, _rows: &[Row<K, ()>]) -> impl Future<Output = Result<(), BoxError>> + Send {
         async { Ok(()) }
+    }
+}
+
+/// Tells the log that a sink keeps a result which no longer counts, at most once a minute.
+fn ignored_withdrawal(sink: &str) {
+    static TOLD_AT: AtomicI64 = AtomicI64::new(0);
+    let now = Timestamp::now().0;
+    if TOLD_AT.fetch_update(Relaxed, Relaxed, |told_at| (now - told_at >= 60_000).then_some(now)).is_ok() {
+        tracing::warn!("the sink `{sink}` keeps a result that was withdrawn; implement `Sink::correct`");
     }
 }

@@ -10,6 +10,7 @@ use crate::engine::{Outlet, Scope, shuffle};
 use crate::error::{BoxError, Result};
 use crate::key::Key;
 use crate::operators::calls::{Call, Calls};
+use crate::operators::pairs::{Paired, Pairs};
 use crate::plan::{StepId, TimeSource};
 use crate::timestamp::Timestamp;
 use crate::topic::{Data, Topic, Value};
@@ -54,6 +55,20 @@ impl<K: Key, V: Value> Stream<K, V> {
         next
     }
 
+    /// Returns the values, each with the earlier one that it corrects.
+    pub(super) fn paired(&self, step: StepId) -> Stream<K, Paired<V>> {
+        if !self.lineage.is_correctable {
+            return self.then(step, |scope, key, value, out| out.push(scope, key, Paired::New(value)));
+        }
+        let next = Stream::new(self.lineage.clone());
+        let out = next.outlet.clone();
+        let id = self.lineage.operator(step, move || Pairs::new(out.clone()));
+        self.outlet.add(move |scope, key, value| {
+            scope.with(id, |pairs: &mut Pairs<K, V>, scope| pairs.add(scope, key, value))
+        });
+        next
+    }
+
     /// Takes each record's time from its value, instead of its timestamp. A time before 1970, or more than a day ahead
     /// of the clock, makes a bad record.
     ///
@@ -68,7 +83,9 @@ impl<K: Key, V: Value> Stream<K, V> {
     #[track_caller]
     pub fn processing_time(&self) -> Self {
         let source = self.lineage.source.unwrap_or_default();
-        self.timed("processing_time", TimeSource::Processing, move |scope, _| scope.now.max(scope.times[source]))
+        self.timed("processing_time", TimeSource::Processing, move |scope, _| {
+            scope.now.max(scope.timeline.inputs[source].firm)
+        })
     }
 
     #[track_caller]
@@ -193,11 +210,23 @@ impl<K: Key, V: Value> Stream<K, V> {
         named
     }
 
-    /// Writes each record to a topic, with its time as the timestamp. The key chooses the partition.
+    /// Writes each record to a topic, with its headers, and with its time as the timestamp. The key chooses the partition.
+    ///
+    /// A [correction](crate::RecordInfo::is_correction) has the header `flowstone.correction`, with the value that it replaces. A
+    /// result that is withdrawn without a replacement gives a tombstone with that header.
     #[track_caller]
     pub fn to(&self, topic: Topic<K, V>) {
         let writer = Writer::new(&mut self.lineage.plan(), &topic);
         self.outlet.add(move |scope, key, value| writer.write(scope, &key, Some(&value)));
+    }
+}
+
+impl<K: Key, V: Value> Stream<K, Option<V>> {
+    /// As [`to`](Self::to). `None` is written as a tombstone.
+    #[track_caller]
+    pub fn to_with_tombstones(&self, topic: Topic<K, V>) {
+        let writer = Writer::new(&mut self.lineage.plan(), &topic);
+        self.outlet.add(move |scope, key, value| writer.write(scope, &key, value.as_ref()));
     }
 }
 
@@ -220,10 +249,7 @@ impl<K: Key, V: Data> Stream<K, V> {
         let input = plan.input(topic, step, TimeSource::Writers(self.lineage.clocks.clone()));
         let next = Self::new(self.lineage.behind(input));
         let out = next.outlet.clone();
-        plan.inputs[input].decoders.push(Box::new(move |scope, raw| match shuffle::read(raw) {
-            Ok((key, value, moment)) => scope.at(moment, |scope| out.push(scope, key, value)),
-            Err(reason) => scope.reject(reason),
-        }));
+        plan.inputs[input].decoders.push(Box::new(move |scope, raw| shuffle::pass_on(scope, raw, &out)));
         self.outlet.add(move |scope, key, value| {
             scope.step = step;
             shuffle::write(scope, input, &key, &value)

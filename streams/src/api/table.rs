@@ -1,43 +1,55 @@
 //! Tables: the newest value of each key. Streams look values up in them.
 
-use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
-use super::lineage::{Lineage, NewStore};
+use super::lineage::{Lineage, NewStore, TimeUse};
 use super::{Stream, Writer};
-use crate::engine::{Outlet, Raw, Scope};
+use crate::engine::{Outlet, Scope};
 use crate::error::Result;
-use crate::key::{self, Key};
-use crate::operators::table::{TableWriter, Values};
+use crate::key::Key;
+use crate::operators::table::{Apply, TableStore, TableWriter};
 use crate::plan::{OperatorId, Query, StepId};
-use crate::topic::{Codec, Data, Topic, Value};
+use crate::topic::{Codec, Topic, Value};
 
-/// Returns a key's current value in a table.
+/// Returns a key's value in a table: the current one, unless [`Scope::as_of`] is set.
 pub(crate) type Getter<K, V> = Arc<dyn Fn(&mut Scope, &K) -> Result<Option<V>> + Send + Sync>;
 
 /// The newest value of each key. Each task has the keys of its partitions.
 pub struct Table<K, V> {
-    lineage: Lineage,
-    get: Getter<K, V>,
+    pub(super) lineage: Lineage,
+    pub(super) get: Getter<K, V>,
     /// Gets the key of each change, after the change.
     pub(super) touched: Arc<Outlet<K, ()>>,
-    /// The stores from which the values come.
-    stores: Vec<OperatorId>,
+    /// The stores from which the values come, each with the outlet that gets the keys of its changes.
+    pub(super) stores: Vec<(OperatorId, Arc<Outlet<K, ()>>)>,
     /// Setting these keeps aggregates from adding up values before their shuffles.
     pub(super) wants_each_change: Vec<Arc<AtomicBool>>,
 }
 
 impl<K: Key, V: Value> Table<K, V> {
     /// Returns a table with a store of its own, named as `lineage` is, and the operator that holds it.
-    pub(super) fn stored(lineage: &Lineage, kind: &str, step: StepId, codec: Codec<V>) -> (Self, OperatorId) {
+    pub(super) fn stored(
+        lineage: &Lineage,
+        (kind, step, time): (&str, StepId, TimeUse),
+        codec: Codec<V>,
+        apply: Apply<V>,
+    ) -> (Self, OperatorId) {
         let query: Query = Box::new(move |bytes| Ok(Some(Box::new((codec.decode)(bytes)?))));
-        let store = NewStore { name: &lineage.name, kind: kind.to_owned(), step, is_timed: false, query: Some(query) };
-        let id = lineage.store::<K, _>(store, move |state| Ok(Values::<K, V>::new(state, codec)));
+        let store = NewStore { name: &lineage.name, kind: kind.to_owned(), step, time, query: Some(query) };
+        let id = lineage.store::<K, _>(store, move |state, layout, id| {
+            let is_looked_up = layout.corrects && !layout.plan.operators[id].lookups.is_empty();
+            TableStore::<K, V>::open(state, codec, apply.clone(), is_looked_up)
+        });
         let get: Getter<K, V> =
-            Arc::new(move |scope, key| scope.with(id, |values: &mut Values<K, V>, _| values.get(key)));
-        let (lineage, stores) = (lineage.clone(), vec![id]);
-        (Self { lineage, get, touched: Outlet::new(), stores, wants_each_change: Vec::new() }, id)
+            Arc::new(move |scope, key| scope.with(id, |store: &mut TableStore<K, V>, scope| store.get(scope, key)));
+        let (lineage, touched) = (lineage.clone(), Outlet::new());
+        (Self { lineage, get, stores: vec![(id, touched.clone())], touched, wants_each_change: Vec::new() }, id)
+    }
+
+    /// Keeps aggregates from adding up values before their shuffles.
+    pub(super) fn want_each_change(&self) {
+        self.wants_each_change.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
     }
 
     /// At each commit, writes the newest value of each key that has changed. A deleted key gets a tombstone.
@@ -55,10 +67,19 @@ impl<K: Key, V: Value> Table<K, V> {
     ///
     /// An aggregate whose changes are read sends every record through its shuffle, which is slower than [`to`](Self::to).
     pub fn changes(&self) -> Stream<K, V> {
-        self.wants_each_change.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
+        let changes = self.changes_with_tombstones();
+        let next = Stream::new(self.lineage.clone());
+        let out = next.outlet.clone();
+        changes.outlet.add(move |scope, key, value| value.map_or(Ok(()), |value| out.push(scope, key, value)));
+        next
+    }
+
+    /// As [`changes`](Self::changes). A deletion gives `None`.
+    pub fn changes_with_tombstones(&self) -> Stream<K, Option<V>> {
+        self.want_each_change();
         let next = Stream::new(self.lineage.clone());
         let (out, get) = (next.outlet.clone(), self.get.clone());
-        self.touched.add(move |scope, key, ()| get(scope, &key)?.map_or(Ok(()), |value| out.push(scope, key, value)));
+        self.touched.add(move |scope, key, ()| get(scope, &key).and_then(|value| out.push(scope, key, value)));
         next
     }
 
@@ -73,7 +94,7 @@ impl<K: Key, V: Value> Table<K, V> {
         lineage.meet();
         let touched = Outlet::new();
         // One record can delete a key from two tables that share a store. Then neither finds its partner.
-        let is_related = self.stores.iter().any(|store| other.stores.contains(store));
+        let is_related = self.stores.iter().any(|(store, _)| other.stores.iter().any(|(theirs, _)| theirs == store));
         self.touch_if_in(other, is_related, touched.clone());
         other.touch_if_in(self, is_related, touched.clone());
         let (left, right) = (self.get.clone(), other.get.clone());
@@ -94,77 +115,5 @@ impl<K: Key, V: Value> Table<K, V> {
             true => touched.push(scope, key, ()),
             false => Ok(()),
         });
-    }
-}
-
-/// A table that each process has whole, in memory; made by [`App::everywhere`](crate::App::everywhere).
-pub struct Everywhere<K, V> {
-    /// Each value has the memory that its entry takes. The lock is held for one entry.
-    entries: Arc<RwLock<HashMap<K, (V, isize)>>>,
-}
-
-impl<K: Key, V: Value + Sync> Everywhere<K, V> {
-    /// Returns an empty table, and what applies a record to it.
-    pub(super) fn new(codec: Codec<V>) -> (Self, impl Fn(Raw<'_>) -> Result<isize, String> + Send + Sync) {
-        let table = Self { entries: Arc::default() };
-        let entries = table.entries.clone();
-        let apply = move |raw: Raw<'_>| {
-            let (key, value) = (key::of_record(raw.key)?, raw.value.map(|bytes| codec.of_record(bytes)).transpose()?);
-            let encoded = raw.key.map_or(0, <[u8]>::len) + raw.value.map_or(0, <[u8]>::len);
-            let bytes = value.as_ref().map_or(0, |_| (2 * size_of::<(K, V, isize)>() + encoded) as isize);
-            let mut entries = entries.write().unwrap_or_else(PoisonError::into_inner);
-            let old = match value {
-                Some(value) => entries.insert(key, (value, bytes)),
-                None => entries.remove(&key),
-            };
-            Ok(bytes - old.map_or(0, |(_, bytes)| bytes))
-        };
-        (table, apply)
-    }
-}
-
-impl<K: Key, V: Value> Stream<K, V> {
-    /// Gives each record the value that its key has in a table at that moment. Later changes of the table give no result.
-    ///
-    /// A task takes the older record first, by the timestamps in both topics.
-    #[track_caller]
-    pub fn lookup<T: Value, U: Value>(
-        &self,
-        table: &Table<K, T>,
-        f: impl Fn(V, Option<&T>) -> U + Send + Sync + 'static,
-    ) -> Stream<K, U>
-    where
-        V: Data,
-    {
-        let (step, get) = (self.step("lookup"), table.get.clone());
-        let placed = self.in_place(&format!("{}.{}", self.lineage.name, table.lineage.name), step);
-        let mut next = placed.then(step, move |scope, key, value, out| {
-            let found = get(scope, &key)?;
-            scope.step = step;
-            out.push(scope, key, f(value, found.as_ref()))
-        });
-        next.lineage = placed.lineage.with(&table.lineage);
-        // The table's time does not matter to later steps: its records give no results.
-        next.lineage.clocks = placed.lineage.clocks;
-        next.lineage.meet();
-        next
-    }
-
-    /// Gives each record the value that `key` has in a table that each process has whole. This needs no shuffle. A replay
-    /// may find newer values than the first run did.
-    #[track_caller]
-    pub fn lookup_by<L: Key, T: Value + Sync, U: Value>(
-        &self,
-        table: &Everywhere<L, T>,
-        key: impl Fn(&V) -> L + Send + Sync + 'static,
-        f: impl Fn(V, Option<&T>) -> U + Send + Sync + 'static,
-    ) -> Stream<K, U> {
-        let entries = table.entries.clone();
-        self.then(self.step("lookup_by"), move |scope, own, value, out| {
-            let (key, entries) = (key(&value), entries.read().unwrap_or_else(PoisonError::into_inner));
-            let result = f(value, entries.get(&key).map(|(found, _)| found));
-            drop(entries);
-            out.push(scope, own, result)
-        })
     }
 }

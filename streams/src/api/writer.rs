@@ -1,6 +1,6 @@
 //! Encodes results for an output topic.
 
-use crate::engine::{Destination, Scope};
+use crate::engine::{CORRECTION, Destination, Scope, header_bytes};
 use crate::error::Result;
 use crate::key::{self, Key};
 use crate::plan::{OutputId, Plan, StepId};
@@ -22,7 +22,7 @@ impl<V> Writer<V> {
         Self { topic: plan.output(topic.name()), codec: topic.codec, step: plan.step("to") }
     }
 
-    /// Adds a record with the current time to the transaction. Without a value, it is a tombstone.
+    /// Adds a record with the current time and headers to the transaction. Without a value, it is a tombstone.
     pub(crate) fn write<K: Key>(&self, scope: &mut Scope, key: &K, value: Option<&V>) -> Result<()> {
         scope.step = self.step;
         scope.buffer.clear();
@@ -31,7 +31,10 @@ impl<V> Writer<V> {
         if let Some(Err(error)) = value.map(|value| (self.codec.encode)(value, &mut scope.buffer)) {
             return scope.reject(format_args!("its result cannot be encoded: {error}"));
         }
-        let (topic, bytes) = (&scope.layout.plan.outputs[self.topic], scope.buffer.len());
+        let (headers, standing) = (scope.headers(), scope.moment.standing);
+        let own_header = if standing.is_withdrawal() { header_bytes(&[(CORRECTION.to_vec(), None)]) } else { 0 };
+        let (topic, bytes) =
+            (&scope.layout.plan.outputs[self.topic], scope.buffer.len() + header_bytes(&headers) + own_header);
         if let Some(limit) = scope.layout.limit_below(topic, bytes) {
             return scope
                 .reject(format!("its result has {bytes} bytes, and `max.message.bytes` of `{topic}` allows {limit}"));
@@ -40,7 +43,8 @@ impl<V> Writer<V> {
         let to =
             Destination::Output { topic: self.topic, has_key: !key::is_absent::<K>(), time: time.unwrap_or(scope.now) };
         let (key, encoded) = scope.buffer.split_at(key_bytes);
-        scope.outbox.push(to, key, value.map(|_| encoded));
+        let fits = |more| scope.layout.limit_below(topic, bytes + more).is_none();
+        scope.outbox.push_as(standing, to, (key, value.map(|_| encoded)), headers, fits);
         Ok(())
     }
 }

@@ -4,6 +4,8 @@ use std::rc::Rc;
 
 use flowstone_client::{Cursor, Fetched, RecordBatch, RecordRef};
 
+use super::header_bytes;
+
 /// A record that is not decoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Raw<'a> {
@@ -31,6 +33,8 @@ pub(crate) trait Records {
     fn raw(&self, index: usize) -> Option<Raw<'_>>;
 
     fn owned(&self, index: usize) -> Option<OwnedRecord>;
+
+    fn headers(&self, index: usize) -> Vec<Header>;
 
     /// Returns the size of all headers.
     fn header_bytes(&self) -> usize {
@@ -77,9 +81,14 @@ impl From<RecordRef<'_>> for OwnedRecord {
             timestamp: record.timestamp(),
             key: record.key_bytes().map(<[u8]>::to_vec),
             value: record.value_bytes().map(<[u8]>::to_vec),
-            headers: record.headers().map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec))).collect(),
+            headers: headers_of(record),
         }
     }
+}
+
+#[inline]
+fn headers_of(record: RecordRef<'_>) -> Vec<Header> {
+    record.headers().map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec))).collect()
 }
 
 impl OwnedRecord {
@@ -104,11 +113,9 @@ impl OwnedRecord {
 
     /// Cuts the value of a dead letter, if `limit_below` returns a limit for its size. A header says so.
     pub(crate) fn fitted(mut self, limit_below: impl FnOnce(usize) -> Option<usize>) -> Self {
-        const HEADER_BYTES: usize = 10;
         const NOTE_BYTES: usize = 64;
         let length = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-        let headers: usize = self.headers.iter().map(|(key, value)| HEADER_BYTES + key.len() + length(value)).sum();
-        let others = length(&self.key) + headers;
+        let others = length(&self.key) + header_bytes(&self.headers);
         if let Some((limit, value)) = limit_below(others + length(&self.value)).zip(self.value.as_mut()) {
             self.headers.push(("flowstone.cut-from".into(), Some(value.len().to_string().into())));
             value.truncate(limit.saturating_sub(others + NOTE_BYTES));
@@ -130,6 +137,10 @@ impl Records for RecordBatch {
         self.get(index).map(OwnedRecord::from)
     }
 
+    fn headers(&self, index: usize) -> Vec<Header> {
+        self.get(index).map(headers_of).unwrap_or_default()
+    }
+
     fn header_bytes(&self) -> usize {
         let headers = self.iter().flat_map(|record| record.headers());
         headers.map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len)).sum()
@@ -147,5 +158,9 @@ impl Records for Vec<OwnedRecord> {
 
     fn owned(&self, index: usize) -> Option<OwnedRecord> {
         self.get(index).cloned()
+    }
+
+    fn headers(&self, index: usize) -> Vec<Header> {
+        self.get(index).map(|record| record.headers.clone()).unwrap_or_default()
     }
 }

@@ -1,16 +1,13 @@
-//! One partition that a task reads: its queue, its position, and the time of a shuffle's writers.
+//! One partition that a task reads: its queue and its position.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use flowstone_client::Cursor;
 
-use super::injected_bugs::{Bug, is_injected};
-use super::shuffle::Mark;
-use super::{Extent, Fetch, HashMap, InputRecord, Raw};
+use super::marks::Writers;
+use super::{Extent, Fetch, HashMap, Raw};
 use crate::key;
-use crate::layout::Layout;
-use crate::plan::{InputId, TimeSource};
-use crate::timestamp::NO_TIME;
+use crate::plan::InputId;
 
 /// Memory that a fetched record takes besides its key and value.
 const RECORD_BYTES: usize = 64;
@@ -29,8 +26,12 @@ pub(crate) struct Input {
     pub(super) committed: Cursor,
     /// Offset up to which the partition is known to be readable.
     stable_end: i64,
-    /// Time of the clock at which the last record arrived.
+    /// Time of the clock at which the last record arrived, or the task started.
     pub(super) active_at: i64,
+    /// Time of the clock at which the last record arrived, also in an earlier run of the task.
+    pub(super) silent_since: i64,
+    /// An offset that was readable at a time of the clock. Once it is reached, the input was caught up at that time.
+    pub(super) goal: Option<(i64, i64)>,
     pub(super) writers: Writers,
     pub(super) keys: KeySample,
 }
@@ -47,6 +48,8 @@ impl Input {
             committed: position,
             stable_end: extent.stable_end,
             active_at: now,
+            silent_since: now,
+            goal: None,
             writers,
             keys: KeySample::default(),
         }
@@ -57,7 +60,7 @@ impl Input {
         self.know_end(fetch.stable_end);
         if fetch.records.count() > 0 {
             let bytes = fetch.iter().map(|raw| size(raw) + RECORD_BYTES).sum::<usize>() + fetch.records.header_bytes();
-            (self.queued_bytes, self.active_at) = (self.queued_bytes + bytes, now);
+            (self.queued_bytes, self.active_at, self.silent_since) = (self.queued_bytes + bytes, now, now);
             self.queue.push_back((fetch, bytes));
         } else if let Some((last, _)) = self.queue.back_mut() {
             last.next = fetch.next;
@@ -118,35 +121,6 @@ impl Input {
 
 pub(super) fn size(raw: Raw<'_>) -> usize {
     raw.key.map_or(0, <[u8]>::len) + raw.value.map_or(0, <[u8]>::len)
-}
-
-/// The time of each partition of each input that writes to a shuffle. It is empty for a source.
-#[derive(Default)]
-pub(super) struct Writers(pub(super) BTreeMap<String, Vec<i64>>);
-
-impl Writers {
-    pub(super) fn new(layout: &Layout, input: InputId, record: Option<&InputRecord>) -> Self {
-        let input = &layout.plan.inputs[input];
-        let (TimeSource::Writers(clocks), true) = (&input.time, input.is_timed) else { return Self::default() };
-        let times = clocks.iter().map(|clock| {
-            let topic = &layout.plan.inputs[clock.input].topic;
-            let mut times = record.and_then(|record| record.writers.get(topic)).cloned().unwrap_or_default();
-            times.resize(layout.partitions[clock.input] as usize, NO_TIME);
-            (topic.clone(), times)
-        });
-        Self(times.collect())
-    }
-
-    /// Records the time that one writing partition has reached. Returns the earliest time of all writing partitions.
-    pub(super) fn take(&mut self, mark: &Mark) -> i64 {
-        if let Some(times) = self.0.get_mut(&mark.input) {
-            // Partitions may have been added to the writer's input topic, which this task has not noticed yet.
-            times.resize(times.len().max(mark.partitions), NO_TIME);
-            times[mark.partition] = times[mark.partition].max(mark.time);
-        }
-        let ignored = usize::from(is_injected(Bug::TimeIgnoresPartition));
-        self.0.values().flatten().copied().skip(ignored).min().unwrap_or(NO_TIME)
-    }
 }
 
 /// Finds a key that has much of a partition's records, from a sample.

@@ -2,11 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cache, State, Tick, limit, tag};
+use super::{Cache, Queue, State, Tick, limit, tag};
 use crate::error::Result;
 use crate::key::Key;
 use crate::plan::Query;
-use crate::timestamp::{after_tag, sortable};
 use crate::topic::{Data, message_pack};
 
 /// Most timers that one tick fires.
@@ -36,63 +35,35 @@ struct Stored<S>(
     [Option<i64>; 2],
 );
 
-/// Keys by the time at which they are due. An entry's key is the tag, the time and the record's key.
-struct Index {
-    tag: u8,
-    /// No entry is before this one. Scans begin here, and so skip the tombstones of fired timers.
-    floor: Vec<u8>,
-}
-
 pub(crate) struct Keyed<K, S> {
     state: State,
     cache: Cache<K, Stored<S>>,
-    indexes: [Index; 2],
+    /// For each [`Timer`], the keys by the time at which they are due.
+    indexes: [Queue; 2],
 }
 
-impl Index {
-    fn new(tag: u8) -> Self {
-        Self { tag, floor: [&[tag], &sortable(i64::MIN)[..]].concat() }
+/// Lists a key no later than `due`. `listed` is the time under which it is listed.
+fn list(index: &mut Queue, state: &mut State, key: &impl Key, due: Option<i64>, listed: &mut Option<i64>) {
+    if due == *listed || due.zip(*listed).is_some_and(|(due, listed)| listed <= due) {
+        return;
     }
-
-    fn first_due(&self) -> i64 {
-        after_tag(&self.floor).unwrap_or(i64::MIN)
+    let entry = |time| {
+        let mut entry = index.key(time, &[]);
+        key.encode(&mut entry);
+        entry
+    };
+    if let Some(old) = std::mem::replace(listed, due) {
+        state.remove(entry(old));
     }
-
-    fn bound(&self, time: i64) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(32);
-        bytes.push(self.tag);
-        bytes.extend_from_slice(&sortable(time));
-        bytes
-    }
-
-    fn entry(&self, time: i64, key: &impl Key) -> Vec<u8> {
-        let mut bytes = self.bound(time);
-        key.encode(&mut bytes);
-        bytes
-    }
-
-    /// Lists a key no later than `due`. `listed` is the time under which it is listed.
-    fn list(&mut self, state: &mut State, key: &impl Key, due: Option<i64>, listed: &mut Option<i64>) {
-        if due == *listed || due.zip(*listed).is_some_and(|(due, listed)| listed <= due) {
-            return;
-        }
-        if let Some(old) = std::mem::replace(listed, due) {
-            state.remove(self.entry(old, key));
-        }
-        if let Some(due) = due {
-            let entry = self.entry(due, key);
-            if entry < self.floor {
-                self.floor.clone_from(&entry);
-            }
-            state.put(entry, Vec::new(), true);
-        }
+    if let Some(entry) = due.map(entry) {
+        index.put(state, entry, Vec::new());
     }
 }
 
 impl<K: Key, S: Data> Keyed<K, S> {
-    pub(crate) fn new(state: State) -> Self {
-        let indexes = [Index::new(tag::EVENT_TIMER), Index::new(tag::CLOCK_TIMER)];
-        Self { cache: Cache::new(&state, message_pack()), state, indexes }
+    pub(crate) fn open(state: State) -> Result<Self> {
+        let indexes = [Queue::open(&state, tag::EVENT_TIMER)?, Queue::open(&state, tag::CLOCK_TIMER)?];
+        Ok(Self { cache: Cache::new(&state, message_pack()), state, indexes })
     }
 
     pub(crate) fn state(&mut self) -> &mut State {
@@ -127,7 +98,7 @@ impl<K: Key, S: Data> Keyed<K, S> {
             let mut entry = Entry { value: value.map(|(value,)| value), due };
             let result = change(&mut entry, state)?;
             for (timer, index) in indexes.iter_mut().enumerate() {
-                index.list(state, key, entry.due[timer], &mut listed[timer]);
+                list(index, state, key, entry.due[timer], &mut listed[timer]);
             }
             if entry.value.is_some() || entry.due != [None; 2] {
                 *stored = Some(Stored(entry.value.map(|value| (value,)), entry.due, listed));
@@ -138,7 +109,7 @@ impl<K: Key, S: Data> Keyed<K, S> {
 
     /// Returns whether a timer may be due.
     pub(crate) fn is_due(&self, tick: Tick) -> bool {
-        self.indexes[0].first_due() <= tick.time || self.indexes[1].first_due() <= tick.now
+        self.indexes[0].first() <= tick.time || self.indexes[1].first() <= tick.now
     }
 
     /// Calls `fire` for some of the keys whose timer is due, earliest first. It gets the timer, which is cleared before,
@@ -148,13 +119,10 @@ impl<K: Key, S: Data> Keyed<K, S> {
         tick: Tick,
         mut fire: impl FnMut(&K, Timer, i64, &mut Entry<S>, &mut State) -> Result<()>,
     ) -> Result<()> {
-        let is_event = self.indexes[Timer::Event as usize].first_due() <= tick.time;
+        let is_event = self.indexes[Timer::Event as usize].first() <= tick.time;
         let (timer, time) = if is_event { (Timer::Event, tick.time) } else { (Timer::Clock, tick.now) };
-        let index = &mut self.indexes[timer as usize];
-        let (later, end) = (index.bound(time + 1), index.bound(i64::MAX));
-        for (entry, _) in self.state.take_first(&mut index.floor, &later, end, PIECE)? {
-            let bytes = entry.get(9..).unwrap_or_default();
-            let key = K::decode(bytes).map_err(|error| self.state.undecodable(bytes, error))?;
+        for (_, bytes, _) in self.indexes[timer as usize].take(&mut self.state, time, PIECE)? {
+            let key = K::decode(&bytes).map_err(|error| self.state.undecodable(&bytes, error))?;
             self.change(&key, Some(timer), |entry, state| {
                 match entry.due[timer as usize].take_if(|due| *due <= time) {
                     Some(due) => fire(&key, timer, due, entry, state),

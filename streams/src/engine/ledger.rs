@@ -12,15 +12,28 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::store::Pair;
 
 /// A task's progress in one partition.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct InputRecord {
     pub(crate) topic_id: String,
     pub(crate) offset: i64,
     pub(crate) leader_epoch: i32,
+    /// The firm time.
     pub(crate) time: i64,
-    /// For a shuffle: the time of each partition of each input that writes to it.
+    /// The provisional time, if it is ahead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) provisional: Option<i64>,
+    /// The time of the last record, if that was a jump.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) jump: Option<i64>,
+    /// For a source whose time matters: the time of the clock since which it has had no record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) silent_since: Option<i64>,
+    /// For a shuffle: the firm time of each partition of each input that writes to it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) writers: BTreeMap<String, Vec<i64>>,
+    /// For the same partitions: the provisional time, and when they were caught up.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) writers_ahead: BTreeMap<String, Vec<(i64, i64)>>,
     /// Records that came too late for a step of the task. Only its first input counts them.
     #[serde(default)]
     pub(crate) late: u64,

@@ -15,29 +15,42 @@ mod changelog;
 mod fetch;
 pub(crate) mod injected_bugs;
 mod input;
+mod journal;
 mod keyed;
 mod ledger;
+mod marks;
+mod moment;
+mod notices;
 mod operator;
+mod outbox;
 mod outlet;
+mod queue;
 mod scope;
 pub(crate) mod shuffle;
 mod start;
 mod state;
 mod task;
+mod times;
 
 pub(crate) use cache::{Cache, CacheBudget, value_key};
 #[cfg(feature = "cli")]
 pub(crate) use changelog::StoredPosition;
 pub(crate) use changelog::{Changelog, Followed};
-pub(crate) use fetch::{Fetch, OwnedRecord, Raw};
+pub(crate) use fetch::{Fetch, Header, OwnedRecord, Raw};
+pub(crate) use journal::{AsOf, Bytes, Journal, Replay};
 pub(crate) use keyed::{Entry, Keyed, Timer, query as keyed_query};
 pub(crate) use ledger::{InputRecord, Ledger, StoreRecord};
+pub(crate) use moment::{Moment, Standing, result_id};
+pub(crate) use notices::Notice;
 pub(crate) use operator::{Operator, Tick};
+pub(crate) use outbox::{CORRECTION, Destination, Outbox, Outgoing, header_bytes};
 pub(crate) use outlet::Outlet;
-pub(crate) use scope::{Destination, Moment, Origin, Scope};
+pub(crate) use queue::Queue;
+pub(crate) use scope::{Origin, Scope};
 pub(crate) use start::{Extent, GroupPosition, InputStart, Start, out_of_range};
-pub(crate) use state::{State, tag};
+pub(crate) use state::{State, named, tag};
 pub(crate) use task::{Commit, Task, Urgency};
+pub(crate) use times::{Timeline, Times};
 
 /// The simulator must repeat a run from its seed, so its maps have a fixed order.
 #[cfg(test)]

@@ -3,16 +3,22 @@
 use std::any::Any;
 use std::task::Context;
 
-use super::{Scope, State};
+use super::{Scope, State, Times};
 use crate::error::Result;
 
-/// The two times that an operator can wait for.
+/// The times that an operator can wait for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tick {
-    /// The earliest time of the operator's inputs. No record that comes later has a `seen` below it.
+    /// The earliest provisional time of the operator's inputs. Results are given up to it.
     pub(crate) time: i64,
+    /// Their earliest firm time. No value that comes later has a `seen` below it.
+    pub(crate) firm: i64,
     /// The worker's clock.
     pub(crate) now: i64,
+    /// For a lookup: how far its table has come.
+    pub(crate) table: Times,
+    /// For a table: the earliest time for which a lookup may still ask.
+    pub(crate) needed: i64,
 }
 
 /// One task's instance of a step that remembers something. It is dropped when a transaction fails.
@@ -25,6 +31,12 @@ pub(crate) trait Operator: Any {
     /// Does a bounded piece of the work that is due. Later operators get no tick until all of it is done.
     fn tick(&mut self, _scope: &mut Scope, _tick: Tick) -> Result<()> {
         Ok(())
+    }
+
+    /// Returns the times that later operators must not pass, and the earliest time for which this one may still ask a
+    /// table. It is called when nothing is due.
+    fn holds(&self, _tick: Tick) -> Option<(Times, i64)> {
+        None
     }
 
     /// Passes on the results of async calls that have finished.

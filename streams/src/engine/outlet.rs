@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use super::Scope;
+use super::{Moment, Scope, Standing};
 use crate::error::Result;
 use crate::locked;
 
@@ -22,6 +22,11 @@ impl<K: Clone, V: Clone> Outlet<K, V> {
 
     pub(crate) fn add(&self, step: impl Fn(&mut Scope, K, V) -> Result<()> + Send + Sync + 'static) {
         locked(&self.added).push(Box::new(step));
+    }
+
+    /// As [`add`](Self::add), before the steps that are there.
+    pub(crate) fn add_first(&self, step: impl Fn(&mut Scope, K, V) -> Result<()> + Send + Sync + 'static) {
+        locked(&self.added).insert(0, Box::new(step));
     }
 
     #[inline]
@@ -45,7 +50,10 @@ impl<K: Clone, V: Clone> Outlet<K, V> {
     }
 
     /// Passes on a result of an operator that holds records back. Such a result is never late.
-    pub(crate) fn push_at(&self, scope: &mut Scope, time: i64, key: K, value: V) -> Result<()> {
-        scope.at(super::Moment { time, seen: time }, |scope| self.push(scope, key, value))
+    pub(crate) fn push_at(&self, scope: &mut Scope, time: i64, standing: Standing, key: K, value: V) -> Result<()> {
+        let step = scope.step;
+        scope.at(Moment::of_result(time, standing), |scope| self.push(scope, key, value))?;
+        scope.step = step;
+        Ok(())
     }
 }

@@ -7,24 +7,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::fetch::Records;
-use super::{Operator, OwnedRecord};
+use super::notices::Notices;
+use super::{AsOf, CORRECTION, Header, Moment, Notice, Operator, Outbox, OwnedRecord, Standing, Timeline};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::Layout;
-use crate::plan::{Clock, InputId, OperatorId, OutputId, StepId};
-use crate::store::Entries;
+use crate::plan::{InputId, OperatorId, StepId, TimeSource};
 use crate::timestamp::NO_TIME;
 
 /// How far a record's time may be ahead of the clock. One time in a wrong unit must not end all windows.
 const AHEAD_MAX: i64 = 86_400_000;
-
-/// The two times of a record.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Moment {
-    pub(crate) time: i64,
-    /// The newest time that the record's source partition had shown, up to this record. It decides whether the record
-    /// is late, so that a replay decides the same, whatever the other partitions did meanwhile.
-    pub(crate) seen: i64,
-}
 
 /// The record of an input from which a value comes.
 #[derive(Clone)]
@@ -34,42 +25,10 @@ pub(crate) struct Origin {
     pub(crate) index: usize,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Destination {
-    /// The key chooses the partition.
-    Output {
-        topic: OutputId,
-        has_key: bool,
-        time: i64,
-    },
-    Shuffle {
-        topic: InputId,
-        partition: i32,
-    },
-}
-
-/// Records that wait for the commit.
-#[derive(Default)]
-pub(crate) struct Outbox {
-    entries: Entries,
-    destinations: Vec<Destination>,
-    pub(crate) dead_letters: Vec<OwnedRecord>,
-}
-
-impl Outbox {
-    #[inline]
-    pub(crate) fn push(&mut self, to: Destination, key: &[u8], value: Option<&[u8]>) {
-        self.entries.push(key, value);
-        self.destinations.push(to);
-    }
-
-    /// Returns each record's destination, key and value.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Destination, &[u8], Option<&[u8]>)> {
-        self.destinations.iter().zip(self.entries.iter()).map(|(to, (key, value))| (*to, key, value))
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        self.entries.bytes() + self.destinations.len() * size_of::<Destination>() + self.dead_letters.len() * 1024
+impl Origin {
+    /// Returns the origin for a record that is no part of a fetch.
+    pub(crate) fn of(input: InputId, record: OwnedRecord) -> Self {
+        Self { input, records: Rc::new(vec![record]), index: 0 }
     }
 }
 
@@ -92,8 +51,13 @@ pub(crate) struct Scope {
     pub(crate) origin: Option<Origin>,
     /// The step whose code runs. An error or a panic is blamed on it.
     pub(crate) step: StepId,
-    /// The time of each of the task's inputs, by [`InputId`].
-    pub(crate) times: Vec<i64>,
+    /// The headers that a step has given the current value, in the place of those of its record.
+    pub(crate) own_headers: Option<Rc<Vec<Header>>>,
+    pub(crate) timeline: Timeline,
+    /// While a lookup reads its table: the moment for which it asks.
+    pub(crate) as_of: Option<AsOf>,
+    /// Counts the changes that have gone into the task's journals.
+    pub(crate) changes: u64,
     pub(crate) outbox: Outbox,
     pub(crate) calls: Calls,
     /// Records that came too late since the last commit.
@@ -102,6 +66,7 @@ pub(crate) struct Scope {
     pub(crate) buffer: Vec<u8>,
     /// By [`OperatorId`]. An operator is taken out while it runs.
     pub(super) operators: Vec<Option<Box<dyn Operator>>>,
+    pub(super) notices: Notices,
     /// Input and offset of the last dead letter, so that a record with several bad parts is copied once.
     last_rejected: Option<(InputId, i64)>,
 }
@@ -109,7 +74,11 @@ pub(crate) struct Scope {
 impl Scope {
     pub(super) fn new(layout: Arc<Layout>, number: i32, now: i64) -> Self {
         Self {
-            times: vec![NO_TIME; layout.plan.inputs.len()],
+            timeline: Timeline::new(&layout),
+            own_headers: None,
+            as_of: None,
+            changes: 0,
+            notices: Notices::default(),
             operators: layout.plan.operators.iter().map(|_| None).collect(),
             layout,
             number,
@@ -160,19 +129,98 @@ impl Scope {
         time: i64,
         work: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<()> {
-        if time < 0 {
-            return self.reject(format_args!("its time is {time}, before 1970"));
+        if (0..=self.now + AHEAD_MAX).contains(&time) {
+            let seen = self.timeline.show(input, time);
+            return self.at(Moment { time, seen, standing: Standing::Firm }, work);
         }
-        if time > self.now + AHEAD_MAX {
-            let reason = "more than a day ahead of the clock; times are milliseconds since 1970";
-            return self.reject(format_args!("its time is {time}, {reason}"));
+        let plan = &self.layout.plan.inputs[input];
+        if !plan.holds_results && plan.time == TimeSource::RecordTimestamp {
+            return self.at(Moment::of_result(time.clamp(NO_TIME, i64::MAX / 2), Standing::Firm), work);
         }
-        self.times[input] = self.times[input].max(time);
-        self.at(Moment { time, seen: self.times[input] }, work)
+        let ahead = "more than a day ahead of the clock; times are milliseconds since 1970";
+        self.reject(format_args!("its time is {time}, {}", if time < 0 { "before 1970" } else { ahead }))
     }
 
-    pub(crate) fn time_of(&self, clock: Clock) -> i64 {
-        self.times[clock.input] - clock.delay
+    /// Runs `work` for a value of another record than the current one.
+    pub(crate) fn for_record<T>(&mut self, origin: Option<Origin>, work: impl FnOnce(&mut Self) -> T) -> T {
+        let before = (std::mem::replace(&mut self.origin, origin), self.own_headers.take());
+        let result = work(self);
+        (self.origin, self.own_headers) = before;
+        result
+    }
+
+    /// Returns the headers that go along with the current value.
+    #[inline]
+    pub(crate) fn headers(&self) -> Vec<Header> {
+        if let Some(headers) = &self.own_headers {
+            return headers.to_vec();
+        }
+        let mut headers = self.origin.as_ref().map(|origin| origin.records.headers(origin.index)).unwrap_or_default();
+        headers.retain(|(name, _)| name != CORRECTION);
+        headers
+    }
+
+    /// Returns the value of the header [`CORRECTION`] of the current record, if it has that.
+    pub(crate) fn corrected(&self) -> Option<Option<Vec<u8>>> {
+        let headers = self.origin.as_ref().map(|origin| origin.records.headers(origin.index))?;
+        headers.into_iter().find(|(name, _)| name == CORRECTION).map(|(_, earlier)| earlier)
+    }
+
+    /// Returns whether the current record is one of a source, and another app has written it as a correction.
+    pub(crate) fn reads_correction(&self) -> bool {
+        self.origin.as_ref().is_some_and(|it| !self.layout.plan.inputs[it.input].is_shuffle())
+            && self.corrected().is_some()
+    }
+
+    /// Returns the current moment, and the number for a change that goes into a journal.
+    pub(crate) fn next_change(&mut self) -> (Moment, u64) {
+        self.changes += 1;
+        (self.moment, self.changes)
+    }
+
+    /// Tells the log what has become of the current value. `text` is called only if there will be a line for it.
+    #[cold]
+    pub(crate) fn note(&mut self, notice: Notice, text: impl FnOnce(&Self) -> String) {
+        if !self.notices.count(self.step, notice) {
+            let plan = &self.layout.plan;
+            let place = format!("app `{}`, {}, partition {}", plan.name, plan.steps[self.step], self.number);
+            let text = text(self);
+            self.notices.tell((self.step, notice), self.now, place, &text);
+        }
+    }
+
+    /// Counts the current value as late, unless it only corrects one that was.
+    pub(crate) fn count_late(&mut self) {
+        self.late += u64::from(!self.moment.standing.corrects());
+    }
+
+    /// Counts the current value as late, and tells the log that it gives no result.
+    #[cold]
+    pub(crate) fn drop_late(&mut self) {
+        self.count_late();
+        if !self.moment.standing.is_withdrawal() {
+            self.note(Notice::Late, |scope| {
+                let Moment { time, seen, .. } = scope.moment;
+                let cause = match seen - time {
+                    0 => "which the step had passed before".to_owned(),
+                    behind => format!("{behind} ms behind its partition"),
+                };
+                format!(
+                    "{} is late, and is dropped: its time is {time}, {cause}. Raise the `grace`, or read `late()`",
+                    scope.place()
+                )
+            });
+        }
+    }
+
+    /// Tells the log that a withdrawal has not found the value that it means.
+    #[cold]
+    pub(crate) fn miss_withdrawal(&mut self) {
+        self.note(Notice::Uncorrected, |_| {
+            "a corrected result may count twice, because the earlier one was not found. The steps before must give \
+             the same key and value whenever they get the same value"
+                .to_owned()
+        });
     }
 
     /// Refuses the current value. With dead letters its record goes there, and all else goes on.
@@ -181,7 +229,13 @@ impl Scope {
     /// There are no dead letters.
     #[cold]
     pub(crate) fn reject(&mut self, reason: impl Display) -> Result<()> {
-        let plan = &self.layout.plan;
+        let layout = self.layout.clone();
+        let plan = &layout.plan;
+        if self.moment.standing.is_withdrawal() {
+            // Most likely the value itself was refused before.
+            self.note(Notice::Uncorrected, |_| format!("an earlier result cannot be withdrawn: {reason}"));
+            return Ok(());
+        }
         let Some(topic) = &plan.settings.dead_letters else {
             let message = format!(
                 "{} cannot take {}: {reason}. Mend the program, or set such records aside with `dead_letters`",
@@ -195,7 +249,8 @@ impl Scope {
         let place = self.origin.as_ref().map(|origin| (origin.input, record.offset));
         if place.is_none() || std::mem::replace(&mut self.last_rejected, place) != place {
             let letter = record.into_dead_letter(from, &plan.steps[self.step], &reason.to_string());
-            self.outbox.dead_letters.push(letter.fitted(|bytes| self.layout.limit_below(topic, bytes)));
+            self.outbox.dead_letters.push(letter.fitted(|bytes| layout.limit_below(topic, bytes)));
+            self.note(Notice::DeadLetter, |scope| format!("{} goes to `{topic}`: {reason}", scope.place()));
         }
         Ok(())
     }

@@ -5,7 +5,10 @@ use std::fmt::Display;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::{CacheBudget, RECORD_BYTES_MAX};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{CacheBudget, RECORD_BYTES_MAX, limit};
 use crate::error::{Error, ErrorKind, Result};
 use crate::key;
 use crate::store::{Entries, KEY_BYTES_MAX, Pair, Store, Visit, overlaid};
@@ -19,18 +22,33 @@ pub(crate) mod tag {
     pub(crate) const VALUE: u8 = 1;
     /// Keys by the event time at which they are due.
     pub(crate) const EVENT_TIMER: u8 = 2;
-    /// Keys by the time of the clock at which they are due.
+    /// Keys by the time of the clock at which they are due. For a join, it is the firm time.
     pub(crate) const CLOCK_TIMER: u8 = 3;
     /// Slices of windows, pages of joins, events that wait for a pattern.
     pub(crate) const OWN: u8 = 4;
     /// How far windows have been closed.
     pub(crate) const PROGRESS: u8 = 5;
+    /// Sums of single windows, records of sessions, descriptions of a lookup's pages, states from before timers.
+    pub(crate) const EXTRA: u8 = 6;
+    /// What is kept for a correction, by the time at which that is given or can no longer come.
+    pub(crate) const HELD: u8 = 7;
+    /// Pages of changes.
+    pub(crate) const JOURNAL: u8 = 8;
+    /// The values that have such pages, by the time at which the oldest can go.
+    pub(crate) const JOURNAL_DUE: u8 = 9;
     /// The position in the changelog. It is only in the local store.
     pub(crate) const POSITION: u8 = 255;
 }
 
 /// Memory that a pending entry takes besides its key and value.
 const PENDING_BYTES: usize = 112;
+/// Most bytes in one part of a long value. With the longest key, it fits into a record.
+const PART_BYTES: usize = limit(900_000, 400);
+
+/// Returns a key for a store. The keys with one tag and `name` lie side by side, in the order of their `rest`.
+pub(crate) fn named(tag: u8, name: &[u8], rest: &[u8]) -> Vec<u8> {
+    [&[tag], &(name.len() as u32).to_be_bytes()[..], name, rest].concat()
+}
 
 struct Pending {
     value: Option<Vec<u8>>,
@@ -103,22 +121,60 @@ impl State {
         Ok(found)
     }
 
-    /// Removes and returns the first `limit` entries of a queue that are before `later`. The queue has no entry before
-    /// `floor`, which is moved up, so that no scan passes the same tombstones twice. It ends before `end`.
-    pub(crate) fn take_first(
-        &mut self,
-        floor: &mut Vec<u8>,
-        later: &[u8],
-        end: Vec<u8>,
-        limit: usize,
-    ) -> Result<Vec<Pair>> {
-        let first = self.scan(floor, later, limit)?;
-        *floor = match first.get(limit - 1) {
-            Some((last, _)) => last.clone(),
-            None => self.scan(later, &end, 1)?.pop().map_or(end, |(next, _)| next),
-        };
-        first.iter().for_each(|(key, _)| self.remove(key.clone()));
-        Ok(first)
+    /// Reads what [`put_long`](Self::put_long) has written.
+    pub(crate) fn get_long<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {
+        self.get_parts(key)?
+            .map(|bytes| rmp_serde::from_slice(&bytes).map_err(|it| self.undecodable(key, it)))
+            .transpose()
+    }
+
+    /// Sets a key to a value of the engine's own, as [`put_parts`](Self::put_parts) does.
+    pub(crate) fn put_long(&mut self, key: Vec<u8>, value: &impl Serialize, is_new: bool) -> Result<()> {
+        let bytes = rmp_serde::to_vec(value).expect("bytes and numbers can be written to memory");
+        self.put_parts(key, &bytes, is_new)
+    }
+
+    pub(crate) fn get_parts(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let Some(mut bytes) = self.get(key)? else { return Ok(None) };
+        for part in 1..=bytes.pop().unwrap_or(0) {
+            bytes.extend(self.get(&[key, &[part]].concat())?.unwrap_or_default());
+        }
+        Ok(Some(bytes))
+    }
+
+    /// Sets a key to bytes that may be more than a record takes. Further parts lie under the key with one more byte, and
+    /// the first part ends with their number.
+    pub(crate) fn put_parts(&mut self, key: Vec<u8>, bytes: &[u8], is_new: bool) -> Result<()> {
+        let is_new = is_new || !self.remove_parts(&key)?;
+        let mut parts = bytes.chunks(PART_BYTES);
+        let first = parts.next().unwrap_or_default();
+        let more = u8::try_from(parts.len()).map_err(|_| self.error(&key, "its recent changes are too large"))?;
+        parts.zip(1..=more).for_each(|(bytes, part)| self.put([&key[..], &[part]].concat(), bytes.to_vec(), false));
+        self.put(key, [first, &[more]].concat(), is_new);
+        Ok(())
+    }
+
+    pub(crate) fn remove_long(&mut self, key: Vec<u8>) -> Result<()> {
+        if self.remove_parts(&key)? {
+            self.remove(key);
+        }
+        Ok(())
+    }
+
+    /// Removes all parts but the first, and returns whether the key exists.
+    fn remove_parts(&mut self, key: &[u8]) -> Result<bool> {
+        let Some(first) = self.get(key)? else { return Ok(false) };
+        (1..=first.last().copied().unwrap_or(0)).for_each(|part| self.remove([key, &[part]].concat()));
+        Ok(true)
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns how many commits have changed the store.
+    pub(super) fn commits(&self) -> u64 {
+        self.commits
     }
 
     /// Returns bytes that no other call returns for this store. Later ones sort after earlier ones.
@@ -153,6 +209,12 @@ impl State {
                 ),
             )),
         }
+    }
+
+    /// Returns a value's bytes, as [`encode`](Self::encode) writes them.
+    pub(crate) fn encoded<V>(&self, codec: Codec<V>, key: &[u8], value: &V) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.encode(codec, key, value, &mut bytes).map(|()| bytes)
     }
 
     /// Decodes a stored value. `key` is the record's key, for errors.

@@ -7,17 +7,17 @@ use std::task::{Context, Poll};
 use flowstone_client::Cursor;
 
 use super::injected_bugs::{Bug, is_injected};
-use super::input::{self, Input, Writers};
-use super::scope::{Origin, Outbox};
+use super::input::{self, Input};
+use super::marks::{Marks, Writers};
 use super::shuffle::{self, Mark};
 use super::{
-    CacheBudget, Changelog, Destination, Extent, Fetch, InputRecord, Moment, Raw, Scope, Start, State, StoreRecord,
-    Tick, limit, start,
+    CacheBudget, Changelog, Extent, Fetch, InputRecord, Moment, Origin, Outbox, Raw, Scope, Standing, Start, State,
+    StoreRecord, Tick, Times, limit, start,
 };
 use crate::error::{Error, ErrorKind, Result, panic_message};
 use crate::key;
 use crate::layout::{Layout, TaskId};
-use crate::plan::{self, Clock, InputId, OperatorId, TimeSource};
+use crate::plan::{self, OperatorId, TimeSource};
 use crate::store::{Entries, KEY_BYTES_MAX, Pair};
 use crate::timestamp::{NO_TIME, millis};
 
@@ -27,8 +27,6 @@ const RUN_RECORDS_MAX: usize = 4096;
 const RUN_PIECES_MAX: usize = limit(8, 2);
 /// Records after which the size of the changes is looked at again.
 const LOOK_EVERY: usize = limit(64, 3);
-/// Time between two marks in a shuffle, in milliseconds. A mark goes to every partition.
-const MARK_EVERY: i64 = 1000;
 
 /// What one task adds to a transaction.
 pub(crate) struct Commit {
@@ -51,14 +49,6 @@ pub(crate) enum Urgency {
     Soon,
 }
 
-/// A shuffle that needs the time of one of the task's inputs.
-struct Marked {
-    shuffle: InputId,
-    /// The input, with its longest delay on the way to the shuffle.
-    clock: Clock,
-    sent: i64,
-}
-
 /// After an error, a task can only be dropped or turned into its changelogs.
 pub(crate) struct Task {
     id: TaskId,
@@ -67,10 +57,7 @@ pub(crate) struct Task {
     changelogs: Vec<Changelog>,
     /// Whether equal keys of several inputs must meet here.
     is_meeting: bool,
-    marked: Vec<Marked>,
-    marked_at: i64,
-    /// The inputs' times when no operator had work left, by [`InputId`]. All results up to them have been passed on.
-    settled: Vec<i64>,
+    marks: Marks,
     /// Whether an operator has work left. Records wait for that, or a backlog would keep time from ever settling.
     is_behind: bool,
     /// Whether a step has run since the last commit.
@@ -96,9 +83,15 @@ impl Task {
         for (&input, facts) in stage.inputs.iter().zip(&start.inputs) {
             let record = start.ledger.inputs.get(&plan.inputs[input].topic);
             let position = start::position(layout, (input, id.number), *facts, record)?;
-            scope.times[input] = record.map_or(NO_TIME, |record| record.time);
-            late += record.map_or(0, |record| record.late);
-            inputs.push(Input::new(input, position, facts.extent, Writers::new(layout, input, record), now));
+            let mut opened = Input::new(input, position, facts.extent, Writers::new(layout, input, record), now);
+            if let Some(record) = record {
+                let times = &mut scope.timeline.inputs[input];
+                (times.firm, times.provisional) = (record.time, record.provisional.unwrap_or(record.time));
+                opened.writers.apply(times);
+                (scope.timeline.jumps[input], opened.silent_since) = (record.jump, record.silent_since.unwrap_or(now));
+                late += record.late;
+            }
+            inputs.push(opened);
         }
         for &operator in &stage.operators {
             let changelog = changelogs.iter_mut().find(|changelog| changelog.operator == operator);
@@ -107,25 +100,11 @@ impl Task {
                 start::check_store(plan, changelog, &store.name, &start.ledger)?;
                 State::open(&store.name, changelog.local().clone(), budget.clone())
             });
-            scope.operators[operator] = Some((plan.operators[operator].open)(state.transpose()?)?);
+            scope.operators[operator] = Some((plan.operators[operator].open)(state.transpose()?, layout, operator)?);
         }
-        let (is_meeting, marked) = (stage.inputs.len() > 1, marked(layout, &stage.inputs));
-        let settled = vec![NO_TIME; plan.inputs.len()];
-        let (marked_at, has_changes, taken_bytes) = (now - MARK_EVERY, false, 0);
-        Ok(Self {
-            id,
-            scope,
-            inputs,
-            changelogs,
-            is_meeting,
-            marked,
-            marked_at,
-            settled,
-            is_behind: false,
-            has_changes,
-            taken_bytes,
-            late,
-        })
+        let (is_meeting, marks) = (stage.inputs.len() > 1, Marks::new(layout, &stage.inputs));
+        let (is_behind, has_changes, taken_bytes) = (false, false, 0);
+        Ok(Self { id, scope, inputs, changelogs, is_meeting, marks, is_behind, has_changes, taken_bytes, late })
     }
 
     /// Drops all that is not committed.
@@ -144,8 +123,8 @@ impl Task {
 
     /// Returns the earliest time of the inputs on which a step depends.
     pub(crate) fn time(&self) -> Option<i64> {
-        let timed = self.inputs.iter().filter(|input| self.scope.layout.plan.inputs[input.id].is_timed);
-        timed.map(|input| self.scope.times[input.id]).min().filter(|time| *time > NO_TIME)
+        let timed = self.inputs.iter().filter(|input| self.scope.layout.plan.inputs[input.id].holds_results);
+        timed.map(|input| self.scope.timeline.inputs[input.id].provisional).min().filter(|time| *time > NO_TIME)
     }
 
     /// Returns how many records have come too late, up to the last commit.
@@ -162,16 +141,26 @@ impl Task {
     ///
     /// The time of a quiet partition follows the clock. Silence alone is no proof of that: the broker may be away.
     pub(crate) fn know_extent(&mut self, index: usize, extent: Extent, asked_at: i64) {
-        let (input, plan) = (&mut self.inputs[index], &self.scope.layout.plan);
+        let (input, Scope { layout, timeline, calls, .. }) = (&mut self.inputs[index], &mut self.scope);
+        let plan = &layout.plan.inputs[input.id];
         input.know_end(extent.stable_end);
-        if let Some(quiet_since) = plan.settings.quiet_after.map(|time| asked_at - millis(time))
+        if plan.is_shuffle() {
+            return;
+        }
+        if input.goal.is_none() || input.position().offset >= extent.stable_end {
+            input.goal = Some((extent.stable_end, asked_at));
+        }
+        if let Some(quiet_since) = layout.plan.settings.quiet_after.map(|time| asked_at - millis(time))
             && input.active_at <= quiet_since
             && input.position().offset >= extent.end
             // A value in an async call may not have reached `event_time` yet.
-            && (self.scope.calls.values == 0 || plan.inputs[input.id].time != TimeSource::Event)
-            && !plan.inputs[input.id].is_shuffle()
+            && (calls.values == 0 || plan.time != TimeSource::Event)
         {
-            self.scope.times[input.id] = self.scope.times[input.id].max(quiet_since);
+            timeline.presume(input.id, quiet_since);
+            let given_up = quiet_since.min(asked_at - layout.corrects_for);
+            if input.silent_since <= given_up {
+                timeline.pass(input.id, given_up);
+            }
         }
     }
 
@@ -179,6 +168,7 @@ impl Task {
     /// `context` is woken when an async call finishes.
     pub(crate) fn run(&mut self, now: i64, bytes_max: usize, context: &mut Context<'_>) -> Result<bool> {
         self.guarded(now, |task| {
+            task.scope.notices.sum_up(now);
             let calls = task.scope.calls.values;
             task.poll_calls(context)?;
             let mut has_worked = task.scope.calls.values < calls;
@@ -213,16 +203,19 @@ impl Task {
         Ok(())
     }
 
-    /// Returns the index of the input whose record is oldest, and the time up to which it stays so. Returns `None` if
+    /// Returns the index of the input whose record is next, and the time up to which it stays so. Returns `None` if
     /// there is no record, or if the broker has one that may be older.
     fn oldest_input(&self) -> Option<(usize, (i64, usize))> {
         if self.inputs.iter().any(Input::is_awaited) {
             return None;
         }
-        let plan = &self.scope.layout.plan;
+        let layout = &self.scope.layout;
         let (mut first, mut second) = (None, (i64::MAX, usize::MAX));
         for (index, input) in self.inputs.iter().enumerate() {
-            let Some(head) = input.head().map(|raw| (time_of(&plan.inputs[input.id], raw), index)) else { continue };
+            let Some(head) = input.head().map(|raw| (time_of(layout, &layout.plan.inputs[input.id], raw), index))
+            else {
+                continue;
+            };
             second = second.min(first.map_or(second, |first| head.max(first)));
             first = Some(first.map_or(head, |first| head.min(first)));
         }
@@ -244,7 +237,7 @@ impl Task {
             let mut next = first;
             while next < first + LOOK_EVERY
                 && self.scope.calls.full_steps == 0
-                && let Some(raw) = records.raw(next).filter(|raw| (time_of(input, *raw), index) <= until)
+                && let Some(raw) = records.raw(next).filter(|raw| (time_of(&layout, input, *raw), index) <= until)
             {
                 if let Some(origin) = &mut self.scope.origin {
                     origin.index = next;
@@ -265,7 +258,8 @@ impl Task {
         if plan.is_shuffle()
             && let Some(mark) = Mark::decode(raw)
         {
-            scope.times[input.id] = scope.times[input.id].max(input.writers.take(&mark));
+            input.writers.take(&mark);
+            input.writers.apply(&mut scope.timeline.inputs[input.id]);
             return Ok(());
         }
         (self.has_changes, self.taken_bytes) = (true, self.taken_bytes + input::size(raw));
@@ -291,8 +285,7 @@ impl Task {
         if plan.time == TimeSource::RecordTimestamp && plan.is_timed {
             return scope.stamped(input.id, raw.timestamp, decode);
         }
-        let time = raw.timestamp.clamp(NO_TIME, i64::MAX / 2);
-        scope.moment = Moment { time, seen: time };
+        scope.moment = Moment::of_result(raw.timestamp.clamp(NO_TIME, i64::MAX / 2), Standing::Firm);
         decode(scope)
     }
 
@@ -318,20 +311,42 @@ impl Task {
         if self.scope.calls.values > 0 {
             return None;
         }
-        let (layout, scope) = (self.scope.layout.clone(), &mut self.scope);
-        for input in self.inputs.iter().filter(|input| layout.plan.inputs[input.id].time == TimeSource::Processing) {
-            scope.times[input.id] = scope.times[input.id].max(scope.now);
-        }
+        self.follow_clock();
+        let Scope { layout, timeline, operators, now, .. } = &mut self.scope;
         let due = layout.stages[self.id.stage].operators.iter().find_map(|&id| {
-            let time = layout.plan.operators[id].clocks.iter().map(|clock| scope.time_of(*clock)).min()?;
-            let tick = Tick { time, now: scope.now };
-            scope.operators[id].as_mut()?.is_due(tick).then_some((id, tick))
+            let (plan, operator) = (&layout.plan.operators[id], operators[id].as_mut()?);
+            let Times { firm, provisional, .. } = timeline.of(&plan.clocks);
+            let table = timeline.earliest(&plan.awaits, |input| layout.plan.inputs[input].is_ahead());
+            let needed = plan.lookups.iter().map(|lookup| timeline.needs[*lookup]).fold(Times::ENDLESS.firm, i64::min);
+            let tick = Tick { time: provisional, firm, now: *now, table, needed };
+            if operator.is_due(tick) {
+                return Some((id, tick));
+            }
+            (timeline.holds[id], timeline.needs[id]) = operator.holds(tick)?;
+            None
         });
         self.is_behind = due.is_some();
         if !self.is_behind {
-            self.settled.copy_from_slice(&scope.times);
+            self.marks.settle(timeline);
         }
         due
+    }
+
+    /// Moves the times of the sources that depend on the clock. No async call may hold a value.
+    fn follow_clock(&mut self) {
+        let Scope { layout, timeline, now, .. } = &mut self.scope;
+        for input in &mut self.inputs {
+            if layout.plan.inputs[input.id].time == TimeSource::Processing {
+                timeline.pass(input.id, *now);
+            }
+            if input.lag() == 0 {
+                timeline.presume_jump(input.id, *now);
+            }
+            let offset = input.position().offset;
+            if let Some((_, asked_at)) = input.goal.take_if(|(end, _)| offset >= *end) {
+                timeline.inputs[input.id].caught_up = asked_at;
+            }
+        }
     }
 
     /// Returns about how much memory waits for the commit.
@@ -341,7 +356,7 @@ impl Task {
     }
 
     pub(crate) fn urgency(&self, now: i64) -> Urgency {
-        if self.has_changes || now >= self.marked_at + MARK_EVERY && self.has_new_time() {
+        if self.has_changes || self.marks.is_due(now) {
             Urgency::Soon
         } else if self.inputs.iter().any(|input| input.position().offset != input.committed.offset) {
             Urgency::Sometime
@@ -350,14 +365,9 @@ impl Task {
         }
     }
 
-    /// Returns whether a shuffle has not been told the task's time.
-    pub(crate) fn has_new_time(&self) -> bool {
-        self.marked.iter().any(|marked| self.settled[marked.clock.input] - marked.clock.delay > marked.sent)
-    }
-
     /// Makes the next commit send the task's time, however recent the last one was.
     pub(crate) fn hurry_time(&mut self) {
-        self.marked_at = i64::MIN / 2;
+        self.marks.hurry();
     }
 
     /// Waits for the async calls, and returns what the transaction has to write. The task must get no other call until
@@ -375,30 +385,10 @@ impl Task {
             if task.scope.calls.values > 0 {
                 return Ok(None);
             }
-            task.mark();
+            task.marks.send(&mut task.scope);
             task.seal().map(Some)
         });
         sealed.transpose().map_or(Poll::Pending, Poll::Ready)
-    }
-
-    /// Sends the task's settled time into the shuffles.
-    fn mark(&mut self) {
-        if self.scope.now < self.marked_at + MARK_EVERY {
-            return;
-        }
-        let (layout, scope) = (self.scope.layout.clone(), &mut self.scope);
-        for marked in &mut self.marked {
-            let (input, time) = (marked.clock.input, self.settled[marked.clock.input] - marked.clock.delay);
-            if time > marked.sent {
-                let (partition, partitions) = (self.id.number as usize, layout.partitions[input] as usize);
-                let mark =
-                    Mark { input: layout.plan.inputs[input].topic.clone(), partition, partitions, time }.encode();
-                for partition in 0..layout.partitions[marked.shuffle] {
-                    scope.outbox.push(Destination::Shuffle { topic: marked.shuffle, partition }, &[], Some(&mark));
-                }
-                (marked.sent, self.marked_at) = (time, scope.now);
-            }
-        }
     }
 
     fn seal(&mut self) -> Result<Commit> {
@@ -419,16 +409,21 @@ impl Task {
         }
         self.late += std::mem::take(&mut self.scope.late);
         for (index, input) in self.inputs.iter().enumerate() {
-            let (topic, Cursor { offset, leader_epoch }) = (&layout.plan.inputs[input.id].topic, input.position());
-            let record = InputRecord {
+            let (plan, Cursor { offset, leader_epoch }) = (&layout.plan.inputs[input.id], input.position());
+            let (topic, times) = (&plan.topic, self.scope.timeline.inputs[input.id]);
+            let mut record = InputRecord {
                 topic_id: layout.topic_id(topic).to_owned(),
                 offset,
                 leader_epoch,
-                time: self.scope.times[input.id],
-                writers: input.writers.0.clone(),
+                time: times.firm,
+                provisional: Some(times.provisional).filter(|time| *time > times.firm),
+                jump: self.scope.timeline.jumps[input.id],
+                silent_since: Some(input.silent_since).filter(|_| plan.is_timed && !plan.is_shuffle()),
                 late: if index == 0 { self.late } else { 0 },
                 hot_key: input.keys.hot.clone(),
+                ..InputRecord::default()
             };
+            input.writers.write_to(&mut record);
             ledger.push(record.encode(topic));
         }
         let positions = self.inputs.iter().map(Input::position).collect();
@@ -452,19 +447,10 @@ impl Task {
 
 /// Returns the time by which a record takes its turn.
 #[inline]
-fn time_of(input: &plan::Input, raw: Raw<'_>) -> i64 {
-    if input.is_shuffle() { shuffle::time(raw) } else { raw.timestamp }
-}
-
-/// Returns the shuffles that need the time of one of `inputs`.
-fn marked(layout: &Layout, inputs: &[InputId]) -> Vec<Marked> {
-    let mut marked = Vec::new();
-    for (shuffle, plan) in layout.plan.inputs.iter().enumerate().filter(|(_, input)| input.is_timed) {
-        let TimeSource::Writers(clocks) = &plan.time else { continue };
-        for &input in inputs {
-            let slowest = clocks.iter().filter(|clock| clock.input == input).max_by_key(|clock| clock.delay);
-            marked.extend(slowest.map(|&clock| Marked { shuffle, clock, sent: NO_TIME }));
-        }
+fn time_of(layout: &Layout, input: &plan::Input, raw: Raw<'_>) -> i64 {
+    match input {
+        _ if input.goes_first && layout.corrects => i64::MIN,
+        _ if input.is_shuffle() => shuffle::time(raw),
+        _ => raw.timestamp,
     }
-    marked
 }

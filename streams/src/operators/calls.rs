@@ -1,6 +1,7 @@
 //! Async calls for the values of a stream: several at a time, with results in the order of the values.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -8,7 +9,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 
-use crate::engine::{Moment, Operator, Origin, Outlet, Scope};
+use crate::engine::{Header, Moment, Operator, Origin, Outlet, Scope};
 use crate::error::{BoxError, Error, ErrorKind, Result};
 use crate::key::Key;
 use crate::timestamp::millis;
@@ -21,6 +22,7 @@ struct Place<K> {
     key: K,
     moment: Moment,
     origin: Option<Origin>,
+    own_headers: Option<Rc<Vec<Header>>>,
 }
 
 pub(crate) struct Calls<K, V, U> {
@@ -41,7 +43,8 @@ impl<K: Key, V, U: Value> Calls<K, V, U> {
     }
 
     pub(crate) fn add(&mut self, scope: &mut Scope, key: K, value: V) {
-        self.waiting.push_back((Place { key, moment: scope.moment, origin: scope.origin.clone() }, value));
+        let (origin, own_headers) = (scope.origin.clone(), scope.own_headers.clone());
+        self.waiting.push_back((Place { key, moment: scope.moment, origin, own_headers }, value));
         scope.calls.values += 1;
         scope.calls.full_steps += usize::from(self.waiting.len() + self.running.len() == self.limit);
     }
@@ -59,12 +62,12 @@ impl<K: Key, V: 'static, U: Value> Operator for Calls<K, V, U> {
                 self.futures.push_back((self.call)(value));
                 self.running.push_back((place, scope.now));
             }
-            scope.origin = None;
+            (scope.origin, scope.own_headers) = (None, None);
             let Poll::Ready(Some(result)) = self.futures.poll_next_unpin(context) else { break };
             scope.calls.values -= 1;
             scope.calls.full_steps -= usize::from(self.waiting.len() + self.running.len() == self.limit);
             let (place, _) = self.running.pop_front().expect("a place for each future");
-            scope.origin = place.origin;
+            (scope.origin, scope.own_headers) = (place.origin, place.own_headers);
             scope.at(place.moment, |scope| match result {
                 Ok(value) => self.out.push(scope, place.key, value),
                 Err(error) => scope.reject(error),

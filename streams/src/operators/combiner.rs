@@ -1,58 +1,13 @@
 //! Adds up the values of a key before a shuffle, so that one record per commit goes through it.
 
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use crate::engine::{HashMap, Operator, Outlet, Scope};
+use super::adder::{Adder, Piece};
+use crate::engine::{HashMap, Operator, Outlet, Scope, Standing};
 use crate::error::Result;
 use crate::key::Key;
 use crate::topic::Value;
-
-/// The two functions of an aggregate.
-pub(crate) struct Adder<V, A> {
-    pub(crate) add: fn(&mut A, V),
-    pub(crate) merge: fn(&mut A, A),
-}
-
-impl<V, A> Clone for Adder<V, A> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<V, A> Copy for Adder<V, A> {}
-
-/// What an aggregate gets: a value, or several that are added up already.
-#[derive(Clone)]
-pub(crate) enum Piece<V, A> {
-    One(V),
-    /// The time of the first value, and the sum. The piece's own time is that of the last value.
-    Sum(i64, A),
-}
-
-impl<V, A: Default> Piece<V, A> {
-    /// Returns the time of the piece's first value. `time` is the piece's own.
-    pub(crate) fn first(&self, time: i64) -> i64 {
-        match self {
-            Self::One(_) => time,
-            Self::Sum(first, _) => *first,
-        }
-    }
-
-    #[inline]
-    pub(crate) fn add_to(self, adder: Adder<V, A>, sum: &mut Option<A>) {
-        match (self, sum) {
-            (Self::One(value), sum) => (adder.add)(sum.get_or_insert_default(), value),
-            (Self::Sum(_, later), Some(sum)) => (adder.merge)(sum, later),
-            (Self::Sum(_, later), sum) => *sum = Some(later),
-        }
-    }
-
-    pub(crate) fn into_sum(self, adder: Adder<V, A>) -> A {
-        let mut sum = None;
-        self.add_to(adder, &mut sum);
-        sum.unwrap_or_default()
-    }
-}
 
 pub(crate) struct Combiner<K, A> {
     /// By key and span of time: the first time, the last time and the sum.
@@ -60,17 +15,32 @@ pub(crate) struct Combiner<K, A> {
     out: Arc<Outlet<K, (i64, A)>>,
 }
 
-impl<K: Key, A: Default> Combiner<K, A> {
+impl<K: Key, A: Value> Combiner<K, A> {
     pub(crate) fn new(out: Arc<Outlet<K, (i64, A)>>) -> Self {
         Self { sums: HashMap::default(), out }
     }
 
-    /// Returns the sum to which a value of this time is added. Only values with the same `span` are added up.
+    /// Adds a piece of this time to the others with the same key and span.
     #[inline]
-    pub(crate) fn sum(&mut self, key: K, span: i64, time: i64) -> &mut A {
-        let (first, last, sum) = self.sums.entry((key, span)).or_insert_with(|| (time, time, A::default()));
+    pub(crate) fn add<V>(&mut self, key_and_span: (K, i64), time: i64, adder: &Adder<V, A>, piece: Piece<V, A>) {
+        let (first, last, sum) = match self.sums.entry(key_and_span) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                new.insert((time, time, piece.into_sum(adder)));
+                return;
+            }
+        };
         (*first, *last) = (time.min(*first), time.max(*last));
-        sum
+        match piece {
+            Piece::One(value) => (adder.add)(sum, value),
+            Piece::Sum(_, later) => (adder.merge)(sum, later),
+        }
+    }
+
+    /// Passes on one sum, so that a value which goes alone does not overtake it.
+    pub(crate) fn release(&mut self, scope: &mut Scope, key_and_span: &(K, i64)) -> Result<()> {
+        let Some(((key, _), (first, last, sum))) = self.sums.remove_entry(key_and_span) else { return Ok(()) };
+        self.out.push_at(scope, last, Standing::Firm, key, (first, sum))
     }
 }
 
@@ -78,7 +48,7 @@ impl<K: Key, A: Value> Operator for Combiner<K, A> {
     fn before_commit(&mut self, scope: &mut Scope) -> Result<()> {
         let count = self.sums.len();
         for ((key, _), (first, last, sum)) in self.sums.drain() {
-            self.out.push_at(scope, last, key, (first, sum))?;
+            self.out.push_at(scope, last, Standing::Firm, key, (first, sum))?;
         }
         self.sums.shrink_to(count);
         Ok(())

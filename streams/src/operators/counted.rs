@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::combiner::{Adder, Piece};
+use super::adder::{Adder, Piece};
 use super::table::Values;
 use crate::api::Windowed;
 use crate::engine::{Moment, Operator, Outlet, Scope, State};
@@ -28,7 +28,7 @@ fn windowed<A>((_, first, last, value): Open<A>, is_final: bool) -> Windowed<A> 
     Windowed { start: Timestamp(first), end: Timestamp(last + 1), value, is_final }
 }
 
-impl<K: Key, V, A: Data + Default> Counted<K, V, A> {
+impl<K: Key, V, A: Data> Counted<K, V, A> {
     /// Adds a piece of one record.
     pub(crate) fn add(&mut self, scope: &mut Scope, key: K, piece: Piece<V, A>) -> Result<()> {
         let time = scope.moment.time;
@@ -37,7 +37,7 @@ impl<K: Key, V, A: Data + Default> Counted<K, V, A> {
                 Some((count, first, last, sum)) => (count + 1, time.min(first), time.max(last), Some(sum)),
                 None => (1, time, time, None),
             };
-            piece.add_to(self.adder, &mut sum);
+            piece.add_to(&self.adder, &mut sum);
             *open = sum.map(|sum| (count, first, last, sum));
             open.take_if(|_| count >= self.records)
         })?;
@@ -48,7 +48,7 @@ impl<K: Key, V, A: Data + Default> Counted<K, V, A> {
     }
 }
 
-impl<K: Key, V: 'static, A: Data + Default> Operator for Counted<K, V, A> {
+impl<K: Key, V: 'static, A: Data> Operator for Counted<K, V, A> {
     fn before_commit(&mut self, scope: &mut Scope) -> Result<()> {
         for (key, moment) in self.changed.as_mut().map(std::mem::take).unwrap_or_default() {
             if let Some(open) = self.open.get(&key)? {

@@ -1,18 +1,22 @@
 //! Joins two streams within a span of time.
 //!
-//! The records that a key keeps of both sides are one value, so a record costs one lookup and no scan. When a side
-//! outgrows [`PAGE_BYTES`], its records move into a page of their own, which is read only if its times can match.
+//! The records that a key keeps of both sides are one value, so a record costs one lookup and no scan. A record is kept
+//! until each of its possible partners would be late. So all records that are not late meet all their partners.
+
+mod side;
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use crate::engine::{Entry, Keyed, Moment, Operator, Outlet, Scope, State, Tick, Timer, limit, tag};
+use crate::engine::{Entry, Keyed, Moment, Operator, Outlet, Scope, Standing, State, Tick, Timer, result_id};
 use crate::error::Result;
 use crate::key::Key;
-use crate::topic::{Data, Value, message_pack};
+use crate::layout::Layout;
+use crate::topic::{Data, Value};
 
-const PAGE_BYTES: usize = limit(32 << 10, 30);
+use side::{Kept, Notes, Pages, Side};
+
+/// The timer that goes by the firm time. The other one goes by the provisional time.
+const FIRM: usize = Timer::Clock as usize;
 
 /// A right record matches a left one from `before` earlier to `after` later, in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -23,138 +27,27 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// Returns for how long a left record is kept. After that, a record that matches it would be late.
-    pub(crate) fn keeps_left(self) -> i64 {
+    /// Returns how far a record may lie behind its partition: until its window and the grace have passed.
+    #[inline]
+    pub(crate) fn behind_max(self, corrects: bool) -> i64 {
+        self.grace + if corrects { self.after } else { 0 }
+    }
+
+    /// Returns for how long a left record waits for a partner, before it is told alone.
+    pub(crate) fn waits(self) -> i64 {
         self.after + self.grace + 1
     }
 
-    fn keeps_right(self) -> i64 {
-        self.before + self.grace + 1
+    pub(crate) fn keeps_left(self, corrects: bool) -> i64 {
+        self.after + self.behind_max(corrects) + 1
+    }
+
+    fn keeps_right(self, corrects: bool) -> i64 {
+        self.before + self.behind_max(corrects) + 1
     }
 }
-
-/// A record's time, whether it has matched, and its value.
-type Kept<T> = (i64, bool, T);
-
-/// A page's id, and the earliest and latest time of its records.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct Page([u8; 12], i64, i64);
-
-/// The newest records of one side, their size, and the pages with the others.
-#[derive(Clone, Serialize, Deserialize)]
-struct Side<T>(Vec<Kept<T>>, usize, Vec<Page>);
 
 type Sides<L, R> = (Side<L>, Side<R>);
-
-/// A key's state, and the key's bytes for errors.
-struct Pages<'a> {
-    state: &'a mut State,
-    key: &'a [u8],
-}
-
-impl Page {
-    fn entry(self) -> Vec<u8> {
-        [&[tag::OWN], &self.0[..]].concat()
-    }
-}
-
-impl Pages<'_> {
-    fn read<T: Data>(&self, page: Page) -> Result<Vec<Kept<T>>> {
-        let bytes = self.state.get(&page.entry())?.unwrap_or_default();
-        self.state.decode(message_pack(), self.key, &bytes)
-    }
-
-    /// Stores records as a page, and sets its times. Removes the page if there are none.
-    fn write<T: Data>(&mut self, page: &mut Page, records: Vec<Kept<T>>, is_new: bool) -> Result<bool> {
-        let times = || records.iter().map(|(time, ..)| *time);
-        let Some(range) = times().min().zip(times().max()) else {
-            self.state.remove(page.entry());
-            return Ok(false);
-        };
-        (page.1, page.2) = range;
-        let mut bytes = Vec::new();
-        self.state.encode(message_pack(), self.key, &records, &mut bytes)?;
-        self.state.put(page.entry(), bytes, is_new);
-        Ok(true)
-    }
-}
-
-impl<T: Data> Side<T> {
-    const EMPTY: Self = Self(Vec::new(), 0, Vec::new());
-
-    fn push(&mut self, pages: &mut Pages<'_>, buffer: &mut Vec<u8>, kept: Kept<T>) -> Result<()> {
-        buffer.clear();
-        pages.state.encode(message_pack(), pages.key, &kept, buffer)?;
-        self.0.reserve_exact(usize::from(self.0.is_empty()));
-        self.0.push(kept);
-        self.1 += buffer.len();
-        if self.1 > PAGE_BYTES {
-            let mut page = Page(pages.state.next_id(), 0, 0);
-            pages.write(&mut page, std::mem::take(&mut self.0), true)?;
-            self.2.push(page);
-            self.1 = 0;
-        }
-        Ok(())
-    }
-
-    /// Calls `found` with each record from time `from` to `to`. If `marks` is set, notes that these have matched.
-    fn find(
-        &mut self,
-        pages: &mut Pages<'_>,
-        (from, to): (i64, i64),
-        marks: bool,
-        mut found: impl FnMut(i64, &T),
-    ) -> Result<()> {
-        let mut visit = |records: &mut [Kept<T>]| {
-            let mut has_marked = false;
-            for (time, has_matched, value) in records.iter_mut().filter(|(time, ..)| (from..=to).contains(time)) {
-                has_marked |= marks && !std::mem::replace(has_matched, true);
-                found(*time, value);
-            }
-            has_marked
-        };
-        for page in self.2.iter_mut().filter(|page| page.1 <= to && from <= page.2) {
-            let mut records = pages.read(*page)?;
-            if visit(&mut records) {
-                pages.write(page, records, false)?;
-            }
-        }
-        visit(&mut self.0);
-        Ok(())
-    }
-
-    /// Removes the records up to time `to`. With `unmatched`, it gets each of them that has never matched. Without it,
-    /// a page stays until all its records can go.
-    fn expire(&mut self, pages: &mut Pages<'_>, to: i64, mut unmatched: Option<&mut Vec<(i64, T)>>) -> Result<()> {
-        let is_exact = unmatched.is_some();
-        let mut drop_old = |records: &mut Vec<Kept<T>>| {
-            for (time, has_matched, value) in records.extract_if(.., |(time, ..)| *time <= to) {
-                if let Some(unmatched) = unmatched.as_mut().filter(|_| !has_matched) {
-                    unmatched.push((time, value));
-                }
-            }
-        };
-        for mut page in std::mem::take(&mut self.2) {
-            let mut stays = true;
-            if page.1 <= to && is_exact || page.2 <= to {
-                let mut records = if is_exact { pages.read(page)? } else { Vec::new() };
-                drop_old(&mut records);
-                stays = pages.write(&mut page, records, false)?;
-            }
-            self.2.extend(stays.then_some(page));
-        }
-        drop_old(&mut self.0);
-        // The size stays too high while some records are left. That only makes the next page smaller.
-        self.1 *= usize::from(!self.0.is_empty());
-        Ok(())
-    }
-
-    /// Returns the earliest time for which [`expire`](Self::expire) removes something.
-    fn first_to_expire(&self, is_exact: bool) -> Option<i64> {
-        let pages = self.2.iter().map(|page| if is_exact { page.1 } else { page.2 });
-        self.0.iter().map(|(time, ..)| *time).chain(pages).min()
-    }
-}
 
 /// Makes a result of a left record and its partner. Returns `None` if an inner join has no partner.
 pub(crate) type Joiner<L, R, U> = Arc<dyn Fn(&L, Option<&R>) -> Option<U> + Send + Sync>;
@@ -163,8 +56,8 @@ pub(crate) struct Join<K, L, R, U> {
     rules: Rules,
     joiner: Joiner<L, R, U>,
     kept: Keyed<K, Sides<L, R>>,
-    /// The operator's time at its last tick.
-    time: i64,
+    /// The latest firm time that the operator has had.
+    firm: i64,
     key_bytes: Vec<u8>,
     out: Arc<Outlet<K, U>>,
 }
@@ -174,106 +67,190 @@ struct Rules {
     span: Span,
     /// Whether a left record without a partner gives a result.
     is_left: bool,
+    corrects: bool,
+}
+
+/// Collects the results of one key, each with its time and standing.
+struct Results<'a, L, R, U> {
+    joiner: &'a Joiner<L, R, U>,
+    key: &'a [u8],
+    found: Vec<(i64, Standing, U)>,
+}
+
+impl<L, R, U> Results<'_, L, R, U> {
+    /// Adds a result. All results of a left record share their id, so that one can correct another.
+    #[inline]
+    fn add(&mut self, left: &Kept<L>, right: Option<&Kept<R>>, standing: Standing) {
+        let is_firm = standing == Standing::Firm && left.3.0.is_none() && right.is_none_or(|right| right.3.0.is_none());
+        let id = || result_id("", self.key, &[left.0, left.3.0.unwrap_or(0) as i64]);
+        let (time, standing) =
+            (right.map_or(left.0, |it| left.0.max(it.0)), if is_firm { standing } else { standing.with_id(id()) });
+        self.found.extend((self.joiner)(&left.2, right.map(|right| &right.2)).map(|result| (time, standing, result)));
+    }
 }
 
 impl Rules {
+    /// Notes a new partner of a left record, or one that is withdrawn.
+    #[inline]
+    fn count<L, R>(self, left: &mut Kept<L>, right: &Kept<R>, is_withdrawn: bool) {
+        match right.3.0 {
+            _ if !self.is_left => {}
+            None => left.1 = true,
+            Some(_) if is_withdrawn => left.3.1 = left.3.1.saturating_sub(1),
+            Some(_) => left.3.1 += 1,
+        }
+    }
+
     /// Sets the key's timer, or removes its value. Right records set no timer while there are left ones: they are
     /// dropped with those, or when the key gets a record. So a pair costs one timer.
     fn settle<L: Data, R: Data>(self, entry: &mut Entry<Sides<L, R>>) {
-        let due = entry.value.as_ref().and_then(|(left, right)| {
-            let left = left.first_to_expire(self.is_left).map(|time| time + self.span.keeps_left());
-            left.or_else(|| right.first_to_expire(false).map(|time| time + self.span.keeps_right()))
+        let (span, corrects) = (self.span, self.corrects);
+        let expires = entry.value.as_ref().and_then(|(left, right)| {
+            let left = left.first_to_expire(self.is_left && !corrects).map(|time| time + span.keeps_left(corrects));
+            left.or_else(|| right.first_to_expire(false).map(|time| time + span.keeps_right(corrects)))
         });
-        entry.due[Timer::Event as usize] = due;
-        entry.value.take_if(|_| due.is_none());
+        entry.value.take_if(|_| expires.is_none());
+        let untold = entry.value.as_ref().filter(|_| self.is_left).and_then(|(left, _)| left.first_untold());
+        entry.due = [None; 2];
+        match untold {
+            _ if !corrects => entry.due[Timer::Event as usize] = expires,
+            Some(time) => entry.due[Timer::Event as usize] = Some(time + span.waits()),
+            None => entry.due[FIRM] = expires,
+        }
+    }
+}
+
+/// Returns the current record for a side. For a withdrawal, that is the record which it has taken out.
+fn current<T: Data>(side: &mut Side<T>, pages: &mut Pages<'_>, moment: Moment, value: T) -> Result<Option<Kept<T>>> {
+    match moment.standing {
+        Standing::Withdrawal(id) => side.take(pages, moment.time, id, &value),
+        standing => Ok(Some(Kept(moment.time, false, value, Notes(standing.id(), 0, false)))),
     }
 }
 
 impl<K: Key, L: Data, R: Data, U: Value> Join<K, L, R, U> {
-    pub(crate) fn new(
+    pub(crate) fn open(
         state: State,
-        span: Span,
-        is_left: bool,
+        layout: &Layout,
+        (span, is_left): (Span, bool),
         joiner: Joiner<L, R, U>,
         out: Arc<Outlet<K, U>>,
-    ) -> Self {
-        let (rules, kept) = (Rules { span, is_left }, Keyed::new(state));
-        Self { rules, joiner, kept, time: i64::MIN / 2, key_bytes: Vec::new(), out }
+    ) -> Result<Self> {
+        let (rules, kept) = (Rules { span, is_left, corrects: layout.corrects }, Keyed::open(state)?);
+        Ok(Self { rules, joiner, kept, firm: i64::MIN / 2, key_bytes: Vec::new(), out })
     }
 
     pub(crate) fn add_left(&mut self, scope: &mut Scope, key: K, value: L) -> Result<()> {
-        let span = self.rules.span;
-        self.add(scope, key, |(left, right), pages, buffer, time, found| {
-            let mut has_matched = false;
-            right.find(pages, (time - span.before, time + span.after), false, |theirs, partner| {
-                has_matched = true;
-                found(theirs, &value, partner);
+        let (rules, moment @ Moment { time, standing, .. }) = (self.rules, scope.moment);
+        self.add(scope, key, |(left, right), pages, buffer, results| {
+            let Some(mut new) = current(left, pages, moment, value)? else { return Ok(false) };
+            right.find(pages, (time - rules.span.before, time + rules.span.after), |partner| {
+                rules.count(&mut new, partner, false);
+                results.add(&new, Some(partner), standing);
             })?;
-            left.push(pages, buffer, (time, has_matched, value))
+            if new.3.2 {
+                results.add(&new, None, standing);
+            }
+            if !standing.is_withdrawal() {
+                left.has_untold(time);
+                left.push(pages, buffer, new)?;
+            }
+            Ok(true)
         })
     }
 
     pub(crate) fn add_right(&mut self, scope: &mut Scope, key: K, value: R) -> Result<()> {
-        let Rules { span, is_left } = self.rules;
-        self.add(scope, key, |(left, right), pages, buffer, time, found| {
-            let times = (time - span.after, time + span.before);
-            left.find(pages, times, is_left, |theirs, partner| found(theirs, partner, &value))?;
-            right.push(pages, buffer, (time, false, value))
+        let (rules, moment @ Moment { time, standing, .. }) = (self.rules, scope.moment);
+        self.add(scope, key, |(left, right), pages, buffer, results| {
+            let Some(new) = current(right, pages, moment, value)? else { return Ok(false) };
+            left.find(pages, (time - rules.span.after, time + rules.span.before), |partner| {
+                rules.count(partner, &new, standing.is_withdrawal());
+                if !standing.is_withdrawal() && std::mem::take(&mut partner.3.2) {
+                    results.add(partner, None, Standing::Withdrawal(0));
+                    results.add(partner, Some(&new), Standing::Correction(0));
+                } else {
+                    results.add(partner, Some(&new), standing);
+                }
+            })?;
+            match standing.is_withdrawal() {
+                true => left.has_untold(time - rules.span.after),
+                false => right.push(pages, buffer, new)?,
+            }
+            Ok(true)
         })
     }
 
-    /// Runs `add` for a record that is not late, and passes on the results. `add` gets the key's sides, a buffer, the
-    /// record's time, and a function for each pair, which takes the partner's time.
+    /// Runs `add` for a record that is not late, and passes on the results. `add` gets the key's sides and a buffer. It
+    /// returns false if a withdrawal has not found its record.
+    #[inline]
     fn add(
         &mut self,
         scope: &mut Scope,
         key: K,
-        add: impl FnOnce(&mut Sides<L, R>, &mut Pages<'_>, &mut Vec<u8>, i64, &mut dyn FnMut(i64, &L, &R)) -> Result<()>,
+        add: impl FnOnce(&mut Sides<L, R>, &mut Pages<'_>, &mut Vec<u8>, &mut Results<'_, L, R, U>) -> Result<bool>,
     ) -> Result<()> {
-        let (Moment { time, seen }, rules, mut results) = (scope.moment, self.rules, Vec::new());
-        if time + rules.span.grace < seen.max(self.time) {
-            scope.late += 1;
+        let (Moment { time, seen, .. }, rules @ Rules { span, corrects, .. }) = (scope.moment, self.rules);
+        if time + span.behind_max(corrects) < seen.max(self.firm) {
+            scope.drop_late();
             return Ok(());
         }
         self.key_bytes.clear();
         key.encode(&mut self.key_bytes);
-        self.kept.update(&key, |entry, state| {
+        let mut results = Results { joiner: &self.joiner, key: &self.key_bytes, found: Vec::new() };
+        let is_done = self.kept.update(&key, |entry, state| {
             let (sides, mut pages) =
                 (entry.value.get_or_insert((Side::EMPTY, Side::EMPTY)), Pages { state, key: &self.key_bytes });
-            sides.1.expire(&mut pages, self.time - rules.span.keeps_right(), None)?;
-            add(sides, &mut pages, &mut scope.buffer, time, &mut |theirs, left, right| {
-                results.extend((self.joiner)(left, Some(right)).map(|result| (time.max(theirs), result)));
-            })?;
+            sides.1.expire(&mut pages, self.firm - span.keeps_right(corrects), false)?;
+            let is_done = add(sides, &mut pages, &mut scope.buffer, &mut results)?;
             rules.settle(entry);
-            Ok(())
+            Ok(is_done)
         })?;
-        results.into_iter().try_for_each(|(time, result)| self.out.push_at(scope, time, key.clone(), result))
+        if !is_done {
+            scope.miss_withdrawal();
+        }
+        let mut found = results.found.into_iter();
+        found.try_for_each(|(time, standing, result)| self.out.push_at(scope, time, standing, key.clone(), result))
     }
 }
 
 impl<K: Key, L: Data, R: Data, U: Value> Operator for Join<K, L, R, U> {
     fn is_due(&mut self, tick: Tick) -> bool {
-        self.time = tick.time;
-        self.kept.is_due(tick)
+        self.firm = self.firm.max(tick.firm);
+        self.kept.is_due(Tick { now: tick.firm, ..tick })
     }
 
     fn tick(&mut self, scope: &mut Scope, tick: Tick) -> Result<()> {
-        let (rules, mut results) = (self.rules, Vec::new());
-        self.kept.fire(tick, |key, _, _, entry, state| {
+        let (rules @ Rules { span, corrects, is_left }, mut found) = (self.rules, Vec::new());
+        let (told_to, expired_to) = (tick.time - span.waits(), tick.firm - span.keeps_left(corrects));
+        self.kept.fire(Tick { now: tick.firm, ..tick }, |key, _, _, entry, state| {
             self.key_bytes.clear();
             key.encode(&mut self.key_bytes);
-            let (mut pages, mut unmatched) = (Pages { state, key: &self.key_bytes }, Vec::new());
+            let mut pages = Pages { state, key: &self.key_bytes };
+            let mut results = Results { joiner: &self.joiner, key: &self.key_bytes, found: Vec::new() };
             if let Some((left, right)) = &mut entry.value {
-                left.expire(&mut pages, tick.time - rules.span.keeps_left(), rules.is_left.then_some(&mut unmatched))?;
-                right.expire(&mut pages, tick.time - rules.span.keeps_right(), None)?;
+                if let Some(first) = left.first_untold().filter(|first| is_left && *first <= told_to) {
+                    left.find(&mut pages, (first, told_to), |kept| {
+                        if kept.is_untold() {
+                            results.add(
+                                kept,
+                                None,
+                                if kept.0 <= expired_to { Standing::Firm } else { Standing::Tentative(0) },
+                            );
+                            kept.3.2 = true;
+                        }
+                    })?;
+                    left.3 = Some(told_to).filter(|_| corrects);
+                }
+                left.expire(&mut pages, expired_to, is_left && !corrects)?;
+                right.expire(&mut pages, tick.firm - span.keeps_right(corrects), false)?;
             }
             rules.settle(entry);
-            let alone =
-                unmatched.iter().filter_map(|(time, left)| Some((*time, key.clone(), (self.joiner)(left, None)?)));
-            results.extend(alone);
+            found.extend(results.found.into_iter().map(|result| (key.clone(), result)));
             Ok(())
         })?;
-        results.into_iter().try_for_each(|(time, key, result)| self.out.push_at(scope, time, key, result))
+        found
+            .into_iter()
+            .try_for_each(|(key, (time, standing, result))| self.out.push_at(scope, time, standing, key, result))
     }
 
     fn seal(&mut self) -> Result<Option<&mut State>> {

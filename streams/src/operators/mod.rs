@@ -1,11 +1,16 @@
 //! The steps that remember something. Each file has one kind; `api` connects them.
 
+pub(crate) mod adder;
+pub(crate) mod calendar;
 pub(crate) mod calls;
 pub(crate) mod combiner;
 pub(crate) mod counted;
 pub(crate) mod join;
+pub(crate) mod lookup;
+pub(crate) mod pairs;
 pub(crate) mod pattern;
 pub(crate) mod processor;
 pub(crate) mod sessions;
+pub(crate) mod shape;
 pub(crate) mod slices;
 pub(crate) mod table;

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use crate::api::{Getter, Writer};
-use crate::engine::{Cache, HashMap, Moment, Operator, Scope, State};
-use crate::error::Result;
-use crate::key::Key;
+use crate::engine::{
+    AsOf, Bytes, Cache, HashMap, Journal, Moment, Notice, Operator, Replay, Scope, Standing, State, Tick,
+};
+use crate::error::{BoxError, Result};
+use crate::key::{self, Key};
+use crate::timestamp::millis;
 use crate::topic::{Codec, Value};
 
 /// Most keys of a commit that are written in their order. That is for tests and for people; more would cost time.
@@ -50,6 +53,128 @@ impl<K: Key, V: 'static> Operator for Values<K, V> {
     }
 }
 
+/// Applies an encoded change to a key's value. A change without bytes is a deletion.
+pub(crate) type Apply<V> = Arc<dyn Fn(&mut Option<V>, Option<&[u8]>) -> Result<(), BoxError> + Send + Sync>;
+
+/// The values of a table, with the recent changes that lookups and corrections need.
+pub(crate) struct TableStore<K, V> {
+    /// A change may go here directly, unless the store [keeps](Self::keeps_change) it.
+    pub(crate) values: Values<K, V>,
+    journal: Journal,
+    codec: Codec<V>,
+    apply: Apply<V>,
+    is_looked_up: bool,
+}
+
+fn replayed<V>((state, key): (&State, &[u8]), codec: Codec<V>, apply: &Apply<V>, replay: Replay) -> Result<Option<V>> {
+    let mut value = replay.before.map(|bytes| state.decode(codec, key, &bytes)).transpose()?;
+    for change in replay.changes {
+        apply(&mut value, change.bytes()).map_err(|error| state.undecodable(key, error))?;
+    }
+    Ok(value)
+}
+
+impl<K: Key, V: Value> TableStore<K, V> {
+    pub(crate) fn open(state: State, codec: Codec<V>, apply: Apply<V>, is_looked_up: bool) -> Result<Self> {
+        Ok(Self { journal: Journal::open(&state)?, values: Values::new(state, codec), codec, apply, is_looked_up })
+    }
+
+    /// Returns a key's value: the current one, or else the one for which a lookup asks.
+    pub(crate) fn get(&mut self, scope: &mut Scope, key: &K) -> Result<Option<V>> {
+        if self.journal.is_empty() && self.journal.next_to_redo().is_none() {
+            return self.values.get(key);
+        }
+        let bytes = key::bytes_of(key);
+        self.redo(scope, &bytes)?;
+        let earlier = scope.as_of.map(|as_of| self.journal.as_of(&self.values.state, &bytes, as_of)).transpose()?;
+        let Some(replay) = earlier.flatten() else { return self.values.get(key) };
+        let value = replayed((&self.values.state, &bytes), self.codec, &self.apply, replay)?;
+        if let (None, Some(AsOf { time, known: None })) = (&value, scope.as_of)
+            && let Some(newest) = self.journal.newest_of(&self.values.state, &bytes)?
+            && newest - time > millis(scope.layout.plan.settings.lookup_history)
+            && self.values.get(key)?.is_some()
+        {
+            scope.note(Notice::BeforeTable, |scope| {
+                format!(
+                    "a lookup for {} finds no value of key {} at its time, {time}; the table has one of {newest}. If \
+                     the table was filled after the records were made, use `lookup_newest`",
+                    scope.place(),
+                    key::shown(&bytes)
+                )
+            });
+        }
+        Ok(value)
+    }
+
+    /// Returns whether the current change of a key must go through [`change`](Self::change).
+    #[inline]
+    pub(crate) fn keeps_change(&self, scope: &Scope, key: &K) -> Result<bool> {
+        Ok(self.is_looked_up
+            || scope.moment.standing != Standing::Firm
+            || !self.journal.is_empty() && self.journal.newest_of(&self.values.state, &key::bytes_of(key))?.is_some())
+    }
+
+    /// Applies an encoded change of the current moment and keeps it, or withdraws it.
+    pub(crate) fn change(&mut self, scope: &mut Scope, key: &K, change: Bytes) -> Result<()> {
+        let (bytes, Values { state, cache }) = (key::bytes_of(key), &mut self.values);
+        if scope.moment.standing.is_withdrawal() {
+            self.journal.withdraw(state, &bytes, scope.next_change(), change);
+            return Ok(());
+        }
+        cache.update(state, key, |value, state| {
+            let before =
+                |state: &State| value.as_ref().map(|value| state.encoded(self.codec, &bytes, value)).transpose();
+            self.journal.add(state, &bytes, scope.next_change(), change.clone(), before)?;
+            (self.apply)(value, change.as_deref()).map_err(|error| state.undecodable(&bytes, error))
+        })
+    }
+
+    /// Computes a key's value again, if changes of it have been withdrawn.
+    fn redo(&mut self, scope: &mut Scope, bytes: &[u8]) -> Result<()> {
+        let redone = self.journal.redo(&mut self.values.state, bytes, |state, replay| {
+            let value = replayed((state, bytes), self.codec, &self.apply, replay)?;
+            value.map(|value| state.encoded(self.codec, bytes, &value)).transpose()
+        })?;
+        if let Some(value) = redone.value {
+            let state = &self.values.state;
+            let key = K::decode(bytes).map_err(|error| state.undecodable(bytes, error))?;
+            let value = value.map(|value| state.decode(self.codec, bytes, &value)).transpose()?;
+            self.values.set(key, value);
+        }
+        if redone.has_missed {
+            scope.miss_withdrawal();
+        }
+        Ok(())
+    }
+}
+
+impl<K: Key, V: Value> Operator for TableStore<K, V> {
+    fn is_due(&mut self, tick: Tick) -> bool {
+        self.journal.is_due(tick.needed.min(tick.firm - 1))
+    }
+
+    fn tick(&mut self, scope: &mut Scope, tick: Tick) -> Result<()> {
+        self.before_commit(scope)?;
+        self.journal.expire(&mut self.values.state, tick.needed.min(tick.firm - 1))
+    }
+
+    fn before_commit(&mut self, scope: &mut Scope) -> Result<()> {
+        while let Some(key) = self.journal.next_to_redo().map(<[u8]>::to_vec) {
+            self.redo(scope, &key)?;
+        }
+        Ok(())
+    }
+
+    fn seal(&mut self) -> Result<Option<&mut State>> {
+        self.journal.seal(&mut self.values.state)?;
+        self.values.seal()
+    }
+
+    fn changed_bytes(&self) -> usize {
+        self.values.changed_bytes() + self.values.state.changed_bytes() + self.journal.changed_bytes()
+    }
+}
+
 /// Writes the newest value of each changed key, once per commit.
 pub(crate) struct TableWriter<K, V> {
     get: Getter<K, V>,
@@ -77,7 +202,8 @@ impl<K: Key, V: Value> Operator for TableWriter<K, V> {
         self.changed.shrink_to(changed.len());
         for (key, time) in changed {
             let value = (self.get)(scope, &key)?;
-            scope.at(Moment { time, seen: time }, |scope| self.writer.write(scope, &key, value.as_ref()))?;
+            scope
+                .at(Moment::of_result(time, Standing::Firm), |scope| self.writer.write(scope, &key, value.as_ref()))?;
         }
         Ok(())
     }

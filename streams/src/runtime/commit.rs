@@ -5,7 +5,7 @@ use std::time::Duration;
 use flowstone_client::{Ack, Client, ErrorCode, Producer, Record, Transaction, TransactionalProducer};
 
 use super::orders::Claims;
-use crate::engine::{Commit, Destination, GroupPosition, OwnedRecord, Task};
+use crate::engine::{Commit, Destination, GroupPosition, Header, Outgoing, OwnedRecord, Task};
 use crate::error::{Error, ErrorKind, Result};
 use crate::locked;
 use crate::plan::{Delivery, Plan, tasks_topic};
@@ -201,8 +201,12 @@ async fn last_offsets(acks: Vec<Vec<Option<Ack>>>) -> Sent<LastOffsets> {
 }
 
 pub(super) fn dead_letter<'a>(topic: &'a str, letter: &'a OwnedRecord) -> Record<'a> {
-    let record = Record::to(topic).key(letter.key.as_ref()).value(letter.value.as_ref());
-    letter.headers.iter().fold(record, |record, (key, value)| record.header(key, value.as_ref()))
+    with_headers(Record::to(topic).key(letter.key.as_ref()).value(letter.value.as_ref()), &letter.headers)
+}
+
+#[inline]
+fn with_headers<'a>(record: Record<'a>, headers: &'a [Header]) -> Record<'a> {
+    headers.iter().fold(record, |record, (key, value)| record.header(key, value.as_ref()))
 }
 
 impl Sender<'_> {
@@ -223,7 +227,7 @@ impl Sender<'_> {
     async fn results(self, plan: &Plan, parts: &[Part<'_>]) -> Sent<()> {
         let now = crate::Timestamp::now().0;
         for Part { commit, .. } in parts {
-            for (to, key, value) in commit.outbox.iter() {
+            for Outgoing { to, key, value, headers } in commit.outbox.iter() {
                 let record = match to {
                     Destination::Output { topic, has_key, time } => {
                         Record::to(&plan.outputs[topic]).key(has_key.then_some(key)).timestamp_millis(time)
@@ -232,7 +236,7 @@ impl Sender<'_> {
                         Record::to(&plan.inputs[topic].topic).key(key).partition(partition).timestamp_millis(now)
                     }
                 };
-                self.send(record.value(value)).await?;
+                self.send(with_headers(record.value(value), headers)).await?;
             }
             if let Some(topic) = &plan.settings.dead_letters {
                 for letter in &commit.outbox.dead_letters {

@@ -1,6 +1,7 @@
 //! Feeds a [`Sink`] from its topic, as a member of the sink's own consumer group.
 
 use std::collections::BTreeSet;
+use std::iter::Peekable;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::sync::watch;
 use super::commit::dead_letter;
 use super::prepare::record_bytes_max;
 use crate::api::{Row, Sink};
-use crate::engine::OwnedRecord;
+use crate::engine::{CORRECTION, OwnedRecord};
 use crate::error::{BoxError, Error, ErrorKind, Result, panic_message};
 use crate::key::{self, Key};
 use crate::plan::{Plan, sink_group};
@@ -47,6 +48,9 @@ pub(crate) fn sink_runner<K: Key, V: Value + Sync, S: Sink<K, V>>(
         }))
     })
 }
+
+/// What the sink has answered, and the record that could not be decoded, with the reason.
+type Delivered<'a> = (Result<(), BoxError>, Option<(RecordRef<'a>, String)>);
 
 struct Feeder<K, V, S> {
     client: Client,
@@ -144,23 +148,12 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
     async fn deliver(&mut self, batch: &RecordBatch) -> Result<i64> {
         let mut records = batch.iter().peekable();
         while let Some(first) = records.peek().copied() {
-            let (mut values, mut tombstones, mut bad) = (Vec::new(), Vec::new(), None);
-            while bad.is_none()
-                && values.len() + tombstones.len() < ROWS_MAX
-                && let Some(record) = records.next_if(|it| it.value_bytes().is_some() == first.value_bytes().is_some())
-            {
-                let decoded = match record.value_bytes() {
-                    Some(bytes) => {
-                        self.topic.codec.of_record(bytes).and_then(|it| row(record, it)).map(|it| values.push(it))
-                    }
-                    None => row(record, ()).map(|row| tombstones.push(row)),
-                };
-                bad = decoded.err().map(|reason| (record, reason));
-            }
-            let written = match (values.is_empty(), tombstones.is_empty()) {
-                (false, _) => self.sink.write(&values).await,
-                (_, false) => self.sink.delete(&tombstones).await,
-                _ => Ok(()),
+            let (written, bad) = match corrected(first) {
+                Some(earlier) => {
+                    records.next();
+                    self.deliver_correction(first, earlier).await
+                }
+                None => self.deliver_alike(first, &mut records).await,
             };
             if let Err(error) = written {
                 self.wait_after(error).await;
@@ -172,6 +165,46 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
             }
         }
         Ok(batch.next_offset())
+    }
+
+    /// Passes on the next values or the next tombstones, as `first` is one.
+    async fn deliver_alike<'a>(
+        &mut self,
+        first: RecordRef<'a>,
+        records: &mut Peekable<impl Iterator<Item = RecordRef<'a>>>,
+    ) -> Delivered<'a> {
+        let is_alike = |it: &RecordRef<'_>| {
+            it.value_bytes().is_some() == first.value_bytes().is_some() && corrected(*it).is_none()
+        };
+        let (mut values, mut tombstones, mut bad) = (Vec::new(), Vec::new(), None);
+        while bad.is_none()
+            && values.len() + tombstones.len() < ROWS_MAX
+            && let Some(record) = records.next_if(is_alike)
+        {
+            let decoded = match record.value_bytes() {
+                Some(bytes) => self.row(record, bytes).map(|row| values.push(row)),
+                None => row(record, ()).map(|row| tombstones.push(row)),
+            };
+            bad = decoded.err().map(|reason| (record, reason));
+        }
+        let written = match (values.is_empty(), tombstones.is_empty()) {
+            (false, _) => self.sink.write(&values).await,
+            (_, false) => self.sink.delete(&tombstones).await,
+            _ => Ok(()),
+        };
+        (written, bad)
+    }
+
+    async fn deliver_correction<'a>(&mut self, record: RecordRef<'a>, earlier: &[u8]) -> Delivered<'a> {
+        let new = record.value_bytes().map(|bytes| self.row(record, bytes)).transpose();
+        match new.and_then(|new| Ok((self.row(record, earlier)?, new))) {
+            Ok((earlier, new)) => (self.sink.correct(earlier, new).await, None),
+            Err(reason) => (Ok(()), Some((record, reason))),
+        }
+    }
+
+    fn row(&self, record: RecordRef<'_>, value: &[u8]) -> Result<Row<K, V>, String> {
+        row(record, self.topic.codec.of_record(value)?)
     }
 
     async fn reject(&mut self, record: RecordRef<'_>, reason: &str) -> Result<()> {
@@ -201,6 +234,11 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
             }
         }
     }
+}
+
+/// Returns the value that a record corrects.
+fn corrected(record: RecordRef<'_>) -> Option<&[u8]> {
+    record.headers().find(|(name, _)| *name == CORRECTION)?.1
 }
 
 fn row<K: Key, V>(record: RecordRef<'_>, value: V) -> Result<Row<K, V>, String> {

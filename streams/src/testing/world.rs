@@ -11,8 +11,8 @@ use flowstone_client::{Cursor, Partitioner};
 use tokio::runtime::Runtime;
 
 use crate::engine::{
-    CacheBudget, Changelog, Commit, Destination, Extent, Fetch, GroupPosition, InputStart, Ledger, OwnedRecord, Start,
-    Task, Urgency,
+    CacheBudget, Changelog, Commit, Destination, Extent, Fetch, GroupPosition, InputStart, Ledger, Outgoing,
+    OwnedRecord, Start, Task, Urgency,
 };
 use crate::error::{Error, ErrorKind, Result};
 use crate::key::Key;
@@ -193,16 +193,17 @@ impl World {
             value: value.map(<[u8]>::to_vec),
             ..OwnedRecord::default()
         };
-        for (to, key, value) in commit.outbox.iter() {
-            match to {
+        for Outgoing { to, key, value, headers } in commit.outbox.iter() {
+            let (topic, partition, record) = match to {
                 Destination::Output { topic, has_key, time } => {
                     let key = has_key.then_some(key);
-                    self.append(&plan.outputs[topic], self.partition_for(key), record(time, key, value))?;
+                    (&plan.outputs[topic], self.partition_for(key), record(time, key, value))
                 }
                 Destination::Shuffle { topic, partition } => {
-                    self.append(&plan.inputs[topic].topic, partition, record(now, Some(key), value))?;
+                    (&plan.inputs[topic].topic, partition, record(now, Some(key), value))
                 }
-            }
+            };
+            self.append(topic, partition, OwnedRecord { headers: headers.to_vec(), ..record })?;
         }
         for letter in &commit.outbox.dead_letters {
             self.append(plan.settings.dead_letters.as_deref().unwrap_or_default(), 0, letter.clone())?;

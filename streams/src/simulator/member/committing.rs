@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Waker};
 use flowstone_client::Cursor;
 
 use super::{Around, Member};
-use crate::engine::{Commit, Destination, OwnedRecord, Urgency};
+use crate::engine::{Commit, Destination, Outgoing, OwnedRecord, Urgency};
 use crate::layout::TaskId;
 use crate::plan::tasks_topic;
 use crate::simulator::Fault;
@@ -80,14 +80,14 @@ impl Member {
                 _ => to.push(Request::Records(log, vec![record], place)),
             };
         };
-        for (destination, key, value) in commit.outbox.iter() {
+        for Outgoing { to: destination, key, value, headers } in commit.outbox.iter() {
             let (log, time) = match destination {
                 Destination::Output { topic, time, .. } => (cluster.log_of(&plan.outputs[topic], 0), time),
                 Destination::Shuffle { topic, partition } => {
                     (cluster.log_of(&plan.inputs[topic].topic, partition), now)
                 }
             };
-            add(log, record(time, key, value), None);
+            add(log, OwnedRecord { headers: headers.to_vec(), ..record(time, key, value) }, None);
         }
         for (changelog, (log, changes)) in slot.changelogs.iter().zip(&commit.changes).enumerate() {
             changes.iter().for_each(|(key, value)| add(*log, record(now, key, value), Some((index, changelog))));

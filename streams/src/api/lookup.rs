@@ -1,0 +1,102 @@
+//! Steps that give the records of a stream what their keys have in a table.
+
+use std::sync::Arc;
+
+use super::lineage::{NewStore, TimeUse};
+use super::{Stream, Table};
+use crate::key::Key;
+use crate::operators::lookup::{Finder, Lookup, Steps};
+use crate::plan::StepId;
+use crate::topic::{Data, Value};
+
+impl<K: Key, V: Data> Stream<K, V> {
+    /// Gives each record the value that its key had in a table at the record's time.
+    ///
+    /// A record waits until the app has read what had been written to the table. A change from before the record's time
+    /// that arrives after that gives a [correction](crate::RecordInfo::is_correction). For both, records and old values are
+    /// kept for the [history](crate::App::lookup_history).
+    ///
+    /// If the stream and the table come from one topic without a shuffle between them, the order of its records decides.
+    #[track_caller]
+    pub fn lookup<T: Value, U: Value>(
+        &self,
+        table: &Table<K, T>,
+        f: impl Fn(V, Option<&T>) -> U + Send + Sync + 'static,
+    ) -> Stream<K, U> {
+        let step = self.step("lookup");
+        let (placed, mut next, steps) = self.beside(table, step, Arc::new(f));
+        if next.lineage.feeds.len() == 1 {
+            placed.pass_newest(step, steps);
+            return next;
+        }
+        let name = self.lookup_name(table);
+        let store = NewStore { name: &name, kind: "lookup".to_owned(), step, time: TimeUse::Forgets, query: None };
+        let id =
+            next.lineage.store::<K, _>(store, move |state, layout, id| Lookup::open(state, layout, id, steps.clone()));
+        placed.outlet.add(move |scope, key, value| {
+            scope.with(id, |lookup: &mut Lookup<K, V, T, U>, scope| lookup.add(scope, key, value))
+        });
+        let mut plan = self.lineage.plan();
+        plan.operators[id].awaits.clone_from(&table.lineage.clocks);
+        for (store, touched) in &table.stores {
+            plan.operators[*store].lookups.push(id);
+            // Before all other steps, which may change another store of the table.
+            touched.add_first(move |scope, key, ()| {
+                scope.with(id, |lookup: &mut Lookup<K, V, T, U>, scope| lookup.disturb(scope, &key));
+                Ok(())
+            });
+        }
+        table.want_each_change();
+        next.lineage.clocks.iter_mut().for_each(|clock| clock.lookups.push(id));
+        (next.lineage.is_correctable, next.lineage.is_looked_up) = (true, true);
+        next
+    }
+
+    /// Gives each record the value that its key has in a table when the record is processed. Nothing waits, is kept or is
+    /// corrected, so a replay may find other values.
+    ///
+    /// A task takes the older record first, by the timestamps in both topics.
+    #[track_caller]
+    pub fn lookup_newest<T: Value, U: Value>(
+        &self,
+        table: &Table<K, T>,
+        f: impl Fn(V, Option<&T>) -> U + Send + Sync + 'static,
+    ) -> Stream<K, U> {
+        let step = self.step("lookup_newest");
+        let (placed, next, steps) = self.beside(table, step, Arc::new(f));
+        placed.pass_newest(step, steps);
+        next
+    }
+
+    /// Returns the records in the tasks of the table, the stream of the results, and what makes those.
+    #[track_caller]
+    #[expect(clippy::type_complexity, reason = "the parts are named above")]
+    fn beside<T: Value, U: Value>(
+        &self,
+        table: &Table<K, T>,
+        step: StepId,
+        f: Finder<V, T, U>,
+    ) -> (Self, Stream<K, U>, Arc<Steps<K, V, T, U>>) {
+        let placed = self.in_place(&format!("{}.{}", self.lineage.name, table.lineage.name), step);
+        let mut next = Stream::new(placed.lineage.with(&table.lineage));
+        // The table's time does not matter to later steps: its records give no results of their own.
+        next.lineage.clocks.clone_from(&placed.lineage.clocks);
+        next.lineage.meet();
+        let steps = Arc::new(Steps { get: table.get.clone(), f, out: next.outlet.clone() });
+        (placed, next, steps)
+    }
+
+    fn pass_newest<T: Value, U: Value>(&self, step: StepId, steps: Arc<Steps<K, V, T, U>>) {
+        self.outlet.add(move |scope, key, value| {
+            scope.step = step;
+            steps.tell(scope, key, value, None)
+        });
+    }
+
+    /// Returns a name for the store of a lookup that no other store has.
+    fn lookup_name<T>(&self, table: &Table<K, T>) -> String {
+        let (plan, name) = (self.lineage.plan(), format!("{}.{}.lookup", self.lineage.name, table.lineage.name));
+        let mut names = std::iter::once(name.clone()).chain((2..).map(|number| format!("{name}-{number}")));
+        names.find(|name| plan.stores().all(|(_, store)| store.name != *name)).unwrap_or_default()
+    }
+}

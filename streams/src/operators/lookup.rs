@@ -1,0 +1,279 @@
+//! Looks the records of a stream up in a table, each as of its time.
+//!
+//! A record *waits* until the table has caught up with it, and is then *told*. It is kept for the app's history after
+//! that, so that a change of the table from before its time can correct its result. Records are kept in pages, in the
+//! order of their arrival: that costs no entry for each record, and a correction reads only the pages from its time on.
+
+mod page;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::api::Getter;
+use crate::engine::{AsOf, HashMap, Moment, Notice, Operator, Outlet, Scope, Standing, State, Tick, Times, result_id};
+use crate::error::Result;
+use crate::key::{self, Key};
+use crate::layout::Layout;
+use crate::plan::{Clock, OperatorId};
+use crate::timestamp::millis;
+use crate::topic::{Data, Value, message_pack};
+
+use page::{Kept, OpenPage, Page};
+
+pub(crate) type Finder<V, T, U> = Arc<dyn Fn(V, Option<&T>) -> U + Send + Sync>;
+
+/// What all tasks share of a lookup.
+pub(crate) struct Steps<K, V, T, U> {
+    pub(crate) get: Getter<K, T>,
+    pub(crate) f: Finder<V, T, U>,
+    pub(crate) out: Arc<Outlet<K, U>>,
+}
+
+pub(crate) struct Lookup<K, V, T, U> {
+    id: OperatorId,
+    steps: Arc<Steps<K, V, T, U>>,
+    history: i64,
+    /// Whether the table can be behind the stream, although the task has read all that it knows of.
+    waits: bool,
+    state: State,
+    told: VecDeque<Page>,
+    waiting: VecDeque<Page>,
+    /// The newest records. They wait if `waits` is set or a page does, and are told otherwise.
+    open: OpenPage,
+    /// The latest time for which the table has been asked.
+    told_to: i64,
+    /// The latest such time of a record that is no longer kept.
+    dropped_to: i64,
+    /// The keys that have changed at a time up to `told_to`, each with its [`AsOf::known`] from before.
+    disturbed: HashMap<Vec<u8>, (u64, i64)>,
+    /// The key and the value of the current record.
+    buffer: Vec<u8>,
+}
+
+impl<K: Key, V, T, U: Value> Steps<K, V, T, U> {
+    /// Passes on a value with what its key has in the table.
+    #[inline]
+    pub(crate) fn tell(&self, scope: &mut Scope, key: K, value: V, as_of: Option<AsOf>) -> Result<()> {
+        let step = scope.step;
+        scope.as_of = as_of;
+        let found = (self.get)(scope, &key);
+        (scope.as_of, scope.step) = (None, step);
+        self.out.push(scope, key, (self.f)(value, found?.as_ref()))?;
+        scope.step = step;
+        Ok(())
+    }
+}
+
+impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
+    pub(crate) fn open(state: State, layout: &Layout, id: OperatorId, steps: Arc<Steps<K, V, T, U>>) -> Result<Self> {
+        let (plan, pages) = (&layout.plan, Page::all(&state)?);
+        let can_lag = |clock: &Clock| !plan.inputs[clock.input].is_ahead() || !clock.lookups.is_empty();
+        let (told, waiting): (VecDeque<_>, _) = pages.into_iter().partition(|page| page.is_told);
+        Ok(Self {
+            id,
+            steps,
+            history: millis(plan.settings.lookup_history),
+            waits: plan.operators[id].awaits.iter().any(can_lag),
+            state,
+            told_to: told.iter().map(|page| page.latest).max().unwrap_or(i64::MIN),
+            dropped_to: i64::MIN,
+            told,
+            waiting,
+            open: OpenPage::default(),
+            disturbed: HashMap::default(),
+            buffer: Vec::new(),
+        })
+    }
+
+    /// Returns the time for which a record asks the table: its own, but no earlier than the table is sure to remember.
+    fn asks_for(&self, moment: Moment) -> i64 {
+        moment.time.max(moment.seen - self.history)
+    }
+
+    pub(crate) fn add(&mut self, scope: &mut Scope, key: K, value: V) -> Result<()> {
+        if !scope.layout.corrects {
+            return self.steps.tell(scope, key, value, None);
+        }
+        let (mut buffer, time) = (std::mem::take(&mut self.buffer), self.asks_for(scope.moment));
+        buffer.clear();
+        key.encode(&mut buffer);
+        let key_bytes = buffer.len();
+        if !self.disturbed.is_empty() && self.disturbed.contains_key(&buffer) {
+            self.correct(scope)?;
+        }
+        if let Err(error) = (message_pack().encode)(&value, &mut buffer) {
+            scope.note(Notice::Uncorrected, |scope| {
+                format!("{} cannot be kept for a correction: {error}", scope.place())
+            });
+            return self.steps.tell(scope, key, value, Some(AsOf { time, known: None }));
+        }
+        let (bytes, Moment { standing, .. }) = (buffer.split_at(key_bytes), scope.moment);
+        let id = standing.id().unwrap_or_else(|| result_id(self.state.name(), &buffer, &[scope.moment.time]));
+        let moment = Moment { standing: standing.with_id(id), ..scope.moment };
+        let waits = self.waits || !self.waiting.is_empty();
+        self.open.add(scope, self.id, (moment, time), bytes, waits);
+        self.buffer = buffer;
+        if self.open.is_full() {
+            self.store_open()?;
+        }
+        if waits {
+            return Ok(());
+        }
+        self.told_to = self.told_to.max(time);
+        scope.at(moment, |scope| self.steps.tell(scope, key, value, Some(AsOf { time, known: None })))
+    }
+
+    fn store_open(&mut self) -> Result<()> {
+        match self.open.store(&mut self.state)? {
+            Some(page) if page.is_told => self.told.push_back(page),
+            Some(page) => self.waiting.push_back(page),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Notes that a key has just changed in a store of the table.
+    pub(crate) fn disturb(&mut self, scope: &mut Scope, key: &K) {
+        let time = scope.moment.time;
+        if time > self.told_to {
+            return;
+        }
+        let (bytes, history) = (key::bytes_of(key), self.history);
+        if time < self.corrects_from(scope) || time <= self.dropped_to {
+            scope.note(Notice::Uncorrected, |scope| {
+                format!(
+                    "{} changes key {} of the table at {time}. Lookups that are over {history} ms old stay as they \\
+                     are; raise `lookup_history` if the table is often that far behind",
+                    scope.place(),
+                    key::shown(&bytes)
+                )
+            });
+        }
+        let known = self.disturbed.entry(bytes).or_insert((scope.changes - 1, time));
+        known.1 = known.1.min(time);
+        scope.timeline.needs[self.id] = i64::MIN / 2;
+    }
+
+    /// Returns the earliest time for which later steps still take a correction.
+    fn corrects_from(&self, scope: &Scope) -> i64 {
+        scope.timeline.of(&scope.layout.plan.operators[self.id].clocks).firm - self.history
+    }
+
+    /// Corrects the results of the records that were told before their key was disturbed.
+    fn correct(&mut self, scope: &mut Scope) -> Result<()> {
+        let disturbed = std::mem::take(&mut self.disturbed);
+        let Some(earliest) = disturbed.values().map(|(_, time)| *time).min() else { return Ok(()) };
+        let from = earliest.max(self.corrects_from(scope));
+        self.store_open()?;
+        let mut affected: Vec<Kept> = Vec::new();
+        for page in self.told.iter().filter(|page| page.latest >= from) {
+            let wanted = |key: &[u8], moment| {
+                disturbed.get(key).is_some_and(|(_, time)| self.asks_for(moment) >= from.max(*time))
+            };
+            for kept in page.read(&self.state, scope, wanted)? {
+                match kept.moment.standing.is_withdrawal() {
+                    true => drop(kept.withdraws(&affected).map(|at| affected.remove(at))),
+                    false => affected.push(kept),
+                }
+            }
+        }
+        for kept in affected {
+            let (known, id) = (disturbed.get(&kept.key).copied(), kept.moment.standing.id().unwrap_or_default());
+            self.tell_kept(scope, &kept, Standing::Withdrawal(id), known)?;
+            self.tell_kept(scope, &kept, Standing::Correction(id), None)?;
+        }
+        Ok(())
+    }
+
+    fn tell_kept(&self, scope: &mut Scope, kept: &Kept, standing: Standing, known: Option<(u64, i64)>) -> Result<()> {
+        let (moment, as_of) = (Moment { standing, ..kept.moment }, AsOf { time: self.asks_for(kept.moment), known });
+        let decoded = K::decode(&kept.key).and_then(|key| Ok((key, (message_pack().decode)(&kept.value)?)));
+        scope.for_record(kept.origin.clone(), |scope| {
+            scope.own_headers.clone_from(&kept.headers);
+            scope.at(moment, |scope| match decoded {
+                Ok((key, value)) => self.steps.tell(scope, key, value, Some(as_of)),
+                // The withdrawal before has told the log.
+                Err(_) if matches!(standing, Standing::Correction(_)) => Ok(()),
+                Err(error) => scope.reject(format_args!("it was kept for a lookup, and cannot be decoded: {error}")),
+            })
+        })
+    }
+
+    /// Returns whether the table has all changes up to the records of a page, as far as that can be known.
+    fn is_ready(&self, page: &Page, table: Times) -> bool {
+        table.caught_up >= page.arrived.min(page.latest + 1) || table.firm - self.history > page.latest
+    }
+
+    fn first_waiting(&self) -> Option<&Page> {
+        self.waiting.front().or(self.open.page().filter(|page| !page.is_told))
+    }
+
+    fn tell_waiting(&mut self, scope: &mut Scope) -> Result<()> {
+        if self.waiting.is_empty() {
+            self.store_open()?;
+        }
+        let Some(mut page) = self.waiting.pop_front() else { return Ok(()) };
+        for kept in page.read(&self.state, scope, |_, _| true)? {
+            self.tell_kept(scope, &kept, kept.moment.standing, None)?;
+        }
+        page.mark_told(&mut self.state);
+        self.told_to = self.told_to.max(page.latest);
+        self.told.push_back(page);
+        if self.waiting.is_empty() {
+            // The next record may be told at once, and must not join records that wait.
+            self.store_open()?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the oldest page can go. A quiet partition of the stream does not keep it.
+    fn has_old_page(&self, tick: Tick) -> bool {
+        self.told.front().is_some_and(|page| {
+            page.latest < tick.firm - self.history
+                || page.latest < tick.time - self.history && page.arrived < tick.now - self.history
+        })
+    }
+}
+
+impl<K: Key, V: Data, T: Value, U: Value> Operator for Lookup<K, V, T, U> {
+    fn is_due(&mut self, tick: Tick) -> bool {
+        !self.disturbed.is_empty()
+            || self.first_waiting().is_some_and(|page| self.is_ready(page, tick.table))
+            || self.has_old_page(tick)
+    }
+
+    fn tick(&mut self, scope: &mut Scope, tick: Tick) -> Result<()> {
+        self.correct(scope)?;
+        if self.first_waiting().is_some_and(|page| self.is_ready(page, tick.table)) {
+            return self.tell_waiting(scope);
+        }
+        if self.has_old_page(tick)
+            && let Some(page) = self.told.pop_front()
+        {
+            self.dropped_to = self.dropped_to.max(page.latest);
+            page.remove(&mut self.state)?;
+        }
+        Ok(())
+    }
+
+    fn holds(&self, tick: Tick) -> Option<(Times, i64)> {
+        let waiting = self.waiting.iter().chain(self.open.page().filter(|page| !page.is_told));
+        let of_page =
+            |page: &Page| Times { firm: page.least_seen, provisional: page.least_seen, caught_up: page.arrived - 1 };
+        let held = waiting.map(of_page).fold(Times::ENDLESS, Times::min);
+        Some((held, tick.firm.min(held.firm) - self.history))
+    }
+
+    fn before_commit(&mut self, scope: &mut Scope) -> Result<()> {
+        self.correct(scope)
+    }
+
+    fn seal(&mut self) -> Result<Option<&mut State>> {
+        self.store_open()?;
+        Ok(Some(&mut self.state))
+    }
+
+    fn changed_bytes(&self) -> usize {
+        self.state.changed_bytes() + self.open.bytes() + self.disturbed.len() * 128
+    }
+}
