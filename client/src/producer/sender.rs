@@ -12,6 +12,8 @@
 
 mod append;
 mod link_task;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -22,7 +24,7 @@ use bytes::Bytes;
 use flowstone_backoff::Backoff;
 use flowstone_protocol::pb;
 use futures::future::BoxFuture;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub(crate) use self::append::Attempt;
 use crate::cluster::Cluster;
@@ -64,8 +66,12 @@ pub(crate) struct ProducerCore {
     /// Whether the current transaction must abort. Readable without a lock.
     must_abort: AtomicBool,
     runtime: tokio::runtime::Handle,
-    /// Each record looks up its topic here. Comparing a few names is faster than hashing one.
+    /// Each record looks up its topic here. Comparing a few names is faster than hashing one. Any task may add a topic,
+    /// but only the driver replaces or removes one, so that older metadata never overwrites newer metadata.
     topics: RwLock<BTreeMap<Arc<str>, Arc<ProducerTopic>>>,
+    /// Makes the driver compare `topics` with the metadata cache after a topic was added. The cache may have changed
+    /// since the topic was read from it, and no further change may come that would wake the driver.
+    topic_added: Notify,
     /// One batch queue for each partition of every topic that this producer has used.
     queues: RwLock<Vec<Arc<PartitionQueue>>>,
     links: Mutex<HashMap<i32, Arc<Link>>>,
@@ -134,6 +140,7 @@ impl ProducerCore {
             must_abort: AtomicBool::new(false),
             runtime: tokio::runtime::Handle::current(),
             topics: RwLock::default(),
+            topic_added: Notify::new(),
             queues: RwLock::default(),
             links: Mutex::default(),
             requests: AtomicU64::new(0),
@@ -260,37 +267,53 @@ impl ProducerCore {
         if info.leaders.is_empty() {
             return Err(Error::new(ErrorCode::NoLeader, "the topic has no partitions yet; try again").at_topic(name));
         }
-        self.set_topic(info);
+        self.add_topic(info);
         Ok(())
     }
 
-    /// Applies a topic's metadata: creates queues for new partitions, and routes partitions to their new leaders.
-    fn set_topic(&self, info: Arc<TopicInfo>) {
-        let (moved, queues) = {
-            let mut topics = self.topics.write().unwrap_or_else(PoisonError::into_inner);
-            let old = topics.get(&info.name).filter(|old| old.info.id == info.id);
-            let mut queues = old.map(|old| old.queues.clone()).unwrap_or_default();
-            let sticky = old.map_or_else(
-                || Arc::new(StickyPartition::starting_at(rand::random_range(0..info.partition_count().max(1)))),
-                |old| old.sticky.clone(),
-            );
-            let known = queues.len();
-            for partition in known..info.leaders.len() {
-                queues.push(self.new_queue(&info, partition as i32));
-            }
-            self.queues.write().unwrap_or_else(PoisonError::into_inner).extend(queues[known..].iter().cloned());
-            let topic = ProducerTopic { info: info.clone(), sticky, queues: queues.clone() };
-            (topics.insert(info.name.clone(), Arc::new(topic)).is_some(), queues)
-        };
-        for (queue, leader) in queues.iter().zip(&info.leaders) {
-            self.set_leader(queue, *leader);
-        }
-        if moved {
-            tracing::debug!(topic = %info.name, "metadata changed");
-        }
+    /// Creates the queues of a topic, unless another task has done so. `info` may be outdated.
+    fn add_topic(&self, info: Arc<TopicInfo>) {
+        let mut topics = self.topics.write().unwrap_or_else(PoisonError::into_inner);
+        topics.entry(info.name.clone()).or_insert_with(|| self.new_topic(info, None));
+        self.topic_added.notify_one();
     }
 
-    fn new_queue(&self, info: &TopicInfo, partition: i32) -> Arc<PartitionQueue> {
+    /// Applies a topic's metadata: creates queues for new partitions, and routes partitions to their new leaders. Fails
+    /// the batches of an earlier topic with this name. Only the driver calls this.
+    fn set_topic(&self, info: Arc<TopicInfo>) {
+        let (topic, replaced) = {
+            let mut topics = self.topics.write().unwrap_or_else(PoisonError::into_inner);
+            let old = topics.get(&info.name).filter(|old| old.info.id == info.id);
+            let topic = self.new_topic(info, old.map(Arc::as_ref));
+            (topic.clone(), topics.insert(topic.info.name.clone(), topic))
+        };
+        if let Some(deleted) = replaced.filter(|old| old.info.id != topic.info.id) {
+            self.drop_queues(&deleted, "the topic was deleted and created again");
+        }
+        for (queue, leader) in topic.queues.iter().zip(&topic.info.leaders) {
+            self.set_leader(queue, *leader);
+        }
+        tracing::debug!(topic = %topic.info.name, "metadata changed");
+    }
+
+    /// Returns the state for a topic with this metadata. It keeps the queues of `old`, and has new ones for the other
+    /// partitions.
+    fn new_topic(&self, info: Arc<TopicInfo>, old: Option<&ProducerTopic>) -> Arc<ProducerTopic> {
+        let mut queues = old.map(|old| old.queues.clone()).unwrap_or_default();
+        let sticky = old.map_or_else(
+            || Arc::new(StickyPartition::starting_at(rand::random_range(0..info.partition_count().max(1)))),
+            |old| old.sticky.clone(),
+        );
+        let known = queues.len();
+        for (leader, partition) in info.leaders.iter().zip(0..).skip(known) {
+            queues.push(self.new_queue(&info, partition, *leader));
+        }
+        self.queues.write().unwrap_or_else(PoisonError::into_inner).extend(queues[known..].iter().cloned());
+        Arc::new(ProducerTopic { info, sticky, queues })
+    }
+
+    fn new_queue(&self, info: &TopicInfo, partition: i32, leader: Option<i32>) -> Arc<PartitionQueue> {
+        let link = leader.map(|broker| self.link(broker));
         Arc::new_cyclic(|queue: &Weak<PartitionQueue>| {
             let (core, this) = (self.this.clone(), queue.clone());
             let send_now = SendNow::new(move || {
@@ -305,7 +328,7 @@ impl ProducerCore {
                 topic: info.name.clone(),
                 topic_id: info.id.clone(),
                 partition,
-                state: Mutex::new(QueueState { batches, link: None, asking_for_id: false }),
+                state: Mutex::new(QueueState { batches, link, asking_for_id: false }),
             }
         })
     }
@@ -319,7 +342,7 @@ impl ProducerCore {
                 return;
             }
             if leader.is_none() {
-                state.batches.set_trouble(Error::new(ErrorCode::NoLeader, "the partition has no leader"));
+                state.batches.set_trouble(no_leader());
             }
             if let Some(old) = std::mem::replace(&mut state.link, link) {
                 old.abandon(queue);
@@ -571,19 +594,21 @@ impl ProducerCore {
             match snapshot.topic(&topic.info.name) {
                 None => missing.push(topic.info.name.clone()),
                 Some(info) if **info == *topic.info => {}
-                Some(info) if info.id == topic.info.id => self.set_topic(info.clone()),
-                Some(info) => {
-                    self.drop_topic(&topic.info.name, "the topic was deleted and created again");
-                    self.set_topic(info.clone());
-                }
+                Some(info) => self.set_topic(info.clone()),
             }
         }
         missing
     }
 
-    fn drop_topic(&self, name: &str, why: &str) {
+    fn drop_topic(&self, name: &str) {
         let topic = self.topics.write().unwrap_or_else(PoisonError::into_inner).remove(name);
-        let Some(topic) = topic else { return };
+        if let Some(topic) = topic {
+            self.drop_queues(&topic, "the topic was deleted");
+        }
+    }
+
+    /// Fails the batches of a topic that is no longer in the topic map, and forgets its queues.
+    fn drop_queues(&self, topic: &ProducerTopic, why: &str) {
         let error = Error::new(ErrorCode::UnknownTopic, why);
         for queue in &topic.queues {
             self.end_batches(queue, |batches| batches.fail_all(&error));
@@ -596,7 +621,7 @@ impl ProducerCore {
     async fn check_missing(&self, name: Arc<str>) {
         match self.cluster.topic(&name).await {
             Ok(info) => self.set_topic(info),
-            Err(error) if error.code() == ErrorCode::UnknownTopic => self.drop_topic(&name, "the topic was deleted"),
+            Err(error) if error.code() == ErrorCode::UnknownTopic => self.drop_topic(&name),
             Err(error) => tracing::debug!(topic = %name, %error, "cannot tell whether the topic still exists"),
         }
     }
@@ -620,17 +645,18 @@ impl ProducerCore {
         }
         for queue in self.all_queues() {
             {
-                let state = locked(&queue.state);
-                let trouble = || state.batches.trouble().cloned();
+                let mut state = locked(&queue.state);
                 match &state.link {
                     _ if state.batches.is_idle() => {}
                     None => {
+                        // The partition may have had no leader since its queue was created.
+                        state.batches.set_trouble(no_leader());
                         self.cluster.mark_stale(&queue.topic);
                         let leader = WaitFor::Leader { topic: queue.topic.to_string(), partition: queue.partition };
                         obstacle.get_or_insert_with(|| (leader, None));
                     }
                     Some(link) if !link.is_up() => {
-                        obstacle.get_or_insert_with(|| (self.answer_of(link), trouble()));
+                        obstacle.get_or_insert_with(|| (self.answer_of(link), state.batches.trouble().cloned()));
                     }
                     Some(_) => {}
                 }
@@ -652,6 +678,10 @@ impl ProducerCore {
         let address = self.cluster.snapshot().address(link.broker).map(ToString::to_string);
         WaitFor::Broker { address: address.unwrap_or_else(|| format!("an unknown address (broker {})", link.broker)) }
     }
+}
+
+fn no_leader() -> Error {
+    Error::new(ErrorCode::NoLeader, "the partition has no leader")
 }
 
 /// Converts the error of a failed record into the error that tells the application to abort the record's transaction.
@@ -742,10 +772,16 @@ async fn drive(core: Arc<ProducerCore>) {
                 None => std::future::pending().await,
             }
         };
+        let outdated = async {
+            tokio::select! {
+                () = changes.changed() => {}
+                () = core.topic_added.notified() => {}
+            }
+        };
         tokio::select! {
             () = wait => {}
             () = core.timers.changed.notified() => {}
-            () = changes.changed() => {
+            () = outdated => {
                 for name in core.refresh() {
                     core.check_missing(name).await;
                 }
@@ -756,22 +792,5 @@ async fn drive(core: Arc<ProducerCore>) {
     // Fails records that were added while the producer was stopping.
     for queue in core.all_queues() {
         core.dispatch(&queue);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn abort_reason_is_fatal_only_if_next_transaction_would_fail_too() {
-        for (code, abort_reason) in [
-            (ErrorCode::TimedOut, ErrorCode::TransactionAborted),
-            (ErrorCode::ProducerFenced, ErrorCode::TransactionAborted),
-            (ErrorCode::UnknownTransaction, ErrorCode::TransactionAborted),
-            (ErrorCode::BatchTooLarge, ErrorCode::BatchTooLarge),
-        ] {
-            assert_eq!(abort_reason_for(&Error::new(code, "told so")).code(), abort_reason);
-        }
     }
 }
