@@ -1,5 +1,11 @@
 //! Tables: the newest value of each key. Streams look values up in them.
 
+mod foreign_key;
+mod groups;
+mod shuffle;
+mod to_table;
+mod views;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,9 +14,13 @@ use super::{Stream, Writer};
 use crate::engine::{Outlet, Scope};
 use crate::error::Result;
 use crate::key::Key;
-use crate::operators::table::{Apply, TableStore, TableWriter};
+use crate::layout::Layout;
+use crate::operators::follower::{self, Follow, Follower, Keys};
+use crate::operators::table::{Apply, Expiring, TableStore, TableWriter};
 use crate::plan::{OperatorId, Query, StepId};
-use crate::topic::{Codec, Topic, Value};
+use crate::topic::{Codec, Data, Topic, Value, message_pack};
+
+pub use groups::Groups;
 
 /// Returns a key's value in a table: the current one, unless [`Scope::as_of`] is set.
 pub(crate) type Getter<K, V> = Arc<dyn Fn(&mut Scope, &K) -> Result<Option<V>> + Send + Sync>;
@@ -23,8 +33,16 @@ pub struct Table<K, V> {
     pub(super) touched: Arc<Outlet<K, ()>>,
     /// The stores from which the values come, each with the outlet that gets the keys of its changes.
     pub(super) stores: Vec<(OperatorId, Arc<Outlet<K, ()>>)>,
+    /// Gets the key of each change of one of the stores, before the change. There is one for each of `stores`.
+    pub(super) upcoming: Vec<Arc<Outlet<K, ()>>>,
+    /// Lists the keys of a store. There is one for each of `stores`.
+    keys: Vec<Keys>,
     /// Setting these keeps aggregates from adding up values before their shuffles.
     pub(super) wants_each_change: Vec<Arc<AtomicBool>>,
+    /// Whether the values are computed from those of other tables.
+    pub(super) is_view: bool,
+    /// `None` if the table's only store cannot be moved behind a shuffle.
+    reroute: Option<shuffle::Reroute>,
 }
 
 impl<K: Key, V: Value> Table<K, V> {
@@ -37,14 +55,88 @@ impl<K: Key, V: Value> Table<K, V> {
     ) -> (Self, OperatorId) {
         let query: Query = Box::new(move |bytes| Ok(Some(Box::new((codec.decode)(bytes)?))));
         let store = NewStore { name: &lineage.name, kind: kind.to_owned(), step, time, query: Some(query) };
+        let (upcoming, touched) = (Outlet::new(), Outlet::new());
+        let outlets = (upcoming.clone(), touched.clone());
         let id = lineage.store::<K, _>(store, move |state, layout, id| {
             let is_looked_up = layout.corrects && !layout.plan.operators[id].lookups.is_empty();
-            TableStore::<K, V>::open(state, codec, apply.clone(), is_looked_up)
+            let (upcoming, touched) = outlets.clone();
+            let expiring = layout.plan.expiries.get(&step).map(|&rule| Expiring { rule, store: id, upcoming, touched });
+            TableStore::<K, V>::open(state, codec, apply.clone(), is_looked_up, expiring)
         });
         let get: Getter<K, V> =
             Arc::new(move |scope, key| scope.with(id, |store: &mut TableStore<K, V>, scope| store.get(scope, key)));
-        let (lineage, touched) = (lineage.clone(), Outlet::new());
-        (Self { lineage, get, stores: vec![(id, touched.clone())], touched, wants_each_change: Vec::new() }, id)
+        let table = Self {
+            lineage: lineage.clone(),
+            get,
+            stores: vec![(id, touched.clone())],
+            touched,
+            upcoming: vec![upcoming],
+            is_view: false,
+            keys: vec![follower::keys_of::<K, V>(id)],
+            wants_each_change: Vec::new(),
+            reroute: None,
+        };
+        (table, id)
+    }
+
+    /// Returns a table on the same stores, whose values come from `get`. It changes whenever this one does.
+    pub(super) fn view<U>(&self, get: Getter<K, U>) -> Table<K, U> {
+        Table {
+            lineage: self.lineage.clone(),
+            get,
+            touched: self.touched.clone(),
+            stores: self.stores.clone(),
+            upcoming: self.upcoming.clone(),
+            is_view: true,
+            keys: self.keys.clone(),
+            wants_each_change: self.wants_each_change.clone(),
+            reroute: None,
+        }
+    }
+
+    /// Returns the table of a part of each stored value. Queries of the store get that part too.
+    fn showing<U: Value>(self, part: fn(V) -> Option<U>) -> Table<K, U>
+    where
+        V: Data,
+    {
+        let query: Query =
+            Box::new(move |bytes| Ok(part((message_pack().decode)(bytes)?).map(|part| Box::new(part) as _)));
+        if let Some(store) = &mut self.lineage.plan().operators[self.stores[0].0].store {
+            store.query = Some(query);
+        }
+        let get = self.get.clone();
+        Table { is_view: false, ..self.view(Arc::new(move |scope, key| Ok(get(scope, key)?.and_then(part)))) }
+    }
+
+    /// Returns the names of the stores, for the kind of a store whose entries are made from theirs.
+    fn store_names(&self) -> String {
+        let plan = self.lineage.plan();
+        let stores = self.stores.iter().filter_map(|(id, _)| plan.operators[*id].store.as_ref());
+        stores.map(|store| format!("`{}`", store.name)).collect::<Vec<_>>().join(" and ")
+    }
+
+    /// Adds a step that gets each key whose row may have changed, and at its first start the keys of all rows. Its notes
+    /// are in the store `NAME.rows`, and `what` says what they are.
+    fn follow(&self, name: &str, what: &str, step: StepId, follow: Follow<K>) -> OperatorId {
+        let (name, kind) = (format!("{name}.rows"), format!("{what} of the rows of {}", self.store_names()));
+        let store = NewStore { name: &name, kind, step, time: TimeUse::Ignores, query: None };
+        let (keys, clocks) = (self.keys.clone(), self.lineage.clocks.clone());
+        let open = move |state, _: &Layout, _| Follower::open(state, follow.clone(), keys.clone(), clocks.clone());
+        let id = self.lineage.store::<K, _>(store, open);
+        // Not `self.touched`: that leaves out a row which only the `filter` of an earlier version has let through.
+        for (_, touched) in &self.stores {
+            touched.add(move |scope, key, ()| {
+                scope.with(id, |follower: &mut Follower<K>, scope| follower.touch(scope, key))
+            });
+        }
+        id
+    }
+
+    /// Names the table. The topics that [`shuffle`](Self::shuffle) adds have the name of their table, which is otherwise
+    /// that of its store, or of the left one in a join.
+    pub fn named(mut self, name: &str) -> Self {
+        name.clone_into(&mut self.lineage.name);
+        self
     }
 
     /// Keeps aggregates from adding up values before their shuffles.
@@ -58,8 +150,7 @@ impl<K: Key, V: Value> Table<K, V> {
         let (writer, get) = (Arc::new(Writer::new(&mut self.lineage.plan(), &topic)), self.get.clone());
         let id = self.lineage.operator(writer.step, move || TableWriter::new(get.clone(), writer.clone()));
         self.touched.add(move |scope, key, ()| {
-            scope.with(id, |writer: &mut TableWriter<K, V>, scope| writer.touch(key, scope.moment.time));
-            Ok(())
+            scope.with(id, |writer: &mut TableWriter<K, V>, scope| writer.touch(scope, key))
         });
     }
 
@@ -81,39 +172,5 @@ impl<K: Key, V: Value> Table<K, V> {
         let (out, get) = (next.outlet.clone(), self.get.clone());
         self.touched.add(move |scope, key, ()| get(scope, &key).and_then(|value| out.push(scope, key, value)));
         next
-    }
-
-    /// Returns a table of the keys that both tables have. It takes no space: `f` runs whenever a value is needed.
-    #[track_caller]
-    pub fn join<W: Value, U: Value>(
-        &self,
-        other: &Table<K, W>,
-        f: impl Fn(&V, &W) -> U + Send + Sync + 'static,
-    ) -> Table<K, U> {
-        let (step, lineage) = (self.lineage.plan().step("join"), self.lineage.with(&other.lineage));
-        lineage.meet();
-        let touched = Outlet::new();
-        // One record can delete a key from two tables that share a store. Then neither finds its partner.
-        let is_related = self.stores.iter().any(|(store, _)| other.stores.iter().any(|(theirs, _)| theirs == store));
-        self.touch_if_in(other, is_related, touched.clone());
-        other.touch_if_in(self, is_related, touched.clone());
-        let (left, right) = (self.get.clone(), other.get.clone());
-        let get: Getter<K, U> = Arc::new(move |scope, key| {
-            let Some(left) = left(scope, key)? else { return Ok(None) };
-            let right = right(scope, key)?;
-            scope.step = step;
-            Ok(right.map(|right| f(&left, &right)))
-        });
-        let wants_each_change = [&self.wants_each_change[..], &other.wants_each_change].concat();
-        Table { lineage, get, touched, stores: [&self.stores[..], &other.stores].concat(), wants_each_change }
-    }
-
-    /// Passes this table's changes on, if `other` has their key or `always` is set.
-    fn touch_if_in<W: Value>(&self, other: &Table<K, W>, always: bool, touched: Arc<Outlet<K, ()>>) {
-        let get = other.get.clone();
-        self.touched.add(move |scope, key, ()| match always || get(scope, &key)?.is_some() {
-            true => touched.push(scope, key, ()),
-            false => Ok(()),
-        });
     }
 }
