@@ -6,7 +6,9 @@
 //! cargo run -p flowstone-streams --example queries -- 127.0.0.1:8001
 //! cargo run -p flowstone-streams --example queries -- 127.0.0.1:8002
 //! printf 'ada:500\nada:-120\n' | flowstone produce transfers -k :
-//! curl -L 127.0.0.1:8001/ada
+//! curl -L 127.0.0.1:8001/ada          # the balance
+//! curl -L 127.0.0.1:8001/ada/today    # the sum of today's transfers
+//! curl '127.0.0.1:8001/a*'            # the first accounts that begin with `a`
 //! ```
 //!
 //! `FLOWSTONE_SERVER` names the brokers. Ctrl-C stops a process, and the other one answers for all accounts.
@@ -15,7 +17,7 @@
 
 use std::time::Duration;
 
-use flowstone_streams::{App, BoxError, Client, Found, Running, Topic, json};
+use flowstone_streams::{App, BoxError, Client, Found, FoundRange, Keys, Running, Topic, Window, Windowed, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -35,7 +37,9 @@ async fn main() -> Result<(), BoxError> {
     let client = Client::builder(servers).client_id(&address).connect().await?;
 
     let app = App::new("bank").standbys(1);
-    app.stream(TRANSFERS).fold("balances", |balance: &mut i64, cents| *balance = balance.saturating_add(cents));
+    let transfers = app.stream(TRANSFERS);
+    transfers.fold("balances", |balance: &mut i64, cents| *balance = balance.saturating_add(cents));
+    let _results = transfers.window(Window::day("UTC")).reduce("days", |sum, cents| sum.saturating_add(cents));
     let running = app.start(&client).await?;
     println!("answering at {address}");
 
@@ -48,13 +52,27 @@ async fn main() -> Result<(), BoxError> {
 }
 
 /// Returns a response without its first word.
-async fn balance(running: &Running, account: &String) -> Result<String, BoxError> {
-    Ok(match running.get::<_, i64>("balances", account).await? {
-        Found::Here(Some(cents)) => format!("200 OK\r\n\r\n{cents}\n"),
+async fn respond(running: &Running, path: &str) -> Result<String, BoxError> {
+    if let Some(prefix) = path.strip_suffix('*') {
+        return Ok(match running.range::<_, i64>("balances", &Keys::prefix(prefix.to_owned()).limit(100)).await? {
+            FoundRange::Whole(page) => format!("200 OK\r\n\r\n{page:?}\n"),
+            part => format!("206 Partial Content\r\n\r\n{part:?}\n"),
+        });
+    }
+    if let Some(account) = path.strip_suffix("/today") {
+        let days = running.windows("days", &account.to_owned()).await?;
+        return Ok(response(path, days, |days: Vec<Windowed<i64>>| days.last().map_or(0, |day| day.value)));
+    }
+    Ok(response(path, running.get("balances", &path.to_owned()).await?, |cents: i64| cents))
+}
+
+fn response<V>(path: &str, found: Found<V>, cents: impl Fn(V) -> i64) -> String {
+    match found {
+        Found::Here(Some(value)) => format!("200 OK\r\n\r\n{}\n", cents(value)),
         Found::Here(None) => "404 Not Found\r\n\r\n".into(),
-        Found::Elsewhere(owner) => format!("307 Temporary Redirect\r\nLocation: http://{owner}/{account}\r\n\r\n"),
+        Found::Elsewhere(owner) => format!("307 Temporary Redirect\r\nLocation: http://{owner}/{path}\r\n\r\n"),
         Found::Moving => "503 Service Unavailable\r\nRetry-After: 1\r\n\r\n".into(),
-    })
+    }
 }
 
 /// Answers one request at a time. A real service would leave this to an HTTP library.
@@ -72,7 +90,7 @@ async fn answer(mut socket: TcpStream, running: &Running) -> Result<(), BoxError
     let mut lines = BufReader::new((&mut socket).take(REQUEST_BYTES_MAX)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
-    let account = request.strip_prefix("GET /").and_then(|rest| rest.split_whitespace().next());
-    let response = balance(running, &account.ok_or("it is no `GET /ACCOUNT`")?.to_owned()).await?;
+    let path = request.strip_prefix("GET /").and_then(|rest| rest.split_whitespace().next());
+    let response = respond(running, path.ok_or("it is no `GET /ACCOUNT`")?).await?;
     Ok(socket.write_all(format!("HTTP/1.0 {response}").as_bytes()).await?)
 }

@@ -5,10 +5,12 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::engine::OwnedRecord;
+use crate::api::Windowed;
+use crate::engine::{CORRECTION, OwnedRecord};
 use crate::error::{Error, Result};
 use crate::key::{self, Key};
 use crate::plan::Plan;
+use crate::query::{Keys, Page, Queried};
 use crate::timestamp::{Timestamp, millis};
 use crate::topic::Topic;
 
@@ -38,6 +40,22 @@ pub struct DeadLetter {
     pub value: Option<Vec<u8>>,
     /// The headers, such as `flowstone.error` and `flowstone.offset`.
     pub headers: BTreeMap<String, String>,
+}
+
+/// A whole record of a topic; see [`Test::read_records`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TestRecord<K, V> {
+    /// The record's key.
+    pub key: K,
+    /// `None` for a tombstone.
+    pub value: Option<V>,
+    /// The record's timestamp.
+    pub time: Timestamp,
+    /// Names and values, in their order, without `flowstone.correction`. A null value is empty here.
+    pub headers: Vec<(String, Vec<u8>)>,
+    /// The value that this record [corrects](crate::RecordInfo::is_correction) or withdraws.
+    pub earlier: Option<V>,
 }
 
 impl Test {
@@ -79,9 +97,25 @@ impl Test {
     /// As [`send`](Self::send), and if there is no such partition.
     #[track_caller]
     pub fn send_to<K: Key, V>(&mut self, topic: Topic<K, V>, partition: i32, time: Timestamp, key: K, value: V) {
-        let mut bytes = Vec::new();
-        (topic.codec.encode)(&value, &mut bytes).unwrap_or_else(|error| panic!("cannot encode the value: {error}"));
-        self.send_bytes(topic.name(), partition, time, encoded(&key).as_deref(), Some(&bytes));
+        self.send_record(topic.name(), partition, record_of(&topic, time, &key, &value));
+    }
+
+    /// As [`send`](Self::send), with headers.
+    ///
+    /// # Panics
+    /// As [`send`](Self::send).
+    #[track_caller]
+    pub fn send_with_headers<K: Key, V>(
+        &mut self,
+        topic: Topic<K, V>,
+        time: Timestamp,
+        key: K,
+        value: V,
+        headers: &[(&str, &[u8])],
+    ) {
+        let headers = headers.iter().map(|(name, value)| (name.as_bytes().to_vec(), Some(value.to_vec()))).collect();
+        let record = OwnedRecord { headers, ..record_of(&topic, time, &key, &value) };
+        self.send_record(topic.name(), self.world.partition_for(record.key.as_deref()), record);
     }
 
     /// As [`send`](Self::send), with a tombstone.
@@ -107,12 +141,17 @@ impl Test {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
     ) {
-        assert!(self.world.reads(topic, partition), "the app does not read partition {partition} of `{topic}`");
         let (key, value) = (key.map(<[u8]>::to_vec), value.map(<[u8]>::to_vec));
+        self.send_record(topic, partition, OwnedRecord { timestamp: time.0, key, value, ..OwnedRecord::default() });
+    }
+
+    #[track_caller]
+    fn send_record(&mut self, topic: &str, partition: i32, record: OwnedRecord) {
+        assert!(self.world.reads(topic, partition), "the app does not read partition {partition} of `{topic}`");
         self.act(|world| {
             world.settle()?;
-            world.now = world.now.max(time.0.min(i64::MAX / 4));
-            world.append(topic, partition, OwnedRecord { timestamp: time.0, key, value, ..OwnedRecord::default() })?;
+            world.now = world.now.max(record.timestamp.min(i64::MAX / 4));
+            world.append(topic, partition, record)?;
             world.run().map(drop)
         });
     }
@@ -146,9 +185,29 @@ impl Test {
     /// As [`read`](Self::read).
     #[track_caller]
     pub fn read_with_tombstones<K: Key, V>(&mut self, topic: Topic<K, V>) -> Vec<(K, Option<V>)> {
-        let decode = |record: OwnedRecord| {
-            let value = record.value.map(|bytes| topic.codec.of_record(&bytes)).transpose()?;
-            Ok((key::of_record(record.key.as_deref())?, value))
+        self.read_records(topic).into_iter().map(|record| (record.key, record.value)).collect()
+    }
+
+    /// As [`read`](Self::read), with tombstones, timestamps, headers and corrected values.
+    ///
+    /// # Panics
+    /// As [`read`](Self::read).
+    #[track_caller]
+    pub fn read_records<K: Key, V>(&mut self, topic: Topic<K, V>) -> Vec<TestRecord<K, V>> {
+        let codec = topic.codec;
+        let decoded = |bytes: Option<Vec<u8>>| bytes.map(|bytes| codec.of_record(&bytes)).transpose();
+        let header = |(name, value): (Vec<u8>, Option<Vec<u8>>)| {
+            (String::from_utf8_lossy(&name).into_owned(), value.unwrap_or_default())
+        };
+        let decode = |OwnedRecord { timestamp, key, value, mut headers, .. }| {
+            let earlier = headers.extract_if(.., |(name, _)| name == CORRECTION).last().and_then(|(_, value)| value);
+            Ok(TestRecord {
+                key: key::of_record(key.as_deref())?,
+                value: decoded(value)?,
+                time: Timestamp(timestamp),
+                headers: headers.into_iter().map(header).collect(),
+                earlier: decoded(earlier)?,
+            })
         };
         let decoded: Result<_, String> = self.unread(topic.name()).into_iter().map(decode).collect();
         decoded.unwrap_or_else(|reason| panic!("cannot read a record of `{}`: {reason}", topic.name()))
@@ -184,7 +243,45 @@ impl Test {
     #[track_caller]
     pub fn get<K: Key, V: 'static>(&mut self, store: &str, key: &K) -> Option<V> {
         self.settle();
-        self.world.get(store, key).unwrap_or_else(|error| panic!("{error}"))
+        let (store, key) = (answer(Queried::of_values::<K>(&self.world.layout, store)), key::bytes_of(key));
+        answer(store.value(&*self.world.local(&store, store.task_of(&key)), &key))
+    }
+
+    /// Commits everything, and returns a page of keys and values, as [`Running::range`](crate::Running::range) does.
+    ///
+    /// # Panics
+    /// As [`get`](Self::get), and if the limit is not allowed.
+    #[track_caller]
+    pub fn range<K: Key, V: 'static>(&mut self, store: &str, keys: &Keys<K>) -> Page<K, V> {
+        self.settle();
+        let store = answer(Queried::of_values::<K>(&self.world.layout, store));
+        let copies: Vec<_> = store.tasks().map(|task| self.world.local(&store, task)).collect();
+        answer(store.range(&copies, keys))
+    }
+
+    /// Commits everything, and returns a key's open windows, as [`Running::windows`](crate::Running::windows) does.
+    ///
+    /// # Panics
+    /// As [`get`](Self::get).
+    #[track_caller]
+    pub fn windows<K: Key, A: 'static>(&mut self, store: &str, key: &K) -> Vec<Windowed<A>> {
+        self.find_windows(store, key, None)
+    }
+
+    /// As [`windows`](Self::windows), with what [`Running::windows_since`](crate::Running::windows_since) finds.
+    ///
+    /// # Panics
+    /// As [`get`](Self::get).
+    #[track_caller]
+    pub fn windows_since<K: Key, A: 'static>(&mut self, store: &str, key: &K, time: Timestamp) -> Vec<Windowed<A>> {
+        self.find_windows(store, key, Some(time.0))
+    }
+
+    #[track_caller]
+    fn find_windows<K: Key, A: 'static>(&mut self, store: &str, key: &K, since: Option<i64>) -> Vec<Windowed<A>> {
+        self.settle();
+        let (store, key) = (answer(Queried::of_windows::<K>(&self.world.layout, store)), key::bytes_of(key));
+        answer(store.windows(&self.world.local(&store, store.task_of(&key)), &key, since)).unwrap_or_default()
     }
 
     /// Commits everything, and returns how many records have come too late.
@@ -205,12 +302,41 @@ impl Test {
     }
 }
 
+#[cfg(test)]
+impl Test {
+    pub(crate) fn upgrade(&mut self, app: crate::App) {
+        self.settle();
+        self.act(|world| world.upgrade(app.into_plan()?));
+    }
+
+    /// Returns the keys that have a value in a changelog.
+    pub(crate) fn stored_keys(&self, topic: &str) -> Vec<Vec<u8>> {
+        let newest: BTreeMap<_, _> = self.world.records(topic).iter().map(|(_, it)| (&it.key, &it.value)).collect();
+        newest.into_iter().filter(|(_, value)| value.is_some()).filter_map(|(key, _)| key.clone()).collect()
+    }
+}
+
 impl Drop for Test {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.settle();
         }
     }
+}
+
+#[track_caller]
+fn answer<T>(result: Result<T>) -> T {
+    match result {
+        Ok(answer) => answer,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[track_caller]
+fn record_of<K: Key, V>(topic: &Topic<K, V>, time: Timestamp, key: &K, value: &V) -> OwnedRecord {
+    let mut bytes = Vec::new();
+    (topic.codec.encode)(value, &mut bytes).unwrap_or_else(|error| panic!("cannot encode the value: {error}"));
+    OwnedRecord { timestamp: time.0, key: encoded(key), value: Some(bytes), ..OwnedRecord::default() }
 }
 
 fn encoded<K: Key>(key: &K) -> Option<Vec<u8>> {

@@ -1,20 +1,23 @@
 //! An app at work: its status, queries of its state, and its end.
 
-use std::any::TypeId;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use flowstone_client::Client;
+use tokio::net::{TcpListener, ToSocketAddrs};
 use tokio::sync::watch;
 
 use super::board::{Board, TaskState, TaskStatus};
-use crate::engine::value_key;
+use super::{metrics, scrapes};
+use crate::api::Windowed;
 use crate::error::{Error, ErrorKind, Result};
 use crate::key::{self, Key};
-use crate::layout::{Layout, TaskId};
+use crate::layout::TaskId;
 use crate::locked;
-use crate::plan::OperatorId;
-use crate::store::{KEY_BYTES_MAX, Store};
-use crate::topic::short_name;
+use crate::query::{Keys, Page, Queried};
+use crate::store::Store;
+use crate::timestamp::Timestamp;
 
 /// An app that runs in the background; made by [`App::start`](crate::App::start). Dropping this stops it.
 pub struct Running {
@@ -36,6 +39,29 @@ pub enum Found<V> {
     Moving,
 }
 
+/// The answer to a query of a range, which spans all tasks of a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FoundRange<K, V> {
+    /// This process has all tasks.
+    Whole(Page<K, V>),
+    /// The page has only the keys of this process, and lacks those of the listed tasks.
+    ///
+    /// Ask their owners for the same keys, and merge the rows up to the least `next`. That is whole if no task is missing
+    /// from all answers.
+    Part(Page<K, V>, Vec<MissingTask>),
+}
+
+/// A task whose keys an answer lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissingTask {
+    /// The number of its partitions.
+    pub number: i32,
+    /// The process that has it, as in [`Found::Elsewhere`]. `None` while it is moving, or being restored.
+    pub owner: Option<String>,
+}
+
 impl Running {
     pub(super) fn new(
         client: Client,
@@ -51,31 +77,117 @@ impl Running {
     /// # Errors
     /// There is no such store, or it has other types; the group's coordinator does not answer.
     pub async fn get<K: Key, V: 'static>(&self, store: &str, key: &K) -> Result<Found<V>> {
-        let board = self.board.borrow().clone();
-        let (task, operator, key) = find_store(&board.layout, store, key)?;
-        let post = locked(&board.posts).get(&task).map(|post| (post.status.state, post.stores.clone()));
-        match post {
-            Some((TaskState::Running, stores)) => {
-                let local = stores.iter().find(|(id, _)| *id == operator).map(|(_, local)| &**local);
-                return Ok(Found::Here(
-                    local.map_or(Ok(None), |local| stored_value(&board.layout, operator, local, &key))?,
-                ));
-            }
-            Some((TaskState::Restoring, _)) => return Ok(Found::Moving),
-            Some((TaskState::Standby, _)) | None => {}
+        let (board, key) = (self.board.borrow().clone(), key::bytes_of(key));
+        let store = Queried::of_values::<K>(&board.layout, store)?;
+        let task = store.task_of(&key);
+        match local(&board, &store, task) {
+            Some(local) => Ok(Found::Here(store.value(&*local, &key)?)),
+            None => self.elsewhere(&board, task).await,
         }
-        let topic = board.layout.input_topics(task.stage).next().unwrap_or_default();
+    }
+
+    /// Returns the committed sums of a key's open windows, in the order of their ends. `A` is the type of the sums.
+    ///
+    /// A window is open until it gives its result, and again while a correction of that is still to come.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), and if there are more than 10 000 windows.
+    pub async fn windows<K: Key, A: Send + 'static>(&self, store: &str, key: &K) -> Result<Found<Vec<Windowed<A>>>> {
+        self.find_windows::<K, A>(store, key::bytes_of(key), None).await
+    }
+
+    /// As [`windows`](Self::windows), with those that end after `time`. It includes the windows that have given their
+    /// results, and are still kept for a correction. Those are [final](Windowed::is_final).
+    ///
+    /// # Errors
+    /// As [`windows`](Self::windows).
+    pub async fn windows_since<K: Key, A: Send + 'static>(
+        &self,
+        store: &str,
+        key: &K,
+        time: Timestamp,
+    ) -> Result<Found<Vec<Windowed<A>>>> {
+        self.find_windows::<K, A>(store, key::bytes_of(key), Some(time.0)).await
+    }
+
+    async fn find_windows<K: Key, A: Send + 'static>(
+        &self,
+        store: &str,
+        key: Vec<u8>,
+        since: Option<i64>,
+    ) -> Result<Found<Vec<Windowed<A>>>> {
+        let board = self.board.borrow().clone();
+        let store = Queried::of_windows::<K>(&board.layout, store)?;
+        let task = store.task_of(&key);
+        let Some(copy) = local(&board, &store, task) else { return self.elsewhere(&board, task).await };
+        let read = move || {
+            let windows = store.windows(&copy, &key, since);
+            if has_stayed(&board, &store, task, &copy) { windows.map(Found::Here) } else { Ok(Found::Moving) }
+        };
+        off_runtime(read).await
+    }
+
+    /// Returns a page of committed keys and values from the store of a table, an aggregate or a processor.
+    ///
+    /// The rows of each task are those of one commit, and the task's next commit waits while they are read. For a key
+    /// type of your own, all rows are read, unless it [sorts as its bytes](Key::sorts_as_bytes).
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), and if the limit is not allowed.
+    pub async fn range<K: Key, V: Send + 'static>(&self, store: &str, keys: &Keys<K>) -> Result<FoundRange<K, V>> {
+        let board = self.board.borrow().clone();
+        let store = Queried::of_values::<K>(&board.layout, store)?;
+        let (stage, shared, keys) = (store.stage, board.clone(), keys.clone());
+        let (page, missing) = off_runtime(move || read_range(&shared, &store, &keys)).await?;
+        if missing.is_empty() {
+            return Ok(FoundRange::Whole(page));
+        }
+        let mut owners = self.owners(&board, stage).await?;
+        let missing = missing.into_iter().map(|number| MissingTask { number, owner: owners.remove(&number) });
+        Ok(FoundRange::Part(page, missing.collect()))
+    }
+
+    async fn elsewhere<V>(&self, board: &Board, task: TaskId) -> Result<Found<V>> {
+        if locked(&board.posts).get(&task).is_some_and(|post| post.status.state != TaskState::Standby) {
+            return Ok(Found::Moving);
+        }
+        Ok(self.owners(board, task.stage).await?.remove(&task.number).map_or(Found::Moving, Found::Elsewhere))
+    }
+
+    /// Returns the client ids of the other processes, by the numbers of the tasks that they have of a stage.
+    async fn owners(&self, board: &Board, stage: usize) -> Result<BTreeMap<i32, String>> {
+        let topic = board.layout.input_topics(stage).next().unwrap_or_default();
         let members = self.client.admin().describe_group(&board.layout.plan.name).await?.members;
-        let mut others = members.into_iter().filter(|member| member.instance_id != board.instance);
-        let owner =
-            others.find(|member| member.owned.iter().any(|it| it.topic == topic && it.partition == task.number));
-        Ok(owner.map_or(Found::Moving, |member| Found::Elsewhere(member.client_id)))
+        let mut owners = BTreeMap::new();
+        for member in members.iter().filter(|member| member.instance_id != board.instance) {
+            let owned = member.owned.iter().filter(|it| it.topic == topic);
+            owners.extend(owned.map(|it| (it.partition, member.client_id.clone())));
+        }
+        Ok(owners)
     }
 
     /// Returns the tasks of this process, for the program's own metrics. The figures are up to 100 ms old, or older while
     /// a step blocks.
     pub fn status(&self) -> Vec<TaskStatus> {
         locked(&self.board.borrow().posts).values().map(|post| post.status.clone()).collect()
+    }
+
+    /// Returns the metrics of this process as text for Prometheus. Its content type is
+    /// `application/openmetrics-text; version=1.0.0; charset=utf-8`.
+    pub fn metrics(&self) -> String {
+        metrics::text(&self.board.borrow())
+    }
+
+    /// Serves the [metrics](Self::metrics) at `/metrics`, in the background until the app ends. Returns the address, whose
+    /// port is a free one if `address` has 0. It is plain HTTP without authentication.
+    ///
+    /// # Errors
+    /// The address cannot be listened on.
+    pub async fn serve_metrics(&self, address: impl ToSocketAddrs) -> std::io::Result<SocketAddr> {
+        let listener = TcpListener::bind(address).await?;
+        let address = listener.local_addr()?;
+        tokio::spawn(scrapes::serve(listener, self.board.clone()));
+        Ok(address)
     }
 
     /// Waits until the app stops with an error, and returns that.
@@ -105,48 +217,34 @@ impl Running {
     }
 }
 
-/// Returns the task and the operator that have a key of a store, and the key's bytes.
-pub(crate) fn find_store<K: Key>(layout: &Layout, name: &str, key: &K) -> Result<(TaskId, OperatorId, Vec<u8>)> {
-    let wrong = |what: String| Err(Error::new(ErrorKind::Definition, what));
-    let queryable = || layout.plan.stores().filter(|(_, store)| store.query.is_some());
-    let Some((operator, store)) = queryable().find(|(_, store)| store.name == name) else {
-        let names: Vec<_> = queryable().map(|(_, store)| format!("`{}`", store.name)).collect();
-        return wrong(format!(
-            "`{name}` is no store of a table, an aggregate or a processor; those are [{}]",
-            names.join(", ")
-        ));
-    };
-    if store.key_type != TypeId::of::<K>() {
-        return wrong(format!("the keys of store `{name}` are `{}`, not `{}`", store.key_name, short_name::<K>()));
-    }
-    let stage = layout.stages.iter().position(|stage| stage.operators.contains(&operator)).unwrap_or_default();
-    let mut bytes = Vec::new();
-    key.encode(&mut bytes);
-    let number = layout.partition_for(layout.stages[stage].inputs[0], &bytes);
-    Ok((TaskId { stage, number }, operator, bytes))
+/// Returns a task's copy of a store, if this process runs the task.
+fn local(board: &Board, store: &Queried, task: TaskId) -> Option<Arc<dyn Store>> {
+    let posts = locked(&board.posts);
+    let post = posts.get(&task).filter(|post| post.status.state == TaskState::Running)?;
+    post.stores.iter().find(|(id, _)| *id == store.operator).map(|(_, local)| local.clone())
 }
 
-/// Reads and decodes the value of a key that [`find_store`] has returned.
-pub(crate) fn stored_value<V: 'static>(
-    layout: &Layout,
-    operator: OperatorId,
-    local: &dyn Store,
-    key: &[u8],
-) -> Result<Option<V>> {
-    let store = layout.plan.operators[operator].store.as_ref().filter(|_| key.len() <= KEY_BYTES_MAX);
-    let Some((store, query)) = store.and_then(|store| Some((store, store.query.as_ref()?))) else { return Ok(None) };
-    let Some(bytes) = local.get(&value_key(key))? else { return Ok(None) };
-    let value = query(&bytes).map_err(|error| {
-        Error::new(
-            ErrorKind::Step,
-            format!("cannot decode the state of key {} in store `{}`: {error}", key::shown(key), store.name),
-        )
-    })?;
-    let other = |_| {
-        Error::new(
-            ErrorKind::Definition,
-            format!("the values of store `{}` are no `{}`", store.name, short_name::<V>()),
-        )
-    };
-    value.map(|value| value.downcast().map(|value| *value).map_err(other)).transpose()
+/// Returns whether a task still runs on this copy. That of a task which has left may be emptied while it is read.
+fn has_stayed(board: &Board, store: &Queried, task: TaskId, copy: &Arc<dyn Store>) -> bool {
+    local(board, store, task).is_some_and(|now| Arc::ptr_eq(&now, copy))
+}
+
+/// Returns a page from the tasks that run here, and the numbers of the others.
+fn read_range<K: Key, V: 'static>(board: &Board, store: &Queried, keys: &Keys<K>) -> Result<(Page<K, V>, Vec<i32>)> {
+    let mut here: BTreeMap<_, _> = store.tasks().filter_map(|task| Some((task, local(board, store, task)?))).collect();
+    loop {
+        let copies: Vec<_> = here.values().cloned().collect();
+        let page = store.range(&copies, keys);
+        here.retain(|task, copy| has_stayed(board, store, *task, copy));
+        if here.len() == copies.len() {
+            let missing = store.tasks().filter(|task| !here.contains_key(task)).map(|task| task.number);
+            return Ok((page?, missing.collect()));
+        }
+    }
+}
+
+/// Runs a query that may read much from the disk.
+async fn off_runtime<T: Send + 'static>(read: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let ended = tokio::task::spawn_blocking(read).await;
+    ended.unwrap_or_else(|error| Err(Error::new(ErrorKind::Step, format!("the query has failed: {error}"))))
 }

@@ -10,16 +10,16 @@ use flowstone_client::placement::KeyPartitioner;
 use flowstone_client::{Cursor, Partitioner};
 use tokio::runtime::Runtime;
 
+use crate::engine::catching;
 use crate::engine::{
     CacheBudget, Changelog, Commit, Destination, Extent, Fetch, GroupPosition, InputStart, Ledger, Outgoing,
     OwnedRecord, Start, Task, Urgency,
 };
 use crate::error::{Error, ErrorKind, Result};
-use crate::key::Key;
 use crate::layout::{Existing, Layout, TaskId};
 use crate::plan::{Plan, tasks_topic};
-use crate::runtime::{find_store, stored_value};
-use crate::store::{MemoryStores, Stores};
+use crate::query::Queried;
+use crate::store::{MemoryStores, Store, Stores};
 use crate::timestamp::millis;
 
 /// Most rounds of commits for one call of a test. An app that writes to its own source may never come to rest.
@@ -28,7 +28,7 @@ const CACHE_BYTES: usize = 16 << 20;
 const CHANGES_BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct World {
-    layout: Arc<Layout>,
+    pub(super) layout: Arc<Layout>,
     partitions: i32,
     pub(super) now: i64,
     /// The records of each topic, in the order in which they were written, each with its partition. An offset is an index
@@ -91,7 +91,8 @@ impl World {
     pub(super) fn append(&mut self, topic: &str, partition: i32, mut record: OwnedRecord) -> Result<()> {
         record.offset = self.records(topic).len() as i64;
         for copy in self.plan().copies.iter().filter(|copy| copy.topic == topic) {
-            if let (Err(reason), None) = ((copy.apply)(record.raw()), &self.plan().settings.dead_letters) {
+            let applied = catching(self.plan().settings.is_guarded, || (copy.apply)(record.raw()));
+            if let (Err(reason), None) = (applied, &self.plan().settings.dead_letters) {
                 return Err(Error::new(
                     ErrorKind::BadRecord,
                     format!("`everywhere` cannot take a record of `{topic}`: {reason}"),
@@ -218,10 +219,18 @@ impl World {
         changelogs.iter().zip(&commit.changes).map(write).collect()
     }
 
-    pub(super) fn get<K: Key, V: 'static>(&self, store: &str, key: &K) -> Result<Option<V>> {
-        let (id, operator, key) = find_store(&self.layout, store, key)?;
-        let changelog = self.tasks[&id].0.changelogs().iter().find(|changelog| changelog.operator == operator);
-        changelog.map_or(Ok(None), |changelog| stored_value(&self.layout, operator, &**changelog.local(), &key))
+    /// Returns a task's copy of a store.
+    pub(super) fn local(&self, store: &Queried, task: TaskId) -> Arc<dyn Store> {
+        let changelog = self.tasks[&task].0.changelogs().iter().find(|changelog| changelog.operator == store.operator);
+        changelog.expect("a changelog for each store of the task").local().clone()
+    }
+
+    /// Goes on with another version of the app, which nothing compares with this one.
+    #[cfg(test)]
+    pub(super) fn upgrade(&mut self, plan: Plan) -> Result<()> {
+        self.layout = Self::new(plan, self.partitions)?.layout.clone();
+        self.tasks.clear();
+        self.restart()
     }
 
     pub(super) fn late_records(&self) -> u64 {
