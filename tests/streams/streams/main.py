@@ -11,13 +11,14 @@ from typing import Callable
 
 from harness import Context, Failed, Skipped
 
-from . import bank, hashtags, programs, rolling_restart
+from . import bank, change_capture, hashtags, programs, rolling_restart
 
 HELP = """\
 checks:
   bank             50 writers decide on the histories of 10 accounts while leaders are killed, and no rule is broken
   postgres         hashtag counts in PostgreSQL equal a recount in SQL, after kills of workers and brokers
   cassandra        the same with Apache Cassandra, which is installed with Maven; needs JDK 17
+  change-capture   a join and a count of two tables that Debezium captures equal SQL, after kills of the app
   rolling-restart  three processes with large state restart in turn, and no result waits for more than a second
 
 programs, which cargo builds with --release unless the variable is set:
@@ -44,6 +45,7 @@ def main() -> int:
         "bank": lambda context: bank.check(context, options.kills),
         "postgres": lambda context: hashtags.into_postgres(context, options.kills),
         "cassandra": lambda context: hashtags.into_cassandra(context, options.kills),
+        "change-capture": lambda context: change_capture.check(context, options.kills),
         "rolling-restart": lambda context: rolling_restart.check(context, options.megabytes),
     }
     for name in options.names:

@@ -9,13 +9,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from harness import Context, Skipped, packages
+from harness.process import Process
 
 
 class Postgres:
     def __init__(self, context: Context, settings: Sequence[str] = ()) -> None:
         self._context = context
         self.programs = _programs()
-        port = context.free_port()
+        self.port = port = context.free_port()
         self.address = f"host=127.0.0.1 port={port} user=postgres"
         # Not in the check's directory, which the server's user may be unable to enter.
         data = context.enter_context(tempfile.TemporaryDirectory(prefix="flowstone-postgres-"))
@@ -35,11 +36,16 @@ class Postgres:
         context.callback(server.signal, signal.SIGQUIT)
         server.wait_for_text("ready to accept connections")
 
+    def session(self) -> Process:
+        """Starts a `psql` that runs what it is sent, and ends at the first error."""
+        options = ["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1"]
+        return self._context.start([self.programs / "psql", *options, self.address])
+
     def query(self, statements: str) -> list[list[str]]:
         """Runs a script of `psql`, and returns the rows that it selects."""
-        options = ["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1"]
-        output = self._context.run([self.programs / "psql", *options, self.address], input=statements)
-        return [line.split("|") for line in output.splitlines()]
+        session = self.session()
+        session.send(statements)
+        return [line.split("|") for line in session.finish().splitlines()]
 
 
 def _programs() -> Path:
