@@ -10,6 +10,22 @@ pub(crate) enum Bug {
     TimeIgnoresPartition,
     /// A restore goes on although tombstones that it has not read are gone.
     MissTombstones,
+    /// The clock moves the firm time of a quiet partition.
+    ClockMovesFirmTime,
+    /// A partition's time follows a jump that no record has confirmed.
+    JumpCountsAtOnce,
+    /// An output or a shuffle does not get a withdrawal.
+    WithdrawalIsLost,
+    /// A journal computes a value again, with the change that was withdrawn.
+    JournalKeepsWithdrawn,
+    /// A lookup gets the newest value of its table.
+    LookupTakesNewest,
+    /// A lookup does not correct its results when the table changes before their time.
+    LookupIsNotCorrected,
+    /// A timer that the clock has fired stands, although an earlier record arrives.
+    TimerIsNotUndone,
+    /// A table keeps its changes for ever.
+    JournalNeverExpires,
 }
 
 #[cfg(test)]

@@ -83,8 +83,19 @@ impl Cluster {
         self.topics[topic] + partition as usize
     }
 
+    /// Returns the topic and the partition of a log, for people.
+    pub(super) fn name_of(&self, log: LogId) -> String {
+        let before = self.topics.iter().filter(|(_, first)| **first <= log);
+        let (topic, first) = before.max_by_key(|(_, first)| **first).expect("a log of a topic");
+        format!("{topic}/{}", log - first)
+    }
+
     /// Returns the records of a partition that can be read.
-    pub(super) fn committed(&self, topic: &str, partition: i32) -> impl Iterator<Item = &OwnedRecord> {
+    pub(super) fn committed<'a>(
+        &'a self,
+        topic: &str,
+        partition: i32,
+    ) -> impl Iterator<Item = &'a OwnedRecord> + use<'a> {
         let log = &self.logs[self.log_of(topic, partition)];
         log.records(0, log.extent().stable_end)
     }

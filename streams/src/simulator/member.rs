@@ -39,6 +39,19 @@ impl Around {
         }
     }
 
+    /// Prints a record that goes into a log. Eight bytes are shown as a number.
+    pub(super) fn trace_record(&self, log: LogId, OwnedRecord { timestamp, key, value, headers, .. }: &OwnedRecord) {
+        let shown = |bytes: &Option<Vec<u8>>| match bytes.as_deref().map(<[u8; 8]>::try_from) {
+            Some(Ok(number)) => u64::from_be_bytes(number).to_string(),
+            _ => format!("{bytes:x?}"),
+        };
+        if self.is_traced {
+            let headers: Vec<_> = headers.iter().map(|(name, it)| (String::from_utf8_lossy(name), shown(it))).collect();
+            let (log, key, value) = (self.cluster.name_of(log), shown(key), shown(value));
+            self.trace(format_args!("  {log} gets {key} = {value} at {timestamp} {headers:?}"));
+        }
+    }
+
     /// Returns whether a fault happens that has one chance in `count`.
     fn fails(&mut self, count: u64) -> bool {
         !self.is_calm && self.random.one_in(count)
@@ -54,6 +67,8 @@ pub(super) struct Member {
     pub(super) disk: Arc<Disk>,
     budget: Arc<CacheBudget>,
     bytes_max: usize,
+    /// Milliseconds by which the member's clock is ahead.
+    skew: i64,
     slots: BTreeMap<TaskId, Slot>,
     /// By number. A lease may be lost without the member knowing it.
     leases: BTreeMap<i32, Lease>,
@@ -126,11 +141,16 @@ impl Slot {
 }
 
 impl Member {
-    pub(super) fn new(id: MemberId, disk: Arc<Disk>, random: &mut Random) -> Self {
+    pub(super) fn new(id: MemberId, disk: Arc<Disk>, skew_max: u64, random: &mut Random) -> Self {
         let (budget, bytes_max) = (random.one_of(&[0, 2000, 1 << 20]), random.one_of(&[300, 2000, 1 << 20, 1 << 20]));
         let (slots, leases, positions) = Default::default();
-        let budget = CacheBudget::new(budget);
-        Self { id, disk, budget, bytes_max, slots, leases, positions, answer: None, committing: None }
+        let (budget, skew) = (CacheBudget::new(budget), random.within(0, 2 * skew_max) as i64 - skew_max as i64);
+        Self { id, disk, budget, bytes_max, skew, slots, leases, positions, answer: None, committing: None }
+    }
+
+    /// Returns the time of the member's own clock.
+    fn now(&self, around: &Around) -> i64 {
+        around.now + self.skew
     }
 
     pub(super) fn tasks(&self) -> impl Iterator<Item = &Task> {
@@ -159,7 +179,7 @@ impl Member {
                     has_acted |= self.restore(around, id)? | self.run(around, id)?;
                 }
             }
-            let urgency = self.tasks().map(|task| task.urgency(around.now)).max().unwrap_or(Urgency::Nothing);
+            let urgency = self.tasks().map(|task| task.urgency(self.now(around))).max().unwrap_or(Urgency::Nothing);
             has_acted |= urgency != Urgency::Nothing;
             if urgency == Urgency::Soon && !around.fails(2) || urgency == Urgency::Sometime && around.is_calm {
                 self.begin_commit();
@@ -171,13 +191,13 @@ impl Member {
 
     /// Takes and gives up tasks as the group says. Returns whether anything has changed.
     fn obey(&mut self, around: &mut Around) -> Result<bool, Fault> {
-        let (layout, mut has_changed) = (around.layout.clone(), false);
+        let (layout, now, mut has_changed) = (around.layout.clone(), self.now(around), false);
         for number in 0..layout.numbers() {
             let (cluster, ids) = (&mut around.cluster, || layout.tasks().filter(|id| id.number == number));
             let assignment = &cluster.assignments[number as usize];
             let (is_target, is_standby) = (assignment.target == self.id, assignment.standby == Some(self.id));
             if let Some(&lease) = self.leases.get(&number).filter(|it| !is_target || !cluster.is_held(**it)) {
-                let has_changes = self.tasks().any(|task| task.urgency(around.now) != Urgency::Nothing);
+                let has_changes = self.tasks().any(|task| task.urgency(now) != Urgency::Nothing);
                 if cluster.is_held(lease) && has_changes {
                     self.begin_commit();
                     return Ok(true);
@@ -233,7 +253,8 @@ impl Member {
     fn learn_extents(&mut self, around: &Around) {
         let inputs = self.slots.values().flat_map(|slot| &slot.inputs);
         let extents = inputs.map(|log| (*log, around.cluster.logs[*log].extent())).collect();
-        let Some((extents, asked_at)) = self.answer.replace((extents, around.now)) else { return };
+        let now = self.now(around);
+        let Some((extents, asked_at)) = self.answer.replace((extents, now)) else { return };
         for Slot { inputs, phase, .. } in self.slots.values_mut() {
             let Phase::Running(task, _) = phase else { continue };
             for (index, extent) in inputs.iter().enumerate().filter_map(|(at, log)| Some((at, extents.get(log)?))) {
@@ -289,8 +310,9 @@ impl Member {
     }
 
     fn start(&mut self, around: &Around, id: TaskId, changelogs: Vec<Changelog>, start: &Start) -> Result<(), Fault> {
+        let now = self.now(around);
         let slot = self.slots.get_mut(&id).expect("a task that is restored");
-        match Task::start(&around.layout, id, changelogs, start, &self.budget, around.now) {
+        match Task::start(&around.layout, id, changelogs, start, &self.budget, now) {
             Ok(task) => {
                 let positions: Vec<_> = task.inputs().iter().map(|input| input.position().offset).collect();
                 around.trace(format_args!("member {}: {id:?} starts at {positions:?}", self.id));
@@ -308,6 +330,7 @@ impl Member {
 
     /// Fetches for a running task, and gives it a turn. Returns whether anything has happened.
     fn run(&mut self, around: &mut Around, id: TaskId) -> Result<bool, Fault> {
+        let now = self.now(around);
         let Some(slot) = self.slots.get_mut(&id) else { return Ok(false) };
         let (is_held, mut has_acted) = (slot.is_held(&around.cluster), false);
         let Phase::Running(task, fetched) = &mut slot.phase else { return Ok(false) };
@@ -322,7 +345,7 @@ impl Member {
             }
             if !is_slow && let Some(fetch) = log.fetch(*from, size) {
                 (*from, has_acted) = (fetch.next.offset, true);
-                task.feed(index, fetch, around.now);
+                task.feed(index, fetch, now);
             }
             let layout = &around.layout;
             if layout.plan.inputs[layout.stages[id.stage].inputs[index]].is_shuffle() {
@@ -331,7 +354,7 @@ impl Member {
         }
         loop {
             let bytes_max = if around.is_calm { usize::MAX } else { self.bytes_max };
-            let has_worked = task.run(around.now, bytes_max, &mut Context::from_waker(Waker::noop()))?;
+            let has_worked = task.run(now, bytes_max, &mut Context::from_waker(Waker::noop()))?;
             has_acted |= has_worked;
             if !has_worked || around.fails(3) {
                 return Ok(has_acted);

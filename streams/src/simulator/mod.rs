@@ -2,39 +2,96 @@
 //! disks are models, which do what `runtime` does with the real ones.
 //!
 //! ```text
-//!   seed ──► program ──► app ──► members ◄──► cluster ──► committed results
+//!   seed ──► program ──► app ──► members ◄──► cluster ──► results, with corrections applied
 //!               │                                │               ║ equal?
-//!               └──────────► judge ◄── committed input           ║
-//!                              └─────────────────────────► expected results
+//!               ├──────────► judge ◄────── committed input       ║
+//!               │              └─────────────────┼───────► expected results
+//!               │                                ▼               ║ equal?
+//!               └──────────────────────► the app afresh ─► replayed results
 //! ```
 //!
-//! `STREAMS_SEEDS=FROM..TO` chooses the seeds, and `STREAMS_TRACE=1` prints what the members do.
+//! `STREAMS_SEEDS=FROM..TO` chooses the seeds, and `STREAMS_TRACE=1` prints what the members do. With
+//! `STREAMS_KEEP_GOING=1` all seeds run, and those that fail are grouped by the kind of their failure.
 
+mod app;
 mod cluster;
 mod disk;
 mod judge;
 mod log;
 mod member;
+mod numbers;
+mod outputs;
+mod producers;
 mod program;
+mod run;
+mod stored;
+mod tables;
+mod tally;
 mod world;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::engine::injected_bugs::{Bug, INJECTED};
 use crate::error::panic_message;
 
+use tally::Tally;
+
 const SEEDS: Range<u64> = 0..300;
+
+/// What must happen in some of the default seeds.
+const WANTED: &[&str] = &[
+    "corrects: Never",
+    "corrects: AfterSwitch",
+    "empty partitions",
+    "jumps that count",
+    "jumps that do not count",
+    "window: records for some of their windows",
+    "session: old records within an open session",
+    "lookup: an earlier value",
+    "lookup: records older than the history",
+    "lookup: values that expire",
+    "join_by: results",
+    "group_by: results",
+    "window: gives corrections",
+    "session: gives corrections",
+    "session: gives withdrawals",
+    "left_join: gives corrections",
+    "detect: gives withdrawals",
+    "process: gives withdrawals",
+    "lookup: gives corrections",
+];
+/// The steps that must get corrected values in some of the default seeds.
+const CORRECTED: [&str; 13] = [
+    "flat_map",
+    "filter",
+    "key_by",
+    "shuffle",
+    "map_async",
+    "window",
+    "session",
+    "join",
+    "left_join",
+    "detect",
+    "lookup",
+    "aggregate",
+    "count",
+];
 
 /// Why a run has failed.
 type Fault = Box<dyn std::error::Error>;
 
 /// Runs one seed, and returns what went wrong.
-fn failure(seed: u64) -> Option<String> {
-    match std::panic::catch_unwind(|| world::run(seed)) {
+fn failure(seed: u64, tally: &mut Tally) -> Option<String> {
+    let mut own = Tally::default();
+    let failure = match catch_unwind(AssertUnwindSafe(|| run::run(seed, &mut own))) {
         Ok(result) => result.err().map(|fault| fault.to_string()),
         Err(panic) => Some(format!("panic: {}", panic_message(&*panic))),
-    }
+    };
+    tally.merge(own);
+    failure
 }
 
 fn chosen_seeds() -> Option<Range<u64>> {
@@ -43,24 +100,58 @@ fn chosen_seeds() -> Option<Range<u64>> {
     Some(seeds.filter(|seeds| !seeds.is_empty()).expect("`STREAMS_SEEDS` must be `FROM..TO`, such as `0..1000`"))
 }
 
+/// Runs seeds up to the first failure, unless all are asked for. Returns the failures by their seeds.
+fn run_seeds(seeds: &Range<u64>, threads: usize, tally: &mut Tally) -> BTreeMap<u64, String> {
+    let (next, keeps_going) = (AtomicU64::new(seeds.start), std::env::var_os("STREAMS_KEEP_GOING").is_some());
+    let work = || {
+        let (mut failures, mut tally) = (Vec::new(), Tally::default());
+        for seed in std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|it| *it < seeds.end) {
+            failures.extend(failure(seed, &mut tally).map(|why| (seed, why)));
+            if !failures.is_empty() && !keeps_going {
+                next.store(seeds.end, Ordering::Relaxed);
+            }
+        }
+        (failures, tally)
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        let mut failures = BTreeMap::new();
+        for (theirs, counted) in threads.into_iter().map(|thread| thread.join().unwrap()) {
+            failures.extend(theirs);
+            tally.merge(counted);
+        }
+        failures
+    })
+}
+
+/// Prints the seeds of each kind of failure, and the shortest one. The kind is a failure's first words, without numbers.
+fn print_kinds(failures: &BTreeMap<u64, String>) {
+    let mut kinds: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    for (seed, why) in failures {
+        let kind = why.chars().take_while(|c| !":\n".contains(*c)).filter(|c| !c.is_ascii_digit());
+        kinds.entry(kind.collect()).or_default().push(*seed);
+    }
+    for (kind, mut seeds) in kinds {
+        seeds.sort_by_key(|seed| failures[seed].len());
+        eprintln!("{} seeds: {kind}\n{:?}\n{}\n", seeds.len(), &seeds[..seeds.len().min(20)], failures[&seeds[0]]);
+    }
+}
+
 #[test]
 fn apps_under_faults_give_each_result_once() {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let (seeds, threads) = chosen_seeds().map_or((SEEDS, 1), |seeds| (seeds, cores));
-    let next = AtomicU64::new(seeds.start);
-    let first_failure = || {
-        let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        let found = taken.take_while(|seed| *seed < seeds.end).find_map(|seed| Some((seed, failure(seed)?)));
-        found.inspect(|_| next.store(seeds.end, Ordering::Relaxed))
-    };
-    let failed = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(first_failure)).collect();
-        threads.into_iter().filter_map(|thread| thread.join().unwrap()).min()
-    });
-    if let Some((seed, failure)) = failed {
+    let ((seeds, threads), mut tally) = (chosen_seeds().map_or((SEEDS, 1), |seeds| (seeds, cores)), Tally::default());
+    let failures = run_seeds(&seeds, threads, &mut tally);
+    eprintln!("{tally}");
+    print_kinds(&failures);
+    if let Some((seed, failure)) = failures.first_key_value() {
         let command = format!("STREAMS_SEEDS={seed}..{} STREAMS_TRACE=1 cargo t --lib apps_under_faults", seed + 1);
         panic!("seed {seed}: {failure}\nRepeat it with `{command}`");
     }
+    let corrected = CORRECTED.map(|step| format!("{step}: gets corrected values"));
+    let wanted = WANTED.iter().copied().chain(corrected.iter().map(String::as_str));
+    let missing: Vec<_> = wanted.filter(|what| tally.runs(what) == 0).collect();
+    assert!(seeds != SEEDS || missing.is_empty(), "no default seed has {missing:?}");
 }
 
 #[test]
@@ -70,7 +161,16 @@ fn each_injected_bug_is_found_within_its_seeds() {
         (Bug::PositionApartFromData, 100),
         (Bug::TimeIgnoresPartition, 100),
         (Bug::MissTombstones, 300),
+        (Bug::ClockMovesFirmTime, 100),
+        (Bug::JumpCountsAtOnce, 100),
+        (Bug::WithdrawalIsLost, 100),
+        (Bug::JournalKeepsWithdrawn, 300),
+        (Bug::LookupTakesNewest, 100),
+        (Bug::LookupIsNotCorrected, 100),
+        (Bug::TimerIsNotUndone, 300),
+        (Bug::JournalNeverExpires, 100),
     ];
+    let failure = |seed| failure(seed, &mut Tally::default());
     for (bug, seeds) in bugs {
         INJECTED.set(Some(bug));
         let found = (0..seeds).find_map(|seed| Some((seed, failure(seed)?)));
@@ -83,7 +183,8 @@ fn each_injected_bug_is_found_within_its_seeds() {
 
 #[test]
 fn same_seed_gives_same_run() {
+    let run = |seed| run::run(seed, &mut Tally::default()).unwrap();
     for seed in 0..5 {
-        assert_eq!(world::run(seed).unwrap(), world::run(seed).unwrap(), "seed {seed}");
+        assert_eq!(run(seed), run(seed), "seed {seed}");
     }
 }

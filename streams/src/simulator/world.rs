@@ -1,87 +1,116 @@
-//! One run: input and faults in random order, then calm until time has passed all windows, then the verdict.
+//! A cluster with an app's members: it runs them under faults, or lets them come to rest.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flowstone_client::Partitioner;
 use flowstone_client::placement::KeyPartitioner;
 use flowstone_random::Random;
 
 use super::Fault;
+use super::app::{self, Calls};
 use super::cluster::Cluster;
-use super::judge::judge;
+use super::log::TransactionId;
 use super::member::{Around, Member};
-use super::program::{Calls, DISORDER_MAX, GRID, Program, SERIAL_BITS, Step};
-use crate::engine::{OwnedRecord, Task, tag};
+use super::producers::Producers;
+use super::program::{Corrects, DISORDER_MAX, Program};
+use crate::engine::Task;
 use crate::layout::{Existing, Layout};
 use crate::locked;
 
 const BEGINNING: i64 = 1_000_000;
-/// Time in which the results of any chain of steps are out.
-const ALL_WINDOWS: i64 = 600_000;
 /// Most rounds that an app may need to come to rest, once the faults have ended. Three joins on one key give
 /// thousands of results, of which an async step may take only one in each round.
 const CALM_ROUNDS_MAX: usize = 20_000;
 
-struct World<'a> {
+pub(super) struct World<'a> {
     program: &'a Program,
-    around: Around,
+    pub(super) around: Around,
     members: Vec<Member>,
     /// For each member: the turn until which it sleeps.
     wakes_at: Vec<usize>,
+    /// Most milliseconds by which the clock of a new member is wrong.
+    skew_max: u64,
     calls: Calls,
-    /// The open transaction of the input's producer.
-    producing: Option<usize>,
-    /// The times of the records, if a pattern needs them to differ.
-    times: BTreeSet<i64>,
-    last_serial: u64,
 }
 
-/// Runs a seed. Returns the next random number after the run, which depends on all that has happened.
-pub(super) fn run(seed: u64) -> Result<u64, Fault> {
-    let mut random = Random::from_seed(seed);
-    let program = Program::choose(&mut random);
-    let run = || {
-        let mut world = World::new(&program, random)?;
-        world.storm()?;
-        world.calm()?;
-        world.verdict().map(|()| world.around.random.bits())
-    };
-    run().map_err(|fault| format!("{fault}\n{program:?}").into())
+fn layout(program: &Program, calls: &Calls, corrects: bool) -> Result<Arc<Layout>, Fault> {
+    let existing = Existing { id: String::new(), partitions: program.partitions, partitioner: KeyPartitioner::Murmur2 };
+    let sources = program.sources().into_iter().map(|topic| (topic.to_owned(), existing.clone()));
+    let mut layout = Layout::new(Arc::new(app::build(program, calls).into_plan()?), sources.collect(), 0)?;
+    layout.corrects = corrects;
+    Ok(Arc::new(layout))
+}
+
+fn choose_skew_max(random: &mut Random) -> u64 {
+    random.one_of(&[0, 500, 5000])
 }
 
 impl<'a> World<'a> {
-    fn new(program: &'a Program, mut random: Random) -> Result<Self, Fault> {
+    pub(super) fn new(program: &'a Program, mut random: Random) -> Result<Self, Fault> {
+        let (members, corrects) = (random.one_of(&[1, 2, 2, 3]), program.corrects == Corrects::Always);
+        Self::with(program, random, members, corrects)
+    }
+
+    fn with(program: &'a Program, mut random: Random, members: usize, corrects: bool) -> Result<Self, Fault> {
         let calls = Calls::default();
-        let existing =
-            Existing { id: String::new(), partitions: program.partitions, partitioner: KeyPartitioner::Murmur2 };
-        let sources = program.sources().iter().map(|topic| (topic.to_string(), existing.clone()));
-        let layout = Arc::new(Layout::new(Arc::new(program.app(&calls).into_plan()?), sources.collect(), 0)?);
+        let layout = layout(program, &calls, corrects)?;
         let mut cluster = Cluster::new(&layout);
-        let sources = program.sources().iter().map(|topic| (*topic, program.partitions));
+        let sources = program.sources().into_iter().map(|topic| (topic, program.partitions));
         for (topic, partitions) in sources.chain(layout.plan.topics_written().map(|topic| (topic, 1))) {
             cluster.create(topic, partitions);
         }
-        let members = (0..random.one_of(&[1, 2, 2, 3])).map(|id| Member::new(id, Arc::default(), &mut random));
-        let members: Vec<_> = members.collect();
+        let skew_max = if corrects { choose_skew_max(&mut random) } else { 0 };
+        let members: Vec<_> = (0..members).map(|id| Member::new(id, Arc::default(), skew_max, &mut random)).collect();
         cluster.assignments.iter_mut().for_each(|assignment| assignment.target = random.index(members.len()));
         let is_traced = std::env::var_os("STREAMS_TRACE").is_some();
         let around = Around { layout, cluster, random, now: BEGINNING, is_calm: false, is_traced };
-        let (wakes_at, times) = (vec![0; members.len()], BTreeSet::new());
-        Ok(Self { program, around, members, wakes_at, calls, producing: None, times, last_serial: 0 })
+        Ok(Self { program, around, wakes_at: Vec::new(), members, skew_max, calls })
     }
 
-    fn storm(&mut self) -> Result<(), Fault> {
-        let random = &mut self.around.random;
-        let (turns, fault_every) = (random.one_of(&[40, 80, 120]), random.one_of(&[3, 6, 12]));
-        let (disorder, markers_late) = (random.one_of(&[0, 500, DISORDER_MAX - GRID]), random.one_of(&[4, 16, 64]));
-        let turn_time_max = random.one_of(&[50, 200, 200]);
-        for turn in 0..turns {
+    /// Returns a world in which the same app has not begun, and its sources have the committed records of this one.
+    pub(super) fn replay(&mut self) -> Result<Self, Fault> {
+        let random = Random::from_seed(self.around.random.bits());
+        let mut replay = Self::with(self.program, random, 1, self.around.layout.corrects)?;
+        let (cluster, partitions) = (&mut replay.around.cluster, 0..self.program.partitions);
+        let transaction = cluster.begin();
+        for source in self.program.sources() {
+            for partition in partitions.clone() {
+                for record in self.around.cluster.committed(source, partition) {
+                    cluster.send(transaction, cluster.log_of(source, partition), record.clone());
+                }
+            }
+        }
+        cluster.end(transaction, true);
+        replay.around.now = self.around.now;
+        replay.around.trace(format_args!("the replay begins"));
+        Ok(replay)
+    }
+
+    /// Starts all members again, with corrections.
+    pub(super) fn switch(&mut self) -> Result<(), Fault> {
+        self.around.trace(format_args!("all members start again, with corrections"));
+        self.around.layout = layout(self.program, &self.calls, true)?;
+        self.skew_max = choose_skew_max(&mut self.around.random);
+        for (id, member) in self.members.iter_mut().enumerate() {
+            *member = Member::new(id, member.disk.clone(), self.skew_max, &mut self.around.random);
+            self.around.cluster.expel(id, id);
+        }
+        Ok(())
+    }
+
+    /// Mixes input, faults and the members' work, for one of these numbers of turns.
+    pub(super) fn storm(&mut self, producers: &mut Producers<'_>, turns: &[usize]) -> Result<(), Fault> {
+        (self.around.is_calm, self.wakes_at) = (false, vec![0; self.members.len()]);
+        let (random, corrects) = (&mut self.around.random, self.around.layout.corrects);
+        // Corrections need partitions that are found quiet, and results that are committed in the meantime.
+        let fault_every = if corrects { random.one_of(&[4, 12, 40]) } else { random.one_of(&[3, 6, 12]) };
+        let leap_every = if corrects { random.one_of(&[20, 60]) } else { 60 };
+        let (markers_late, turn_time_max) = (random.one_of(&[4, 16, 64]), random.one_of(&[50, 200, 200]));
+        for turn in 0..random.one_of(turns) {
             let random = &mut self.around.random;
             self.around.now +=
-                if random.one_in(60) { 2 * DISORDER_MAX } else { random.within(0, turn_time_max) as i64 };
+                if random.one_in(leap_every) { 2 * DISORDER_MAX } else { random.within(0, turn_time_max) as i64 };
             if random.one_in(3) {
-                self.produce(disorder);
+                producers.produce(&mut self.around);
             }
             if self.around.random.one_in(fault_every) {
                 self.fault(turn);
@@ -97,35 +126,6 @@ impl<'a> World<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Writes a few records to the sources. Their transaction may stay open, and may be aborted.
-    fn produce(&mut self, disorder: i64) {
-        let (program, Around { cluster, random, now, .. }) = (self.program, &mut self.around);
-        let transaction = *self.producing.get_or_insert_with(|| cluster.begin());
-        let needs_own_times = program.steps.iter().any(|step| matches!(step, Step::Detect { .. }));
-        for _ in 0..random.within(1, 3) {
-            let mut time = (*now - random.within(0, disorder as u64) as i64) / GRID * GRID;
-            while needs_own_times && !self.times.insert(time) {
-                time += 1;
-            }
-            self.last_serial += 1;
-            let key = (random.index(program.keys as usize) as u32).to_be_bytes();
-            let value = (((time as u64) << SERIAL_BITS) | self.last_serial).to_be_bytes();
-            let is_tombstone = matches!(program.steps[..], [Step::Tables]) && random.one_in(3);
-            let record = OwnedRecord {
-                timestamp: if program.has_event_time { *now } else { time },
-                key: Some(key.to_vec()),
-                value: (!is_tombstone).then(|| value.to_vec()),
-                ..OwnedRecord::default()
-            };
-            let partition = Partitioner::partition_for_key(&key, program.partitions);
-            cluster.send(transaction, cluster.log_of(random.one_of(program.sources()), partition), record);
-        }
-        if !random.one_in(4) {
-            cluster.end(transaction, !random.one_in(10));
-            self.producing = None;
-        }
     }
 
     fn fault(&mut self, turn: usize) {
@@ -155,7 +155,7 @@ impl<'a> World<'a> {
                 if !random.one_in(3) {
                     disk.lose_power(random);
                 }
-                self.members[id] = Member::new(id, disk, random);
+                self.members[id] = Member::new(id, disk, self.skew_max, random);
                 self.wakes_at[id] = turn + random.one_of(&[0, 0, 5, 20]);
                 cluster.expel(id, other);
                 "dies"
@@ -178,19 +178,23 @@ impl<'a> World<'a> {
         true
     }
 
-    fn tasks(&self) -> impl Iterator<Item = &Task> {
+    pub(super) fn tasks(&self) -> impl Iterator<Item = &Task> {
         self.members.iter().flat_map(Member::tasks)
     }
 
-    /// Lets the app process its input. Then lets all partitions be quiet for long, and the app come to rest again.
-    fn calm(&mut self) -> Result<(), Fault> {
+    /// Ends the faults and all transactions, and lets the app process its input. Only `to_commit` is committed.
+    pub(super) fn calm(&mut self, to_commit: Option<TransactionId>) -> Result<(), Fault> {
         self.around.is_calm = true;
         self.around.trace(format_args!("the faults end"));
         for transaction in self.around.cluster.open.clone() {
-            self.around.cluster.end(transaction, Some(transaction) == self.producing);
+            self.around.cluster.end(transaction, Some(transaction) == to_commit);
         }
-        self.come_to_rest()?;
-        self.around.now += ALL_WINDOWS;
+        self.come_to_rest()
+    }
+
+    /// Lets all partitions be quiet for a time, and the app come to rest again.
+    pub(super) fn be_quiet(&mut self, time: i64) -> Result<(), Fault> {
+        self.around.now += time;
         // The first question gets its answer with the second. A task ignores an answer while it waits for async calls.
         for _ in 0..2 {
             self.round(true)?;
@@ -199,9 +203,12 @@ impl<'a> World<'a> {
         Ok(())
     }
 
+    /// Waits for two rounds without work, because a table learns in the second what its lookup has needed in the first.
     fn come_to_rest(&mut self) -> Result<(), Fault> {
+        let mut was_idle = false;
         for round in 0..CALM_ROUNDS_MAX {
-            if !self.round(false)? && self.tasks().count() == self.around.layout.tasks().count() {
+            let is_idle = !self.round(false)? && self.tasks().count() == self.around.layout.tasks().count();
+            if std::mem::replace(&mut was_idle, is_idle) && is_idle {
                 self.around.trace(format_args!("the app is at rest after {round} rounds"));
                 return Ok(());
             }
@@ -220,21 +227,5 @@ impl<'a> World<'a> {
             is_busy |= member.act(&mut self.around, asks)?;
         }
         Ok(is_busy)
-    }
-
-    fn verdict(&self) -> Result<(), Fault> {
-        judge(self.program, &self.around.cluster, self.tasks().map(Task::late).sum())?;
-        let is_timed = |operator: usize| !self.around.layout.plan.operators[operator].clocks.is_empty();
-        for changelog in self.tasks().flat_map(Task::changelogs).filter(|it| is_timed(it.operator)) {
-            let mut left = None;
-            changelog.local().scan(&[tag::COMMITS + 1], &[tag::PROGRESS], &mut |key, _| {
-                left = Some(key.to_vec());
-                false
-            })?;
-            if let Some(key) = left {
-                return Err(format!("after all windows, `{}` still has the key {key:?}", changelog.topic).into());
-            }
-        }
-        Ok(())
     }
 }

@@ -53,10 +53,11 @@ impl Member {
 
     /// Seals the tasks, and begins the transaction. Returns false while an async call holds that up.
     fn seal(&mut self, around: &mut Around, it: &mut Committing) -> Result<bool, Fault> {
+        let now = self.now(around);
         while let Some(&id) = it.unsealed.last() {
             let task = self.slots.get_mut(&id).and_then(|slot| slot.task());
-            if let Some(task) = task.filter(|task| task.urgency(around.now) != Urgency::Nothing) {
-                let Poll::Ready(commit) = task.poll_seal(around.now, &mut Context::from_waker(Waker::noop())) else {
+            if let Some(task) = task.filter(|task| task.urgency(now) != Urgency::Nothing) {
+                let Poll::Ready(commit) = task.poll_seal(now, &mut Context::from_waker(Waker::noop())) else {
                     return Ok(false);
                 };
                 it.sealed.push((id, commit?, vec![None; task.changelogs().len()]));
@@ -73,7 +74,7 @@ impl Member {
     }
 
     fn add_requests(&mut self, around: &Around, (index, id): (usize, TaskId), commit: &Commit, to: &mut Vec<Request>) {
-        let (slot, plan, cluster, now) = (&self.slots[&id], &around.layout.plan, &around.cluster, around.now);
+        let (slot, plan, cluster, now) = (&self.slots[&id], &around.layout.plan, &around.cluster, self.now(around));
         let mut add = |log: LogId, record: OwnedRecord, place| {
             match to.iter_mut().find(|request| matches!(request, Request::Records(known, ..) if *known == log)) {
                 Some(Request::Records(_, records, _)) => records.push(record),
@@ -87,7 +88,9 @@ impl Member {
                     (cluster.log_of(&plan.inputs[topic].topic, partition), now)
                 }
             };
-            add(log, OwnedRecord { headers: headers.to_vec(), ..record(time, key, value) }, None);
+            let record = OwnedRecord { headers: headers.to_vec(), ..record(time, key, value) };
+            around.trace_record(log, &record);
+            add(log, record, None);
         }
         for (changelog, (log, changes)) in slot.changelogs.iter().zip(&commit.changes).enumerate() {
             changes.iter().for_each(|(key, value)| add(*log, record(now, key, value), Some((index, changelog))));
