@@ -1,0 +1,1 @@
+"""The twin test of `flowstone-streams` and Kafka Streams."""
