@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_client::Record;
+use flowstone_client::{AlterTopic, Partitioner, Record};
 use flowstone_streams::{App, Topic, json, text};
 use flowstone_test_support::until;
 
@@ -27,6 +27,7 @@ async fn join_and_groups_of_a_new_version_begin_with_the_rows_that_the_tables_ha
     let start = async |is_new: bool| {
         let app = App::new("shop").state_dir(brokers.path("state"));
         let (orders, customers) = (app.table(ORDERS), app.table(CUSTOMERS));
+        let customers = if is_new { customers.shuffle() } else { customers };
         orders.to(ORDERS.named("seen"));
         customers.to(ORDERS.named("seen"));
         if is_new {
@@ -50,9 +51,12 @@ async fn join_and_groups_of_a_new_version_begin_with_the_rows_that_the_tables_ha
     running.stop().await.unwrap();
 
     brokers.send([Record::to("orders").key("0").value("bob")]).await;
+    brokers.client.admin().alter_topic(AlterTopic::new("customers").partitions(4)).await.unwrap();
     let running = start(true).await;
     counts_are([("de", "99"), ("fr", "601")]).await;
-    brokers.send([Record::to("customers").key("bob").value("de")]).await;
+    // Behind the shuffle, the table has kept its rows, and takes a key from any partition.
+    let elsewhere = (Partitioner::partition_for_key(b"bob", 3) + 1) % 3;
+    brokers.send([Record::to("customers").partition(elsewhere).key("bob").value("de")]).await;
     counts_are([("de", "700"), ("fr", "")]).await;
     running.stop().await.unwrap();
 }

@@ -4,6 +4,8 @@ use flowstone_streams::{App, Table, Test, Timestamp, Window};
 
 use super::{IN, Joined, OTHER, OUT, Texts, app, check, check_quiet, ms, results};
 
+type MakeTable = fn(&App) -> Table<String, String>;
+
 pub(super) fn with_found(value: String, found: Option<&String>) -> String {
     format!("{value}{}", found.map_or("!", String::as_str))
 }
@@ -104,7 +106,7 @@ fn left_and_outer_joins_keep_rows_without_partners() {
 
 #[test]
 fn shuffled_table_takes_records_from_any_partition() {
-    let tables: [fn(&App) -> Table<String, String>; 3] = [
+    let tables: [MakeTable; 3] = [
         |app| app.table(OTHER).shuffle(),
         |app| app.stream_with_tombstones(OTHER).to_table_with_tombstones("other").shuffle(),
         |app| app.stream_with_tombstones(OTHER).shuffle().to_table_with_tombstones("other"),
@@ -173,7 +175,7 @@ fn table_of_results_takes_withdrawals_back_and_keeps_the_latest() {
 
 #[test]
 fn lookup_goes_by_time_in_all_tables() {
-    let tables: [fn(&App) -> Table<String, String>; 6] = [
+    let tables: [MakeTable; 6] = [
         |app| app.table(OTHER).filter(|_| true).map(|value| value),
         |app| app.table(OTHER).shuffle(),
         |app| app.table(OTHER).map(|value| value).shuffle(),
