@@ -27,6 +27,7 @@ pub(crate) fn describe(app: &Description) -> String {
         row!["members:", app.members.len()],
         row!["outputs:", joined(&app.outputs)],
         row!["late records:", app.late_records],
+        row!["corrections:", if app.corrects { "yes" } else { "no; the app's log says why" }],
     ]);
     let inputs = table(["INPUT", "KIND", "PARTITIONS", "TIMED"], &app.inputs, |it| {
         let (kind, timed) = (if it.is_shuffle { "shuffle" } else { "source" }, if it.is_timed { "yes" } else { "no" });
@@ -63,7 +64,17 @@ pub(crate) fn lag(lag: &Lag) -> String {
         let it = &sink.progress;
         row![sink.sink, it.topic, it.partition, or_dash(it.committed), it.end, it.lag]
     });
-    sections([inputs, sinks, lag.windows_wait_for.as_ref().map(awaited).unwrap_or_default()])
+    let remarks = lag.windows_wait_for.iter().map(awaited).chain(lag.state_kept_for.iter().map(quiet));
+    sections([inputs, sinks, remarks.collect()])
+}
+
+fn quiet(input: &InputLag) -> String {
+    let Progress { topic, partition, .. } = &input.progress;
+    let since = input.firm_time.map_or_else(|| "All state".to_owned(), |at| format!("State from {} on", time(at)));
+    sentence(&format!(
+        "Partition {partition} of `{topic}` is quiet. {since} is kept for corrections by its records, for up to the app's \
+         `correct_for`."
+    ))
 }
 
 fn awaited(input: &InputLag) -> String {

@@ -12,7 +12,7 @@ use crate::plan::{InputId, OperatorId, Plan, tasks_topic};
 use crate::timestamp::millis;
 
 /// Stands for the retention of the sources, where that is not known.
-const USUAL_RETENTION: Duration = Duration::from_secs(7 * 86_400);
+pub(crate) const USUAL_RETENTION: Duration = Duration::from_secs(7 * 86_400);
 
 /// A topic that exists in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +61,8 @@ pub(crate) struct Layout {
     pub(crate) record_bytes_max: BTreeMap<String, usize>,
     /// Local state of another generation is thrown away.
     pub(crate) generation: u64,
+    /// The manifest's count of the changes that exclude earlier versions.
+    pub(crate) version: u64,
     /// Whether the app may store what corrections and lookups by time need. If not, the clock moves the firm time, and a
     /// lookup gets the newest value.
     pub(crate) corrects: bool,
@@ -74,6 +76,7 @@ impl Layout {
         let mut layout = Self {
             partitions: vec![0; plan.inputs.len()],
             partitioners: vec![KeyPartitioner::default(); plan.inputs.len()],
+            version: 0,
             corrects: true,
             corrects_for: millis(plan.settings.correct_for.unwrap_or(USUAL_RETENTION)),
             plan,
@@ -121,36 +124,9 @@ impl Layout {
         Err(Error::new(ErrorKind::Setup, message))
     }
 
-    /// Chooses the partitioners: that of a stage's sources, or else the one by which its state is placed. `stored`
-    /// returns that for a store's name.
-    ///
-    /// # Errors
-    /// Equal keys would not meet each other, or their state.
-    pub(crate) fn place_keys(&mut self, stored: impl Fn(&str) -> Option<KeyPartitioner>) -> Result<()> {
-        for stage in self.stages.iter().filter(|stage| stage.partitions > 1) {
-            let inputs = stage.inputs.iter().map(|id| &self.plan.inputs[*id]).filter(|input| !input.is_shuffle());
-            let sources = inputs
-                .filter_map(|it| Some((format!("topic `{}`", it.topic), self.topics.get(&it.topic)?.partitioner)));
-            let mut placed: Vec<_> = sources.collect();
-            // The state of a lone source lies where its records do, whatever the setting was. So the setting may be
-            // corrected.
-            if placed.is_empty() || stage.inputs.len() > 1 {
-                let stores = stage.operators.iter().filter_map(|id| self.plan.operators[*id].store.as_ref());
-                placed.extend(stores.filter_map(|it| Some((format!("store `{}`", it.name), stored(&it.name)?))));
-            }
-            let Some((first, partitioner)) = placed.first() else { continue };
-            if let Some((other, theirs)) = placed.iter().find(|(_, theirs)| theirs != partitioner) {
-                let message = format!(
-                    "in app `{app}`, {first} has the partitioner {partitioner}, but {other} has {theirs}: equal keys do \
-                     not meet. Read a topic through `.shuffle()`, which keeps the state, or start over with \
-                     `flowstone-streams reset {app}` if only a store differs",
-                    app = self.plan.name
-                );
-                return Err(Error::new(ErrorKind::Setup, message));
-            }
-            stage.inputs.iter().for_each(|input| self.partitioners[*input] = *partitioner);
-        }
-        Ok(())
+    /// Returns the stage that reads an input.
+    pub(crate) fn stage_of(&self, input: InputId) -> &Stage {
+        self.stages.iter().find(|stage| stage.inputs.contains(&input)).expect("each input is in a stage")
     }
 
     /// Returns the number of the task that has `key`, in the stage of `input`.

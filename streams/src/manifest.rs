@@ -1,7 +1,10 @@
 //! The records of the topic `APP.manifest`: what an app has stored, so that a later version can be compared with it.
 //!
-//! Keys are `app`, `generation`, `store/NAME`, `topic/NAME` and `sink/NAME`; values are JSON. None is ever removed,
-//! so the manifest also knows the stores, topics and sinks of earlier versions.
+//! Keys are `app`, `generation`, `store/NAME`, `shuffle/TOPIC`, `source/TOPIC`, `topic/NAME` and `sink/NAME`; values are
+//! JSON. None is ever removed, so the manifest also knows the stores, topics and sinks of earlier versions.
+
+pub(crate) mod change;
+pub(crate) mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +14,17 @@ use serde::{Deserialize, Serialize};
 use crate::engine::Raw;
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::Layout;
+use crate::plan::{InputId, OperatorId, Plan, StorePlan, TimeSource};
 use crate::store::Pair;
 
 /// Version of all that the app stores: this manifest, `APP.tasks`, shuffles and changelogs.
-const FORMAT: u32 = 2;
-/// The version of an app that places all keys by murmur2, which programs of release 0.2.0 can continue.
+const FORMAT: u32 = 3;
+/// The version of an app that stores nothing for corrections.
+const FORMAT_WITHOUT_CORRECTIONS: u32 = 2;
+/// The version of such an app that places all keys by murmur2, which programs of release 0.2.0 can continue.
 const FORMAT_WITH_MURMUR2: u32 = 1;
+/// The kind of a lookup's store.
+const LOOKUP: &str = "lookup";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
@@ -25,6 +33,10 @@ pub(crate) struct Manifest {
     /// Local state of another generation is thrown away.
     pub(crate) generation: u64,
     pub(crate) stores: BTreeMap<String, StoreEntry>,
+    /// By topic. Release 0.2.0 writes neither these nor `sources`.
+    pub(crate) shuffles: BTreeMap<String, ShuffleEntry>,
+    /// The sources whose time has mattered, by topic.
+    pub(crate) sources: BTreeMap<String, SourceEntry>,
     /// The internal topics, without the manifest's own.
     pub(crate) topics: BTreeSet<String>,
     /// The topic of each sink, by its name.
@@ -35,6 +47,8 @@ pub(crate) struct Manifest {
 #[serde(default)]
 pub(crate) struct AppEntry {
     pub(crate) format: u32,
+    /// Counts the changes after which no process of an earlier version may run.
+    pub(crate) version: u64,
     pub(crate) inputs: Vec<InputEntry>,
     pub(crate) outputs: Vec<String>,
     pub(crate) stores: Vec<String>,
@@ -58,6 +72,39 @@ pub(crate) struct StoreEntry {
     /// Name of the partitioner; `None` for murmur2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     partitioner: Option<String>,
+    /// Release 0.2.0 writes none of the following. This one is the key's type, if `key` is or contains `custom`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key_type: Option<String>,
+    /// For a lookup: the type of the records that it keeps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    value_type: Option<String>,
+    /// The inputs in whose tasks its records appear.
+    #[serde(default)]
+    feeds: Vec<String>,
+    /// The sources from which those come, also through shuffles.
+    #[serde(default)]
+    sources: Vec<String>,
+    /// Whether its tasks read one source alone. A key then lies wherever its producer has put it, and nothing checks that.
+    #[serde(default)]
+    pub(crate) is_unchecked: Option<bool>,
+    /// Whether a version without this store has read one of its sources.
+    #[serde(default)]
+    pub(crate) has_gap: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShuffleEntry {
+    key: String,
+    value: String,
+    partitioner: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SourceEntry {
+    /// Where its time comes from, in words.
+    time: String,
+    /// Whether results have waited for that time.
+    is_timed: bool,
 }
 
 impl StoreEntry {
@@ -65,9 +112,76 @@ impl StoreEntry {
     pub(crate) fn partitioner(&self) -> KeyPartitioner {
         self.partitioner.as_deref().and_then(KeyPartitioner::named).unwrap_or_default()
     }
+
+    fn of(layout: &Layout, id: OperatorId, store: &StorePlan) -> Self {
+        let (plan, feeds) = (&layout.plan, &layout.plan.operators[id].feeds);
+        let (changelog, partitioner) = (plan.changelog_topic(store), layout.partitioners[feeds[0]]);
+        let (carried, mut sources) = (plan.carried.get(&changelog), BTreeSet::new());
+        feeds.iter().for_each(|feed| find_sources(plan, *feed, &mut sources));
+        let stage = &layout.stage_of(feeds[0]).inputs;
+        Self {
+            kind: store.kind.clone(),
+            key: store.key_name.clone(),
+            partitions: layout.partitions[feeds[0]],
+            partitioner: (partitioner != KeyPartitioner::Murmur2).then(|| partitioner.to_string()),
+            key_type: carried.map(|it| it.key.clone()).filter(|key| *key != store.key_name),
+            value_type: carried.and_then(|it| it.value.clone()),
+            changelog,
+            feeds: feeds.iter().map(|feed| plan.inputs[*feed].topic.clone()).collect(),
+            sources: sources.into_iter().collect(),
+            is_unchecked: Some(matches!(stage[..], [input] if !plan.inputs[input].is_shuffle())),
+            has_gap: false,
+        }
+    }
+
+    /// Returns the most exact name of the key's type.
+    fn exact_key(&self) -> &str {
+        self.key_type.as_ref().unwrap_or(&self.key)
+    }
+}
+
+/// Adds the sources from which the records of an input come.
+fn find_sources(plan: &Plan, input: InputId, found: &mut BTreeSet<String>) {
+    match &plan.inputs[input].time {
+        TimeSource::Writers(clocks) => clocks.iter().for_each(|clock| find_sources(plan, clock.input, found)),
+        _ => drop(found.insert(plan.inputs[input].topic.clone())),
+    }
+}
+
+impl ShuffleEntry {
+    /// Returns `None` for a source.
+    fn of(layout: &Layout, input: InputId) -> Option<Self> {
+        let carried = layout.plan.carried.get(&layout.plan.inputs[input].topic)?;
+        let partitioner = layout.partitioners[input].to_string();
+        Some(Self { key: carried.key.clone(), value: carried.value.clone()?, partitioner })
+    }
+}
+
+impl SourceEntry {
+    /// Returns `None` for a shuffle, and for a source that keeps no time.
+    fn of(plan: &Plan, input: InputId) -> Option<Self> {
+        let input = &plan.inputs[input];
+        let time = match input.time {
+            TimeSource::RecordTimestamp if input.is_timed => "its timestamps",
+            TimeSource::Event => "`event_time`",
+            TimeSource::Processing => "`processing_time`",
+            TimeSource::RecordTimestamp | TimeSource::Writers(_) => return None,
+        };
+        Some(Self { time: time.to_owned(), is_timed: input.holds_results })
+    }
 }
 
 impl Manifest {
+    /// Returns whether the app has the format with corrections.
+    pub(crate) fn corrects(&self) -> bool {
+        self.app.format == FORMAT
+    }
+
+    /// Returns whether the version that has started last reads a topic.
+    pub(crate) fn reads(&self, topic: &str) -> bool {
+        self.app.inputs.iter().any(|input| input.topic == topic)
+    }
+
     /// Builds the manifest from its topic's newest records. Keys that this version does not know are skipped.
     pub(crate) fn of<'a>(records: impl IntoIterator<Item = Raw<'a>>) -> Result<Self> {
         let mut manifest = Self::default();
@@ -79,6 +193,8 @@ impl Manifest {
                 "app" => serde_json::from_slice(value).map(|app| manifest.app = app),
                 "generation" => serde_json::from_slice(value).map(|generation| manifest.generation = generation),
                 "store" => serde_json::from_slice(value).map(|store| drop(manifest.stores.insert(name, store))),
+                "shuffle" => serde_json::from_slice(value).map(|it| drop(manifest.shuffles.insert(name, it))),
+                "source" => serde_json::from_slice(value).map(|it| drop(manifest.sources.insert(name, it))),
                 "sink" => serde_json::from_slice(value).map(|topic| drop(manifest.sinks.insert(name, topic))),
                 "topic" => {
                     manifest.topics.insert(name);
@@ -102,41 +218,21 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Returns the manifest with a version of the app added.
-    ///
-    /// # Errors
-    /// A store of that version holds something else than the store of the same name did.
-    pub(crate) fn with(&self, layout: &Layout) -> Result<Self> {
+    /// Returns the manifest with a version of the app added, which [`change`] has accepted.
+    pub(crate) fn with(&self, layout: &Layout) -> Self {
         let (plan, mut next) = (&layout.plan, self.clone());
-        for (id, store) in plan.stores() {
-            let (kind, key, changelog) = (store.kind.clone(), store.key_name.clone(), plan.changelog_topic(store));
-            let input = plan.operators[id].feeds[0];
-            let (partitions, partitioner) = (layout.partitions[input], layout.partitioners[input]);
-            let partitioner = (partitioner != KeyPartitioner::Murmur2).then(|| partitioner.to_string());
-            let new = StoreEntry { kind, key, changelog, partitions, partitioner };
-            let old = next.stores.entry(store.name.clone()).or_insert_with(|| new.clone());
-            if (&old.kind, &old.key) != (&new.kind, &new.key) {
-                let message = format!(
-                    "the store `{}` of app `{app}` holds {} by `{}`, but this program makes it {} by `{}`. Give the step a \
-                     new name, so that it starts empty, or start over with `flowstone-streams reset {app}`",
-                    store.name,
-                    old.kind,
-                    old.key,
-                    new.kind,
-                    new.key,
-                    app = plan.name
-                );
-                return Err(Error::new(ErrorKind::Setup, message));
-            }
-            if old.partitioner != new.partitioner {
-                tracing::warn!(
-                    "store `{}` now finds its keys by {} instead of {}. Its state has not moved: that is right only if \
-                     the producers have always placed keys so",
-                    store.name,
-                    new.partitioner(),
-                    old.partitioner()
-                );
-                old.partitioner = new.partitioner;
+        let is_read = |topic: &String| plan.inputs.iter().any(|input| input.topic == *topic);
+        for (name, store) in next.stores.iter_mut().filter(|(_, store)| store.kind != LOOKUP) {
+            store.has_gap |=
+                store.sources.iter().any(is_read) || store.sources.is_empty() && self.app.stores.contains(name);
+        }
+        next.stores.extend(plan.stores().map(|(id, store)| (store.name.clone(), StoreEntry::of(layout, id, store))));
+        for (id, input) in plan.inputs.iter().enumerate() {
+            next.shuffles.extend(ShuffleEntry::of(layout, id).map(|entry| (input.topic.clone(), entry)));
+            if let Some(mut entry) = SourceEntry::of(plan, id) {
+                entry.is_timed |=
+                    self.sources.get(&input.topic).is_some_and(|old| old.is_timed && old.time == entry.time);
+                next.sources.insert(input.topic.clone(), entry);
             }
         }
         next.topics.extend(layout.internal_topics().into_iter().map(|(topic, ..)| topic));
@@ -147,17 +243,18 @@ impl Manifest {
             is_timed: input.holds_results,
         });
         next.app = AppEntry {
-            format: if next.stores.values().any(|store| store.partitioner.is_some()) {
-                FORMAT
-            } else {
-                FORMAT_WITH_MURMUR2
+            format: match layout.corrects {
+                true => FORMAT,
+                false if next.stores.values().any(|store| store.partitioner.is_some()) => FORMAT_WITHOUT_CORRECTIONS,
+                false => FORMAT_WITH_MURMUR2,
             },
+            version: layout.version,
             inputs: inputs.collect(),
             outputs: plan.topics_written().map(str::to_owned).collect(),
             stores: plan.stores().map(|(_, store)| store.name.clone()).collect(),
             sinks: plan.sinks.iter().map(|(name, _)| name.clone()).collect(),
         };
-        Ok(next)
+        next
     }
 
     /// Returns the records that turn `older` into this manifest.
@@ -173,7 +270,11 @@ impl Manifest {
         let stores = self.stores.iter().map(|(name, store)| pair(format!("store/{name}"), store));
         let topics = self.topics.iter().map(|name| pair(format!("topic/{name}"), &true));
         let sinks = self.sinks.iter().map(|(name, topic)| pair(format!("sink/{name}"), topic));
+        let shuffles = self.shuffles.iter().map(|(topic, shuffle)| pair(format!("shuffle/{topic}"), shuffle));
+        let sources = self.sources.iter().map(|(topic, source)| pair(format!("source/{topic}"), source));
         stores
+            .chain(shuffles)
+            .chain(sources)
             .chain(topics)
             .chain(sinks)
             .chain([pair("generation", &self.generation), pair("app", &self.app)])

@@ -21,6 +21,8 @@ pub struct Description {
     pub members: Vec<Member>,
     pub late_records: u64,
     pub hot_keys: Vec<HotKey>,
+    /// Whether the app has the format in which it corrects results.
+    pub corrects: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -97,8 +99,8 @@ pub async fn describe(access: &Access, name: &str) -> Outcome<Description> {
         stores(&app).await?.into_iter().partition(|store| current.stores.contains(&store.name));
     unused_stores.retain(|store| store.changelog_bytes.is_some());
     let members = access.group(name).await?.into_iter().flat_map(|group| group.members).map(member).collect();
-    let (app, outputs) = (name.to_owned(), current.outputs.clone());
-    Ok(Description { app, inputs, outputs, stores, unused_stores, sinks, members, late_records, hot_keys })
+    let (app, outputs, corrects) = (name.to_owned(), current.outputs.clone(), app.manifest.corrects());
+    Ok(Description { app, inputs, outputs, stores, unused_stores, sinks, members, late_records, hot_keys, corrects })
 }
 
 async fn stores(app: &StoredApp<'_>) -> Outcome<Vec<Store>> {

@@ -2,16 +2,19 @@
 
 use std::fmt::{self, Write};
 
+use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use super::app::StoredApp;
 use super::{Access, Exit, Failure, Outcome, key_text};
 use crate::engine::value_key;
-use crate::key;
+use crate::error::BoxError;
+use crate::manifest::placement::PARTITIONERS;
+use crate::{key, packing};
 
 /// The kinds of stores that have one value for each key.
-const KINDS: [&str; 5] = ["table", "count", "aggregate", "fold", "processor"];
+const KINDS: [&str; 9] = ["table", "count", "sum", "minimum", "maximum", "reduction", "aggregate", "fold", "processor"];
 
 pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Outcome<Value> {
     let app = StoredApp::open(access, name).await?;
@@ -19,7 +22,7 @@ pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Ou
     let Some(store) = app.manifest.stores.get(store_name) else {
         return Err(Failure::new(Exit::NotFound, format!("app `{name}` has no store `{store_name}`; {remedy}")));
     };
-    if !KINDS.contains(&store.kind.as_str()) {
+    if !KINDS.contains(&store.kind.as_str()) && !store.kind.starts_with("table of ") {
         let message = format!(
             "store `{store_name}` holds {}, which cannot be queried: read its output topic. `get` reads only tables, \
              aggregates and processors without windows; {remedy}",
@@ -32,8 +35,16 @@ pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Ou
         let message = format!("`{key}` is no key of store `{store_name}`, whose keys are `{key_type}`; write {form}");
         return Err(Failure::new(Exit::Usage, message));
     };
-    let partition = store.partitioner().partition(&bytes, access.client.partition_count(&store.changelog).await?);
-    let stored = access.value(&store.changelog, partition, &value_key(&bytes)).await?;
+    let (partitions, entry) = (access.client.partition_count(&store.changelog).await?, value_key(&bytes));
+    let partition = store.partitioner().partition(&bytes, partitions);
+    let mut stored = access.value(&store.changelog, partition, &entry).await?;
+    // The producers of the store's source may follow another partitioner than the topic's setting names.
+    let others = PARTITIONERS.map(|other| other.partition(&bytes, partitions));
+    for other in others.into_iter().filter(|other| *other != partition && store.is_unchecked == Some(true)) {
+        if stored.is_none() {
+            stored = access.value(&store.changelog, other, &entry).await?;
+        }
+    }
     let place = format!("key {} in store `{store_name}`", key::shown(&bytes));
     match stored.map_or(Ok(None), |stored| decode(&store.kind, &stored)) {
         Ok(Some(value)) => Ok(value),
@@ -45,14 +56,24 @@ pub async fn get(access: &Access, name: &str, store_name: &str, key: &str) -> Ou
     }
 }
 
-fn decode(kind: &str, bytes: &[u8]) -> Result<Option<Value>, rmp_serde::decode::Error> {
+fn decode(kind: &str, bytes: &[u8]) -> Result<Option<Value>, BoxError> {
     match kind {
         // Only the program knows the codec of a table's topic.
         "table" => Ok(Some(serde_json::from_slice(bytes).unwrap_or_else(|_| text_or_hex(bytes)))),
         // The state stands before the timers, in a list of its own. A key may have only timers.
-        "processor" => Ok(rmp_serde::from_slice::<Json>(bytes)?.0.pointer("/0/0").cloned()),
-        _ => Ok(Some(rmp_serde::from_slice::<Json>(bytes)?.0)),
+        "processor" => Ok(packing::decode::<Json>(bytes)?.0.pointer("/0/0").cloned()),
+        "table of a stream that can be corrected" => Ok(packing::decode::<Json>(bytes)?.0.pointer("/row/0").cloned()),
+        // MessagePack has a number of 128 bits as bytes.
+        "sum" => {
+            Ok(Some(packing::decode(bytes).map(wide::<i128>).or_else(|_| packing::decode(bytes).map(|Json(sum)| sum))?))
+        }
+        _ => Ok(Some(packing::decode::<Json>(bytes)?.0)),
     }
+}
+
+/// Returns a number, or its digits as text if it needs more than 64 bits.
+fn wide<N: Serialize + ToString>(number: N) -> Value {
+    serde_json::to_value(&number).unwrap_or_else(|_| number.to_string().into())
 }
 
 fn text_or_hex(bytes: &[u8]) -> Value {
@@ -87,6 +108,22 @@ impl<'de> Visitor<'de> for JsonVisitor {
 
     fn visit_unit<E>(self) -> Result<Value, E> {
         Ok(Value::Null)
+    }
+
+    fn visit_none<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, content: D) -> Result<Value, D::Error> {
+        content.deserialize_any(self)
+    }
+
+    fn visit_i128<E>(self, value: i128) -> Result<Value, E> {
+        Ok(wide(value))
+    }
+
+    fn visit_u128<E>(self, value: u128) -> Result<Value, E> {
+        Ok(wide(value))
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<Value, E> {

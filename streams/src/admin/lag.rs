@@ -18,6 +18,8 @@ pub struct Lag {
     pub sinks: Vec<SinkLag>,
     /// The source partition with the earliest time. `None` if no step waits for time.
     pub windows_wait_for: Option<InputLag>,
+    /// The source partition with the earliest firm time, if it is quiet. State is kept for corrections by its records.
+    pub state_kept_for: Option<InputLag>,
 }
 
 /// How far a group has read a partition.
@@ -38,6 +40,8 @@ pub struct InputLag {
     pub progress: Progress,
     /// The partition's time at its last commit, in milliseconds since 1970. `None` if it has shown none.
     pub time: Option<i64>,
+    /// The time that its records have proved. It is behind `time` while the partition is quiet.
+    pub firm_time: Option<i64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -55,14 +59,17 @@ pub async fn lag(access: &Access, name: &str) -> Outcome<Lag> {
         let record = ledgers.get(progress.partition as usize).and_then(|ledger| ledger.inputs.get(&progress.topic));
         inputs.push(InputLag {
             time: record.map(|it| it.provisional.unwrap_or(it.time)).filter(|time| *time > NO_TIME),
+            firm_time: record.map(|it| it.time).filter(|time| *time > NO_TIME),
             progress,
         });
     }
     let is_awaited =
         |topic: &str| app.manifest.app.inputs.iter().any(|it| it.topic == topic && it.is_timed && !it.is_shuffle);
     let awaited = inputs.iter().filter(|input| is_awaited(&input.progress.topic));
-    let windows_wait_for = awaited.min_by_key(|input| (input.time, Reverse(input.progress.lag))).cloned();
-    Ok(Lag { app: name.to_owned(), inputs, sinks: of_sinks(&app).await?, windows_wait_for })
+    let windows_wait_for = awaited.clone().min_by_key(|input| (input.time, Reverse(input.progress.lag))).cloned();
+    let is_quiet = |input: &&InputLag| input.time > input.firm_time && input.progress.lag == 0;
+    let state_kept_for = awaited.min_by_key(|input| (input.firm_time, !is_quiet(input))).filter(is_quiet).cloned();
+    Ok(Lag { app: name.to_owned(), inputs, sinks: of_sinks(&app).await?, windows_wait_for, state_kept_for })
 }
 
 pub(super) async fn of_inputs(app: &StoredApp<'_>) -> Outcome<Vec<Progress>> {

@@ -1,6 +1,6 @@
 //! Makes an app's group, `APP.tasks` and changelogs agree again, so that the app starts.
 //!
-//! The order of the writes is: the generation, the group, `APP.tasks`. If the command is interrupted, the differences
+//! The order of the writes is: the manifest, the group, `APP.tasks`. If the command is interrupted, the differences
 //! that led to them are still there, and a second run ends the same.
 
 use std::time::Duration;
@@ -11,7 +11,6 @@ use serde::Serialize;
 use super::app::StoredApp;
 use super::{Access, Exit, Failure, Outcome};
 use crate::engine::{Extent, InputRecord, Ledger, StoreRecord, tag};
-use crate::manifest::Manifest;
 use crate::origins::Origins;
 use crate::plan::{manifest_topic, tasks_topic};
 use crate::store::Pair;
@@ -113,10 +112,13 @@ pub async fn resume(access: &Access, name: &str, wanted: Wanted) -> Outcome<Resu
     // The app no longer counts the commits of an accepted store, so it would not notice a local copy that is ahead.
     let restores = restore || !stores.is_empty() || at == At::Group && has_recovered_changelog(&app).await?;
 
-    if restores && !dry_run {
-        let next = Manifest { generation: app.manifest.generation.wrapping_add(1), ..app.manifest.clone() };
-        let raised = next.records_since(&app.manifest).into_iter().map(|record| (0, record)).collect();
-        access.write(&manifest_topic(name), raised).await?;
+    let mut next = app.manifest.clone();
+    next.generation = next.generation.wrapping_add(restores.into());
+    // A store that comes back may lack records, as any state at the group's positions may.
+    next.stores.values_mut().for_each(|store| store.has_gap &= at == At::State);
+    if !dry_run {
+        let changed = next.records_since(&app.manifest).into_iter().map(|record| (0, record)).collect();
+        access.write(&manifest_topic(name), changed).await?;
     }
     if !offsets.is_empty() {
         access.client.admin().reset_offsets(name, &offsets, dry_run).await?;

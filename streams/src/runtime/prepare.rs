@@ -1,21 +1,23 @@
 //! Makes a cluster ready for an app: checks its topics and its manifest, and creates its internal topics.
 
+mod format;
+mod leftovers;
+mod upgrade;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_client::placement::KeyPartitioner;
-use flowstone_client::{AlterTopic, Client, ErrorCode, NewTopic, Record};
+use flowstone_client::{AlterTopic, Client, ErrorCode, NewTopic};
 
-use super::lookups::newest_records;
-use crate::engine::OwnedRecord;
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{Existing, Layout, Purpose};
-use crate::manifest::{Manifest, StoreEntry};
 use crate::origins::Origins;
 use crate::plan::{Plan, manifest_topic};
 
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) use upgrade::is_outdated;
+
 const ATTEMPTS: usize = 10;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,18 +38,19 @@ pub(super) async fn existing(client: &Client, topic: &str) -> Result<Option<Exis
     }
 }
 
-pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
+/// `instance` is this process's name in the app's group.
+pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>, instance: &str) -> Result<Arc<Layout>> {
     for _ in 1..ATTEMPTS {
-        match attempt(client, plan).await {
+        match attempt(client, plan, instance).await {
             // Just after a reset, the client's metadata may still have topics that are deleted.
             Err(error) if error.is_not_found() => tokio::time::sleep(RETRY_AFTER).await,
             prepared => return prepared,
         }
     }
-    attempt(client, plan).await
+    attempt(client, plan, instance).await
 }
 
-async fn attempt(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
+async fn attempt(client: &Client, plan: &Arc<Plan>, instance: &str) -> Result<Arc<Layout>> {
     let mut topics = sources(client, plan).await?;
     let internal = Layout::new(plan.clone(), topics.clone(), 0)?.internal_topics();
     for (topic, ..) in &internal {
@@ -55,7 +58,8 @@ async fn attempt(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
     }
     let mut layout = Layout::new(plan.clone(), topics.clone(), 0)?;
     // The manifest names a topic before that exists, so that a reset finds them all.
-    let generation = update_manifest(client, &mut layout).await?;
+    ensure(client, &manifest_topic(&plan.name), Purpose::Tasks, 1, KeyPartitioner::default()).await?;
+    upgrade::take_over(client, &mut layout, instance).await?;
     let wanted = layout.internal_topics();
     let made = wanted.iter().map(|(topic, purpose, partitions)| {
         let shuffle = plan.inputs.iter().position(|input| input.topic == *topic);
@@ -63,7 +67,11 @@ async fn attempt(client: &Client, plan: &Arc<Plan>) -> Result<Arc<Layout>> {
     });
     let made = futures::future::try_join_all(made).await?;
     topics.extend(wanted.into_iter().map(|(topic, ..)| topic).zip(made));
-    let mut layout = Layout { partitioners: layout.partitioners, ..Layout::new(plan.clone(), topics, generation)? };
+    let Layout { partitioners, generation, version, corrects, .. } = layout;
+    let mut layout = Layout { partitioners, version, corrects, ..Layout::new(plan.clone(), topics, generation)? };
+    if corrects && plan.settings.correct_for.is_none() {
+        layout.corrects_for = format::longest_retention(client, plan).await;
+    }
     layout.origins = origins(client, &layout).await?;
     for topic in plan.topics_written() {
         layout.record_bytes_max.extend(record_bytes_max(client, topic).await.map(|bytes| (topic.to_owned(), bytes)));
@@ -93,10 +101,14 @@ async fn origins(client: &Client, layout: &Layout) -> Result<BTreeMap<String, Or
 /// Returns how many bytes a topic takes in one record, so that a step can refuse a larger result. Returns `None` if the
 /// user may not see that, or a leader is away. The broker then refuses the record, and the app stops.
 pub(super) async fn record_bytes_max(client: &Client, topic: &str) -> Option<usize> {
-    let described = tokio::time::timeout(DESCRIBE_TIMEOUT, client.admin().describe_topic(topic)).await.ok()?.ok()?;
-    let limit =
-        described.configs.iter().find(|config| config.key == "max.message.bytes")?.value.parse::<usize>().ok()?;
+    let limit: usize = setting(client, topic, "max.message.bytes").await?.parse().ok()?;
     Some(limit.min(PRODUCER_BYTES_MAX).saturating_sub(BATCH_BYTES))
+}
+
+/// Returns `None` if the user may not see the topic's settings, or a leader is away.
+async fn setting(client: &Client, topic: &str, key: &str) -> Option<String> {
+    let described = tokio::time::timeout(DESCRIBE_TIMEOUT, client.admin().describe_topic(topic)).await.ok()?.ok()?;
+    Some(described.configs.into_iter().find(|config| config.key == key)?.value)
 }
 
 /// Checks that all topics of the user exist, and returns those that tasks read.
@@ -126,23 +138,6 @@ pub(super) fn quoted(word: &str) -> String {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     }
-}
-
-/// Compares the app with its manifest, chooses its partitioners, and adds what is new. Returns the generation.
-async fn update_manifest(client: &Client, layout: &mut Layout) -> Result<u64> {
-    let topic = manifest_topic(&layout.plan.name);
-    ensure(client, &topic, Purpose::Tasks, 1, KeyPartitioner::default()).await?;
-    let stored = Manifest::of(newest_records(client, &topic, 0).await?.iter().map(OwnedRecord::raw))?;
-    layout.place_keys(|store| stored.stores.get(store).map(StoreEntry::partitioner))?;
-    let records = stored.with(layout)?.records_since(&stored);
-    if !records.is_empty() {
-        let producer = client.producer().build().await?;
-        for (key, value) in records {
-            producer.send(Record::to(&topic).partition(0).key(key).value(value)).await?;
-        }
-        producer.close(WRITE_TIMEOUT).await?;
-    }
-    Ok(stored.generation)
 }
 
 /// Creates an internal topic if it is missing. Another process may do the same at this moment.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::board::{Board, TaskState};
 use super::commit::Committer;
 use super::orders::{Claim, Claims, Orders};
-use super::prepare::existing;
+use super::prepare::{existing, is_outdated};
 use super::shares::Shares;
 use super::worker::{self, Equipment};
 use crate::engine::{CacheBudget, RECORD_BYTES_MAX};
@@ -94,7 +94,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Runs until a topic has changed, so that the app needs a new layout. Dropping the future loses nothing.
+    /// Runs until the app needs a new layout, because a topic or the manifest has changed. Dropping the future loses
+    /// nothing.
     pub(super) async fn run(&mut self) -> Result<()> {
         loop {
             let Some(member) = &mut self.member else { return std::future::pending().await };
@@ -106,7 +107,10 @@ impl Session {
             let is_unknown = |lease: &Lease| {
                 self.board.layout.topics.get(lease.topic()).is_none_or(|topic| lease.partition() >= topic.partitions)
             };
-            if granted.iter().any(is_unknown) {
+            // Another version may have taken the app over while this process was no member.
+            if granted.iter().any(is_unknown)
+                || !granted.is_empty() && is_outdated(&self.client, &self.board.layout).await
+            {
                 return Ok(());
             }
             for lease in granted {

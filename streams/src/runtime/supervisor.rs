@@ -87,7 +87,7 @@ impl Supervisor {
         let (client, plan, copies, sinks) = (client.clone(), plan.clone(), JoinSet::new(), JoinSet::new());
         let mut supervisor =
             Self { client, plan, stores: None, folder, discarded_at: None, doubted_at: None, copies, sinks };
-        let layout = prepare(&supervisor.client, &supervisor.plan).await?;
+        let layout = prepare(&supervisor.client, &supervisor.plan, &supervisor.folder.instance).await?;
         copies::load(&supervisor.client, &supervisor.plan, &mut supervisor.copies).await?;
         let stores = supervisor.stores().await?;
         let session = Session::begin(&supervisor.client, layout, stores, &supervisor.folder.instance).await?;
@@ -188,7 +188,8 @@ impl Supervisor {
         loop {
             tokio::time::sleep(RETRY_AFTER).await;
             let begin = async {
-                let (layout, stores) = (prepare(&self.client, &self.plan).await?, self.stores().await?);
+                let layout = prepare(&self.client, &self.plan, &self.folder.instance).await?;
+                let stores = self.stores().await?;
                 Session::begin(&self.client, layout, stores, &self.folder.instance).await
             };
             match begin.await {

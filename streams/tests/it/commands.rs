@@ -187,6 +187,14 @@ async fn list_describe_and_lag_show_a_running_app_and_a_stopped_one() {
     assert_lines(&ok(&brokers, "list").out, &["APP MEMBERS LAG SINK-LAG", "shop 0 2 1"]);
     let sentence = "Windows wait for partition 1 of `clicks`, which is at 1970-01-02T00:00:00.000Z and has a lag of 2.";
     assert_lines(&ok(&brokers, "lag shop").out, &[sentence]);
+    assert_eq!(parsed(&brokers, "lag shop")["state_kept_for"], Value::Null);
+    assert_eq!(parsed(&brokers, "describe shop")["corrects"], true);
+    let app = App::new("shop").state_dir(brokers.path("state")).standbys(1).quiet_after(Some(Duration::ZERO));
+    let _ = app.stream(CLICKS).window(Window::tumbling(Duration::from_secs(1))).count("seconds");
+    let running = app.start(&client).await.unwrap();
+    until("the quiet partition", async || ok(&brokers, "lag shop").out.contains("Partition 1 of `clicks` is quiet"))
+        .await;
+    running.stop().await.unwrap();
     brokers.client.admin().delete_group("shop").await.unwrap();
     assert_lines(&ok(&brokers, "lag shop").out, &[&format!("clicks 0 - {end} 3202")]);
     fails(&brokers, "get shop seconds ann", 2, "only tables, aggregates and processors");
