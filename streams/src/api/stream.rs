@@ -11,7 +11,7 @@ use crate::error::{BoxError, Result};
 use crate::key::Key;
 use crate::operators::calls::{Call, Calls};
 use crate::operators::pairs::{Paired, Pairs};
-use crate::plan::{StepId, TimeSource};
+use crate::plan::{Carried, StepId, TimeSource};
 use crate::timestamp::Timestamp;
 use crate::topic::{Data, Topic, Value};
 
@@ -169,11 +169,13 @@ impl<K: Key, V: Value> Stream<K, V> {
     ) -> Stream<K, I::Item> {
         let step = self.step("flat_map");
         self.then(step, move |scope, key: K, value, out| {
-            for item in f(value) {
-                out.push(scope, key.clone(), item)?;
-                scope.step = step;
+            let (mut items, is_guarded) = (f(value).into_iter(), scope.is_guarded);
+            let pass_on = |item| out.push(scope, key.clone(), item).map(|()| scope.step = step);
+            match is_guarded {
+                // An iterator that panics halfway must pass nothing on.
+                true => items.collect::<Vec<_>>().into_iter().try_for_each(pass_on),
+                false => items.try_for_each(pass_on),
             }
-            Ok(())
         })
     }
 
@@ -230,22 +232,33 @@ impl<K: Key, V: Value> Stream<K, Option<V>> {
     }
 }
 
-impl<K: Key, V: Data> Stream<K, V> {
+impl<K: Key, V: Value> Stream<K, V> {
     /// Sends the records through an internal topic, although their keys stay. Use it for a topic that its producers have
     /// partitioned in another way, that has another number of partitions than the topic it is joined with, or that may grow.
     #[track_caller]
-    pub fn shuffle(&self) -> Self {
+    pub fn shuffle(&self) -> Self
+    where
+        V: Data,
+    {
         self.shuffled(&self.lineage.name, self.step("shuffle"))
     }
 
     /// Returns the records in the partitions of their keys, through a shuffle with this name if they are not there.
-    pub(super) fn in_place(&self, name: &str, step: StepId) -> Self {
+    pub(super) fn in_place(&self, name: &str, step: StepId) -> Self
+    where
+        V: Data,
+    {
         if self.lineage.is_moved { self.shuffled(name, step) } else { self.clone() }
     }
 
-    pub(super) fn shuffled(&self, name: &str, step: StepId) -> Self {
+    pub(super) fn shuffled(&self, name: &str, step: StepId) -> Self
+    where
+        V: Data,
+    {
         let mut plan = self.lineage.plan();
         let topic = format!("{}.{name}.shuffle", plan.name);
+        let (key, value) = (crate::key::exact_name::<K>(), Some(crate::topic::short_name::<V>()));
+        plan.carried.insert(topic.clone(), Carried { key, value, reads: Some(shuffle::is_readable::<K, V>) });
         let input = plan.input(topic, step, TimeSource::Writers(self.lineage.clocks.clone()));
         let next = Self::new(self.lineage.behind(input));
         let out = next.outlet.clone();

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use tokio::time::Instant;
+
 use crate::layout::{Layout, TaskId};
 use crate::plan::OperatorId;
 use crate::store::Store;
@@ -41,6 +43,8 @@ pub struct TaskStatus {
 #[derive(Clone)]
 pub(super) struct Post {
     pub(super) status: TaskStatus,
+    /// When the brokers have last told the ends from which the lag comes.
+    pub(super) ends_at: Option<Instant>,
     pub(super) stores: Vec<(OperatorId, Arc<dyn Store>)>,
 }
 

@@ -33,9 +33,11 @@ pub(super) struct Following {
     pub(super) changelogs: Vec<Changelog>,
     /// The offset up to which each changelog can be read, once that is known.
     pub(super) stable_ends: Vec<Option<i64>>,
+    /// When a broker has last told one of them.
+    ends_at: Option<Instant>,
     /// Tells this phase's lookup from that of an earlier one.
     pub(super) serial: u64,
-    pub(super) found: Option<Found>,
+    pub(super) found: Option<Box<Found>>,
     /// Time that a standby has spent copying since its last rest.
     pub(super) worked: Duration,
     /// The end of a standby's rest, during which its changelogs are paused.
@@ -48,11 +50,14 @@ pub(super) struct Running {
     pub(super) is_paused: Vec<bool>,
     /// For each input: the offset below which a shuffle's records have been deleted.
     pub(super) trimmed: Vec<i64>,
+    /// When the brokers have last told the ends of the inputs.
+    ends_at: Instant,
 }
 
 /// What an owner has looked up before it runs a task.
 pub(super) struct Found {
     start: Start,
+    at: Instant,
     /// The offset up to which each changelog must be read.
     ends: Vec<i64>,
     /// Index of a changelog that is shorter than its local copy.
@@ -63,6 +68,7 @@ impl Following {
     pub(super) fn new(changelogs: Vec<Changelog>, serial: u64) -> Self {
         Self {
             stable_ends: vec![None; changelogs.len()],
+            ends_at: None,
             changelogs,
             serial,
             found: None,
@@ -96,6 +102,7 @@ impl Following {
             let inputs = groups.into_iter().zip(inputs).map(|(group, &extent)| InputStart { group, extent }).collect();
             Ok(Found {
                 start: Start { ledger: Ledger::of(records.iter().map(OwnedRecord::raw))?, inputs },
+                at: Instant::now(),
                 ends: changelogs.iter().map(|extent| extent.end).collect(),
                 shortened: changelogs.iter().zip(&copied).position(|(extent, copied)| extent.end < *copied),
             })
@@ -106,18 +113,18 @@ impl Following {
     pub(super) fn is_restored(&self) -> bool {
         let has_all =
             |found: &Found| self.changelogs.iter().zip(&found.ends).all(|(it, end)| it.position().offset >= *end);
-        self.found.as_ref().is_some_and(has_all)
+        self.found.as_deref().is_some_and(has_all)
     }
 
     /// Starts a task that [is restored](Self::is_restored).
     pub(super) fn start(self, layout: &Arc<Layout>, id: TaskId, budget: &Arc<CacheBudget>) -> Result<Running> {
-        let Found { start, shortened, .. } = self.found.expect("a task that is restored");
+        let Found { start, at, shortened, .. } = *self.found.expect("a task that is restored");
         if let Some(index) = shortened {
             return Err(self.changelogs[index].lost());
         }
         let task = Task::start(layout, id, self.changelogs, &start, budget, Timestamp::now().0)?;
         let trimmed = start.inputs.iter().map(|input| input.extent.start).collect();
-        Ok(Running { task, is_paused: vec![false; start.inputs.len()], trimmed })
+        Ok(Running { task, is_paused: vec![false; start.inputs.len()], trimmed, ends_at: at })
     }
 }
 
@@ -161,8 +168,12 @@ impl Slot {
         match &mut self.phase {
             Phase::Following(following) => {
                 following.stable_ends[index] = following.stable_ends[index].max(Some(extent.stable_end));
+                following.ends_at = Some(Instant::now());
             }
-            Phase::Running(running) => running.task.know_extent(index, extent, asked_at),
+            Phase::Running(running) => {
+                running.task.know_extent(index, extent, asked_at);
+                running.ends_at = Instant::now();
+            }
         }
     }
 
@@ -174,17 +185,17 @@ impl Slot {
     }
 
     pub(super) fn post(&self, layout: &Layout) -> Post {
-        let (state, changelogs, lag) = match &self.phase {
-            Phase::Following(Following { changelogs, stable_ends, .. }) => {
+        let (state, changelogs, lag, ends_at) = match &self.phase {
+            Phase::Following(Following { changelogs, stable_ends, ends_at, .. }) => {
                 let lag = |(changelog, end): (&Changelog, &Option<i64>)| {
                     end.map(|end| u64::try_from(end - changelog.position().offset).unwrap_or(0))
                 };
                 let state = if self.claims.is_owner() { TaskState::Restoring } else { TaskState::Standby };
-                (state, &changelogs[..], changelogs.iter().zip(stable_ends).map(lag).sum())
+                (state, &changelogs[..], changelogs.iter().zip(stable_ends).map(lag).sum(), *ends_at)
             }
             Phase::Running(running) => {
                 let lag = running.task.inputs().iter().map(|input| input.lag()).sum();
-                (TaskState::Running, running.task.changelogs(), Some(lag))
+                (TaskState::Running, running.task.changelogs(), Some(lag), Some(running.ends_at))
             }
         };
         let status = TaskStatus {
@@ -195,6 +206,6 @@ impl Slot {
             state_bytes: changelogs.iter().map(|changelog| changelog.local().bytes()).sum(),
             late_records: self.task().map_or(0, Task::late),
         };
-        Post { status, stores: changelogs.iter().map(|it| (it.operator, it.local().clone())).collect() }
+        Post { status, ends_at, stores: changelogs.iter().map(|it| (it.operator, it.local().clone())).collect() }
     }
 }

@@ -213,7 +213,7 @@ impl Worker {
                 if let Some(Slot { phase: Phase::Following(following), .. }) = self.slots.get_mut(&id)
                     && following.serial == serial
                 {
-                    following.found = Some(found?);
+                    following.found = Some(Box::new(found?));
                 }
                 Ok(())
             }

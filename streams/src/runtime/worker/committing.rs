@@ -43,7 +43,11 @@ impl Worker {
         for id in lost.map(|slot| slot.id).collect::<Vec<_>>() {
             self.restart(id).await?;
         }
-        let now = Timestamp::now().0;
+        if self.layout.plan.has_calls {
+            // The commit may wait long for the calls, and posts nothing meanwhile.
+            self.post();
+        }
+        let (now, late_before) = (Timestamp::now().0, self.late());
         let tasks = self.slots.iter_mut().filter_map(|(id, slot)| Some((*id, &mut slot.running()?.task)));
         let tasks = tasks.filter(|(_, task)| task.urgency(now) != Urgency::Nothing);
         // Together, because the async calls of one task may wait for those of another, as for a pool's connections.
@@ -53,8 +57,12 @@ impl Worker {
             Some(Part { number: id.number, task: slot.task()?, claims: &slot.claims, commit })
         });
         let parts: Vec<_> = parts.collect();
-        let written = if parts.is_empty() { None } else { self.committer.commit(&self.layout.plan, &parts).await? };
+        let mut written = None;
         if !parts.is_empty() {
+            let began = Instant::now();
+            let outcome = self.committer.commit(&self.layout.plan, &parts).await;
+            self.count(&parts, matches!(outcome, Ok(Some(_))), self.late() - late_before, began.elapsed());
+            written = outcome?;
             // The commit may have been too large for its timeout.
             let wanted = if written.is_some() { self.changes_max * 2 } else { self.changes_max / 2 };
             self.changes_max = wanted.clamp(CHANGES_BYTES_MIN, self.equipment.shares.changes);
@@ -67,6 +75,27 @@ impl Worker {
         }
         self.committed_at = Instant::now();
         Ok(())
+    }
+
+    /// Returns how many records have come too late for the running tasks, up to their last seals.
+    fn late(&self) -> u64 {
+        self.slots.values().filter_map(Slot::task).map(Task::late).sum()
+    }
+
+    /// Adds a commit to the metrics. Its records count only if it is done: otherwise they are processed again.
+    fn count(&self, parts: &[Part<'_>], is_done: bool, late: u64, duration: Duration) {
+        let counters = &self.layout.plan.counters;
+        counters.commit_seconds.observe(duration.as_secs_f64());
+        if !is_done {
+            counters.failed_commits.inc();
+            return;
+        }
+        counters.commits.inc();
+        counters.late.inc_by(late);
+        for outbox in parts.iter().map(|part| &part.commit.outbox) {
+            counters.dead_letters.inc_by(outbox.dead_letters.len() as u64);
+            counters.corrections.inc_by(outbox.corrections() as u64);
+        }
     }
 
     /// Drops what a task has not committed, and restores it.

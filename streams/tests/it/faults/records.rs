@@ -45,11 +45,7 @@ async fn undecodable_value_or_null_key_stops_the_app_or_becomes_dead_letter() {
     };
     let scene = Scene::of(1, TOPICS).await;
     let order = || Record::to("words").key("a").value(r#"{"cents":1}"#);
-    let bad = [
-        (order().value(b"\xff{"), "its value is no `Order`"),
-        (order().key(None::<&str>), "it has no key"),
-        (order().value(None::<&str>), "it has no value"),
-    ];
+    let bad = [(order().value(b"\xff{"), "its value is no `Order`"), (order().key(None::<&str>), "it has no key")];
     for (round, (record, reason)) in (1..).zip(bad) {
         scene.brokers.send([order(), record]).await;
         let error = scene.failure(orders(scene.app("state"))).await;
@@ -125,7 +121,7 @@ async fn time_of_1970_is_late_and_times_of_2262_or_minus_one_are_refused() {
         app
     };
     let at = |time: i64| Record::to("words").key("a").value(time.to_string());
-    scene.brokers.send([at(now), at(5)]).await;
+    scene.brokers.send([at(now), at(now), at(5)]).await;
     for (round, (time, reason)) in (1..).zip([(IN_2262, "more than a day ahead"), (-1, "before 1970")]) {
         scene.brokers.send([at(time)]).await;
         let error = scene.failure(app()).await;
@@ -136,7 +132,7 @@ async fn time_of_1970_is_late_and_times_of_2262_or_minus_one_are_refused() {
     // The window is still open.
     scene.brokers.send([at(now), at(now + 1000)]).await;
     let running = scene.start(app()).await;
-    scene.expect_of(&running, &counts(&[("a", 2)])).await;
+    scene.expect_of(&running, &counts(&[("a", 3)])).await;
     until("one late record", async || running.status().iter().map(|task| task.late_records).eq([1])).await;
     running.stop().await.unwrap();
 }

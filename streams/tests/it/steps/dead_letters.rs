@@ -14,11 +14,10 @@ fn digits(app: App) -> Test {
 #[test]
 fn bad_record_goes_to_dead_letters_as_it_was_with_its_place_and_reason() {
     type Bytes = Option<&'static [u8]>;
-    let rows: [(Bytes, Bytes, &str, &str); 5] = [
+    let rows: [(Bytes, Bytes, &str, &str); 4] = [
         (Some(b"a"), Some(b"x"), "`try_map` at ", "invalid digit"),
         (Some(b"a"), Some(b"\xff"), "`stream` at ", "its value is no `String`"),
         (Some(b"\xff"), Some(b"1"), "`stream` at ", "its key is no `String`"),
-        (Some(b"a"), None, "`stream` at ", "it has no value"),
         (None, Some(b"1"), "`stream` at ", "it has no key"),
     ];
     let mut test = digits(app().dead_letters("dead"));
