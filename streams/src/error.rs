@@ -20,6 +20,7 @@ struct Inner {
     kind: ErrorKind,
     message: String,
     client: Option<flowstone_client::Error>,
+    is_refusal: bool,
 }
 
 /// What an [`Error`] is about.
@@ -48,12 +49,21 @@ pub enum ErrorKind {
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self(Arc::new(Inner { kind, message: message.into(), client: None }))
+        Self(Arc::new(Inner { kind, message: message.into(), client: None, is_refusal: false }))
     }
 
     /// Returns the same error with another text.
     pub(crate) fn reworded(&self, message: String) -> Self {
-        Self(Arc::new(Inner { kind: self.0.kind, message, client: self.0.client.clone() }))
+        Self(Arc::new(Inner { kind: self.0.kind, message, client: self.0.client.clone(), is_refusal: false }))
+    }
+
+    /// Marks the error as one for which only the current value is to blame. A guarded step goes on after it.
+    pub(crate) fn into_refusal(self) -> Self {
+        Self(Arc::new(Inner { kind: self.0.kind, message: self.0.message.clone(), client: None, is_refusal: true }))
+    }
+
+    pub(crate) fn is_refusal(&self) -> bool {
+        self.0.is_refusal
     }
 
     /// Returns what the error is about.
@@ -85,7 +95,7 @@ impl From<flowstone_client::Error> for Error {
             }
             _ => (ErrorKind::Cluster, error.to_string()),
         };
-        Self(Arc::new(Inner { kind, message, client: Some(error) }))
+        Self(Arc::new(Inner { kind, message, client: Some(error), is_refusal: false }))
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::hash::Hash;
 
 use crate::error::BoxError;
+use crate::query::Order;
 
 /// The key of a record. One type has one encoding, so all apps write equal keys to the same partition.
 ///
@@ -14,10 +15,28 @@ use crate::error::BoxError;
 /// | `i32`, `u32`, `i64`, `u64` | big-endian, as Kafka's serializers write them |
 /// | `(A, B)` | the length of `A` in four bytes, big-endian, then `A`, then `B` |
 /// | `()` | written as null; any key is read as `()` |
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot be the key of a record",
+    label = "this needs a `Key`",
+    note = "a key is a `String`, a `Vec<u8>`, an `i32`, `u32`, `i64` or `u64`, a pair of keys, or `()`",
+    note = "convert it, for example with `to_string()`, or implement `Key` for a type of your own"
+)]
 pub trait Key: Clone + Eq + Hash + Ord + Send + Sync + 'static {
-    /// Returns the name of the encoding. An app refuses to start if that of a store has changed.
+    /// Returns the name of the encoding. An app refuses to start if that of a store has changed. With the default,
+    /// the name of the type counts.
     fn name() -> String {
         "custom".to_owned()
+    }
+
+    /// Returns whether keys compare as their bytes do. If not, a [range](crate::Running::range) reads the whole store.
+    fn sorts_as_bytes() -> bool {
+        false
+    }
+
+    /// Returns how a query of a range finds its way in a store.
+    #[doc(hidden)]
+    fn order() -> Order {
+        if Self::sorts_as_bytes() { Order::Bytes } else { Order::Unknown }
     }
 
     /// Appends the key's bytes. Different keys must have different bytes.
@@ -31,6 +50,10 @@ pub trait Key: Clone + Eq + Hash + Ord + Send + Sync + 'static {
 }
 
 impl Key for () {
+    fn sorts_as_bytes() -> bool {
+        true
+    }
+
     fn name() -> String {
         "()".to_owned()
     }
@@ -43,6 +66,10 @@ impl Key for () {
 }
 
 impl Key for String {
+    fn sorts_as_bytes() -> bool {
+        true
+    }
+
     fn name() -> String {
         "String".to_owned()
     }
@@ -59,6 +86,10 @@ impl Key for String {
 }
 
 impl Key for Vec<u8> {
+    fn sorts_as_bytes() -> bool {
+        true
+    }
+
     fn name() -> String {
         "bytes".to_owned()
     }
@@ -75,6 +106,14 @@ impl Key for Vec<u8> {
 macro_rules! integer_keys {
     ($($integer:ident),+) => {$(
         impl Key for $integer {
+            fn sorts_as_bytes() -> bool {
+                Self::MIN == 0
+            }
+
+            fn order() -> Order {
+                if Self::sorts_as_bytes() { Order::Bytes } else { Order::Signed }
+            }
+
             fn name() -> String {
                 stringify!($integer).to_owned()
             }
@@ -96,6 +135,10 @@ macro_rules! integer_keys {
 integer_keys!(i32, u32, i64, u64);
 
 impl<A: Key, B: Key> Key for (A, B) {
+    fn order() -> Order {
+        Order::Pair(Box::new(A::order()), Box::new(B::order()))
+    }
+
     fn name() -> String {
         format!("({}, {})", A::name(), B::name())
     }
@@ -115,6 +158,13 @@ impl<A: Key, B: Key> Key for (A, B) {
         let (first, second) = parts.ok_or("it does not begin with the length of its first part")?;
         Ok((A::decode(first)?, B::decode(second)?))
     }
+}
+
+/// Returns a name that tells this type of key from others, also from those that keep the default of [`Key::name`].
+pub(crate) fn exact_name<K: Key>() -> String {
+    let name = K::name();
+    let has_default = name.split(['(', ',', ' ', ')']).any(|part| part == "custom");
+    if has_default { crate::topic::short_name::<K>().replace("Vec<u8>", "bytes") } else { name }
 }
 
 /// Returns whether records with this type of key have no key.

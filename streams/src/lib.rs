@@ -42,6 +42,7 @@
 #[doc(hidden)]
 pub mod admin;
 mod api;
+mod counters;
 mod engine;
 mod error;
 mod key;
@@ -49,7 +50,9 @@ mod layout;
 mod manifest;
 mod operators;
 mod origins;
+mod packing;
 mod plan;
+mod query;
 mod runtime;
 #[cfg(test)]
 mod simulator;
@@ -59,14 +62,15 @@ mod timestamp;
 mod topic;
 
 pub use api::{
-    Aggregate, App, Context, Everywhere, InWindow, Number, Pattern, Processor, RecordInfo, Row, Sink, Stream, Table,
-    Window, Windowed, Within,
+    Aggregate, App, Context, Everywhere, Groups, InWindow, Number, Pattern, Processor, RecordInfo, Row, Sink, Stream,
+    Table, Window, Windowed, Within,
 };
 pub use error::{BoxError, Error, ErrorKind};
 pub use flowstone_client::Client;
 pub use key::Key;
-pub use runtime::{Found, Running, TaskState, TaskStatus};
-pub use testing::{DeadLetter, Test};
+pub use query::{Keys, Page};
+pub use runtime::{Found, FoundRange, MissingTask, Running, TaskState, TaskStatus};
+pub use testing::{DeadLetter, Test, TestRecord};
 pub use timestamp::Timestamp;
 pub use topic::{Codec, Data, Topic, Value, bytes, json, text};
 

@@ -1,14 +1,17 @@
 //! What an app does, with the types of its records erased: the topics that it reads and writes, and its operators.
 
 use std::any::{Any, TypeId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::Location;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::counters::Counters;
 use crate::engine::{Operator, Raw, Scope, State};
 use crate::error::{BoxError, Error, ErrorKind, Result};
 use crate::layout::Layout;
+use crate::operators::table::Rule;
+use crate::query::WindowQuery;
 
 /// Index in [`Plan::inputs`].
 pub(crate) type InputId = usize;
@@ -26,6 +29,8 @@ const MEMORY_MIN: usize = 16 << 20;
 pub(crate) struct Plan {
     pub(crate) name: String,
     pub(crate) settings: Settings,
+    /// They are here because all sessions and sinks of a process share the plan.
+    pub(crate) counters: Counters,
     pub(crate) inputs: Vec<Input>,
     pub(crate) operators: Vec<OperatorPlan>,
     /// Topics that `to` writes.
@@ -35,6 +40,10 @@ pub(crate) struct Plan {
     /// Sets of inputs whose equal keys must meet in one task.
     pub(crate) meetings: Vec<Vec<InputId>>,
     pub(crate) copies: Vec<WholeCopy>,
+    /// By the topic of a shuffle or a changelog.
+    pub(crate) carried: BTreeMap<String, Carried>,
+    /// The tables whose keys expire, by the steps of their stores.
+    pub(crate) expiries: BTreeMap<StepId, Rule>,
     /// Name and topic of each sink.
     pub(crate) sinks: Vec<(String, String)>,
     /// Whether a step makes async calls.
@@ -67,6 +76,8 @@ pub(crate) struct Settings {
     pub(crate) memory_bytes: usize,
     pub(crate) state_dir: Option<PathBuf>,
     pub(crate) dead_letters: Option<String>,
+    /// Whether panics of steps, and state that is too large, give dead letters.
+    pub(crate) is_guarded: bool,
 }
 
 impl Default for Settings {
@@ -85,6 +96,7 @@ impl Default for Settings {
             memory_bytes: 256 << 20,
             state_dir: None,
             dead_letters: None,
+            is_guarded: false,
         }
     }
 }
@@ -165,6 +177,16 @@ pub(crate) struct StorePlan {
     pub(crate) key_name: String,
     pub(crate) key_type: TypeId,
     pub(crate) query: Option<Query>,
+    pub(crate) windows: Option<WindowQuery>,
+}
+
+/// The types of the records in an internal topic, which a later version of the app is compared with.
+pub(crate) struct Carried {
+    pub(crate) key: String,
+    /// `None` for a store, unless it keeps records for a lookup.
+    pub(crate) value: Option<String>,
+    /// For a shuffle: the test for a record that has these types.
+    pub(crate) reads: Option<fn(Raw<'_>) -> bool>,
 }
 
 /// Applies a record to a copy, and returns by how many bytes the copy has grown. The error says why it is refused.
@@ -332,6 +354,7 @@ impl Plan {
         let rules = [
             (commit_every.is_zero(), "`commit_every` must be longer than zero"),
             (workers.is_some_and(|workers| !(1..=1024).contains(&workers)), "`workers` must be 1 to 1024"),
+            (self.settings.is_guarded && dead_letters.is_none(), "`guard_steps` needs a topic; call `dead_letters`"),
             (*standbys > 16, "`standbys` must be at most 16"),
             (*memory_bytes < MEMORY_MIN, "`memory` must be at least 16 MiB; it is given in bytes"),
             (

@@ -8,8 +8,14 @@ use serde::de::DeserializeOwned;
 
 use crate::error::BoxError;
 use crate::key::Key;
+use crate::packing;
 
 /// A value that flows from step to step.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` must be `Clone` and `Send` to flow from step to step",
+    label = "this needs a `Value`",
+    note = "a type of your own needs `#[derive(Clone)]`; use `Arc` in the place of `Rc`"
+)]
 pub trait Value: Clone + Send + 'static {}
 
 impl<T: Clone + Send + 'static> Value for T {}
@@ -17,9 +23,16 @@ impl<T: Clone + Send + 'static> Value for T {}
 /// A value that can be kept as state, or sent to another partition.
 ///
 /// It is stored as MessagePack with the names of its fields. So a later version of the program can drop a field, or add
-/// one with `#[serde(default)]`.
+/// one with `#[serde(default)]`. A value that could not be read back is refused when it is written.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` must be `Clone`, `Send`, `Serialize` and `Deserialize` to be kept as state or shuffled",
+    label = "this step needs `Data`",
+    note = "a type of your own needs `#[derive(Clone, serde::Serialize, serde::Deserialize)]`, and must own its fields"
+)]
 pub trait Data: Value + Serialize + DeserializeOwned {}
 
+// Without this, a missing derive gives two errors that list hundreds of other types, and not the text above.
+#[diagnostic::do_not_recommend]
 impl<T: Value + Serialize + DeserializeOwned> Data for T {}
 
 /// Turns the values of a topic into bytes and back.
@@ -81,10 +94,7 @@ pub const fn bytes() -> Codec<Vec<u8>> {
 
 /// Returns the codec of state and shuffles.
 pub(crate) const fn message_pack<T: Serialize + DeserializeOwned>() -> Codec<T> {
-    Codec::new(
-        |value, into| Ok(rmp_serde::encode::write_named(into, value)?),
-        |bytes| Ok(rmp_serde::from_slice(bytes)?),
-    )
+    Codec::new(|value, into| packing::encode::<T>(value, into), packing::decode)
 }
 
 /// Returns the name of a type without its modules.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::lineage::TimeUse;
 use super::{Aggregate, Number, Stream, Table};
-use crate::engine::{Moment, Standing};
+use crate::engine::{Moment, Scope, Standing};
 use crate::error::BoxError;
 use crate::key::Key;
 use crate::operators::adder::{Adder, Piece};
@@ -159,8 +159,11 @@ impl<K: Key, V: Value> Stream<K, V> {
     ) -> Table<K, A> {
         let time = if self.lineage.is_correctable { TimeUse::Forgets } else { TimeUse::Ignores };
         let (table, id) = Table::stored(&self.lineage.after(name), (kind, step, time), message_pack(), apply);
-        let touched = table.touched.clone();
+        let (upcoming, touched) = (table.upcoming[0].clone(), table.touched.clone());
         self.outlet.add(move |scope, key, value| {
+            if upcoming.is_used() {
+                upcoming.push(scope, key.clone(), ())?;
+            }
             let refusal =
                 scope.with(id, |store: &mut TableStore<K, A>, scope| match store.keeps_change(scope, &key)? {
                     true => match encode(value) {
@@ -179,7 +182,7 @@ impl<K: Key, V: Value> Stream<K, V> {
 
     /// Returns the values in the partitions of their keys. If that takes a shuffle, sums go through it, not values.
     ///
-    /// If the adder has an inverse, all pieces are firm.
+    /// If the adder has an inverse, all pieces are firm, unless their table expires.
     pub(super) fn pieces<A: Data>(
         &self,
         name: &str,
@@ -189,7 +192,11 @@ impl<K: Key, V: Value> Stream<K, V> {
     ) -> Stream<K, Piece<V, A>> {
         let negate = adder.inverse.as_ref().map(|inverse| inverse.negate);
         let (first, adder) = (adder.first.clone(), adder.clone());
-        let piece_of = move |moment: Moment, value| match negate {
+        let piece_of = move |scope: &Scope, moment: Moment, value| match negate {
+            // As a negative value, a withdrawn one would still keep its key alive.
+            _ if moment.standing != Standing::Firm && scope.layout.plan.expiries.contains_key(&step) => {
+                (moment, Piece::One(value))
+            }
             Some(negate) if moment.standing.is_withdrawal() => {
                 (moment.firm(), Piece::Sum(moment.time, negate(first(value))))
             }
@@ -200,7 +207,7 @@ impl<K: Key, V: Value> Stream<K, V> {
         lineage.is_correctable &= negate.is_none();
         if !lineage.is_moved {
             let pieces = self.then(step, move |scope, key, value, out| {
-                let (moment, piece) = piece_of(scope.moment, value);
+                let (moment, piece) = piece_of(scope, scope.moment, value);
                 scope.at(moment, |scope| out.push(scope, key, piece))
             });
             return Stream { lineage, ..pieces };
@@ -209,8 +216,9 @@ impl<K: Key, V: Value> Stream<K, V> {
         let (for_combiner, out) = (sums.outlet.clone(), sums.outlet.clone());
         let id = self.lineage.operator(step, move || Combiner::new(for_combiner.clone()));
         self.outlet.add(move |scope, key, value| {
-            let (moment, piece) = piece_of(scope.moment, value);
-            match combine.span(moment) {
+            let (moment, piece) = piece_of(scope, scope.moment, value);
+            // In a sum of several records, a guarded step could not tell which is to blame.
+            match combine.span(moment).filter(|_| !scope.is_guarded) {
                 Some(span) if moment.standing == Standing::Firm => {
                     scope.with(id, |combiner: &mut Combiner<K, A>, _| {
                         combiner.add((key, span), moment.time, &adder, piece)

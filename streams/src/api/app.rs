@@ -120,6 +120,14 @@ impl App {
         self.set(|settings| settings.dead_letters = Some(topic.to_owned()))
     }
 
+    /// Also sends a record to the [dead letters](Self::dead_letters) if a step or a codec panics on it, or if it would make
+    /// its key's state too large. That step then keeps and passes on nothing of it. Without this, the app stops.
+    ///
+    /// It costs speed: each record copies and encodes its key's state, and values are not added up before a shuffle.
+    pub fn guard_steps(self) -> Self {
+        self.set(|settings| settings.is_guarded = true)
+    }
+
     /// Reads the committed records of a topic, from its start. It skips tombstones.
     #[track_caller]
     pub fn stream<K: Key, V: Value>(&self, topic: Topic<K, V>) -> Stream<K, V> {
@@ -176,6 +184,7 @@ impl App {
             plan.mistakes.push(format!("the table `{}` needs a key other than `()`", topic.name()));
         }
         plan.inputs[input].is_table = true;
+        let upcoming = table.upcoming[0].clone();
         plan.inputs[input].decoders.push(Box::new(move |scope, raw| {
             scope.step = step;
             let value = raw.value.map(|bytes| codec.of_record(bytes)).transpose();
@@ -183,17 +192,20 @@ impl App {
                 Ok(decoded) => decoded,
                 Err(reason) => return scope.reject(reason),
             };
+            if upcoming.is_used() {
+                upcoming.push(scope, key.clone(), ())?;
+            }
             let changed = touched.is_used().then(|| key.clone());
             scope.with(id, |store: &mut TableStore<K, V>, scope| {
                 if store.keeps_change(scope, &key)? {
                     return store.change(scope, &key, raw.value.map(<[u8]>::to_vec));
                 }
-                store.values.set(key, value);
-                Ok(())
+                store.replace(key, value)
             })?;
             changed.map_or(Ok(()), |key| touched.push(scope, key, ()))
         }));
-        table
+        drop(plan);
+        table.on_source(input, codec)
     }
 
     /// Reads a topic into a table that each process has whole, for [`lookup_by`](Stream::lookup_by). It is read to its end

@@ -44,7 +44,7 @@ impl Within {
     }
 }
 
-impl<K: Key, V: Data> Stream<K, V> {
+impl<K: Key, V: Value> Stream<K, V> {
     /// Gives a result for each pair of records that have the same key and are close in time. The result has the later
     /// time. `name` is the name of the store.
     #[track_caller]
@@ -54,7 +54,10 @@ impl<K: Key, V: Data> Stream<K, V> {
         other: &Stream<K, W>,
         within: Within,
         f: impl Fn(&V, &W) -> U + Send + Sync + 'static,
-    ) -> Stream<K, U> {
+    ) -> Stream<K, U>
+    where
+        V: Data,
+    {
         self.joined(name, other, within, false, Arc::new(move |left, right| right.map(|right| f(left, right))))
     }
 
@@ -68,7 +71,10 @@ impl<K: Key, V: Data> Stream<K, V> {
         other: &Stream<K, W>,
         within: Within,
         f: impl Fn(&V, Option<&W>) -> U + Send + Sync + 'static,
-    ) -> Stream<K, U> {
+    ) -> Stream<K, U>
+    where
+        V: Data,
+    {
         self.joined(name, other, within, true, Arc::new(move |left, right| Some(f(left, right))))
     }
 
@@ -80,7 +86,10 @@ impl<K: Key, V: Data> Stream<K, V> {
         Within(span): Within,
         is_left: bool,
         joiner: Joiner<V, W, U>,
-    ) -> Stream<K, U> {
+    ) -> Stream<K, U>
+    where
+        V: Data,
+    {
         let step = self.step(name);
         let (left, right) =
             (self.in_place(&format!("{name}.left"), step), other.in_place(&format!("{name}.right"), step));

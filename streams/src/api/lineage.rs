@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::key::Key;
 use crate::layout::Layout;
 use crate::locked;
-use crate::plan::{Clock, InputId, Opener, OperatorId, OperatorPlan, Plan, Query, StepId, StorePlan};
+use crate::plan::{Carried, Clock, InputId, Opener, OperatorId, OperatorPlan, Plan, Query, StepId, StorePlan};
 
 #[derive(Clone)]
 pub(super) struct Lineage {
@@ -120,7 +120,16 @@ impl Lineage {
         open: impl Fn(State, &Layout, OperatorId) -> Result<O> + Send + Sync + 'static,
     ) -> OperatorId {
         self.meet();
-        let store = StorePlan { name: name.to_owned(), kind, key_name: K::name(), key_type: TypeId::of::<K>(), query };
+        let store = StorePlan {
+            name: name.to_owned(),
+            kind,
+            key_name: K::name(),
+            key_type: TypeId::of::<K>(),
+            query,
+            windows: None,
+        };
+        let (topic, key) = (self.plan().changelog_topic(&store), crate::key::exact_name::<K>());
+        self.plan().carried.insert(topic, Carried { key, value: None, reads: None });
         let open: Opener =
             Box::new(move |state, layout, id| Ok(Box::new(open(state.expect("the state of a store"), layout, id)?)));
         self.add(step, time, Some(store), open)

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use super::lineage::{NewStore, TimeUse};
 use super::{Stream, Table};
+use crate::engine::AsOf;
 use crate::key::Key;
 use crate::operators::lookup::{Finder, Lookup, Steps};
 use crate::plan::StepId;
 use crate::topic::{Data, Value};
 
-impl<K: Key, V: Data> Stream<K, V> {
+impl<K: Key, V: Value> Stream<K, V> {
     /// Gives each record the value that its key had in a table at the record's time.
     ///
     /// A record waits until the app has read what had been written to the table. A change from before the record's time
@@ -22,11 +23,14 @@ impl<K: Key, V: Data> Stream<K, V> {
         &self,
         table: &Table<K, T>,
         f: impl Fn(V, Option<&T>) -> U + Send + Sync + 'static,
-    ) -> Stream<K, U> {
+    ) -> Stream<K, U>
+    where
+        V: Data,
+    {
         let step = self.step("lookup");
         let (placed, mut next, steps) = self.beside(table, step, Arc::new(f));
         if next.lineage.feeds.len() == 1 {
-            placed.pass_newest(step, steps);
+            placed.pass_newest(step, steps, Some(AsOf::NEWEST));
             return next;
         }
         let name = self.lookup_name(table);
@@ -37,12 +41,19 @@ impl<K: Key, V: Data> Stream<K, V> {
             scope.with(id, |lookup: &mut Lookup<K, V, T, U>, scope| lookup.add(scope, key, value))
         });
         let mut plan = self.lineage.plan();
+        let topic = plan.operators[id].store.as_ref().map(|store| plan.changelog_topic(store));
+        if let Some(carried) = plan.carried.get_mut(&topic.unwrap_or_default()) {
+            carried.value = Some(crate::topic::short_name::<V>());
+        }
         plan.operators[id].awaits.clone_from(&table.lineage.clocks);
-        for (store, touched) in &table.stores {
-            plan.operators[*store].lookups.push(id);
+        for &(store, ref touched) in &table.stores {
+            plan.operators[store].lookups.push(id);
             // Before all other steps, which may change another store of the table.
             touched.add_first(move |scope, key, ()| {
-                scope.with(id, |lookup: &mut Lookup<K, V, T, U>, scope| lookup.disturb(scope, &key));
+                // A lookup knows from a key's changes when it expires, so that deletion is no news.
+                if scope.expiring != Some(store) {
+                    scope.with(id, |lookup: &mut Lookup<K, V, T, U>, scope| lookup.disturb(scope, &key));
+                }
                 Ok(())
             });
         }
@@ -61,10 +72,13 @@ impl<K: Key, V: Data> Stream<K, V> {
         &self,
         table: &Table<K, T>,
         f: impl Fn(V, Option<&T>) -> U + Send + Sync + 'static,
-    ) -> Stream<K, U> {
+    ) -> Stream<K, U>
+    where
+        V: Data,
+    {
         let step = self.step("lookup_newest");
         let (placed, next, steps) = self.beside(table, step, Arc::new(f));
-        placed.pass_newest(step, steps);
+        placed.pass_newest(step, steps, None);
         next
     }
 
@@ -76,7 +90,10 @@ impl<K: Key, V: Data> Stream<K, V> {
         table: &Table<K, T>,
         step: StepId,
         f: Finder<V, T, U>,
-    ) -> (Self, Stream<K, U>, Arc<Steps<K, V, T, U>>) {
+    ) -> (Self, Stream<K, U>, Arc<Steps<K, V, T, U>>)
+    where
+        V: Data,
+    {
         let placed = self.in_place(&format!("{}.{}", self.lineage.name, table.lineage.name), step);
         let mut next = Stream::new(placed.lineage.with(&table.lineage));
         // The table's time does not matter to later steps: its records give no results of their own.
@@ -86,10 +103,13 @@ impl<K: Key, V: Data> Stream<K, V> {
         (placed, next, steps)
     }
 
-    fn pass_newest<T: Value, U: Value>(&self, step: StepId, steps: Arc<Steps<K, V, T, U>>) {
+    fn pass_newest<T: Value, U: Value>(&self, step: StepId, steps: Arc<Steps<K, V, T, U>>, as_of: Option<AsOf>)
+    where
+        V: Data,
+    {
         self.outlet.add(move |scope, key, value| {
             scope.step = step;
-            steps.tell(scope, key, value, None)
+            steps.tell(scope, key, value, as_of)
         });
     }
 

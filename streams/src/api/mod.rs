@@ -3,6 +3,7 @@
 mod aggregate;
 mod app;
 mod everywhere;
+mod expiry;
 mod info;
 mod join;
 mod lineage;
@@ -26,6 +27,6 @@ pub use sink::{Row, Sink};
 pub use stream::Stream;
 pub use sums::{Aggregate, Number};
 pub(crate) use table::Getter;
-pub use table::Table;
+pub use table::{Groups, Table};
 pub use window::{InWindow, Window, Windowed};
 pub(crate) use writer::Writer;

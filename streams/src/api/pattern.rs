@@ -95,7 +95,7 @@ impl<V> Pattern<V> {
     }
 }
 
-impl<K: Key, V: Data> Stream<K, V> {
+impl<K: Key, V: Value> Stream<K, V> {
     /// Gives a result whenever the events of a key match a pattern. `f` gets the events of the match that began last. The
     /// key then starts afresh, so matches do not overlap. `name` is the name of the store.
     ///
@@ -106,16 +106,22 @@ impl<K: Key, V: Data> Stream<K, V> {
         name: &str,
         pattern: Pattern<V>,
         f: impl Fn(Vec<V>) -> U + Send + Sync + 'static,
-    ) -> Stream<K, U> {
+    ) -> Stream<K, U>
+    where
+        V: Data,
+    {
         let (step, pattern) = (self.step(name), Arc::new(pattern));
         if !(1..=STEPS_MAX).contains(&pattern.steps.len()) {
             self.lineage.plan().mistakes.push(format!("the pattern of `{name}` must have 1 to {STEPS_MAX} events"));
         }
-        let matters = pattern.matters();
-        let events = self.then(
-            step,
-            move |scope, key, event, out| if matters(&event) { out.push(scope, key, event) } else { Ok(()) },
-        );
+        let (matters, whole) = (pattern.matters(), pattern.clone());
+        let events = self.then(step, move |scope, key, event, out| {
+            if scope.is_guarded {
+                // A test that panics does so now, while the event's record is at hand.
+                whole.steps.iter().for_each(|step| _ = (step.accepts)(&event));
+            }
+            if matters(&event) { out.push(scope, key, event) } else { Ok(()) }
+        });
         let events = events.in_place(name, step);
         let matches: Stream<K, Vec<V>> = Stream::new(events.lineage.after(name).delayed(pattern.grace, pattern.grace));
         let (kind, out) = (format!("pattern of {} events", pattern.steps.len()), matches.outlet.clone());

@@ -100,10 +100,13 @@ impl<P: Processor + ?Sized> Context<'_, P> {
     }
 }
 
-impl<K: Key, V: Data> Stream<K, V> {
+impl<K: Key, V: Value> Stream<K, V> {
     /// Passes each record to a processor, and returns what that emits. `name` is the name of the store.
     #[track_caller]
-    pub fn process<P: Processor<Key = K, In = V>>(&self, name: &str, processor: P) -> Stream<K, P::Out> {
+    pub fn process<P: Processor<Key = K, In = V>>(&self, name: &str, processor: P) -> Stream<K, P::Out>
+    where
+        V: Data,
+    {
         let (step, processor) = (self.step(name), Arc::new(processor));
         let placed = self.in_place(name, step).paired(step);
         let results = Stream::new(placed.lineage.after(name).delayed(0, 0));

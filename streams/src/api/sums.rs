@@ -10,6 +10,10 @@ use crate::topic::Data;
 /// Merging is what makes it cheap: values are added up before a shuffle, a sliding window keeps each slice of time once,
 /// and two sessions can grow together. Adding values one by one must give the same as adding them in parts and merging
 /// those. The values of one partition are added in their order, except across slices and sessions, which merge by time.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot add up values of `{V}`",
+    note = "implement `Aggregate<{V}>` for it, or use `sum`, `min`, `max`, `reduce` or `fold`, which need no trait"
+)]
 pub trait Aggregate<V>: Data + Default {
     /// Adds one value.
     fn add(&mut self, value: V);
@@ -21,24 +25,36 @@ pub trait Aggregate<V>: Data + Default {
 /// A number that `sum` can add up: an integer of 32 bits or more, `f32` or `f64`.
 ///
 /// Implement it for a decimal type of your own. A sum of floats can differ in its last digits from run to run.
+#[diagnostic::on_unimplemented(
+    message = "`sum` cannot add up `{Self}`",
+    note = "return an integer of 32 bits or more, an `f32` or an `f64`, or implement `Number`"
+)]
 pub trait Number: Data {
     /// Returns the sum of both, or `None` if the type cannot hold it. The app then stops.
     fn plus(&self, other: &Self) -> Option<Self>;
+
+    /// Returns the difference, as [`plus`](Self::plus) does the sum.
+    fn minus(&self, other: &Self) -> Option<Self>;
 }
 
 macro_rules! numbers {
-    (|$a:ident, $b:ident| $plus:expr, $($number:ty),+) => {$(
+    (|$a:ident, $b:ident| $plus:expr, $minus:expr, $($number:ty),+) => {$(
         impl Number for $number {
             fn plus(&self, other: &Self) -> Option<Self> {
                 let ($a, $b) = (*self, *other);
                 $plus
             }
+
+            fn minus(&self, other: &Self) -> Option<Self> {
+                let ($a, $b) = (*self, *other);
+                $minus
+            }
         }
     )+};
 }
 
-numbers!(|a, b| a.checked_add(b), i32, u32, i64, u64, i128, u128, isize, usize);
-numbers!(|a, b| Some(a + b), f32, f64);
+numbers!(|a, b| a.checked_add(b), a.checked_sub(b), i32, u32, i64, u64, i128, u128, isize, usize);
+numbers!(|a, b| Some(a + b), Some(a - b), f32, f64);
 
 impl<V: 'static> Adder<V, u64> {
     /// A withdrawal counts as -1, which wraps around.

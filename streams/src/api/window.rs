@@ -13,11 +13,11 @@ use crate::error::Result;
 use crate::key::Key;
 use crate::operators::adder::Adder;
 use crate::operators::calendar::{Calendar, Period};
-use crate::operators::counted::Counted;
+use crate::operators::counted::{self, Counted};
 use crate::operators::pairs::Paired;
-use crate::operators::sessions::{Rules, Sessions};
+use crate::operators::sessions::{self, Rules, Sessions};
 use crate::operators::shape::Shape;
-use crate::operators::slices::Slices;
+use crate::operators::slices::{self, Slices};
 use crate::operators::table::Values;
 use crate::plan::StepId;
 use crate::timestamp::{Timestamp, millis};
@@ -132,7 +132,7 @@ pub struct Windowed<A> {
     pub end: Timestamp,
     /// The sum of the window's records.
     pub value: A,
-    /// False for an [early](InWindow::early) result.
+    /// False for an [early](InWindow::early) result, and for an [open](crate::Running::windows) window.
     pub is_final: bool,
 }
 
@@ -260,7 +260,14 @@ impl<K: Key, V: Value> InWindow<K, V> {
         };
         // Sessions and numbers of records depend on each single record, so no sum can give one back.
         let plain = Adder { inverse: None, ..adder.clone() };
-        match kind {
+        let query = match kind {
+            Kind::Sliding { length, every, calendar } => {
+                slices::query(Shape { length, every, grace, calendar }, adder.clone())
+            }
+            Kind::Session { gap } => sessions::query::<A>(gap),
+            Kind::Records(_) | Kind::UnknownZone(_) => counted::query::<A>(),
+        };
+        let results = match kind {
             Kind::Sliding { length, every, calendar } => {
                 let described = calendar.map_or_else(|| format!("{length} ms, every {every} ms"), |it| it.to_string());
                 self.in_slices(store(described, TimeUse::Waits), Shape { length, every, grace, calendar }, adder)
@@ -271,8 +278,12 @@ impl<K: Key, V: Value> InWindow<K, V> {
             Kind::Records(records) => {
                 self.by_number(store(format!("{records} records"), TimeUse::Ignores), records, plain)
             }
-            Kind::UnknownZone(_) => Stream::new(self.on_time.lineage.clone()),
+            Kind::UnknownZone(_) => return Stream::new(self.on_time.lineage.clone()),
+        };
+        if let Some(store) = results.lineage.plan().operators.iter_mut().rev().find_map(|it| it.store.as_mut()) {
+            store.windows = Some(query);
         }
+        results
     }
 
     fn in_slices<A: Data>(&self, store: NewStore<'_>, shape: Shape, adder: Adder<V, A>) -> Stream<K, Windowed<A>> {

@@ -103,8 +103,26 @@ impl<K: Key, V> Cache<K, V> {
         Ok(seen)
     }
 
+    /// Changes a key's value. A guarded step that fails here leaves it as it was, and the rest of `state` too.
     #[inline]
     pub(crate) fn update<T>(
+        &mut self,
+        state: &mut State,
+        key: &K,
+        change: impl FnOnce(&mut Option<V>, &mut State) -> Result<T>,
+    ) -> Result<T>
+    where
+        V: Clone,
+    {
+        let codec = self.codec;
+        self.in_place(state, key, |value, state| match state.is_guarded() {
+            true => state.all_or_nothing((codec, key), value, change),
+            false => change(value, state),
+        })
+    }
+
+    #[inline]
+    fn in_place<T>(
         &mut self,
         state: &mut State,
         key: &K,

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::injected_bugs::{Bug, is_injected};
 use super::state::named;
 use super::{HashMap, Moment, Queue, State, limit, tag};
 use crate::error::Result;
@@ -29,6 +30,8 @@ pub(crate) type Bytes = Option<Vec<u8>>;
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Change {
     pub(crate) time: i64,
+    /// How far the change's `seen` is ahead of its time.
+    behind: i64,
     pub(crate) id: Option<u64>,
     added: Stamp,
     withdrawn: Option<Stamp>,
@@ -81,6 +84,9 @@ pub(crate) struct Redone {
     pub(crate) has_missed: bool,
 }
 
+/// What the open transaction had changed of a head. It is empty unless steps are guarded.
+pub(crate) struct SavedHead(Option<Option<Head>>);
+
 pub(crate) struct Journal {
     /// Has one entry for each head, no later than its oldest page can go.
     queue: Queue,
@@ -93,7 +99,16 @@ pub(crate) struct Journal {
     newest: i64,
 }
 
+impl AsOf {
+    /// Asks for all changes so far. A key that expires is judged by the current record's `seen`.
+    pub(crate) const NEWEST: Self = Self { time: i64::MAX, known: None };
+}
+
 impl Change {
+    pub(crate) fn seen(&self) -> i64 {
+        self.time + self.behind
+    }
+
     pub(crate) fn bytes(&self) -> Option<&[u8]> {
         self.bytes.as_ref().map(|bytes| &bytes[..])
     }
@@ -218,6 +233,20 @@ impl Journal {
         Ok(())
     }
 
+    /// Returns what [`restore`](Self::restore) needs to take back an [`add`](Self::add) within an update that is undone.
+    #[inline]
+    pub(crate) fn save(&self, state: &State, name: &[u8]) -> SavedHead {
+        SavedHead(state.is_guarded().then(|| self.changed.get(name).cloned()))
+    }
+
+    pub(crate) fn restore(&mut self, name: &[u8], saved: SavedHead) {
+        match saved.0 {
+            Some(Some(head)) => drop(self.changed.insert(name.to_vec(), head)),
+            Some(None) => drop(self.changed.remove(name)),
+            None => {}
+        }
+    }
+
     /// Notes the withdrawal of a change. The value is wrong until [`redo`](Self::redo) has returned it.
     pub(crate) fn withdraw(&mut self, state: &State, name: &[u8], (moment, serial): (Moment, u64), bytes: Bytes) {
         self.changed_bytes += size_of::<Change>() + bytes.as_ref().map_or(0, Vec::len);
@@ -246,7 +275,8 @@ impl Journal {
         let mut value = pages[0].before.clone().map(ByteBuf::into_vec);
         for (mut page, number) in pages.into_iter().zip(from..) {
             page.before = value.map(ByteBuf::from);
-            value = apply(state, Replay::of(vec![page.clone()], |change| change.withdrawn.is_none()))?;
+            let counts = |change: &Change| change.withdrawn.is_none() || is_injected(Bug::JournalKeepsWithdrawn);
+            value = apply(state, Replay::of(vec![page.clone()], counts))?;
             match number == head.last {
                 true => head.page = page,
                 false => state.put_long(page_key(name, number), &page, false)?,
@@ -330,9 +360,10 @@ impl Journal {
     }
 }
 
-fn change(state: &State, Moment { time, standing, .. }: Moment, serial: u64, bytes: Bytes) -> Change {
+fn change(state: &State, Moment { time, seen, standing }: Moment, serial: u64, bytes: Bytes) -> Change {
     Change {
         time,
+        behind: seen - time,
         id: standing.id(),
         added: (state.commits(), serial),
         withdrawn: None,

@@ -43,7 +43,7 @@ pub(crate) struct Keyed<K, S> {
 }
 
 /// Lists a key no later than `due`. `listed` is the time under which it is listed.
-fn list(index: &mut Queue, state: &mut State, key: &impl Key, due: Option<i64>, listed: &mut Option<i64>) {
+pub(crate) fn list(index: &mut Queue, state: &mut State, key: &impl Key, due: Option<i64>, listed: &mut Option<i64>) {
     if due == *listed || due.zip(*listed).is_some_and(|(due, listed)| listed <= due) {
         return;
     }
@@ -145,5 +145,5 @@ impl<K: Key, S: Data> Keyed<K, S> {
 
 /// Returns what reads a key's value from a store of a [`Keyed`].
 pub(crate) fn query<S: Data>() -> Query {
-    Box::new(|bytes| Ok(rmp_serde::from_slice::<Stored<S>>(bytes)?.0.map(|(value,)| Box::new(value) as _)))
+    Box::new(|bytes| Ok(crate::packing::decode::<Stored<S>>(bytes)?.0.map(|(value,)| Box::new(value) as _)))
 }

@@ -16,6 +16,8 @@ pub(crate) enum Notice {
     Uncorrected,
     /// A lookup has asked for a time long before its table had the key.
     BeforeTable,
+    /// A sampled key is not in the partition in which a query looks for it.
+    Misplaced,
 }
 
 impl Notice {
@@ -25,6 +27,7 @@ impl Notice {
             Self::Tombstone => "skipped tombstones",
             Self::DeadLetter => "dead letters",
             Self::Uncorrected => "results that could not be corrected",
+            Self::Misplaced => "sampled keys that queries do not find",
             Self::BeforeTable => "records from before the values of their table",
         }
     }

@@ -21,6 +21,9 @@ pub(crate) struct Tick {
     pub(crate) needed: i64,
 }
 
+/// Work that needs an operator to be back in its place, because later steps read it.
+pub(crate) type AfterTick = Box<dyn FnOnce(&mut Scope) -> Result<()>>;
+
 /// One task's instance of a step that remembers something. It is dropped when a transaction fails.
 pub(crate) trait Operator: Any {
     /// Returns whether [`tick`](Self::tick) has work.
@@ -31,6 +34,11 @@ pub(crate) trait Operator: Any {
     /// Does a bounded piece of the work that is due. Later operators get no tick until all of it is done.
     fn tick(&mut self, _scope: &mut Scope, _tick: Tick) -> Result<()> {
         Ok(())
+    }
+
+    /// Returns the rest of the last tick's work.
+    fn after_tick(&mut self) -> Option<AfterTick> {
+        None
     }
 
     /// Returns the times that later operators must not pass, and the earliest time for which this one may still ask a

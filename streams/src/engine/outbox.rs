@@ -1,5 +1,6 @@
 //! The records that wait for a commit. A withdrawal and its correction become one record here.
 
+use super::injected_bugs::{Bug, is_injected};
 use super::{HashMap, Header, OwnedRecord, Standing};
 use crate::plan::{InputId, OutputId};
 use crate::store::Entries;
@@ -89,6 +90,9 @@ impl Outbox {
         fits: impl FnOnce(usize) -> bool,
     ) {
         if let Standing::Withdrawal(id) = standing {
+            if is_injected(Bug::WithdrawalIsLost) {
+                return;
+            }
             let (index, earlier) = (self.entries.len(), value.map(<[u8]>::to_vec));
             headers.push((CORRECTION.to_vec(), earlier.clone()));
             self.withdrawn.entry((id, key.to_vec())).or_default().push(Withdrawn { index, to, earlier });
@@ -118,6 +122,13 @@ impl Outbox {
             let headers = with_headers.next_if(|(of, _)| *of == index).map_or(&[][..], |(_, headers)| headers);
             Some(Outgoing { to: (*to)?, key, value, headers })
         })
+    }
+
+    /// Returns how many records for outputs correct or withdraw a result.
+    pub(crate) fn corrections(&self) -> usize {
+        let is_output = |index: usize| matches!(self.destinations[index], Some(Destination::Output { .. }));
+        let of_outputs = self.headers.iter().filter(|(index, _)| is_output(*index));
+        of_outputs.filter(|(_, headers)| headers.iter().any(|(name, _)| name == CORRECTION)).count()
     }
 
     pub(crate) fn bytes(&self) -> usize {

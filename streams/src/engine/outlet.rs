@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use super::{Moment, Scope, Standing};
 use crate::error::Result;
+use crate::key::Key;
 use crate::locked;
 
 type Step<K, V> = Box<dyn Fn(&mut Scope, K, V) -> Result<()> + Send + Sync>;
@@ -15,7 +16,7 @@ pub(crate) struct Outlet<K, V> {
     steps: OnceLock<Vec<Step<K, V>>>,
 }
 
-impl<K: Clone, V: Clone> Outlet<K, V> {
+impl<K: Key, V: Clone> Outlet<K, V> {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self { added: Mutex::default(), steps: OnceLock::new() })
     }
@@ -42,11 +43,22 @@ impl<K: Clone, V: Clone> Outlet<K, V> {
 
     #[inline]
     pub(crate) fn push(&self, scope: &mut Scope, key: K, value: V) -> Result<()> {
+        if scope.is_guarded {
+            return self.push_guarded(scope, &key, value);
+        }
         let Some((last, others)) = self.steps().split_last() else { return Ok(()) };
         for step in others {
             step(scope, key.clone(), value.clone())?;
         }
         last(scope, key, value)
+    }
+
+    #[inline(never)]
+    fn push_guarded(&self, scope: &mut Scope, key: &K, value: V) -> Result<()> {
+        for (step, value) in self.steps().iter().zip(std::iter::repeat_n(value, self.steps().len())) {
+            scope.attempt(key, |scope| step(scope, key.clone(), value))?;
+        }
+        Ok(())
     }
 
     /// Passes on a result of an operator that holds records back. Such a result is never late.

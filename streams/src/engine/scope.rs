@@ -44,6 +44,8 @@ pub(crate) struct Scope {
     pub(crate) layout: Arc<Layout>,
     /// The number of the task's partitions.
     pub(crate) number: i32,
+    /// Whether the app [guards its steps](crate::App::guard_steps).
+    pub(crate) is_guarded: bool,
     /// The worker's clock.
     pub(crate) now: i64,
     pub(crate) moment: Moment,
@@ -56,6 +58,8 @@ pub(crate) struct Scope {
     pub(crate) timeline: Timeline,
     /// While a lookup reads its table: the moment for which it asks.
     pub(crate) as_of: Option<AsOf>,
+    /// While later steps get the deletions of expired keys: their store.
+    pub(crate) expiring: Option<OperatorId>,
     /// Counts the changes that have gone into the task's journals.
     pub(crate) changes: u64,
     pub(crate) outbox: Outbox,
@@ -71,12 +75,29 @@ pub(crate) struct Scope {
     last_rejected: Option<(InputId, i64)>,
 }
 
+/// An operator that runs. It returns to its place also after a panic, which a guarded task survives.
+struct Lent<'a> {
+    scope: &'a mut Scope,
+    id: OperatorId,
+    operator: Option<Box<dyn Operator>>,
+}
+
+impl Drop for Lent<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.scope.operators[self.id] = self.operator.take();
+    }
+}
+
 impl Scope {
     pub(super) fn new(layout: Arc<Layout>, number: i32, now: i64) -> Self {
+        crate::packing::allow_exact(layout.corrects);
         Self {
             timeline: Timeline::new(&layout),
+            is_guarded: layout.plan.settings.is_guarded,
             own_headers: None,
             as_of: None,
+            expiring: None,
             changes: 0,
             notices: Notices::default(),
             operators: layout.plan.operators.iter().map(|_| None).collect(),
@@ -104,11 +125,9 @@ impl Scope {
 
     #[inline]
     pub(super) fn with_any<T>(&mut self, id: OperatorId, work: impl FnOnce(&mut dyn Operator, &mut Self) -> T) -> T {
-        let mut operator = self.operators[id].take().expect("an operator of this task that is not running");
         self.step = self.layout.plan.operators[id].step;
-        let result = work(&mut *operator, self);
-        self.operators[id] = Some(operator);
-        result
+        let mut lent = Lent { operator: self.operators[id].take(), scope: self, id };
+        work(lent.operator.as_deref_mut().expect("an operator of this task that is not running"), lent.scope)
     }
 
     /// Runs `work` for a record with other times.

@@ -12,6 +12,7 @@
 use super::{Destination, Moment, Outlet, RECORD_BYTES_MAX, Raw, Scope, Standing, Times, header_bytes};
 use crate::error::{BoxError, Result};
 use crate::key::{self, Key};
+use crate::packing;
 use crate::plan::InputId;
 use crate::store::KEY_BYTES_MAX;
 use crate::timestamp::NO_TIME;
@@ -64,7 +65,7 @@ pub(crate) fn write<K: Key, V: Data>(scope: &mut Scope, topic: InputId, key: &K,
     buffer.push(if standing == Standing::Firm { VALUE } else { TENTATIVE });
     buffer.extend_from_slice(&time.to_be_bytes());
     buffer.extend(standing.id().into_iter().flat_map(u64::to_be_bytes));
-    if let Err(error) = rmp_serde::encode::write_named(buffer, &(seen - time, value)) {
+    if let Err(error) = packing::encode::<(i64, V)>(&(seen - time, value), buffer) {
         return scope.reject(format_args!("its value cannot be encoded: {error}"));
     }
     let ((key, value), bytes) = (buffer.split_at(key_bytes), buffer.len() + header_bytes(&headers));
@@ -98,6 +99,15 @@ pub(crate) fn pass_on<K: Key, V: Data>(scope: &mut Scope, raw: Raw<'_>, out: &Ou
     if raw.value.is_some() { pass(scope, raw, Standing::Correction(0)) } else { Ok(()) }
 }
 
+pub(crate) fn is_mark(raw: Raw<'_>) -> bool {
+    Mark::decode(raw).is_some()
+}
+
+/// Returns whether a record is a value with these types.
+pub(crate) fn is_readable<K: Key, V: Data>(raw: Raw<'_>) -> bool {
+    read::<K, V>(raw).is_ok()
+}
+
 /// Returns the reason to refuse a key that no store would take.
 pub(super) fn long_key(bytes: usize) -> String {
     format!("its key has {bytes} bytes, and {KEY_BYTES_MAX} is the limit")
@@ -112,7 +122,7 @@ fn read<K: Key, V: Data>(raw: Raw<'_>) -> Result<(K, V, Moment), String> {
             _ => None,
         });
         let (time, standing, rest) = parts.ok_or("no app has written it")?;
-        let (behind, value): (i64, V) = rmp_serde::from_slice(rest)?;
+        let (behind, value): (i64, V) = packing::decode(rest)?;
         let moment = Moment { time, seen: bounded(time.saturating_add(behind)), standing };
         Ok((K::decode(raw.key.unwrap_or_default())?, value, moment))
     };

@@ -1,5 +1,8 @@
 //! An operator's bytes: what its local store has committed, below the changes of the open transaction.
 
+mod undo;
+
+use std::cell::Cell;
 use std::collections::{BTreeMap, btree_map};
 use std::fmt::Display;
 use std::ops::Bound;
@@ -36,6 +39,12 @@ pub(crate) mod tag {
     pub(crate) const JOURNAL: u8 = 8;
     /// The values that have such pages, by the time at which the oldest can go.
     pub(crate) const JOURNAL_DUE: u8 = 9;
+    /// When the keys of a table that expires have changed.
+    pub(crate) const LIFE: u8 = 16;
+    /// Those keys, by the time of their last change.
+    pub(crate) const LIFE_DUE: u8 = 17;
+    /// Those that keep something which the firm time lets go.
+    pub(crate) const LIFE_KEPT: u8 = 18;
     /// The position in the changelog. It is only in the local store.
     pub(crate) const POSITION: u8 = 255;
 }
@@ -50,6 +59,7 @@ pub(crate) fn named(tag: u8, name: &[u8], rest: &[u8]) -> Vec<u8> {
     [&[tag], &(name.len() as u32).to_be_bytes()[..], name, rest].concat()
 }
 
+#[derive(Clone)]
 struct Pending {
     value: Option<Vec<u8>>,
     /// Whether the local store may have the key. If not, removing it needs no tombstone.
@@ -66,6 +76,9 @@ pub(crate) struct State {
     sealed: Entries,
     commits: u64,
     last_serial: u32,
+    /// Whether a value of the open transaction has been read back. That finds a type which can never be read.
+    has_read_back: Cell<bool>,
+    undo: undo::Undo,
 }
 
 /// Returns how many commits have changed a store.
@@ -74,10 +87,21 @@ pub(super) fn commits(local: &dyn Store) -> Result<u64> {
 }
 
 impl State {
-    pub(super) fn open(name: &str, local: Arc<dyn Store>, budget: Arc<CacheBudget>) -> Result<Self> {
+    pub(crate) fn open(name: &str, local: Arc<dyn Store>, budget: Arc<CacheBudget>) -> Result<Self> {
         let (name, commits) = (name.to_owned(), commits(&*local)?);
-        let (pending, sealed) = Default::default();
-        Ok(Self { name, local, budget, pending, pending_bytes: 0, sealed, commits, last_serial: 0 })
+        let (pending, sealed, undo) = Default::default();
+        Ok(Self {
+            name,
+            local,
+            budget,
+            pending,
+            pending_bytes: 0,
+            sealed,
+            commits,
+            last_serial: 0,
+            has_read_back: Cell::new(false),
+            undo,
+        })
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
@@ -89,11 +113,13 @@ impl State {
 
     /// Sets a key. `is_new` promises that [`get`](Self::get) would not find it.
     pub(crate) fn put(&mut self, key: Vec<u8>, value: Vec<u8>, is_new: bool) {
+        self.before_write(&key);
         self.pending_bytes += key.len() + value.len() + PENDING_BYTES;
         self.pending.entry(key).or_insert(Pending { value: None, may_be_stored: !is_new }).value = Some(value);
     }
 
     pub(crate) fn remove(&mut self, key: Vec<u8>) {
+        self.before_write(&key);
         self.pending_bytes += key.len() + PENDING_BYTES;
         match self.pending.entry(key) {
             btree_map::Entry::Occupied(pending) if !pending.get().may_be_stored => drop(pending.remove()),
@@ -191,17 +217,24 @@ impl State {
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
         match key.len() {
             ..=KEY_BYTES_MAX => Ok(()),
-            bytes => Err(self.error(key, format_args!("the key has {bytes} bytes, and {KEY_BYTES_MAX} is the limit"))),
+            bytes => {
+                Err(self.refusal(key, format_args!("the key has {bytes} bytes, and {KEY_BYTES_MAX} is the limit")))
+            }
         }
     }
 
     /// Appends a value's bytes to `into`. `key` is the record's key, for errors.
     pub(crate) fn encode<V>(&self, codec: Codec<V>, key: &[u8], value: &V, into: &mut Vec<u8>) -> Result<()> {
         let before = into.len();
-        (codec.encode)(value, into).map_err(|error| self.error(key, format_args!("cannot encode it: {error}")))?;
+        (codec.encode)(value, into).map_err(|error| self.refusal(key, format_args!("cannot encode it: {error}")))?;
+        if !self.has_read_back.get() {
+            let refuse = |error| self.refusal(key, format_args!("it could not be read back: {error}"));
+            (codec.decode)(&into[before..]).map_err(refuse)?;
+            self.has_read_back.set(true);
+        }
         match key.len() + into.len() - before {
             ..=RECORD_BYTES_MAX => Ok(()),
-            bytes => Err(self.error(
+            bytes => Err(self.refusal(
                 key,
                 format_args!(
                     "it has {bytes} bytes, and {RECORD_BYTES_MAX} is the limit; keep less for one key, or spread it over \
@@ -225,6 +258,12 @@ impl State {
     pub(crate) fn undecodable(&self, key: &[u8], error: impl Display) -> Error {
         let remedy = "if its type has changed, give new fields `#[serde(default)]`, or give the step a new name";
         self.error(key, format_args!("cannot decode it: {error}; {remedy}"))
+    }
+
+    /// Returns the error for a key or a value that cannot be stored.
+    #[cold]
+    fn refusal(&self, key: &[u8], what: impl Display) -> Error {
+        self.error(key, what).into_refusal()
     }
 
     #[cold]
@@ -254,6 +293,7 @@ impl State {
             added.chain(values.iter()).chain(removed).for_each(|(key, value)| changes.push(key, value));
         }
         self.pending_bytes = 0;
+        self.has_read_back.set(false);
         if changes.is_empty() {
             return None;
         }

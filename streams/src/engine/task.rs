@@ -28,6 +28,9 @@ const RUN_PIECES_MAX: usize = limit(8, 2);
 /// Records after which the size of the changes is looked at again.
 const LOOK_EVERY: usize = limit(64, 3);
 
+/// Offsets between two looks at the partition of a key, where nothing but queries depends on it.
+const PLACE_EVERY: i64 = 64;
+
 /// What one task adds to a transaction.
 pub(crate) struct Commit {
     pub(crate) outbox: Outbox,
@@ -99,6 +102,7 @@ impl Task {
                 changelog.flush()?;
                 start::check_store(plan, changelog, &store.name, &start.ledger)?;
                 State::open(&store.name, changelog.local().clone(), budget.clone())
+                    .map(|state| state.guarded(plan.settings.is_guarded))
             });
             scope.operators[operator] = Some((plan.operators[operator].open)(state.transpose()?, layout, operator)?);
         }
@@ -269,6 +273,9 @@ impl Task {
             if let Some(key) = raw.key.filter(|key| key.len() > KEY_BYTES_MAX) {
                 return scope.reject(shuffle::long_key(key.len()));
             }
+            if !self.is_meeting && !plan.is_shuffle() && raw.offset % PLACE_EVERY == 0 {
+                note_misplaced(scope, input.id, raw);
+            }
         }
         if self.is_meeting && !plan.is_shuffle() {
             let wanted = raw.key.map(|key| (key, scope.layout.partition_for(input.id, key)));
@@ -281,7 +288,9 @@ impl Task {
                 ));
             }
         }
-        let decode = |scope: &mut Scope| plan.decoders.iter().try_for_each(|decoder| decoder(scope, raw));
+        let decode = |scope: &mut Scope| {
+            plan.decoders.iter().try_for_each(|decoder| scope.attempt(&(), |scope| decoder(scope, raw)).map(drop))
+        };
         if plan.time == TimeSource::RecordTimestamp && plan.is_timed {
             return scope.stamped(input.id, raw.timestamp, decode);
         }
@@ -298,6 +307,9 @@ impl Task {
         {
             let written = self.changed_bytes();
             self.scope.with_any(id, |operator, scope| operator.tick(scope, tick))?;
+            if let Some(rest) = self.scope.with_any(id, |operator, _| operator.after_tick()) {
+                rest(&mut self.scope)?;
+            }
             self.has_changes |= self.changed_bytes() != written || self.scope.calls.values > 0;
             pieces += 1;
         }
@@ -442,6 +454,20 @@ impl Task {
         self.inputs.iter_mut().zip(commit.positions).for_each(|(input, position)| input.committed = position);
         (self.has_changes, self.taken_bytes) = (false, 0);
         Ok(())
+    }
+}
+
+/// Tells the log if a query would look for the record's key in another task.
+fn note_misplaced(scope: &mut Scope, input: plan::InputId, raw: Raw<'_>) {
+    if let Some(key) = raw.key.filter(|key| scope.layout.partition_for(input, key) != scope.number) {
+        scope.note(super::Notice::Misplaced, |scope| {
+            format!(
+                "queries do not find key {}: its producer does not partition by {}. Set the topic's \
+                 `flowstone.key.partitioner`, or read it through `.shuffle()`",
+                key::shown(key),
+                scope.layout.partitioners[input]
+            )
+        });
     }
 }
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::injected_bugs::{Bug, is_injected};
 use crate::layout::Layout;
 use crate::plan::{Clock, InputId, OperatorId};
 use crate::timestamp::{NO_TIME, millis};
@@ -72,7 +73,7 @@ impl Timeline {
         if time - times.firm > self.jump_max {
             times.firm = jump.filter(|jump| jump - time <= self.jump_max).unwrap_or(times.firm);
         }
-        if time - times.firm > self.jump_max {
+        if time - times.firm > self.jump_max && !is_injected(Bug::JumpCountsAtOnce) {
             self.jumps[input] = Some(time);
         } else {
             times.firm = times.firm.max(time);
@@ -89,7 +90,7 @@ impl Timeline {
 
     /// Moves the time of a source partition until its next record.
     pub(super) fn presume(&mut self, input: InputId, time: i64) {
-        match self.corrects {
+        match self.corrects && !is_injected(Bug::ClockMovesFirmTime) {
             true => self.inputs[input].provisional = self.inputs[input].provisional.max(time),
             false => self.pass(input, time),
         }

@@ -59,7 +59,7 @@ impl<K: Key, V: 'static, U: Value> Operator for Calls<K, V, U> {
                 && let Some((place, value)) = self.waiting.pop_front()
             {
                 scope.origin.clone_from(&place.origin);
-                self.futures.push_back((self.call)(value));
+                self.futures.push_back(scope.begin_call(|| (self.call)(value)));
                 self.running.push_back((place, scope.now));
             }
             (scope.origin, scope.own_headers) = (None, None);

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use super::adder::{Adder, Piece};
 use super::table::Values;
 use crate::api::Windowed;
-use crate::engine::{Moment, Operator, Outlet, Scope, State};
+use crate::engine::{Moment, Operator, Outlet, Scope, State, value_key};
 use crate::error::Result;
 use crate::key::Key;
+use crate::query::WindowQuery;
 use crate::timestamp::Timestamp;
-use crate::topic::Data;
+use crate::topic::{Data, message_pack};
 
 /// The number of records, their earliest and latest time, and their sum.
 type Open<A> = (u64, i64, i64, A);
@@ -26,6 +27,15 @@ pub(crate) struct Counted<K, V, A> {
 
 fn windowed<A>((_, first, last, value): Open<A>, is_final: bool) -> Windowed<A> {
     Windowed { start: Timestamp(first), end: Timestamp(last + 1), value, is_final }
+}
+
+/// Returns what reads the open window of a key from committed state.
+pub(crate) fn query<A: Data>() -> WindowQuery {
+    Box::new(|state, key, since| {
+        let open = state.get(&value_key(key))?.map(|bytes| state.decode(message_pack(), key, &bytes)).transpose()?;
+        let window = open.map(|open: Open<A>| windowed(open, false));
+        Ok(Box::new(Vec::from_iter(window.filter(|window| since.is_none_or(|since| window.end.0 > since)))))
+    })
 }
 
 impl<K: Key, V, A: Data> Counted<K, V, A> {

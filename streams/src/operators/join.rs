@@ -7,7 +7,7 @@ mod side;
 
 use std::sync::Arc;
 
-use crate::engine::{Entry, Keyed, Moment, Operator, Outlet, Scope, Standing, State, Tick, Timer, result_id};
+use crate::engine::{Entry, Keyed, Moment, Operator, Outlet, Scope, Standing, State, Tick, Timer, catching, result_id};
 use crate::error::Result;
 use crate::key::Key;
 use crate::layout::Layout;
@@ -75,6 +75,8 @@ struct Results<'a, L, R, U> {
     joiner: &'a Joiner<L, R, U>,
     key: &'a [u8],
     found: Vec<(i64, Standing, U)>,
+    /// If steps are guarded: time and reason for each left record that has failed without a partner.
+    failed: Option<Vec<(i64, String)>>,
 }
 
 impl<L, R, U> Results<'_, L, R, U> {
@@ -85,7 +87,13 @@ impl<L, R, U> Results<'_, L, R, U> {
         let id = || result_id("", self.key, &[left.0, left.3.0.unwrap_or(0) as i64]);
         let (time, standing) =
             (right.map_or(left.0, |it| left.0.max(it.0)), if is_firm { standing } else { standing.with_id(id()) });
-        self.found.extend((self.joiner)(&left.2, right.map(|right| &right.2)).map(|result| (time, standing, result)));
+        let result = match (&mut self.failed, right) {
+            (Some(failed), None) => {
+                catching(true, || Ok((self.joiner)(&left.2, None))).map_err(|it| failed.push((time, it))).ok().flatten()
+            }
+            _ => (self.joiner)(&left.2, right.map(|right| &right.2)),
+        };
+        self.found.extend(result.map(|result| (time, standing, result)));
     }
 }
 
@@ -196,7 +204,9 @@ impl<K: Key, L: Data, R: Data, U: Value> Join<K, L, R, U> {
         }
         self.key_bytes.clear();
         key.encode(&mut self.key_bytes);
-        let mut results = Results { joiner: &self.joiner, key: &self.key_bytes, found: Vec::new() };
+        // Here only a withdrawal has no partner. If that fails, so has the result that it means.
+        let failed = scope.is_guarded.then(Vec::new);
+        let mut results = Results { joiner: &self.joiner, key: &self.key_bytes, found: Vec::new(), failed };
         let is_done = self.kept.update(&key, |entry, state| {
             let (sides, mut pages) =
                 (entry.value.get_or_insert((Side::EMPTY, Side::EMPTY)), Pages { state, key: &self.key_bytes });
@@ -226,7 +236,8 @@ impl<K: Key, L: Data, R: Data, U: Value> Operator for Join<K, L, R, U> {
             self.key_bytes.clear();
             key.encode(&mut self.key_bytes);
             let mut pages = Pages { state, key: &self.key_bytes };
-            let mut results = Results { joiner: &self.joiner, key: &self.key_bytes, found: Vec::new() };
+            let failed = scope.is_guarded.then(Vec::new);
+            let mut results = Results { joiner: &self.joiner, key: &self.key_bytes, found: Vec::new(), failed };
             if let Some((left, right)) = &mut entry.value {
                 if let Some(first) = left.first_untold().filter(|first| is_left && *first <= told_to) {
                     left.find(&mut pages, (first, told_to), |kept| {
@@ -246,7 +257,10 @@ impl<K: Key, L: Data, R: Data, U: Value> Operator for Join<K, L, R, U> {
             }
             rules.settle(entry);
             found.extend(results.found.into_iter().map(|result| (key.clone(), result)));
-            Ok(())
+            results.failed.into_iter().flatten().try_for_each(|(time, reason)| {
+                let moment = Moment::of_result(time, Standing::Firm);
+                scope.at(moment, |scope| scope.reject_with_key(&|| self.key_bytes.clone(), reason))
+            })
         })?;
         found
             .into_iter()

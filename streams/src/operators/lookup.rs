@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::api::Getter;
+use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{AsOf, HashMap, Moment, Notice, Operator, Outlet, Scope, Standing, State, Tick, Times, result_id};
 use crate::error::Result;
 use crate::key::{self, Key};
@@ -18,6 +19,7 @@ use crate::plan::{Clock, OperatorId};
 use crate::timestamp::millis;
 use crate::topic::{Data, Value, message_pack};
 
+pub(crate) use page::is_waiting;
 use page::{Kept, OpenPage, Page};
 
 pub(crate) type Finder<V, T, U> = Arc<dyn Fn(V, Option<&T>) -> U + Send + Sync>;
@@ -55,7 +57,7 @@ impl<K: Key, V, T, U: Value> Steps<K, V, T, U> {
     #[inline]
     pub(crate) fn tell(&self, scope: &mut Scope, key: K, value: V, as_of: Option<AsOf>) -> Result<()> {
         let step = scope.step;
-        scope.as_of = as_of;
+        scope.as_of = as_of.filter(|_| !is_injected(Bug::LookupTakesNewest));
         let found = (self.get)(scope, &key);
         (scope.as_of, scope.step) = (None, step);
         self.out.push(scope, key, (self.f)(value, found?.as_ref()))?;
@@ -135,14 +137,14 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
     /// Notes that a key has just changed in a store of the table.
     pub(crate) fn disturb(&mut self, scope: &mut Scope, key: &K) {
         let time = scope.moment.time;
-        if time > self.told_to {
+        if time > self.told_to || is_injected(Bug::LookupIsNotCorrected) {
             return;
         }
         let (bytes, history) = (key::bytes_of(key), self.history);
         if time < self.corrects_from(scope) || time <= self.dropped_to {
             scope.note(Notice::Uncorrected, |scope| {
                 format!(
-                    "{} changes key {} of the table at {time}. Lookups that are over {history} ms old stay as they \\
+                    "{} changes key {} of the table at {time}. Lookups that are over {history} ms old stay as they \
                      are; raise `lookup_history` if the table is often that far behind",
                     scope.place(),
                     key::shown(&bytes)
@@ -178,6 +180,11 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
             }
         }
         for kept in affected {
+            // An earlier version of the app may have kept records of another type.
+            if let Err(error) = (message_pack::<V>().decode)(&kept.value) {
+                scope.note(Notice::Uncorrected, |_| format!("a record that was kept cannot be decoded: {error}"));
+                continue;
+            }
             let (known, id) = (disturbed.get(&kept.key).copied(), kept.moment.standing.id().unwrap_or_default());
             self.tell_kept(scope, &kept, Standing::Withdrawal(id), known)?;
             self.tell_kept(scope, &kept, Standing::Correction(id), None)?;
@@ -191,7 +198,9 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         scope.for_record(kept.origin.clone(), |scope| {
             scope.own_headers.clone_from(&kept.headers);
             scope.at(moment, |scope| match decoded {
-                Ok((key, value)) => self.steps.tell(scope, key, value, Some(as_of)),
+                Ok((key, value)) => {
+                    scope.attempt(&kept.key, |scope| self.steps.tell(scope, key, value, Some(as_of))).map(drop)
+                }
                 // The withdrawal before has told the log.
                 Err(_) if matches!(standing, Standing::Correction(_)) => Ok(()),
                 Err(error) => scope.reject(format_args!("it was kept for a lookup, and cannot be decoded: {error}")),

@@ -3,12 +3,15 @@
 pub(crate) mod adder;
 pub(crate) mod calendar;
 pub(crate) mod calls;
+pub(crate) mod children;
 pub(crate) mod combiner;
 pub(crate) mod counted;
+pub(crate) mod follower;
 pub(crate) mod join;
 pub(crate) mod lookup;
 pub(crate) mod pairs;
 pub(crate) mod pattern;
+pub(crate) mod presence;
 pub(crate) mod processor;
 pub(crate) mod sessions;
 pub(crate) mod shape;

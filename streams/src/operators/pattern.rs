@@ -97,6 +97,21 @@ impl<K: Key, V: Data> Detector<K, V> {
     /// Matches a key's next event. `is_kept` puts it into the journal.
     fn take(
         &mut self,
+        scope: &mut Scope,
+        (key, bytes): (&K, &[u8]),
+        event: &Event,
+        is_kept: bool,
+    ) -> Result<Option<Vec<V>>> {
+        let saved = self.journal.save(self.partials.state(), bytes);
+        let taken = scope.attempt_at(event.0, key, |_| self.extend((key, bytes), event, is_kept))?;
+        if taken.is_none() {
+            self.journal.restore(bytes, saved);
+        }
+        Ok(taken.flatten())
+    }
+
+    fn extend(
+        &mut self,
         (key, bytes): (&K, &[u8]),
         (time, standing, event): &Event,
         is_kept: bool,
@@ -153,7 +168,7 @@ impl<K: Key, V: Data> Detector<K, V> {
         events.sort_by_key(|event| event.0);
         let mut added = Vec::new();
         for event in &events {
-            let Some(found) = self.take((key, bytes), event, true)? else { continue };
+            let Some(found) = self.take(scope, (key, bytes), event, true)? else { continue };
             let state = &*self.partials.state();
             let encoded = |found: &Vec<V>| state.encoded(message_pack(), bytes, found).ok();
             match withdrawn.iter().position(|(time, told)| *time == event.0 && encoded(told) == encoded(&found)) {
@@ -205,7 +220,7 @@ impl<K: Key, V: Data> Detector<K, V> {
                 continue;
             }
             let is_kept = newest.is_some() || event.1 != Standing::Firm || time + grace > tick.firm;
-            if let Some(found) = self.take((&key, bytes), &event, is_kept)? {
+            if let Some(found) = self.take(scope, (&key, bytes), &event, is_kept)? {
                 self.tell(
                     scope,
                     (&key, bytes),

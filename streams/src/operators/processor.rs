@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::pairs::Paired;
 use crate::api::{Context, Processor};
+use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{
-    Entry, Keyed, Moment, Notice, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, limit, result_id, tag,
+    Entry, Keyed, Moment, Notice, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, catching, limit,
+    result_id, tag,
 };
 use crate::error::{BoxError, Result};
 use crate::key;
@@ -41,6 +43,7 @@ struct Saved<S>(Option<(S,)>, [Option<i64>; 2], i64);
 struct Outcome<P: Processor> {
     key: P::Key,
     moment: Moment,
+    is_timer: bool,
     result: Result<Vec<P::Out>, BoxError>,
 }
 
@@ -66,13 +69,19 @@ fn call<P: Processor>(
     let (time, now, due, state) = (Timestamp(moment.time), scope.now, entry.due, &mut entry.value);
     let mut context =
         Context { key, time, state, out: Vec::new(), due, now, earliest_wake, repeats: false, has_ignored: false };
-    let result = work(&mut context);
+    let result =
+        catching(scope.is_guarded, || work(&mut context).and_then(|()| scope.check_size(key, context.state.as_ref())));
     let Context { out, due, .. } = context;
     match (&result, before) {
         (Ok(()), _) => entry.due = due,
         (Err(_), before) => entry.value = before.flatten(),
     }
-    (result.is_err() || !out.is_empty()).then(|| Outcome { key: key.clone(), moment, result: result.map(|()| out) })
+    (result.is_err() || !out.is_empty()).then(|| Outcome {
+        key: key.clone(),
+        moment,
+        is_timer: false,
+        result: result.map(|()| out),
+    })
 }
 
 /// Calls the processor for a timer of this time. It can set only a later one, so that time gets on.
@@ -84,6 +93,7 @@ fn wake<P: Processor>(
     moment: Moment,
 ) -> Option<Outcome<P>> {
     call(scope, key, entry, (moment, moment.time + 1), |at| processor.timer(at))
+        .map(|outcome| Outcome { is_timer: true, ..outcome })
 }
 
 /// Puts a key back to where it was before its timers after `seen` fired, and returns the withdrawals of their results.
@@ -128,7 +138,7 @@ impl<P: Processor> Processing<P> {
         self.keyed.update(key, |entry, state| {
             if let Some(saved) = saved_state::<P>(&self.saved, state, &bytes)? {
                 state.remove(saved_key(&bytes));
-                if saved.2 > moment.seen {
+                if saved.2 > moment.seen && !is_injected(Bug::TimerIsNotUndone) {
                     let id = |due| result_id(state.name(), &bytes, &[due]);
                     outcomes = go_back((processor, scope), (key, id), saved, moment.seen, entry);
                 }
@@ -159,11 +169,19 @@ impl<P: Processor> Processing<P> {
 
     fn tell(&self, scope: &mut Scope, outcomes: Vec<Outcome<P>>) -> Result<()> {
         let step = scope.step;
-        for Outcome { key, moment, result } in outcomes {
+        for Outcome { key, moment, is_timer, result } in outcomes {
             scope.step = step;
             scope.at(moment, |scope| match result {
+                // Whether a timer fires with a record depends on speed, so its results never get that record's headers.
+                Ok(values) if is_timer => scope.for_record(None, |scope| {
+                    values.into_iter().try_for_each(|value| self.out.push(scope, key.clone(), value))
+                }),
                 Ok(values) => values.into_iter().try_for_each(|value| self.out.push(scope, key.clone(), value)),
-                Err(error) => scope.reject(error),
+                // The record with which a timer fires is not to blame for it.
+                Err(error) if is_timer => {
+                    scope.for_record(None, |scope| scope.reject_with_key(&|| key::bytes_of(&key), error))
+                }
+                Err(error) => scope.reject_with_key(&|| key::bytes_of(&key), error),
             })?;
         }
         Ok(())

@@ -3,6 +3,8 @@
 //! A session that has been told is *held* in an entry of its own, until each record that could extend it would be late.
 //! Such a record withdraws its result, and opens it again.
 
+mod query;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -17,6 +19,8 @@ use crate::error::Result;
 use crate::key::{self, Key};
 use crate::timestamp::{Timestamp, sortable};
 use crate::topic::{Data, message_pack};
+
+pub(crate) use query::query;
 
 /// Most held sessions that one tick forgets.
 const PIECE: usize = limit(1024, 2);

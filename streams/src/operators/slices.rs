@@ -11,6 +11,7 @@
 //! A window is *told* at the provisional time, and *forgotten* at the firm time. In between, a record corrects it.
 
 mod closing;
+mod query;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +26,8 @@ use crate::error::Result;
 use crate::key::{self, Key};
 use crate::timestamp::{Timestamp, after_tag, sortable};
 use crate::topic::{Data, message_pack};
+
+pub(crate) use query::query;
 
 /// Entries that one tick reads, from all slices together.
 const PIECE: usize = limit(8192, 2);
@@ -126,7 +129,8 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
     pub(crate) fn add(&mut self, scope: &mut Scope, key: K, piece: Piece<V, A>) -> Result<()> {
         let slice = self.shape.slice_of(scope.moment.time);
         let closed_to = self.shape.closed_to(scope.moment).max(self.forgotten);
-        if slice <= closed_to || scope.moment.standing != Standing::Firm || !self.journal.is_empty() {
+        if slice <= closed_to || scope.moment.standing != Standing::Firm || !self.journal.is_empty() || scope.is_guarded
+        {
             return self.add_alone(scope, &key, (slice, closed_to), piece.into_sum(&self.adder));
         }
         if slice <= self.progress.0 && !self.fresh.contains_key(&(slice, key.clone())) {
@@ -140,7 +144,7 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
         Ok(())
     }
 
-    /// Adds a sum that counts only for some windows of its slice, or that the journal may need.
+    /// Adds a sum that counts only for some windows of its slice, that the journal may need, or that is guarded.
     fn add_alone(&mut self, scope: &mut Scope, key: &K, (slice, closed_to): (i64, i64), sum: A) -> Result<()> {
         let windows: Vec<i64> = self.shape.windows(slice, closed_to).collect();
         if windows.is_empty() || slice <= closed_to && !scope.layout.corrects {
@@ -151,6 +155,11 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
         self.state.check_key(&bytes)?;
         if let Some(fresh) = self.fresh.remove(&(slice, key.clone())).flatten() {
             self.merge_into(entry(tag::OWN, slice, &bytes), fresh)?;
+        }
+        if scope.is_guarded && !scope.moment.standing.is_withdrawal() {
+            // A trial, so that a sum which is refused changes nothing.
+            let (tag, ends) = if slice > closed_to { (tag::OWN, &[slice][..]) } else { (tag::EXTRA, &windows[..]) };
+            ends.iter().try_for_each(|end| self.merged_with(&entry(tag, *end, &bytes), sum.clone()).map(drop))?;
         }
         self.remember_told(&bytes, windows.iter().copied())?;
         if let Some(changed) = &mut self.changed {
@@ -178,14 +187,19 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
         self.merge_into(entry, sum)
     }
 
-    fn merge_into(&mut self, entry: Vec<u8>, later: A) -> Result<()> {
-        let (stored, key) = (self.state.get(&entry)?, &entry[PREFIX_BYTES..]);
+    /// Returns an entry's sum with a later one, and whether the entry is new.
+    fn merged_with(&self, entry: &[u8], later: A) -> Result<(Bytes, bool)> {
+        let (stored, key) = (self.state.get(entry)?, &entry[PREFIX_BYTES..]);
         let mut sum = stored.as_ref().map(|bytes| self.state.decode(message_pack(), key, bytes)).transpose()?;
         Piece::Sum(0, later).add_to(&self.adder, &mut sum);
         self.adder.tidy(&mut sum);
-        match sum.map(|sum| self.state.encoded(message_pack(), key, &sum)).transpose()? {
-            Some(value) => self.state.put(entry, value, stored.is_none()),
-            None => self.state.remove(entry),
+        Ok((sum.map(|sum| self.state.encoded(message_pack(), key, &sum)).transpose()?, stored.is_none()))
+    }
+
+    fn merge_into(&mut self, entry: Vec<u8>, later: A) -> Result<()> {
+        match self.merged_with(&entry, later)? {
+            (Some(value), is_new) => self.state.put(entry, value, is_new),
+            (None, _) => self.state.remove(entry),
         }
         Ok(())
     }
@@ -282,10 +296,11 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
         let piece = (PIECE / (self.shape.length / self.shape.every) as usize).max(1);
         for (end, bytes, told) in self.to_correct.take(&mut self.state, tick.time - self.shape.grace, piece)? {
             let key = K::decode(&bytes).map_err(|error| self.state.undecodable(&bytes, error))?;
-            let (id, sum) = (self.id(&bytes, end), self.sum_of(&bytes, end, &mut BTreeMap::new())?);
+            let sum = scope.attempt_at(end - 1, &key, |_| self.sum_of(&bytes, end, &mut BTreeMap::new()))?;
+            let (id, sum) = (self.id(&bytes, end), sum.flatten());
             if !told.is_empty() {
                 let earlier = self.state.decode(message_pack(), &bytes, &told)?;
-                if sum.as_ref().map(|sum| self.state.encoded(message_pack(), &bytes, sum)).transpose()?.as_ref()
+                if sum.as_ref().and_then(|sum| self.state.encoded(message_pack(), &bytes, sum).ok()).as_ref()
                     == Some(&told)
                 {
                     continue;
@@ -331,7 +346,7 @@ impl<K: Key, V: 'static, A: Data> Operator for Slices<K, V, A> {
         for (key, windows) in self.changed.as_mut().map(std::mem::take).unwrap_or_default() {
             let (bytes, mut read) = (key::bytes_of(&key), BTreeMap::new());
             for &end in windows.range(self.progress.0 + 1..) {
-                if let Some(sum) = self.sum_of(&bytes, end, &mut read)? {
+                if let Some(Some(sum)) = scope.attempt_at(end - 1, &key, |_| self.sum_of(&bytes, end, &mut read))? {
                     self.tell(scope, key.clone(), end, (sum, false), Standing::Firm)?;
                 }
             }

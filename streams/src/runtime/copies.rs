@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 use flowstone_client::{Client, Consumer, OnOutOfRange, StartAt, StopAt};
 use tokio::task::JoinSet;
 
+use crate::engine::catching;
 use crate::error::{Error, ErrorKind, Result, panic_message};
 use crate::plan::Plan;
 
@@ -36,7 +37,8 @@ async fn read(consumer: &mut Consumer, plan: &Plan, index: usize, bytes: &Atomic
     while let Some(batch) = consumer.next_batch().await {
         for record in &batch? {
             let (topic, partition, offset) = (&copy.topic, record.partition(), record.offset());
-            let applied = catch_unwind(AssertUnwindSafe(|| (copy.apply)(record.into()))).map_err(|panic| {
+            let apply = || catching(plan.settings.is_guarded, || (copy.apply)(record.into()));
+            let applied = catch_unwind(AssertUnwindSafe(apply)).map_err(|panic| {
                 let place = format!("offset {offset} of partition {partition} of topic `{topic}`");
                 Error::new(ErrorKind::Step, format!("`everywhere` panicked at {place}: {}", panic_message(&*panic)))
             })?;

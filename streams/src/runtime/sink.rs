@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use super::commit::dead_letter;
 use super::prepare::record_bytes_max;
 use crate::api::{Row, Sink};
-use crate::engine::{CORRECTION, OwnedRecord};
+use crate::engine::{CORRECTION, OwnedRecord, catching};
 use crate::error::{BoxError, Error, ErrorKind, Result, panic_message};
 use crate::key::{self, Key};
 use crate::plan::{Plan, sink_group};
@@ -139,6 +139,7 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
     async fn wait_after(&mut self, error: BoxError) {
         let causes: String =
             std::iter::successors(error.source(), |cause| cause.source()).map(|it| format!(": {it}")).collect();
+        self.plan.counters.failures_of(&self.name).inc();
         let pause = self.backoff.failed(RETRY_FIRST..=RETRY_MAX);
         tracing::warn!("sink `{}` has failed, and tries again in {pause:?}: {error}{causes}", self.name);
         tokio::time::sleep(pause).await;
@@ -183,7 +184,7 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
         {
             let decoded = match record.value_bytes() {
                 Some(bytes) => self.row(record, bytes).map(|row| values.push(row)),
-                None => row(record, ()).map(|row| tombstones.push(row)),
+                None => catching(self.plan.settings.is_guarded, || row(record, ())).map(|row| tombstones.push(row)),
             };
             bad = decoded.err().map(|reason| (record, reason));
         }
@@ -204,7 +205,7 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
     }
 
     fn row(&self, record: RecordRef<'_>, value: &[u8]) -> Result<Row<K, V>, String> {
-        row(record, self.topic.codec.of_record(value)?)
+        catching(self.plan.settings.is_guarded, || row(record, self.topic.codec.of_record(value)?))
     }
 
     async fn reject(&mut self, record: RecordRef<'_>, reason: &str) -> Result<()> {
@@ -230,7 +231,7 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
             };
             match send.await {
                 Err(error) if error.is_retriable() => tokio::time::sleep(RETRY_FIRST).await,
-                sent => return Ok(sent.map(drop)?),
+                sent => return Ok(sent.map(|_| _ = self.plan.counters.dead_letters.inc())?),
             }
         }
     }

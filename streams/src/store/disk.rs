@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use fjall::compaction::Leveled;
@@ -42,6 +42,8 @@ struct Space {
     /// The lock is held while the buffer is written to the disk, so that a read finds each entry in one of the two.
     buffer: Mutex<Buffer>,
     buffer_bytes: AtomicUsize,
+    /// A write locks this before the buffer. Queries share it, and await nothing meanwhile.
+    gate: RwLock<()>,
 }
 
 struct DiskStore {
@@ -82,7 +84,8 @@ impl DiskStores {
 
 impl Stores for DiskStores {
     fn open(&self, name: &str) -> Result<Arc<dyn Store>> {
-        let new = Space { keyspace: self.keyspace(name)?, buffer: Mutex::default(), buffer_bytes: AtomicUsize::new(0) };
+        let (buffer, buffer_bytes, gate) = Default::default();
+        let new = Space { keyspace: self.keyspace(name)?, buffer, buffer_bytes, gate };
         let space = locked(&self.0.spaces).entry(name.to_owned()).or_insert_with(|| Arc::new(new)).clone();
         Ok(Arc::new(DiskStore { shared: self.0.clone(), space }))
     }
@@ -177,6 +180,7 @@ impl Store for DiskStore {
     }
 
     fn write(&self, entries: &Entries) -> Result<()> {
+        let _closed = self.space.gate.write();
         let mut buffer = locked(&self.space.buffer);
         buffer.write(entries);
         self.space.buffer_bytes.store(buffer.bytes(), Ordering::Relaxed);
@@ -191,9 +195,14 @@ impl Store for DiskStore {
     }
 
     fn load(&self, entries: &Entries) -> Result<()> {
+        let _closed = self.space.gate.write();
         let mut buffer = locked(&self.space.buffer);
         self.shared.flush(&self.space, &mut buffer)?;
         self.shared.checked(self.space.write_table(entries.iter()))
+    }
+
+    fn hold(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        Some(self.space.gate.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn bytes(&self) -> u64 {

@@ -6,7 +6,7 @@ mod entries;
 mod folder;
 mod memory;
 
-use std::sync::Arc;
+use std::sync::{Arc, RwLockReadGuard};
 
 use crate::error::Result;
 
@@ -39,6 +39,12 @@ pub(crate) trait Store: Send + Sync {
     /// Writes many sorted entries, as [`write`](Self::write) does.
     fn load(&self, entries: &Entries) -> Result<()> {
         self.write(entries)
+    }
+
+    /// Makes writes wait until the result is dropped, so that several reads see one commit. Returns `None` if only one
+    /// thread uses the store.
+    fn hold(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        None
     }
 
     /// Returns about how much space the store takes.

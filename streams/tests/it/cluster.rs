@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_client::{AlterTopic, Record};
-use flowstone_streams::{App, Found, TaskState, Topic, Window, Windowed, json, text};
+use flowstone_streams::{App, Found, FoundRange, Keys, TaskState, Timestamp, Topic, Window, Windowed, json, text};
 use flowstone_test_support::until;
 
 use crate::support::{self, Brokers};
@@ -111,6 +111,17 @@ async fn second_process_takes_half_of_the_tasks_and_follows_the_rest() {
     let answers = [first.get::<_, u64>("counts", &key).await.unwrap(), second.get("counts", &key).await.unwrap()];
     let (here, elsewhere) = (Found::Here(Some(1)), |name: &str| Found::Elsewhere(name.to_owned()));
     assert!(answers == [here.clone(), elsewhere("first")] || answers == [elsewhere("second"), here], "{answers:?}");
+    let (mut rows, mut missing) = (Vec::new(), Vec::new());
+    for (running, other) in [(&first, "second"), (&second, "first")] {
+        let found = running.range::<String, u64>("counts", &Keys::range(..)).await.unwrap();
+        let FoundRange::Part(page, tasks) = found else { panic!("half of the tasks gave {found:?}") };
+        assert!(tasks.iter().all(|task| task.owner.as_deref() == Some(other)), "{tasks:?}");
+        rows.extend(page.rows);
+        missing.extend(tasks.iter().map(|task| task.number));
+    }
+    rows.sort();
+    missing.sort_unstable();
+    assert_eq!((rows, missing), (vec![("a".to_owned(), 1), ("b".to_owned(), 1)], vec![0, 1, 2, 3]));
     first.stop().await.unwrap();
     brokers.send([Record::to("lines").value("a b")]).await;
     expect_counts(&brokers, &[("a", 2), ("b", 2)]).await;
@@ -131,5 +142,11 @@ async fn window_behind_shuffle_closes_when_partitions_are_quiet() {
     let running = app.start(&brokers.client).await.unwrap();
     let result = until("the window", async || brokers.records("windows").await.pop()).await;
     assert_eq!(support::text(result.value_bytes()), r#"{"start":1000,"end":2000,"value":2,"is_final":true}"#);
+    let (key, window) =
+        ("a".to_owned(), Windowed { start: Timestamp(1000), end: Timestamp(2000), value: 2_u64, is_final: true });
+    let kept = Found::Here(Some(vec![window]));
+    until("the kept window", async || running.windows_since("seconds", &key, Timestamp(0)).await.unwrap() == kept)
+        .await;
+    assert_eq!(running.windows::<_, u64>("seconds", &key).await.unwrap(), Found::Here(None));
     running.stop().await.unwrap();
 }

@@ -217,6 +217,38 @@ async fn timer_finds_unshipped_order_and_pattern_finds_probed_card() {
     program.interrupt().await;
 }
 
+#[tokio::test]
+async fn change_capture_follows_events_with_and_without_schemas_and_stops_at_a_wrong_one() {
+    let (customers, orders) = ("db.public.customers", "db.public.orders");
+    let brokers = broker_with("db.public.customers db.public.orders sales sales-by-country").await;
+    let wrapped = |payload: &str| format!(r#"{{"schema":{{"type":"struct"}},"payload":{payload}}}"#);
+    let customer = |country: &str| {
+        let event = format!(r#"{{"after":{{"id":7,"name":"Ada","country":"{country}"}}}}"#);
+        Record::to(customers).key(wrapped(r#"{"id":7}"#)).value(wrapped(&event))
+    };
+    let key = |id: i64| Record::to(orders).key(format!(r#"{{"id":{id}}}"#));
+    let order = |id, parent: &str| key(id).value(format!(r#"{{"after":{{"customer_id":{parent},"cents":5}}}}"#));
+    let counts_become = async |wanted: [Option<&str>; 2]| {
+        until("the counts", async || {
+            let records = brokers.records("sales-by-country").await;
+            let newest = |key: &[u8]| records.iter().rfind(|it| it.key_bytes() == Some(key))?.value_bytes();
+            [newest(b"CH"), newest(b"SE")] == wanted.map(|count| count.map(str::as_bytes))
+        })
+        .await;
+    };
+    brokers.send([customer("CH"), order(1, "7"), order(2, "7"), order(3, "7"), order(4, "7"), order(5, "null")]).await;
+    let mut program = Program::start(&brokers, "change_capture", &[]);
+    counts_become([Some("4"), None]).await;
+    // An event and a tombstone each delete a row by themselves.
+    brokers.send([key(1).value(r#"{"after":null}"#), key(2), order(3, "null"), customer("SE")]).await;
+    counts_become([None, Some("1")]).await;
+
+    // This is no event, and must not pass for a deletion.
+    brokers.send([key(4).value(r#"{"customer_id":7,"cents":5}"#)]).await;
+    let status = until("the program's end", async || program.process.child.try_wait().unwrap()).await;
+    assert_eq!(status.code(), Some(1));
+}
+
 /// Returns the response of the example `queries` at this address.
 async fn ask(address: &str, account: &str) -> String {
     let (mut socket, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
@@ -238,6 +270,7 @@ async fn query_is_redirected_to_the_owner_and_answered_after_that_has_stopped() 
     let (owner, first) = start().await;
     until("the balance", async || ask(&first, "ada").await == balance).await;
     assert_eq!(ask(&first, "bob").await, "HTTP/1.0 404 Not Found\r\n\r\n");
+    assert!(ask(&first, "ad*").await.contains(r#"rows: [("ada", 380)]"#));
     let (other, second) = start().await;
     let redirect = format!("HTTP/1.0 307 Temporary Redirect\r\nLocation: http://{first}/ada\r\n\r\n");
     assert_eq!(ask(&second, "ada").await, redirect);
@@ -330,7 +363,7 @@ fn crash_counts_no_word_twice() {
 #[test]
 fn every_block_of_the_manual_is_compiled() {
     let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let examples = ["word_count", "windows", "joins", "timers_and_patterns", "queries", "deliveries"];
+    let examples = ["word_count", "windows", "joins", "timers_and_patterns", "queries", "deliveries", "change_capture"];
     let paths = examples.map(|name| format!("examples/{name}.rs")).into_iter().chain(["tests/it/examples.rs".into()]);
     let sources: Vec<String> = paths.map(|path| squeezed(&read(&path))).collect();
     let page = read("../docs/streams.md");

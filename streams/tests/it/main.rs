@@ -2,9 +2,12 @@
 
 mod cluster;
 mod commands;
+mod compiler;
 mod event_sourcing;
 mod examples;
 mod faults;
 mod postgres;
 mod steps;
 mod support;
+mod tables;
+mod twin;

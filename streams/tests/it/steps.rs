@@ -1,21 +1,33 @@
 //! The steps of the public API, through `App::test`. All keys and values are text.
 //!
 //! An input such as `5 a x, >7 b y` has each record's time, key and value. `>` sends it to [`OTHER`] instead of [`IN`],
-//! and the value `-` is a tombstone. Results are written the same way, without times.
+//! and the value `-` is a tombstone. `+20` moves the clock by 20 ms. Results are written the same way, without times. A
+//! correction ends with the earlier value, in brackets.
 
+mod calendars;
 mod calls;
+mod corrections;
 mod dead_letters;
+mod expiry;
+mod foreign_keys;
+mod groups;
+mod guards;
+mod headers;
 mod joins;
+mod log;
+mod lookups;
 mod mistakes;
 mod patterns;
 mod processors;
+mod queries;
+mod sums;
 mod tables;
 mod time;
 mod windows;
 
 use std::time::Duration;
 
-use flowstone_streams::{Aggregate, App, InWindow, Stream, Test, Timestamp, Topic, text};
+use flowstone_streams::{Aggregate, App, InWindow, Stream, Test, TestRecord, Timestamp, Topic, text};
 use serde::{Deserialize, Serialize};
 
 type Texts = Stream<String, String>;
@@ -64,6 +76,10 @@ fn write_windows(windows: &InWindow<String, String>) {
 #[track_caller]
 fn send(test: &mut Test, input: &str) {
     for record in input.split(", ") {
+        if let Some(time) = record.strip_prefix('+') {
+            test.advance(ms(time.parse().unwrap()));
+            continue;
+        }
         let (topic, record) = record.strip_prefix('>').map_or((IN, record), |record| (OTHER, record));
         let [time, key, value] = record.split(' ').collect::<Vec<_>>()[..] else { panic!("`{record}` is no record") };
         let time = Timestamp(time.parse().unwrap());
@@ -76,8 +92,11 @@ fn send(test: &mut Test, input: &str) {
 
 #[track_caller]
 fn read(test: &mut Test, topic: Topic<String, String>) -> String {
-    let shown = |(key, value): (String, Option<String>)| format!("{key} {}", value.as_deref().unwrap_or("-"));
-    test.read_with_tombstones(topic).into_iter().map(shown).collect::<Vec<_>>().join(", ")
+    let shown = |record: TestRecord<String, String>| {
+        let earlier = record.earlier.map(|earlier| format!(" ({earlier})")).unwrap_or_default();
+        format!("{} {}{earlier}", record.key, record.value.as_deref().unwrap_or("-"))
+    };
+    test.read_records(topic).into_iter().map(shown).collect::<Vec<_>>().join(", ")
 }
 
 /// Sends an input, and returns the new records of [`OUT`].
@@ -88,9 +107,22 @@ fn results(test: &mut Test, input: &str) -> String {
 }
 
 /// Checks the results of steps that follow [`IN`]: as they are, and behind a shuffle with a crash after each record.
-/// Returns both tests.
+/// Returns both tests. Guarded steps must give the same results.
 #[track_caller]
 fn check(steps: &dyn Fn(&App, Texts), input: &str, expected: &str) -> [Test; 2] {
+    check_in(|| app().dead_letters("dead").guard_steps(), steps, input, expected);
+    check_in(app, steps, input, expected)
+}
+
+/// As [`check`], with partitions that are quiet after 100 ms.
+#[track_caller]
+fn check_quiet(steps: &dyn Fn(&App, Texts), input: &str, expected: &str) -> [Test; 2] {
+    check_in(|| app().quiet_after(Some(ms(100))).dead_letters("dead").guard_steps(), steps, input, expected);
+    check_in(|| app().quiet_after(Some(ms(100))), steps, input, expected)
+}
+
+#[track_caller]
+fn check_in(app: fn() -> App, steps: &dyn Fn(&App, Texts), input: &str, expected: &str) -> [Test; 2] {
     [false, true].map(|is_rough| {
         let app = app();
         let stream = app.stream(IN);

@@ -46,6 +46,11 @@ pub(super) struct OpenPage {
     records: Vec<u8>,
 }
 
+/// Returns whether the records of the page with this description still wait for their table.
+pub(crate) fn is_waiting(description: &[u8]) -> bool {
+    rmp_serde::from_slice::<Page>(description).is_ok_and(|page| !page.is_told)
+}
+
 impl Kept {
     /// Returns the index of the record that this withdrawal means.
     pub(super) fn withdraws(&self, earlier: &[Self]) -> Option<usize> {

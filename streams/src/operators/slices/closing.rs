@@ -56,7 +56,8 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
         for sums in entries.sorted((0..entries.len()).filter(is_complete)).chunk_by(|a, b| at(a).0 == at(b).0) {
             let bytes = at(&sums[0]).0;
             let key = K::decode(bytes).map_err(|error| self.state.undecodable(bytes, error))?;
-            let sum = merged((&self.state, &self.adder), bytes, sums.iter().filter_map(|index| at(index).1))?;
+            let parts = sums.iter().filter_map(|index| at(index).1);
+            let sum = scope.attempt_at(end - 1, &key, |_| merged((&self.state, &self.adder), bytes, parts))?.flatten();
             if is_firm && (sums[0] as usize) < of_oldest {
                 self.state.remove(entry(tag::OWN, oldest, bytes));
             }

@@ -2,7 +2,7 @@
 
 use flowstone_streams::{App, Within};
 
-use super::{OTHER, OUT, Texts, check, ms};
+use super::{LATE, OTHER, OUT, Texts, check, ms, read};
 
 fn inner(within: Within) -> impl Fn(&App, Texts) {
     move |app, left| left.join("pairs", &app.stream(OTHER), within, |left, right| format!("{left}{right}")).to(OUT)
@@ -17,10 +17,14 @@ fn join_includes_both_ends_of_its_span() {
 }
 
 #[test]
-fn record_further_behind_than_the_grace_is_counted_and_dropped() {
-    let join = inner(Within::after(ms(10)).grace(ms(5)));
-    for mut test in check(&join, "20 a x, 15 a y, 14 a z, >20 a p", "a xp, a yp") {
-        assert_eq!(test.late_records(), 1);
+fn record_counts_until_its_window_and_the_grace_have_passed() {
+    let within = Within::after(ms(10)).grace(ms(5));
+    let join = |app: &App, left: Texts| {
+        within.late(&left).merge(&within.late(&app.stream(OTHER))).to(LATE);
+        inner(within)(app, left);
+    };
+    for mut test in check(&join, ">10 a p, >25 b q, 20 b x, 5 a y, 4 a l, >10 a r, >9 a m", "b xq, a yp, a yr") {
+        assert_eq!((test.late_records(), read(&mut test, LATE).as_str()), (2, "a l, a m"));
     }
 }
 

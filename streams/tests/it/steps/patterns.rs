@@ -2,7 +2,7 @@
 
 use flowstone_streams::{App, Pattern};
 
-use super::{OUT, Texts, check, ms};
+use super::{LATE, OUT, Texts, check, check_quiet, ms, read};
 
 fn is(kind: char) -> impl Fn(&String) -> bool {
     move |value| value.starts_with(kind)
@@ -48,4 +48,23 @@ fn events_within_the_grace_match_in_order_of_time() {
     for mut test in check(&pattern, "6 k b1, 0 k a1, 20 j x", "") {
         assert_eq!(test.late_records(), 1);
     }
+}
+
+#[test]
+fn late_has_the_events_that_could_have_matched() {
+    let late = |_: &App, stream: Texts| a().then(is('b')).late(&stream).to(LATE);
+    let both = |app: &App, stream: Texts| {
+        [&late as &dyn Fn(&App, Texts), &detect(|| a().then(is('b')))].iter().for_each(|it| it(app, stream.clone()))
+    };
+    for mut test in check(&both, "6 k b1, 5 k a1, 5 k x", "") {
+        assert_eq!(read(&mut test, LATE), "k a1");
+    }
+}
+
+#[test]
+fn event_after_a_pause_changes_a_match_that_the_clock_has_caused() {
+    let (then, next) = (detect(|| a().then(is('b')).grace(ms(5))), detect(|| a().next(is('b')).grace(ms(5))));
+    check_quiet(&then, "0 k a1, 4 k b1, +200, 2 k a2, +200", "k a1b1, k a2b1 (a1b1)");
+    check_quiet(&next, "0 k a1, 4 k b1, +200, 2 k x, +200", "k a1b1, k - (a1b1)");
+    check_quiet(&then, "4 k b1, +200, 2 k a1, +200, 5 k b2, +200", "k a1b1");
 }

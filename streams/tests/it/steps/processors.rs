@@ -2,7 +2,7 @@
 
 use flowstone_streams::{App, BoxError, Context, ErrorKind, Processor, Test, Timestamp, Window};
 
-use super::{IN, LATE, OUT, Texts, app, check, ms, read, results, send, write_windows};
+use super::{IN, LATE, OTHER, OUT, Texts, app, check, check_quiet, ms, read, results, send, write_windows};
 
 /// Does what a value says, in steps between `+`. A timer emits the key's state and its own time.
 struct Obedient;
@@ -98,4 +98,25 @@ fn error_without_dead_letters_stops_the_app_and_commits_nothing_of_the_record() 
     let error = test.failure().unwrap();
     assert!(error.kind() == ErrorKind::BadRecord && error.to_string().contains("`orders` at"), "{error}");
     assert_eq!(read(&mut test, OUT), "a x");
+}
+
+#[test]
+fn timer_that_the_clock_has_fired_is_undone_by_an_earlier_record() {
+    check_quiet(&obey, "0 a keep:x+at:10, +200, 9 a sleep, +200", "a x@10, a - (x@10)");
+    check_quiet(&obey, "0 a keep:x+at:10, +200, 9 a at:20, +200", "a x@10, a - (x@10), a x@20");
+    check_quiet(&obey, "0 a keep:x+at:10, +200, 9 b pass, 10 a at:20, +200", "a x@10, a @20");
+}
+
+#[test]
+fn processor_gets_the_correction_of_a_window_but_not_that_of_a_lookup() {
+    let of_window = |_: &App, stream: Texts| {
+        let counts = stream.window(Window::tumbling(ms(10))).count("counts");
+        counts.map(|counted| format!("emit:{}", counted.value)).process("orders", Obedient).to(OUT);
+    };
+    check_quiet(&of_window, "0 a x, +200, 1 a x, +200", "a 1, a 2");
+    let of_lookup = |app: &App, stream: Texts| {
+        let orders = stream.lookup(&app.table(OTHER), |_, found| format!("emit:{found:?}"));
+        orders.process("orders", Obedient).to(OUT);
+    };
+    check(&of_lookup, "5 a x, >4 a p", "a None");
 }

@@ -2,7 +2,7 @@
 
 use flowstone_streams::{App, ErrorKind, Test, Timestamp, Window};
 
-use super::{IN, LATE, OUT, Texts, app, check, moved, ms, read, results, send, write_windows};
+use super::{IN, LATE, OUT, Texts, app, check, check_in, moved, ms, read, results, send, write_windows};
 
 /// Returns a test of windows of 10 ms behind a shuffle.
 fn tumbling(app: App, partitions: i32, timed: fn(Texts) -> Texts) -> Test {
@@ -25,7 +25,7 @@ fn event_time_replaces_the_timestamp() {
 fn time_before_1970_or_over_a_day_ahead_is_refused() {
     for (input, reason) in [("0 a -1", "before 1970"), ("0 a 86400001", "more than a day ahead")] {
         let mut test = tumbling(app(), 1, by_value);
-        assert_eq!(results(&mut test, "0 a 0, 0 a 86400000"), "a 0..10 0");
+        assert_eq!(results(&mut test, "0 a 0, 0 a 86400000, 0 a 86400000"), "a 0..10 0");
         send(&mut test, input);
         let error = test.failure().unwrap();
         assert!(error.kind() == ErrorKind::BadRecord && error.to_string().contains(reason), "{error}");
@@ -63,8 +63,48 @@ fn quiet_partitions_follow_the_clock_and_close_windows() {
     test.advance(ms(1));
     assert_eq!(read(&mut test, OUT), "a 0..10 x");
     test.crash();
-    assert_eq!(results(&mut test, "9 a l"), "");
-    assert_eq!(read(&mut test, LATE), "a l");
+    assert_eq!(results(&mut test, "9 a y, +100"), "a 0..10 xy (0..10 x)");
+    assert_eq!(read(&mut test, LATE), "");
+}
+
+#[test]
+fn partition_that_is_silent_for_longer_than_correct_for_makes_records_late() {
+    let app = || app().quiet_after(Some(ms(100))).correct_for(ms(1000));
+    let windows = |_: &App, stream: Texts| write_windows(&stream.window(Window::tumbling(ms(10))));
+    check_in(app, &windows, "0 a x, +500, +499, 9 a y, +100", "a 0..10 x, a 0..10 xy (0..10 x)");
+    for mut test in check_in(app, &windows, "0 a x, +500, +510, 9 a l, +100", "a 0..10 x") {
+        assert_eq!(read(&mut test, LATE), "a l");
+    }
+}
+
+#[test]
+fn jump_counts_once_the_next_record_confirms_it() {
+    // The times are in the values, so that the clock stays at 0.
+    let rows = [
+        ("1 500 2 10", "a 0..10 12", ""),
+        ("500 1 2 10", "a 0..10 12", ""),
+        ("1 500 2 501 3 10", "a 0..10 123", ""),
+        ("1 100 2", "a 0..10 1", "a 2"),
+        ("1 500 450 2", "a 0..10 1", "a 450, a 2"),
+        ("1 500 900 2", "a 0..10 1", "a 2"),
+        // Two wrong clocks that disagree.
+        ("1 900 500 2 10", "a 0..10 12", ""),
+    ];
+    for (times, expected, late) in rows {
+        let mut test = tumbling(app().jump_max(ms(100)), 1, by_value);
+        for time in times.split(' ') {
+            send(&mut test, &format!("0 a {time}"));
+            test.crash();
+        }
+        assert_eq!([read(&mut test, OUT), read(&mut test, LATE)], [expected, late], "for {times}");
+    }
+}
+
+#[test]
+fn jump_that_the_clock_has_made_too_gives_results_and_no_late_record() {
+    let mut test = tumbling(app().jump_max(ms(100)), 1, |stream| stream);
+    assert_eq!(results(&mut test, "1 a x, 500 b z"), "a 0..10 x");
+    assert_eq!(results(&mut test, "2 a y, 10 b z"), "a 0..10 xy (0..10 x)");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use flowstone_streams::Window;
 
-use super::{LATE, check, ms, read, write_windows};
+use super::{IN, LATE, app, check, ms, read, results, write_windows};
 
 #[track_caller]
 fn check_window(window: Window, input: &str, expected: &str, late: &str) {
@@ -29,8 +29,10 @@ fn sliding_windows_share_records_and_skip_empty_spans() {
 }
 
 #[test]
-fn record_behind_its_step_is_late_for_all_sliding_windows() {
-    check_window(Window::sliding(ms(20), ms(10)), "15 a x, 9 a l, 30 b z", "a 0..20 x, a 10..30 x", "a l");
+fn record_counts_for_those_sliding_windows_that_are_open() {
+    let window = Window::sliding(ms(20), ms(10));
+    check_window(window, "15 a x, 9 a y, 30 b z", "a 0..20 xy, a 10..30 x", "");
+    check_window(window, "15 b x, 9 a y, 20 b z, 9 a l", "a 0..20 y, b 0..20 x", "a l");
 }
 
 #[test]
@@ -39,8 +41,22 @@ fn session_ends_one_gap_after_its_last_record() {
     check_window(window, "0 a x, 9 a y, 18 b z", "", "");
     check_window(window, "0 a x, 9 a y, 19 b z", "a 0..19 xy", "");
     check_window(window, "0 a x, 10 a y, 20 b z", "a 0..10 x, a 10..20 y", "");
-    check_window(window.grace(ms(5)), "10 a x, 5 a y, 4 a l, 24 b z", "", "a l");
+    check_window(window.grace(ms(5)), "20 a x, 6 b y, 5 c l, 21 b z", "b 6..16 y", "c l");
     check_window(window.grace(ms(5)), "10 a x, 5 a y, 25 b z", "a 5..20 yx", "");
+}
+
+#[test]
+fn record_behind_its_partition_joins_its_open_session() {
+    check_window(Window::session(ms(10)), "0 a x, 6 b y, 5 a z, 16 c w", "a 0..15 xz, b 6..16 y", "");
+}
+
+#[test]
+fn record_within_a_long_open_session_counts_however_old_it_is() {
+    let app = app();
+    write_windows(&app.stream(IN).window(Window::session(ms(10))));
+    let mut test = app.test();
+    assert_eq!(results(&mut test, "5 a x, 14 a x, 23 a x, 6 a y, 4 a l, 6 b l, 33 c z, 7 a l"), "a 5..33 xxxy");
+    assert_eq!(read(&mut test, LATE), "a l, b l, a l");
 }
 
 #[test]

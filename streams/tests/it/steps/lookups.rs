@@ -1,0 +1,83 @@
+//! Lookups by time: which value a record gets, whenever the table's changes arrive.
+
+use flowstone_streams::{App, Table};
+
+use super::{IN, OTHER, OUT, Texts, app, check, check_in, moved, ms, results};
+
+fn with_found(value: String, found: Option<&String>) -> String {
+    format!("{value}{}", found.map_or("!", String::as_str))
+}
+
+/// Returns the newest value of each key, through a shuffle.
+fn folded(app: &App) -> Table<String, String> {
+    moved(&app.stream(OTHER)).fold("newest", |newest: &mut String, value| *newest = value)
+}
+
+fn in_table(app: &App, stream: Texts) {
+    stream.lookup(&app.table(OTHER), with_found).to(OUT);
+}
+
+fn in_fold(app: &App, stream: Texts) {
+    stream.lookup(&folded(app), with_found).to(OUT);
+}
+
+#[test]
+fn record_behind_the_table_gets_the_value_of_its_time() {
+    let input = ">10 a p, >20 a q, >30 a r, 9 a w, 10 a x, 29 a y, 30 a z, 19 a v";
+    for steps in [in_table, in_fold] {
+        check(&steps, input, "a w!, a xp, a yq, a zr, a vp");
+    }
+    check(&in_table, ">10 a p, >20 a -, 19 a x, 20 a y", "a xp, a y!");
+    check(
+        &|app, stream| stream.lookup_newest(&app.table(OTHER), with_found).to(OUT),
+        ">10 a p, >20 a q, 9 a x",
+        "a xq",
+    );
+}
+
+#[test]
+fn change_from_before_a_record_corrects_its_result() {
+    for steps in [in_table, in_fold] {
+        check(
+            &steps,
+            "5 a x, 5 b y, 9 a z, >7 a p, >3 a q, >10 a r",
+            "a x!, b y!, a z!, a zp (z!), a xq (x!), a zq (zp)",
+        );
+    }
+}
+
+#[test]
+fn count_has_the_records_up_to_the_time_in_whichever_order_they_came() {
+    let steps = |app: &App, stream: Texts| {
+        stream.lookup(&moved(&app.stream(OTHER)).count("seen"), |_, count| format!("{count:?}")).to(OUT);
+    };
+    check(&steps, ">30 a p, >10 a p, >20 a p, 9 a x, 20 a x, 30 a x", "a None, a Some(2), a Some(3)");
+}
+
+#[test]
+fn table_keeps_old_values_for_the_history_and_a_record_from_before_gets_the_oldest() {
+    let app = || app().lookup_history(ms(100));
+    check_in(app, &in_table, ">10 a p, >20 a q, >200 a r, 119 b x, 15 a y, 150 b x, 15 a z", "b x!, a yp, b x!, a zq");
+    // The first result is firm by then.
+    check_in(app, &in_table, "5 a x, 200 a y, >1 a p", "a x!, a y!, a yp (y!)");
+}
+
+#[test]
+fn count_behind_a_lookup_has_each_record_once() {
+    let app = app();
+    let names = app.stream(IN).lookup(&app.table(OTHER), |_, name| name.cloned().unwrap_or("none".into()));
+    let _ = names.key_by(String::clone).count("by-name");
+    let mut test = app.test_with(3);
+    assert_eq!(results(&mut test, "5 a x, 6 a x, 7 b x, >6 a p, >1 b p"), "");
+    assert_eq!(["none", "p"].map(|name| test.get("by-name", &name.to_owned())), [Some(1_u64), Some(2)]);
+    results(&mut test, ">1 a p");
+    assert_eq!(["none", "p"].map(|name| test.get("by-name", &name.to_owned())), [None, Some(3_u64)]);
+}
+
+#[test]
+fn table_of_the_same_partition_goes_by_its_order() {
+    let app = app();
+    let stream = app.stream(IN);
+    stream.lookup(&stream.count("seen"), |_, count| format!("{count:?}")).to(OUT);
+    assert_eq!(results(&mut app.test(), "5 a x, 5 a x, 1 a x"), "a Some(1), a Some(2), a Some(3)");
+}
