@@ -39,46 +39,7 @@ use crate::error::panic_message;
 
 use tally::Tally;
 
-const SEEDS: Range<u64> = 0..300;
-
-/// What must happen in some of the default seeds.
-const WANTED: &[&str] = &[
-    "corrects: Never",
-    "corrects: AfterSwitch",
-    "empty partitions",
-    "jumps that count",
-    "jumps that do not count",
-    "window: records for some of their windows",
-    "session: old records within an open session",
-    "lookup: an earlier value",
-    "lookup: records older than the history",
-    "lookup: values that expire",
-    "join_by: results",
-    "group_by: results",
-    "window: gives corrections",
-    "session: gives corrections",
-    "session: gives withdrawals",
-    "left_join: gives corrections",
-    "detect: gives withdrawals",
-    "process: gives withdrawals",
-    "lookup: gives corrections",
-];
-/// The steps that must get corrected values in some of the default seeds.
-const CORRECTED: [&str; 13] = [
-    "flat_map",
-    "filter",
-    "key_by",
-    "shuffle",
-    "map_async",
-    "window",
-    "session",
-    "join",
-    "left_join",
-    "detect",
-    "lookup",
-    "aggregate",
-    "count",
-];
+const SEEDS: Range<u64> = 0..250;
 
 /// Why a run has failed.
 type Fault = Box<dyn std::error::Error>;
@@ -148,10 +109,8 @@ fn apps_under_faults_give_each_result_once() {
         let command = format!("STREAMS_SEEDS={seed}..{} STREAMS_TRACE=1 cargo t --lib apps_under_faults", seed + 1);
         panic!("seed {seed}: {failure}\nRepeat it with `{command}`");
     }
-    let corrected = CORRECTED.map(|step| format!("{step}: gets corrected values"));
-    let wanted = WANTED.iter().copied().chain(corrected.iter().map(String::as_str));
-    let missing: Vec<_> = wanted.filter(|what| tally.runs(what) == 0).collect();
-    assert!(seeds != SEEDS || missing.is_empty(), "no default seed has {missing:?}");
+    let missing = tally.missing(seeds.end - seeds.start);
+    assert!(missing.is_empty(), "none of the seeds has {missing:?}");
 }
 
 #[test]

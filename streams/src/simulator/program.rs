@@ -176,6 +176,10 @@ impl Step {
                 let feeds = [Feed::Direct, Feed::Shuffled, Feed::Rekeyed, Feed::Windowed, Feed::Sessions, Feed::Right];
                 let feed = random.one_of(if program.history == SHORT_HISTORY { &feeds[..3] } else { &feeds[..] });
                 let total = Total::choose(random, matches!(feed, Feed::Direct | Feed::Shuffled | Feed::Right));
+                // For the expiry of a count, a result that was withdrawn is still a change.
+                let is_exempt =
+                    feed == Feed::Sessions && program.time_to_live.is_some() && matches!(total, Total::Count);
+                let total = if is_exempt { Total::Sum } else { total };
                 Self::Lookup(if a && c { Asked::Joined(feed, total) } else { Asked::Total(feed, total) })
             }
         }

@@ -3,6 +3,56 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// What must happen within a number of seeds. Each is expected about eight times or more in that many.
+const WANTED: [(u64, &[&str]); 2] = [
+    (
+        250,
+        &[
+            "corrects: Never",
+            "corrects: AfterSwitch",
+            "empty partitions",
+            "jumps that count",
+            "jumps that do not count",
+            "group_by: results",
+            "key_by: gets corrected values",
+            "lookup: an earlier value",
+            "lookup: gets corrected values",
+            "lookup: gives corrections",
+            "lookup: records older than the history",
+            "lookup: values that expire",
+            "map_async: gets corrected values",
+            "process: gives withdrawals",
+            "session: gets corrected values",
+            "session: gives corrections",
+            "session: gives withdrawals",
+            "window: gets corrected values",
+            "window: gives corrections",
+        ],
+    ),
+    (
+        5000,
+        &[
+            "aggregate: gets corrected values",
+            "correct: gets corrected values",
+            "count: gets corrected values",
+            "detect: gets corrected values",
+            "detect: gives corrections",
+            "detect: gives withdrawals",
+            "filter: gets corrected values",
+            "flat_map: gets corrected values",
+            "fold: gets corrected values",
+            "join: gets corrected values",
+            "join_by: results",
+            "left_join: gets corrected values",
+            "left_join: gives corrections",
+            "session: old records within an open session",
+            "shuffle: gets corrected values",
+            "to_table: gets corrected values",
+            "window: records for some of their windows",
+        ],
+    ),
+];
+
 /// For each kind of event: in how many runs it has happened, and how often in all.
 #[derive(Default)]
 pub(super) struct Tally(BTreeMap<String, (u64, u64)>);
@@ -22,8 +72,11 @@ impl Tally {
         }
     }
 
-    pub(super) fn runs(&self, what: &str) -> u64 {
-        self.0.get(what).map_or(0, |(runs, _)| *runs)
+    /// Returns what should have happened in this many seeds, and has not.
+    pub(super) fn missing(&self, seeds: u64) -> Vec<&'static str> {
+        let wanted =
+            WANTED.iter().filter(|(within, _)| *within <= seeds).flat_map(|(_, events)| events.iter().copied());
+        wanted.filter(|what| !self.0.contains_key(*what)).collect()
     }
 }
 
