@@ -186,7 +186,7 @@ async fn run(access: &Access, command: Command, format: Format) -> Outcome {
 
 fn summary(resumed: &resume::Resumed) -> String {
     let app = &resumed.app;
-    if resumed.positions.is_empty() && resumed.stores.is_empty() && !resumed.restores {
+    if resumed.positions.is_empty() && resumed.stores.is_empty() && resumed.gaps.is_empty() && !resumed.restores {
         let flag = if resumed.at == At::Group { "--restore" } else { "--at group" };
         return format!("Nothing differs in app `{app}`. If it says that a changelog has lost records, use {flag}.");
     }

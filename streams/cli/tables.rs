@@ -58,13 +58,14 @@ pub(crate) fn describe(app: &Description) -> String {
 pub(crate) fn lag(lag: &Lag) -> String {
     let inputs = table(["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "TIME"], &lag.inputs, |input| {
         let it = &input.progress;
-        row![it.topic, it.partition, or_dash(it.committed), it.end, it.lag, or_dash(input.time.map(time))]
+        row![it.topic, it.partition, or_dash(it.committed), it.end, it.lag, or_dash(input.firm_time.map(time))]
     });
     let sinks = table(["SINK", "TOPIC", "PARTITION", "COMMITTED", "END", "LAG"], &lag.sinks, |sink| {
         let it = &sink.progress;
         row![sink.sink, it.topic, it.partition, or_dash(it.committed), it.end, it.lag]
     });
-    let remarks = lag.windows_wait_for.iter().map(awaited).chain(lag.state_kept_for.iter().map(quiet));
+    let waits = lag.windows_wait_for.iter().filter(|input| !input.is_quiet()).map(awaited);
+    let remarks = waits.chain(lag.state_kept_for.iter().map(quiet));
     sections([inputs, sinks, remarks.collect()])
 }
 
@@ -119,7 +120,9 @@ pub(crate) fn resume(resumed: &Resumed) -> String {
     let stores = table(["STORE", "PARTITION", "COMMITS-EXPECTED", "COMMITS-FOUND"], &resumed.stores, |it| {
         row![it.store, it.partition, it.commits_expected, it.commits_found]
     });
-    sections([positions, stores])
+    let gap =
+        |name| sentence(&format!("Store `{name}` may go on without the records that a version without it has read."));
+    sections([positions, stores, resumed.gaps.iter().map(gap).collect()])
 }
 
 /// Returns nothing if there are no items.

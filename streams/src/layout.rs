@@ -59,6 +59,8 @@ pub(crate) struct Layout {
     pub(crate) origins: BTreeMap<String, Origins>,
     /// The most bytes of key, value and headers that a written topic takes, by its name, as far as that is known.
     pub(crate) record_bytes_max: BTreeMap<String, usize>,
+    /// Whether the topic for dead letters is compacted, and so takes no record without a key.
+    pub(crate) compacts_letters: bool,
     /// Local state of another generation is thrown away.
     pub(crate) generation: u64,
     /// The manifest's count of the changes that exclude earlier versions.
@@ -76,6 +78,7 @@ impl Layout {
         let mut layout = Self {
             partitions: vec![0; plan.inputs.len()],
             partitioners: vec![KeyPartitioner::default(); plan.inputs.len()],
+            compacts_letters: false,
             version: 0,
             corrects: true,
             corrects_for: millis(plan.settings.correct_for.unwrap_or(USUAL_RETENTION)),

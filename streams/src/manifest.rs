@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::engine::Raw;
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::Layout;
-use crate::plan::{InputId, OperatorId, Plan, StorePlan, TimeSource};
+use crate::operators::ranks;
+use crate::plan::{InputId, OperatorId, Plan, Side, StorePlan, TimeSource};
 use crate::store::Pair;
 
 /// Version of all that the app stores: this manifest, `APP.tasks`, shuffles and changelogs.
@@ -84,6 +85,9 @@ pub(crate) struct StoreEntry {
     /// The sources from which those come, also through shuffles.
     #[serde(default)]
     sources: Vec<String>,
+    /// For a join of streams: words for what is behind its left and its right side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sides: Option<[BTreeSet<String>; 2]>,
     /// Whether its tasks read one source alone. A key then lies wherever its producer has put it, and nothing checks that.
     #[serde(default)]
     pub(crate) is_unchecked: Option<bool>,
@@ -129,6 +133,7 @@ impl StoreEntry {
             changelog,
             feeds: feeds.iter().map(|feed| plan.inputs[*feed].topic.clone()).collect(),
             sources: sources.into_iter().collect(),
+            sides: plan.sides.get(&store.name).map(|sides| sides.each_ref().map(|side| words_for(plan, side))),
             is_unchecked: Some(matches!(stage[..], [input] if !plan.inputs[input].is_shuffle())),
             has_gap: false,
         }
@@ -146,6 +151,13 @@ fn find_sources(plan: &Plan, input: InputId, found: &mut BTreeSet<String>) {
         TimeSource::Writers(clocks) => clocks.iter().for_each(|clock| find_sources(plan, clock.input, found)),
         _ => drop(found.insert(plan.inputs[input].topic.clone())),
     }
+}
+
+/// Returns what tells a side of a join from the other: its sources, the name of its stream, and the type of its values.
+fn words_for(plan: &Plan, side: &Side) -> BTreeSet<String> {
+    let mut names = BTreeSet::from([side.name.clone()]);
+    side.feeds.iter().for_each(|feed| find_sources(plan, *feed, &mut names));
+    names.iter().map(|name| format!("`{name}`")).chain([format!("the type `{}`", side.value)]).collect()
 }
 
 impl ShuffleEntry {
@@ -175,6 +187,13 @@ impl Manifest {
     /// Returns whether the app has the format with corrections.
     pub(crate) fn corrects(&self) -> bool {
         self.app.format == FORMAT
+    }
+
+    /// Returns whether another version has taken over since `layout` was made, or has read past one of its stores.
+    pub(crate) fn outdates(&self, layout: &Layout) -> bool {
+        let has_gap = |name: &String| self.stores.get(name).is_some_and(|store| store.has_gap);
+        (self.app.version, self.corrects()) != (layout.version, layout.corrects)
+            || layout.plan.stores().any(|(_, store)| has_gap(&store.name))
     }
 
     /// Returns whether the version that has started last reads a topic.
@@ -222,7 +241,8 @@ impl Manifest {
     pub(crate) fn with(&self, layout: &Layout) -> Self {
         let (plan, mut next) = (&layout.plan, self.clone());
         let is_read = |topic: &String| plan.inputs.iter().any(|input| input.topic == *topic);
-        for (name, store) in next.stores.iter_mut().filter(|(_, store)| store.kind != LOOKUP) {
+        for (name, store) in next.stores.iter_mut().filter(|(_, store)| ![LOOKUP, ranks::KIND].contains(&&*store.kind))
+        {
             store.has_gap |=
                 store.sources.iter().any(is_read) || store.sources.is_empty() && self.app.stores.contains(name);
         }

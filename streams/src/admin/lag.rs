@@ -40,8 +40,14 @@ pub struct InputLag {
     pub progress: Progress,
     /// The partition's time at its last commit, in milliseconds since 1970. `None` if it has shown none.
     pub time: Option<i64>,
-    /// The time that its records have proved. It is behind `time` while the partition is quiet.
+    /// The time that its records have shown. It is behind `time` while the partition is quiet.
     pub firm_time: Option<i64>,
+}
+
+impl InputLag {
+    pub fn is_quiet(&self) -> bool {
+        self.time > self.firm_time && self.progress.lag == 0
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -59,7 +65,7 @@ pub async fn lag(access: &Access, name: &str) -> Outcome<Lag> {
         let record = ledgers.get(progress.partition as usize).and_then(|ledger| ledger.inputs.get(&progress.topic));
         inputs.push(InputLag {
             time: record.map(|it| it.provisional.unwrap_or(it.time)).filter(|time| *time > NO_TIME),
-            firm_time: record.map(|it| it.time).filter(|time| *time > NO_TIME),
+            firm_time: record.map(|it| it.jump.unwrap_or(it.time)).filter(|time| *time > NO_TIME),
             progress,
         });
     }
@@ -67,8 +73,8 @@ pub async fn lag(access: &Access, name: &str) -> Outcome<Lag> {
         |topic: &str| app.manifest.app.inputs.iter().any(|it| it.topic == topic && it.is_timed && !it.is_shuffle);
     let awaited = inputs.iter().filter(|input| is_awaited(&input.progress.topic));
     let windows_wait_for = awaited.clone().min_by_key(|input| (input.time, Reverse(input.progress.lag))).cloned();
-    let is_quiet = |input: &&InputLag| input.time > input.firm_time && input.progress.lag == 0;
-    let state_kept_for = awaited.min_by_key(|input| (input.firm_time, !is_quiet(input))).filter(is_quiet).cloned();
+    let state_kept_for =
+        awaited.min_by_key(|input| (input.firm_time, !input.is_quiet())).filter(|it| it.is_quiet()).cloned();
     Ok(Lag { app: name.to_owned(), inputs, sinks: of_sinks(&app).await?, windows_wait_for, state_kept_for })
 }
 

@@ -41,6 +41,8 @@ pub struct Resumed {
     pub dry_run: bool,
     pub positions: Vec<Moved>,
     pub stores: Vec<Accepted>,
+    /// The stores that may return, although a version without them has read their sources.
+    pub gaps: Vec<String>,
     /// Whether every process throws its local state away at its next start.
     pub restores: bool,
 }
@@ -115,7 +117,8 @@ pub async fn resume(access: &Access, name: &str, wanted: Wanted) -> Outcome<Resu
     let mut next = app.manifest.clone();
     next.generation = next.generation.wrapping_add(restores.into());
     // A store that comes back may lack records, as any state at the group's positions may.
-    next.stores.values_mut().for_each(|store| store.has_gap &= at == At::State);
+    let accepted = next.stores.iter_mut().filter(|_| at == At::Group);
+    let gaps = accepted.filter_map(|(name, store)| std::mem::take(&mut store.has_gap).then(|| name.clone())).collect();
     if !dry_run {
         let changed = next.records_since(&app.manifest).into_iter().map(|record| (0, record)).collect();
         access.write(&manifest_topic(name), changed).await?;
@@ -126,7 +129,7 @@ pub async fn resume(access: &Access, name: &str, wanted: Wanted) -> Outcome<Resu
     if !dry_run {
         access.write(&tasks_topic(name), records).await?;
     }
-    Ok(Resumed { app: name.to_owned(), at, dry_run, positions, stores, restores })
+    Ok(Resumed { app: name.to_owned(), at, dry_run, positions, stores, gaps, restores })
 }
 
 async fn facts<'a>(

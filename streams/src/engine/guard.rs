@@ -93,8 +93,11 @@ impl Scope {
         }
         let (key, time, letters) = (key(), self.moment.time, self.outbox.dead_letters.len());
         self.reject(format_args!("{reason} (key {}, time {time})", key::shown(&key)))?;
-        if let Some(OwnedRecord { key: theirs, .. }) = self.outbox.dead_letters.get_mut(letters) {
-            *theirs = Some(key).filter(|key| !key.is_empty());
+        if let Some(topic) = &self.layout.plan.settings.dead_letters
+            && let Some(letter) = self.outbox.dead_letters.get_mut(letters).filter(|_| !key.is_empty())
+        {
+            let keyed = OwnedRecord { key: Some(key), ..std::mem::take(letter) };
+            *letter = keyed.fitted(|bytes| self.layout.limit_below(topic, bytes));
         }
         Ok(())
     }

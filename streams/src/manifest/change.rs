@@ -3,6 +3,7 @@
 //! | change | needs |
 //! |---|---|
 //! | another kind or key of a store, another source of time | refused |
+//! | the sides of a join are swapped | refused |
 //! | a store that has missed records comes back | refused |
 //! | a store's records no longer pass a shuffle, or come from another source | refused |
 //! | a shuffle or a lookup is gone, or has other types | no [`Leftover`] |
@@ -86,6 +87,12 @@ fn store_refusal(
             renamed.unwrap_or_default()
         ));
     }
+    if let Some((what, from, to)) = changed_side(old, new) {
+        return Some(format!(
+            "has kept {what} as the {from} side of its join, but this program makes that the {to} side: records would meet \
+             those of their own stream. Swap the sides back. Or give the step a new name, so that it starts empty, or {reset}"
+        ));
+    }
     if old.has_gap {
         return Some(format!(
             "lacks the records that a version without it has read. Go on without them: stop the app, and run \
@@ -101,6 +108,16 @@ fn store_refusal(
              empty, or {reset}",
             new.feeds[0]
         )
+    })
+}
+
+/// Returns something that only one side of a join has had, and only the other has now, with the names of those sides.
+fn changed_side<'a>(old: &'a StoreEntry, new: &StoreEntry) -> Option<(&'a String, &'static str, &'static str)> {
+    const NAMES: [&str; 2] = ["left", "right"];
+    let (old, new) = (old.sides.as_ref()?, new.sides.as_ref()?);
+    [(0, 1), (1, 0)].into_iter().find_map(|(from, to)| {
+        let what = old[from].difference(&old[to]).find(|it| new[to].contains(*it) && !new[from].contains(*it))?;
+        Some((what, NAMES[from], NAMES[to]))
     })
 }
 

@@ -1,7 +1,7 @@
 //! Chooses the partitioner of each stage, so that keys meet each other and their state.
 //!
 //! The manifest names the partitioner of each store. But the state of a lone source lies where its producers have put the
-//! keys, whatever the topic's setting said. So before keys are placed anew, the store's changelog is read.
+//! keys, whatever the topic's setting said. So before keys get other partitions, the store's changelog is read.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use flowstone_client::placement::KeyPartitioner;
 use flowstone_client::{AlterTopic, Client, ErrorCode, NewTopic};
 
+use crate::engine::LETTER_BYTES_MIN;
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{Existing, Layout, Purpose};
 use crate::origins::Origins;
@@ -52,6 +53,7 @@ pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>, instance: &str) -
 
 async fn attempt(client: &Client, plan: &Arc<Plan>, instance: &str) -> Result<Arc<Layout>> {
     let mut topics = sources(client, plan).await?;
+    let compacts_letters = check_dead_letters(client, plan).await?;
     let internal = Layout::new(plan.clone(), topics.clone(), 0)?.internal_topics();
     for (topic, ..) in &internal {
         topics.extend(existing(client, topic).await?.map(|found| (topic.clone(), found)));
@@ -68,7 +70,8 @@ async fn attempt(client: &Client, plan: &Arc<Plan>, instance: &str) -> Result<Ar
     let made = futures::future::try_join_all(made).await?;
     topics.extend(wanted.into_iter().map(|(topic, ..)| topic).zip(made));
     let Layout { partitioners, generation, version, corrects, .. } = layout;
-    let mut layout = Layout { partitioners, version, corrects, ..Layout::new(plan.clone(), topics, generation)? };
+    let mut layout =
+        Layout { partitioners, version, corrects, compacts_letters, ..Layout::new(plan.clone(), topics, generation)? };
     if corrects && plan.settings.correct_for.is_none() {
         layout.corrects_for = format::longest_retention(client, plan).await;
     }
@@ -77,6 +80,34 @@ async fn attempt(client: &Client, plan: &Arc<Plan>, instance: &str) -> Result<Ar
         layout.record_bytes_max.extend(record_bytes_max(client, topic).await.map(|bytes| (topic.to_owned(), bytes)));
     }
     Ok(Arc::new(layout))
+}
+
+/// Returns whether the topic for dead letters is compacted.
+///
+/// # Errors
+/// It takes too few bytes for a letter that names its record.
+async fn check_dead_letters(client: &Client, plan: &Plan) -> Result<bool> {
+    let (app, Some(topic)) = (&plan.name, &plan.settings.dead_letters) else { return Ok(false) };
+    let (bytes_max, is_compacted) = tokio::join!(record_bytes_max(client, topic), is_compacted(client, topic));
+    if bytes_max.is_some_and(|bytes| bytes < LETTER_BYTES_MIN) {
+        let least = LETTER_BYTES_MIN + BATCH_BYTES;
+        let message = format!(
+            "the dead letters of app `{app}` do not fit into `{topic}`: raise its `max.message.bytes` to {least} or more"
+        );
+        return Err(Error::new(ErrorKind::Setup, message));
+    }
+    if is_compacted {
+        tracing::warn!(
+            "`{topic}` is compacted, so it keeps only the last dead letter of app `{app}` for each key; set its \
+             `cleanup.policy` to `delete`"
+        );
+    }
+    Ok(is_compacted)
+}
+
+/// Returns false also if that is not known.
+pub(super) async fn is_compacted(client: &Client, topic: &str) -> bool {
+    setting(client, topic, "cleanup.policy").await.is_some_and(|policy| policy.contains("compact"))
 }
 
 /// Looks up which inputs and changelogs were restored from a backup.

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+const VALUE: &str = "`Bare` must be `Clone` and `Send` to flow from step to step; does it lack `#[derive(Clone)]`?";
 const DATA: &str = "`Plain` must be `Clone`, `Send`, `Serialize` and `Deserialize` to be kept as state or shuffled";
 
 /// Statements with one mistake each, and the first line of its only error. `plain` is a stream of `Plain`.
-const MISTAKES: [(&str, &str); 11] = [
-    ("texts.map(|_| Bare)", "`Bare` must be `Clone` and `Send` to flow from step to step"),
+const MISTAKES: [(&str, &str); 12] = [
+    ("texts.map(|_| Bare)", VALUE),
+    ("|app: App, topic: Topic<u64, Bare>| app.stream(topic)", VALUE),
     ("texts.key_by(|_| 1u8)", "`u8` cannot be the key of a record"),
     ("texts.sum(\"sums\", |_| 1u8)", "`sum` cannot add up `u8`"),
     ("texts.aggregate::<String>(\"sums\")", "`String` cannot add up values of `String`"),

@@ -7,10 +7,12 @@ use serde_bytes::ByteBuf;
 use super::Table;
 use super::to_table::Row;
 use crate::api::Stream;
-use crate::api::lineage::Lineage;
+use crate::api::lineage::{Lineage, NewStore, TimeUse};
 use crate::engine::Raw;
 use crate::key::{self, Key};
+use crate::layout::Layout;
 use crate::operators::follower::{Follow, Note};
+use crate::operators::ranks::{self, Ranks};
 use crate::plan::{Decoder, InputId, StepId};
 use crate::topic::{Codec, Data, Value};
 
@@ -24,6 +26,9 @@ impl<K: Key, V: Value> Table<K, V> {
     /// Call it directly on [`App::table`](crate::App::table) or [`Stream::to_table`], before any other step. The table's
     /// store then lies behind the shuffle, and keeps its name. Any other table stays where it is, and is copied into the
     /// store `NAME.shuffled`, so its source still cannot grow.
+    ///
+    /// If a key has records in several partitions, the one with its latest time has the value, also for a tombstone. Within
+    /// a partition, the order decides. The store `NAME.table.order` notes this for the keys of the last hour.
     #[must_use]
     #[track_caller]
     pub fn shuffle(mut self) -> Self
@@ -76,7 +81,7 @@ impl<K: Key, V: Value> Table<K, V> {
         let index = self.lineage.plan().inputs[source].decoders.len() - 1;
         let records = Stream::<K, Option<ByteBuf>>::new(self.lineage.clone());
         let reroute: Reroute = Box::new(move |name, step| {
-            let (behind, out) = (records.shuffled(name, step), records.outlet.clone());
+            let (behind, out) = (records.shuffled_changes(name, step), records.outlet.clone());
             // A bad record is refused here, so that the error and the dead letter name the user's topic.
             let send: Decoder = Box::new(move |scope, raw| {
                 scope.step = step;
@@ -95,5 +100,26 @@ impl<K: Key, V: Value> Table<K, V> {
             behind.lineage
         });
         Self { reroute: Some(reroute), ..self }
+    }
+}
+
+impl<K: Key, V: Data> Stream<K, V> {
+    /// Sends the changes of a table through a shuffle. Leaves out those that another partition has outdated.
+    pub(super) fn shuffled_changes(&self, name: &str, step: StepId) -> Self {
+        // A table of such results goes by their times itself.
+        if self.lineage.is_correctable {
+            return self.shuffled(name, step);
+        }
+        let sent = self.then(step, |scope, key, change, out| {
+            let partition = scope.number;
+            out.push(scope, key, (partition, change))
+        });
+        let (behind, name) = (sent.shuffled(name, step), format!("{name}.order"));
+        let store = NewStore { name: &name, kind: ranks::KIND.to_owned(), step, time: TimeUse::Forgets, query: None };
+        let id = behind.lineage.store::<K, _>(store, |state, _: &Layout, _| Ranks::<K>::open(state));
+        behind.then(step, move |scope, key, (partition, change), out| {
+            let counts = scope.with(id, |ranks: &mut Ranks<K>, scope| ranks.admits(scope, &key, partition))?;
+            if counts { out.push(scope, key, change) } else { Ok(()) }
+        })
     }
 }

@@ -93,7 +93,7 @@ impl<K: Key, V: Data> Stream<K, Row<V>> {
         let out = rows.outlet.clone();
         let reroute: Reroute = Box::new(move |name, step| {
             is_shuffled.store(true, Ordering::Relaxed);
-            let behind = detour.shuffled(name, step);
+            let behind = detour.shuffled_changes(name, step);
             behind.outlet.add(move |scope, key, row| out.push(scope, key, row));
             behind.lineage
         });

@@ -7,7 +7,7 @@ use super::*;
 use crate::engine::{OwnedRecord, named, tag, value_key};
 use crate::layout::Existing;
 use crate::manifest::placement::{self, Fitting, Survey};
-use crate::{App, BoxError, Key, Stream, Timestamp, Topic, Window, text};
+use crate::{App, BoxError, Key, Stream, Timestamp, Topic, Window, Within, text};
 
 const ORDERS: Topic<String, String> = Topic::new("orders", text());
 const NAMES: Topic<String, String> = Topic::new("names", text());
@@ -137,6 +137,40 @@ fn each_change_goes_on_is_checked_or_is_refused() {
     for earlier in [SHUFFLED, KEYED] {
         assert!(outcome(&released(earlier), COUNT).contains("straight from `orders`"));
     }
+}
+
+fn join<V: crate::Data, W: crate::Data>(left: &Stream<String, V>, right: &Stream<String, W>) {
+    let _ = left.join("n", right, Within::around(Duration::from_secs(1)), |_, _| ());
+}
+
+#[test]
+fn swapped_sides_of_a_join_are_refused() {
+    let pairs: [[Version; 2]; 4] = [
+        [|app, orders| join(&orders, &app.stream(NAMES)), |app, orders| join(&app.stream(NAMES), &orders)],
+        [
+            |app, orders| join(&orders.key_by(Clone::clone).named("x"), &app.stream(NAMES).named("x")),
+            |app, orders| join(&app.stream(NAMES).key_by(Clone::clone).named("x"), &orders.named("x")),
+        ],
+        [|_, it| join(&it, &it.map(|it| it.len())), |_, it| join(&it.map(|it| it.len()), &it)],
+        [
+            |_, it| join(&it, &it.count("c").map(|_| String::new()).changes()),
+            |_, it| join(&it.count("c").map(|_| String::new()).changes(), &it),
+        ],
+    ];
+    for [version, swapped] in pairs {
+        assert_eq!(outcome(&after(&[version]), version), "[]");
+        let found = outcome(&after(&[version]), swapped);
+        assert!(found.contains("Swap the sides back"), "{found}");
+    }
+    let wider: Version = |app, orders| join(&orders, &app.stream(NAMES).merge(&orders));
+    assert_eq!(outcome(&after(&[pairs[0][0]]), wider), "[]");
+}
+
+#[test]
+fn process_is_outdated_once_a_version_without_its_store_has_started() {
+    let stored = after(&[COUNT, NOTHING]);
+    assert!(stored.outdates(&layout(COUNT)) && !stored.outdates(&layout(NOTHING)));
+    assert!(!after(&[NOTHING, COUNT]).outdates(&layout(NOTHING)));
 }
 
 #[test]

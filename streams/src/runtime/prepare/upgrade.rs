@@ -39,10 +39,10 @@ async fn read_manifest(client: &Client, app: &str) -> Result<Manifest> {
     Manifest::of(newest_records(client, &manifest_topic(app), 0).await?.iter().map(OwnedRecord::raw))
 }
 
-/// Returns whether another version has taken over since `layout` was made. Returns false if the manifest cannot be read.
+/// Returns whether the process must compare itself with the manifest again. Returns false if the manifest cannot be read.
 pub(in crate::runtime) async fn is_outdated(client: &Client, layout: &Layout) -> bool {
     let stored = tokio::time::timeout(LOOK_TIMEOUT, read_manifest(client, &layout.plan.name)).await;
-    matches!(stored, Ok(Ok(stored)) if (stored.app.version, stored.corrects()) != (layout.version, layout.corrects))
+    matches!(stored, Ok(Ok(stored)) if stored.outdates(layout))
 }
 
 /// Compares the app with its manifest, and adds what is new. Sets the layout's partitioners, generation, version and
@@ -151,7 +151,7 @@ fn exclusive_change(stored: &Manifest, layout: &mut Layout) -> Result<Option<Str
     let at_best = doubted.iter().map(|(name, _)| ((*name).clone(), PARTITIONERS.to_vec())).collect();
     placement::place(stored, layout, &at_best)?;
     let left = change::leftovers(stored, layout).into_iter().map(|leftover| leftover.change);
-    let placed = doubted.iter().map(|(name, _)| format!("the keys of store `{name}` are placed anew"));
+    let placed = doubted.iter().map(|(name, _)| format!("the keys of store `{name}` may belong into other partitions"));
     let follower = change::new_follower(stored, layout)
         .map(|name| format!("the new store `{name}` needs each change of its table"));
     Ok(left.chain(placed).chain(follower).next())

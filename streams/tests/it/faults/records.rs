@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_client::Record;
+use flowstone_client::{AlterTopic, Record};
 use flowstone_streams::{App, BoxError, ErrorKind, Running, Stream, Timestamp, Topic, Value, Window, json, text};
 use flowstone_test_support::until;
 use serde::{Deserialize, Serialize};
@@ -44,6 +44,9 @@ async fn undecodable_value_or_null_key_stops_the_app_or_becomes_dead_letter() {
         app
     };
     let scene = Scene::of(1, TOPICS).await;
+    // The letter without a key must fit there too.
+    let compacted = AlterTopic::new("bad").set("cleanup.policy", "compact");
+    scene.brokers.client.admin().alter_topic(compacted).await.unwrap();
     let order = || Record::to("words").key("a").value(r#"{"cents":1}"#);
     let bad = [(order().value(b"\xff{"), "its value is no `Order`"), (order().key(None::<&str>), "it has no key")];
     for (round, (record, reason)) in (1..).zip(bad) {
@@ -55,11 +58,22 @@ async fn undecodable_value_or_null_key_stops_the_app_or_becomes_dead_letter() {
         let headers = dead_letters(&scene, round).await.pop().unwrap();
         let sent = scene.brokers.records("words").await.pop().unwrap();
         let letter = scene.brokers.records("bad").await.pop().unwrap();
-        assert_eq!((letter.key_bytes(), letter.value_bytes()), (sent.key_bytes(), sent.value_bytes()));
+        assert_eq!((letter.key_bytes(), letter.value_bytes()), (sent.key_bytes().or(Some(&[])), sent.value_bytes()));
         assert!(headers["flowstone.error"].contains(reason), "{headers:?}");
         let place = ["topic", "partition", "offset"].map(|name| headers[&format!("flowstone.{name}")].clone());
         assert_eq!(place, ["words", "0", &sent.offset.to_string()]);
     }
+    let limit = async |bytes: &str| {
+        scene.brokers.client.admin().alter_topic(AlterTopic::new("bad").set("max.message.bytes", bytes)).await.unwrap()
+    };
+    limit("1023").await;
+    let error = scene.failure(orders(scene.app("state").dead_letters("bad"))).await;
+    assert_says(&error, ErrorKind::Setup, &["`max.message.bytes` to 1024"]);
+    limit("1024").await;
+    let large = "x".repeat(5000);
+    scene.brokers.send([order().key(&large).value(&large).header("own", &large), order()]).await;
+    scene.run_to(orders(scene.app("state").dead_letters("bad")), &counts(&[("a", 3)])).await;
+    assert_eq!(dead_letters(&scene, 3).await[2]["flowstone.key-cut-from"], "5000");
 }
 
 #[tokio::test(flavor = "multi_thread")]

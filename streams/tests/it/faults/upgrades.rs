@@ -51,6 +51,12 @@ async fn shuffle_keeps_state_and_records_when_it_is_added_and_renamed() {
     scene.start(bare).await.stop().await.unwrap();
     let error = scene.failure(shuffling(scene.app("state"), "first")).await;
     assert_says(&error, ErrorKind::Setup, &["the store `seen`", "lacks the records"]);
+    let mut dry_run = std::process::Command::new(env!("CARGO_BIN_EXE_flowstone-streams"));
+    dry_run
+        .args(["resume", "app", "--at", "group", "--dry-run"])
+        .env("FLOWSTONE_SERVER", scene.brokers.cluster.servers());
+    let said = String::from_utf8(dry_run.output().unwrap().stdout).unwrap();
+    assert!(said.contains("Store `seen` may go on without the records"), "{said}");
     scene.follow(&error, "flowstone-streams resume app --at group");
     send().await;
     wanted.extend(scene.recount().await);

@@ -127,6 +127,51 @@ fn shuffled_table_takes_records_from_any_partition() {
 }
 
 #[test]
+fn key_in_several_partitions_has_one_value_in_any_order_of_arrival() {
+    let tables: [MakeTable; 2] = [
+        |app| app.table(OTHER).shuffle(),
+        |app| app.stream_with_tombstones(OTHER).to_table_with_tombstones("other").shuffle(),
+    ];
+    // The changes of two partitions, and the last value.
+    type Change = (i64, Option<&'static str>);
+    let rows: [([[Change; 2]; 2], Option<&str>); 4] = [
+        ([[(1, Some("a")), (2, Some("b"))], [(3, Some("c")), (4, None)]], None),
+        ([[(3, None), (4, Some("b"))], [(1, Some("c")), (2, None)]], Some("b")),
+        ([[(9, Some("a")), (1, Some("b"))], [(4, Some("c")), (5, Some("d"))]], Some("b")),
+        ([[(1, Some("a")), (1, Some("b"))], [(1, Some("c")), (1, Some("d"))]], Some("d")),
+    ];
+    for (table, (changes, wanted)) in tables.into_iter().flat_map(|table| rows.map(|row| (table, row))) {
+        for order in [[0, 0, 1, 1], [0, 1, 0, 1], [0, 1, 1, 0], [1, 0, 0, 1], [1, 0, 1, 0], [1, 1, 0, 0]] {
+            let app = app();
+            table(&app).to(OUT);
+            let (mut test, mut left) = (app.test_with(2), changes.map(IntoIterator::into_iter));
+            for partition in order {
+                let (time, value) = left[partition].next().unwrap();
+                test.send_bytes("other", partition as i32, Timestamp(time), Some(b"k"), value.map(str::as_bytes));
+                test.crash();
+            }
+            let found: Option<String> = test.get("other", &"k".to_owned());
+            assert_eq!(found.as_deref(), wanted, "{changes:?} in the order {order:?}");
+        }
+    }
+}
+
+#[test]
+fn deleted_key_is_forgotten_an_hour_after_all_partitions_have_passed_it() {
+    for (passed, wanted) in [([3_600_000, 3_600_000], None), ([3_600_009, 9], None), ([3_600_009; 2], Some("old"))] {
+        let app = app();
+        app.table(OTHER).shuffle().to(OUT);
+        let mut test = app.test_with(2);
+        test.send_bytes("other", 1, Timestamp(5), Some(b"k"), None);
+        for (partition, time) in (0..).zip(passed).flat_map(|it| [it; 2]) {
+            test.send_to(OTHER, partition, Timestamp(time), "z".to_owned(), String::new());
+        }
+        test.send_to(OTHER, 0, Timestamp(1), "k".to_owned(), "old".to_owned());
+        assert_eq!(test.get::<_, String>("other", &"k".to_owned()).as_deref(), wanted, "{passed:?}");
+    }
+}
+
+#[test]
 fn shuffle_copies_a_table_that_is_derived_or_read() {
     let derived = |app: &App| app.table(IN).filter(|value| value != "no").shuffle().to(OUT);
     assert_eq!(results(&mut test_of(derived), "0 a no, 1 a x, 2 a y, 3 a no"), "a x, a y, a -");
