@@ -42,6 +42,8 @@ pub(crate) struct Plan {
     pub(crate) copies: Vec<WholeCopy>,
     /// By the topic of a shuffle or a changelog.
     pub(crate) carried: BTreeMap<String, Carried>,
+    /// The left and the right side of each join of streams, by the name of its store.
+    pub(crate) sides: BTreeMap<String, [Side; 2]>,
     /// The tables whose keys expire, by the steps of their stores.
     pub(crate) expiries: BTreeMap<StepId, Rule>,
     /// Name and topic of each sink.
@@ -187,6 +189,14 @@ pub(crate) struct Carried {
     pub(crate) value: Option<String>,
     /// For a shuffle: the test for a record that has these types.
     pub(crate) reads: Option<fn(Raw<'_>) -> bool>,
+}
+
+/// The stream on one side of a join, which a later version of the app is compared with.
+pub(crate) struct Side {
+    pub(crate) name: String,
+    pub(crate) feeds: Vec<InputId>,
+    /// The type of its values.
+    pub(crate) value: String,
 }
 
 /// Applies a record to a copy, and returns by how many bytes the copy has grown. The error says why it is refused.

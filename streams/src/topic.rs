@@ -12,7 +12,7 @@ use crate::packing;
 
 /// A value that flows from step to step.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` must be `Clone` and `Send` to flow from step to step",
+    message = "`{Self}` must be `Clone` and `Send` to flow from step to step; does it lack `#[derive(Clone)]`?",
     label = "this needs a `Value`",
     note = "a type of your own needs `#[derive(Clone)]`; use `Arc` in the place of `Rc`"
 )]

@@ -7,8 +7,9 @@ use super::Stream;
 use super::lineage::{NewStore, TimeUse};
 use crate::key::Key;
 use crate::operators::join::{Join, Joiner, Span};
+use crate::plan::Side;
 use crate::timestamp::millis;
-use crate::topic::{Data, Value};
+use crate::topic::{Data, Value, short_name};
 
 /// How far apart two records of a join may be. Both ends are included.
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +95,9 @@ impl<K: Key, V: Value> Stream<K, V> {
         let (left, right) =
             (self.in_place(&format!("{name}.left"), step), other.in_place(&format!("{name}.right"), step));
         let lineage = left.lineage.with(&right.lineage);
+        let sides = [(&self.lineage, short_name::<V>()), (&other.lineage, short_name::<W>())];
+        let sides = sides.map(|(of, value)| Side { name: of.name.clone(), feeds: of.feeds.clone(), value });
+        lineage.plan().sides.insert(name.to_owned(), sides);
         let (delay, firm_delay) =
             if is_left { (span.waits(), span.keeps_left(true)) } else { (span.grace, span.waits()) };
         let mut results = Stream::new(lineage.after(name).delayed(delay, firm_delay));

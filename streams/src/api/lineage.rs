@@ -25,6 +25,8 @@ pub(super) struct Lineage {
     pub(super) is_correctable: bool,
     /// Whether a lookup may correct a record, as opposed to a result of several.
     pub(super) is_looked_up: bool,
+    /// Whether a step has held records back, so that their order is no longer that of their partition.
+    pub(super) is_held_back: bool,
     /// The source, while the records have passed only steps without state.
     pub(super) source: Option<InputId>,
 }
@@ -51,8 +53,9 @@ impl Lineage {
     /// Returns the lineage of the records of an input.
     pub(super) fn of(plan: Arc<Mutex<Plan>>, name: &str, input: InputId) -> Self {
         let clocks = vec![Clock { input, delay: 0, firm_delay: 0, lookups: Vec::new(), is_assigned: false }];
-        let (is_moved, is_correctable, is_looked_up, source) = Default::default();
-        Self { plan, name: name.to_owned(), feeds: vec![input], clocks, is_moved, is_correctable, is_looked_up, source }
+        let (is_moved, is_correctable, is_looked_up, is_held_back, source) = Default::default();
+        let (name, feeds) = (name.to_owned(), vec![input]);
+        Self { plan, name, feeds, clocks, is_moved, is_correctable, is_looked_up, is_held_back, source }
     }
 
     pub(super) fn plan(&self) -> MutexGuard<'_, Plan> {
@@ -61,8 +64,8 @@ impl Lineage {
 
     /// Returns the lineage of the same records behind a shuffle.
     pub(super) fn behind(&self, input: InputId) -> Self {
-        let Self { is_correctable, is_looked_up, .. } = *self;
-        Self { is_correctable, is_looked_up, ..Self::of(self.plan.clone(), &self.name, input) }
+        let Self { is_correctable, is_looked_up, is_held_back, .. } = *self;
+        Self { is_correctable, is_looked_up, is_held_back, ..Self::of(self.plan.clone(), &self.name, input) }
     }
 
     /// Returns the lineage of the records of both.
@@ -75,6 +78,7 @@ impl Lineage {
         let mut both = Self { is_moved: self.is_moved || other.is_moved, source: None, ..self.clone() };
         both.is_correctable |= other.is_correctable;
         both.is_looked_up |= other.is_looked_up;
+        both.is_held_back |= other.is_held_back;
         both.feeds.extend(other.feeds.iter().filter(|feed| !self.feeds.contains(feed)));
         both.clocks.extend(other.clocks.iter().filter(|clock| !self.clocks.contains(clock)).cloned());
         both
@@ -91,7 +95,7 @@ impl Lineage {
         for clock in &mut self.clocks {
             (clock.delay, clock.firm_delay) = (clock.delay + delay, clock.firm_delay + firm_delay);
         }
-        Self { is_correctable: true, ..self }
+        Self { is_correctable: true, is_held_back: true, ..self }
     }
 
     /// Returns whether all records of a task come from one partition of a source, in its order.

@@ -17,7 +17,8 @@ impl<K: Key, V: Value> Stream<K, V> {
     /// that arrives after that gives a [correction](crate::RecordInfo::is_correction). For both, records and old values are
     /// kept for the [history](crate::App::lookup_history).
     ///
-    /// If the stream and the table come from one topic without a shuffle between them, the order of its records decides.
+    /// If the stream and the table come from one topic, the order of its records decides. That does not hold if only one
+    /// of them has passed a shuffle, or either has passed a step that goes by time.
     #[track_caller]
     pub fn lookup<T: Value, U: Value>(
         &self,
@@ -29,7 +30,7 @@ impl<K: Key, V: Value> Stream<K, V> {
     {
         let step = self.step("lookup");
         let (placed, mut next, steps) = self.beside(table, step, Arc::new(f));
-        if next.lineage.feeds.len() == 1 {
+        if next.lineage.feeds.len() == 1 && !next.lineage.is_held_back {
             placed.pass_newest(step, steps, Some(AsOf::NEWEST));
             return next;
         }
@@ -59,7 +60,8 @@ impl<K: Key, V: Value> Stream<K, V> {
         }
         table.want_each_change();
         next.lineage.clocks.iter_mut().for_each(|clock| clock.lookups.push(id));
-        (next.lineage.is_correctable, next.lineage.is_looked_up) = (true, true);
+        next.lineage = next.lineage.delayed(0, 0);
+        next.lineage.is_looked_up = true;
         next
     }
 
@@ -99,7 +101,8 @@ impl<K: Key, V: Value> Stream<K, V> {
         // The table's time does not matter to later steps: its records give no results of their own.
         next.lineage.clocks.clone_from(&placed.lineage.clocks);
         next.lineage.meet();
-        let steps = Arc::new(Steps { get: table.get.clone(), f, out: next.outlet.clone() });
+        let is_table_held_back = table.lineage.is_held_back;
+        let steps = Arc::new(Steps { get: table.get.clone(), f, out: next.outlet.clone(), is_table_held_back });
         (placed, next, steps)
     }
 

@@ -10,6 +10,7 @@ use crate::topic::Data;
 /// Merging is what makes it cheap: values are added up before a shuffle, a sliding window keeps each slice of time once,
 /// and two sessions can grow together. Adding values one by one must give the same as adding them in parts and merging
 /// those. The values of one partition are added in their order, except across slices and sessions, which merge by time.
+/// A record that has missed the first of its sliding windows is added last.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot add up values of `{V}`",
     note = "implement `Aggregate<{V}>` for it, or use `sum`, `min`, `max`, `reduce` or `fold`, which need no trait"

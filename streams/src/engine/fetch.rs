@@ -4,8 +4,6 @@ use std::rc::Rc;
 
 use flowstone_client::{Cursor, Fetched, RecordBatch, RecordRef};
 
-use super::header_bytes;
-
 /// A record that is not decoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Raw<'a> {
@@ -94,33 +92,6 @@ fn headers_of(record: RecordRef<'_>) -> Vec<Header> {
 impl OwnedRecord {
     pub(crate) fn raw(&self) -> Raw<'_> {
         Raw { offset: self.offset, timestamp: self.timestamp, key: self.key.as_deref(), value: self.value.as_deref() }
-    }
-
-    /// Adds the headers of a dead letter. `from` is the record's topic and partition, if there was a record.
-    pub(crate) fn into_dead_letter(mut self, from: Option<(&str, i32)>, step: &str, reason: &str) -> Self {
-        const REASON_BYTES_MAX: usize = 1000;
-        let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
-        let mut headers = vec![("flowstone.error", reason.to_owned()), ("flowstone.step", step.to_owned())];
-        if let Some((topic, partition)) = from {
-            headers.push(("flowstone.topic", topic.to_owned()));
-            headers.push(("flowstone.partition", partition.to_string()));
-            headers.push(("flowstone.offset", self.offset.to_string()));
-            headers.push(("flowstone.timestamp", self.timestamp.to_string()));
-        }
-        self.headers.extend(headers.into_iter().map(|(key, value)| (key.into(), Some(value.into_bytes()))));
-        self
-    }
-
-    /// Cuts the value of a dead letter, if `limit_below` returns a limit for its size. A header says so.
-    pub(crate) fn fitted(mut self, limit_below: impl FnOnce(usize) -> Option<usize>) -> Self {
-        const NOTE_BYTES: usize = 64;
-        let length = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-        let others = length(&self.key) + header_bytes(&self.headers);
-        if let Some((limit, value)) = limit_below(others + length(&self.value)).zip(self.value.as_mut()) {
-            self.headers.push(("flowstone.cut-from".into(), Some(value.len().to_string().into())));
-            value.truncate(limit.saturating_sub(others + NOTE_BYTES));
-        }
-        self
     }
 }
 

@@ -225,7 +225,8 @@ impl Scope {
                     behind => format!("{behind} ms behind its partition"),
                 };
                 format!(
-                    "{} is late, and is dropped: its time is {time}, {cause}. Raise the `grace`, or read `late()`",
+                    "{} is late, and is dropped: its time is {time}, {cause}. Read `late()`, or raise the `grace` for \
+                     windows that have not closed yet",
                     scope.place()
                 )
             });
@@ -268,7 +269,8 @@ impl Scope {
         let place = self.origin.as_ref().map(|origin| (origin.input, record.offset));
         if place.is_none() || std::mem::replace(&mut self.last_rejected, place) != place {
             let letter = record.into_dead_letter(from, &plan.steps[self.step], &reason.to_string());
-            self.outbox.dead_letters.push(letter.fitted(|bytes| layout.limit_below(topic, bytes)));
+            let letter = letter.keyed(layout.compacts_letters).fitted(|bytes| layout.limit_below(topic, bytes));
+            self.outbox.dead_letters.push(letter);
             self.note(Notice::DeadLetter, |scope| format!("{} goes to `{topic}`: {reason}", scope.place()));
         }
         Ok(())

@@ -328,7 +328,8 @@ impl Task {
         let due = layout.stages[self.id.stage].operators.iter().find_map(|&id| {
             let (plan, operator) = (&layout.plan.operators[id], operators[id].as_mut()?);
             let Times { firm, provisional, .. } = timeline.of(&plan.clocks);
-            let table = timeline.earliest(&plan.awaits, |input| layout.plan.inputs[input].is_ahead());
+            let caught_up = timeline.earliest(&plan.awaits, |input| layout.plan.inputs[input].is_ahead()).caught_up;
+            let table = Times { caught_up, ..timeline.of(&plan.awaits) };
             let needed = plan.lookups.iter().map(|lookup| timeline.needs[*lookup]).fold(Times::ENDLESS.firm, i64::min);
             let tick = Tick { time: provisional, firm, now: *now, table, needed };
             if operator.is_due(tick) {

@@ -29,6 +29,8 @@ pub(crate) struct Steps<K, V, T, U> {
     pub(crate) get: Getter<K, T>,
     pub(crate) f: Finder<V, T, U>,
     pub(crate) out: Arc<Outlet<K, U>>,
+    /// Whether the table has changes that time brings about, such as the results of windows.
+    pub(crate) is_table_held_back: bool,
 }
 
 pub(crate) struct Lookup<K, V, T, U> {
@@ -73,9 +75,9 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
         let (told, waiting): (VecDeque<_>, _) = pages.into_iter().partition(|page| page.is_told);
         Ok(Self {
             id,
-            steps,
             history: millis(plan.settings.lookup_history),
-            waits: plan.operators[id].awaits.iter().any(can_lag),
+            waits: steps.is_table_held_back || plan.operators[id].awaits.iter().any(can_lag),
+            steps,
             state,
             told_to: told.iter().map(|page| page.latest).max().unwrap_or(i64::MIN),
             dropped_to: i64::MIN,
@@ -209,8 +211,13 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
     }
 
     /// Returns whether the table has all changes up to the records of a page, as far as that can be known.
-    fn is_ready(&self, page: &Page, table: Times) -> bool {
-        table.caught_up >= page.arrived.min(page.latest + 1) || table.firm - self.history > page.latest
+    ///
+    /// Changes that are held back come only with the table's time. A recent record need not wait for that, since they
+    /// will come while it can be corrected. In a replay, the stream would be far ahead by then.
+    fn is_ready(&self, page: &Page, Tick { table, now, .. }: Tick) -> bool {
+        let is_recent = now - self.history / 2 <= page.latest && page.latest <= table.provisional + self.history / 2;
+        let has_results = !self.steps.is_table_held_back || table.provisional > page.latest || is_recent;
+        table.caught_up >= page.arrived.min(page.latest + 1) && has_results || table.firm - self.history > page.latest
     }
 
     fn first_waiting(&self) -> Option<&Page> {
@@ -247,13 +254,13 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
 impl<K: Key, V: Data, T: Value, U: Value> Operator for Lookup<K, V, T, U> {
     fn is_due(&mut self, tick: Tick) -> bool {
         !self.disturbed.is_empty()
-            || self.first_waiting().is_some_and(|page| self.is_ready(page, tick.table))
+            || self.first_waiting().is_some_and(|page| self.is_ready(page, tick))
             || self.has_old_page(tick)
     }
 
     fn tick(&mut self, scope: &mut Scope, tick: Tick) -> Result<()> {
         self.correct(scope)?;
-        if self.first_waiting().is_some_and(|page| self.is_ready(page, tick.table)) {
+        if self.first_waiting().is_some_and(|page| self.is_ready(page, tick)) {
             return self.tell_waiting(scope);
         }
         if self.has_old_page(tick)

@@ -13,6 +13,7 @@ pub(crate) mod pairs;
 pub(crate) mod pattern;
 pub(crate) mod presence;
 pub(crate) mod processor;
+pub(crate) mod ranks;
 pub(crate) mod sessions;
 pub(crate) mod shape;
 pub(crate) mod slices;

@@ -23,8 +23,8 @@ use crate::topic::{Data, message_pack};
 const PIECE: usize = limit(1024, 3);
 /// Bytes of the id before the key of a waiting event.
 const ID_BYTES: usize = 12;
-/// Begins a waiting event that is not firm. No MessagePack begins so. Its standing follows, and then the event.
-const WITH_STANDING: u8 = 0xc1;
+/// Begins a waiting event that is not firm. No packed value begins so. Its standing follows, and then the event.
+const WITH_STANDING: &[u8] = &[0xc1, 0xc1];
 
 /// Partial matches, shortest first: the time of the first event, and the events.
 type Partials<V> = Vec<(i64, Vec<V>)>;
@@ -86,7 +86,7 @@ impl<K: Key, V: Data> Detector<K, V> {
         key.encode(&mut entry);
         state.check_key(&entry[key_at..])?;
         if standing != Standing::Firm {
-            value.push(WITH_STANDING);
+            value.extend_from_slice(WITH_STANDING);
             rmp_serde::encode::write(&mut value, &standing).expect("numbers can be written to memory");
         }
         state.encode(message_pack(), &entry[key_at..], event, &mut value)?;
@@ -207,12 +207,12 @@ impl<K: Key, V: Data> Detector<K, V> {
         for (time, name, value) in self.waiting.take(self.partials.state(), tick.time - grace, PIECE)? {
             let (state, bytes) = (self.partials.state(), name.get(ID_BYTES..).unwrap_or_default());
             let key = K::decode(bytes).map_err(|error| state.undecodable(bytes, error))?;
-            let event = match value.split_first() {
-                Some((&WITH_STANDING, mut rest)) => {
+            let event = match value.strip_prefix(WITH_STANDING) {
+                Some(mut rest) => {
                     let standing = rmp_serde::from_read(&mut rest).map_err(|error| state.undecodable(bytes, error))?;
                     (time, standing, rest.to_vec())
                 }
-                _ => (time, Standing::Firm, value),
+                None => (time, Standing::Firm, value),
             };
             let newest = self.journal.newest_of(state, bytes)?;
             if event.1.is_withdrawal() || newest.is_some_and(|newest| time < newest) || behind.contains_key(&key) {

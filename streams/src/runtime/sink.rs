@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::commit::dead_letter;
-use super::prepare::record_bytes_max;
+use super::prepare::{is_compacted, record_bytes_max};
 use crate::api::{Row, Sink};
 use crate::engine::{CORRECTION, OwnedRecord, catching};
 use crate::error::{BoxError, Error, ErrorKind, Result, panic_message};
@@ -220,7 +220,8 @@ impl<K: Key, V: Value + Sync, S: Sink<K, V>> Feeder<K, V, S> {
         };
         let letter = OwnedRecord::from(record).into_dead_letter(Some((topic, partition)), &step, reason);
         let limit = record_bytes_max(&self.client, dead_letters).await;
-        let letter = letter.fitted(|bytes| limit.filter(|limit| *limit < bytes));
+        let needs_key = letter.key.is_none() && is_compacted(&self.client, dead_letters).await;
+        let letter = letter.keyed(needs_key).fitted(|bytes| limit.filter(|limit| *limit < bytes));
         loop {
             let send = async {
                 let producer = match &self.letters {

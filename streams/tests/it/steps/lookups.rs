@@ -1,6 +1,6 @@
 //! Lookups by time: which value a record gets, whenever the table's changes arrive.
 
-use flowstone_streams::{App, Table};
+use flowstone_streams::{App, Table, Timestamp, Window};
 
 use super::{IN, OTHER, OUT, Texts, app, check, check_in, moved, ms, results};
 
@@ -80,4 +80,27 @@ fn table_of_the_same_partition_goes_by_its_order() {
     let stream = app.stream(IN);
     stream.lookup(&stream.count("seen"), |_, count| format!("{count:?}")).to(OUT);
     assert_eq!(results(&mut app.test(), "5 a x, 5 a x, 1 a x"), "a Some(1), a Some(2), a Some(3)");
+}
+
+#[test]
+fn table_of_own_windows_goes_by_time() {
+    for input in ["1 a x, 15 a y, 16 a z, 31 a w", "1 a x, +200, 15 a y, +200, 16 a z, 31 a w"] {
+        let app = app().quiet_after(Some(ms(100)));
+        let stream = app.stream(IN);
+        let last = stream.window(Window::tumbling(ms(10))).count("counts").map(|it| it.value.to_string());
+        stream.lookup(&last.to_table("last"), with_found).to(OUT);
+        assert_eq!(results(&mut app.test(), input), "a x!, a y1, a z1, a w2", "for `{input}`");
+    }
+}
+
+#[test]
+fn old_record_waits_for_the_windows_of_its_table() {
+    let app = app().quiet_after(Some(ms(100))).lookup_history(ms(20));
+    // The times are in the values, and long before the clock.
+    let timed = |topic| app.stream(topic).event_time(|time: &String| Timestamp(time.parse().unwrap()));
+    let last = timed(OTHER).window(Window::tumbling(ms(10))).count("counts").map(|it| format!(":{}", it.value));
+    timed(IN).lookup(&last.to_table("last"), with_found).to(OUT);
+    let mut test = app.test();
+    assert_eq!(results(&mut test, ">5000 a 1, >5000 a 11, >5000 a 12, 5000 a 10, 5000 a 25, 5000 a 90"), "a 10:1");
+    assert_eq!(results(&mut test, "+100"), "a 25:2, a 90:2");
 }

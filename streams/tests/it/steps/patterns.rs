@@ -68,3 +68,12 @@ fn event_after_a_pause_changes_a_match_that_the_clock_has_caused() {
     check_quiet(&next, "0 k a1, 4 k b1, +200, 2 k x, +200", "k a1b1, k - (a1b1)");
     check_quiet(&then, "4 k b1, +200, 2 k a1, +200, 5 k b2, +200", "k a1b1");
 }
+
+#[test]
+fn event_that_plain_message_pack_would_change_comes_back() {
+    let nested = |_: &App, stream: Texts| {
+        let (events, any) = (stream.map(|_| Some(None::<u8>)), Pattern::first(|_| true).grace(ms(0)));
+        events.detect("found", any, |events| format!("{events:?}")).to(OUT);
+    };
+    check(&nested, "0 k x", "k [Some(None)]");
+}
