@@ -1,6 +1,6 @@
 //! A value and two timers for each key: what sessions, joins, patterns and processors are made of.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Cache, Queue, State, Tick, limit, tag};
 use crate::error::Result;
@@ -18,22 +18,35 @@ pub(crate) enum Timer {
 }
 
 /// What an operator may change of a key.
+#[derive(Clone)]
 pub(crate) struct Entry<S> {
     pub(crate) value: Option<S>,
     /// When the key is due, by [`Timer`].
     pub(crate) due: [Option<i64>; 2],
 }
 
-/// The value, when it is due, and under which times the indexes list it.
+/// An entry, and the times under which the indexes list it.
 ///
 /// An index may list a key too early. So a timer that keeps moving on, as a session's does, costs no writes.
-#[derive(Clone, Serialize, Deserialize)]
-struct Stored<S>(
-    // The tuple tells `None` from a value that is itself encoded as nil.
-    Option<(S,)>,
-    [Option<i64>; 2],
-    [Option<i64>; 2],
-);
+#[derive(Clone)]
+struct Stored<S> {
+    entry: Entry<S>,
+    listed: [Option<i64>; 2],
+}
+
+// The inner tuple tells `None` from a value that is itself encoded as nil.
+impl<S: Serialize> Serialize for Stored<S> {
+    fn serialize<Out: Serializer>(&self, to: Out) -> Result<Out::Ok, Out::Error> {
+        (self.entry.value.as_ref().map(|value| (value,)), self.entry.due, self.listed).serialize(to)
+    }
+}
+
+impl<'a, S: Deserialize<'a>> Deserialize<'a> for Stored<S> {
+    fn deserialize<In: Deserializer<'a>>(from: In) -> Result<Self, In::Error> {
+        let (value, due, listed): (Option<(S,)>, _, _) = Deserialize::deserialize(from)?;
+        Ok(Self { entry: Entry { value: value.map(|(value,)| value), due }, listed })
+    }
+}
 
 pub(crate) struct Keyed<K, S> {
     state: State,
@@ -71,7 +84,7 @@ impl<K: Key, S: Data> Keyed<K, S> {
     }
 
     pub(crate) fn read<T>(&mut self, key: &K, look: impl FnOnce(Option<&S>) -> T) -> Result<T> {
-        self.cache.read(&self.state, key, |stored| look(stored.and_then(|stored| Some(&stored.0.as_ref()?.0))))
+        self.cache.read(&self.state, key, |stored| look(stored.and_then(|stored| stored.entry.value.as_ref())))
     }
 
     pub(crate) fn update<T>(
@@ -91,17 +104,17 @@ impl<K: Key, S: Data> Keyed<K, S> {
     ) -> Result<T> {
         let indexes = &mut self.indexes;
         self.cache.update(&mut self.state, key, |stored, state| {
-            let Stored(value, due, mut listed) = stored.take().unwrap_or(Stored(None, [None; 2], [None; 2]));
+            let empty = || Stored { entry: Entry { value: None, due: [None; 2] }, listed: [None; 2] };
+            let Stored { entry, listed } = stored.get_or_insert_with(empty);
             if let Some(timer) = unlisted {
                 listed[timer as usize] = None;
             }
-            let mut entry = Entry { value: value.map(|(value,)| value), due };
-            let result = change(&mut entry, state)?;
+            let result = change(entry, state)?;
             for (timer, index) in indexes.iter_mut().enumerate() {
                 list(index, state, key, entry.due[timer], &mut listed[timer]);
             }
-            if entry.value.is_some() || entry.due != [None; 2] {
-                *stored = Some(Stored(entry.value.map(|value| (value,)), entry.due, listed));
+            if entry.value.is_none() && entry.due == [None; 2] {
+                *stored = None;
             }
             Ok(result)
         })
@@ -145,5 +158,5 @@ impl<K: Key, S: Data> Keyed<K, S> {
 
 /// Returns what reads a key's value from a store of a [`Keyed`].
 pub(crate) fn query<S: Data>() -> Query {
-    Box::new(|bytes| Ok(crate::packing::decode::<Stored<S>>(bytes)?.0.map(|(value,)| Box::new(value) as _)))
+    Box::new(|bytes| Ok(crate::packing::decode::<Stored<S>>(bytes)?.entry.value.map(|value| Box::new(value) as _)))
 }

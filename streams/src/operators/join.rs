@@ -208,8 +208,10 @@ impl<K: Key, L: Data, R: Data, U: Value> Join<K, L, R, U> {
         let failed = scope.is_guarded.then(Vec::new);
         let mut results = Results { joiner: &self.joiner, key: &self.key_bytes, found: Vec::new(), failed };
         let is_done = self.kept.update(&key, |entry, state| {
-            let (sides, mut pages) =
-                (entry.value.get_or_insert((Side::EMPTY, Side::EMPTY)), Pages { state, key: &self.key_bytes });
+            let (sides, mut pages) = (
+                entry.value.get_or_insert_with(|| (Side::empty(), Side::empty())),
+                Pages { state, key: &self.key_bytes },
+            );
             sides.1.expire(&mut pages, self.firm - span.keeps_right(corrects), false)?;
             let is_done = add(sides, &mut pages, &mut scope.buffer, &mut results)?;
             rules.settle(entry);
@@ -250,7 +252,9 @@ impl<K: Key, L: Data, R: Data, U: Value> Operator for Join<K, L, R, U> {
                             kept.3.2 = true;
                         }
                     })?;
-                    left.3 = Some(told_to).filter(|_| corrects);
+                    if corrects {
+                        left.3 = told_to;
+                    }
                 }
                 left.expire(&mut pages, expired_to, is_left && !corrects)?;
                 right.expire(&mut pages, tick.firm - span.keeps_right(corrects), false)?;

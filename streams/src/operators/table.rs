@@ -240,9 +240,11 @@ impl<K: Key, V: Value> Operator for TableStore<K, V> {
 pub(crate) struct TableWriter<K, V> {
     get: Getter<K, V>,
     writer: Arc<Writer<V>>,
-    /// The time of each key's last change, and if steps are guarded, its value.
-    changed: HashMap<K, (i64, Option<Box<Option<V>>>)>,
+    changed: HashMap<K, LastChange<V>>,
 }
+
+/// The time of a key's last change, and if steps are guarded, its value.
+type LastChange<V> = (i64, Option<Box<Option<V>>>);
 
 impl<K: Key, V> TableWriter<K, V> {
     pub(crate) fn new(get: Getter<K, V>, writer: Arc<Writer<V>>) -> Self {

@@ -6,6 +6,7 @@ mod brokers;
 mod child;
 mod local_state;
 mod metrics;
+mod pauses;
 mod positions;
 mod processes;
 mod records;

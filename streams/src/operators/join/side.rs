@@ -28,19 +28,29 @@ pub(super) struct Notes(pub(super) Option<u64>, pub(super) u32, pub(super) bool)
 struct Page([u8; 12], i64, i64);
 
 /// The newest records, their size, the pages with the others, and a time up to which no record waits to be told alone.
+///
+/// A cache holds millions of these, and moves them often. So they are kept small.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(bound = "T: Data")]
 pub(super) struct Side<T>(
     Vec<Kept<T>>,
     usize,
-    Vec<Page>,
-    #[serde(default, skip_serializing_if = "Option::is_none")] pub(super) Option<i64>,
+    Box<[Page]>,
+    #[serde(default = "never", skip_serializing_if = "is_never")] pub(super) i64,
 );
 
 /// A key's state, and the key's bytes.
 pub(super) struct Pages<'a> {
     pub(super) state: &'a mut State,
     pub(super) key: &'a [u8],
+}
+
+fn never() -> i64 {
+    i64::MIN
+}
+
+fn is_never(time: &i64) -> bool {
+    *time == never()
 }
 
 impl Notes {
@@ -83,7 +93,15 @@ impl Pages<'_> {
 }
 
 impl<T: Data> Side<T> {
-    pub(super) const EMPTY: Self = Self(Vec::new(), 0, Vec::new(), None);
+    pub(super) fn empty() -> Self {
+        Self(Vec::new(), 0, Box::default(), never())
+    }
+
+    fn change_pages(&mut self, change: impl FnOnce(&mut Vec<Page>)) {
+        let mut pages = std::mem::take(&mut self.2).into_vec();
+        change(&mut pages);
+        self.2 = pages.into();
+    }
 
     pub(super) fn push(&mut self, pages: &mut Pages<'_>, buffer: &mut Vec<u8>, kept: Kept<T>) -> Result<()> {
         buffer.clear();
@@ -94,7 +112,7 @@ impl<T: Data> Side<T> {
         if self.1 > PAGE_BYTES {
             let mut page = Page(pages.state.next_id(), 0, 0);
             pages.write(&mut page, std::mem::take(&mut self.0), true)?;
-            self.2.push(page);
+            self.change_pages(|all| all.push(page));
             self.1 = 0;
         }
         Ok(())
@@ -116,7 +134,7 @@ impl<T: Data> Side<T> {
                 let mut records = pages.read(*page)?;
                 if change(&mut records) && !pages.write(page, records, false)? {
                     index -= 1;
-                    self.2.remove(index);
+                    self.change_pages(|all| _ = all.remove(index));
                 }
             }
         }
@@ -165,7 +183,11 @@ impl<T: Data> Side<T> {
     /// Removes the records up to time `to`. Unless `is_exact` is set, a page stays until all its records can go.
     #[inline]
     pub(super) fn expire(&mut self, pages: &mut Pages<'_>, to: i64, is_exact: bool) -> Result<()> {
-        self.2.extract_if(.., |page| page.2 <= to).for_each(|page| pages.state.remove(page.entry()));
+        if self.2.iter().any(|page| page.2 <= to) {
+            self.change_pages(|all| {
+                all.extract_if(.., |page| page.2 <= to).for_each(|page| pages.state.remove(page.entry()))
+            });
+        }
         let within = if is_exact { (i64::MIN, to) } else { (i64::MAX, i64::MIN) };
         self.edit(pages, within, |records| records.extract_if(.., |kept| kept.0 <= to).count() > 0)
     }
@@ -178,13 +200,13 @@ impl<T: Data> Side<T> {
 
     /// Returns a time before which no record [is untold](Kept::is_untold), or `None` if none is.
     pub(super) fn first_untold(&self) -> Option<i64> {
-        let from = self.3.map_or(i64::MIN, |told_to| told_to + 1);
+        let from = self.3 + 1;
         let pages = self.2.iter().filter(|page| page.2 >= from).map(|page| page.1.max(from));
         self.0.iter().filter(|kept| kept.is_untold()).map(|kept| kept.0).chain(pages).min()
     }
 
     /// Notes that a record of this time waits to be told alone.
     pub(super) fn has_untold(&mut self, time: i64) {
-        self.3 = self.3.map(|told_to| told_to.min(time - 1));
+        self.3 = self.3.min(time - 1);
     }
 }
