@@ -1,11 +1,14 @@
 //! Keys of records, and their bytes.
 
+pub(crate) mod order;
+
 use std::any::TypeId;
 use std::fmt::Write;
 use std::hash::Hash;
 
 use crate::error::BoxError;
-use crate::query::Order;
+
+use order::Order;
 
 /// The key of a record. One type has one encoding, so all apps write equal keys to the same partition.
 ///

@@ -60,10 +60,11 @@ mod store;
 mod testing;
 mod timestamp;
 mod topic;
+mod windowed;
 
 pub use api::{
     Aggregate, App, Context, Everywhere, Groups, InWindow, Number, Pattern, Processor, RecordInfo, Row, Sink, Stream,
-    Table, Window, Windowed, Within,
+    Table, Window, Within,
 };
 pub use error::{BoxError, Error, ErrorKind};
 pub use flowstone_client::Client;
@@ -73,6 +74,7 @@ pub use runtime::{Found, FoundRange, MissingTask, Running, TaskState, TaskStatus
 pub use testing::{DeadLetter, Test, TestRecord};
 pub use timestamp::Timestamp;
 pub use topic::{Codec, Data, Topic, Value, bytes, json, text};
+pub use windowed::Windowed;
 
 /// Locks the mutex, even if a thread panicked while it held the lock. No step of a user runs under such a lock.
 fn locked<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -1,5 +1,8 @@
 //! What an app does, with the types of its records erased: the topics that it reads and writes, and its operators.
 
+mod expiry;
+pub(crate) mod ids;
+
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::Location;
@@ -10,17 +13,9 @@ use crate::counters::Counters;
 use crate::engine::{Operator, Raw, Scope, State};
 use crate::error::{BoxError, Error, ErrorKind, Result};
 use crate::layout::Layout;
-use crate::operators::table::Rule;
-use crate::query::WindowQuery;
 
-/// Index in [`Plan::inputs`].
-pub(crate) type InputId = usize;
-/// Index in [`Plan::operators`]. An operator's id is above those of all operators before it in the flow of records.
-pub(crate) type OperatorId = usize;
-/// Index in [`Plan::outputs`].
-pub(crate) type OutputId = usize;
-/// Index in [`Plan::steps`].
-pub(crate) type StepId = usize;
+pub(crate) use expiry::{Effect, Rule};
+pub(crate) use ids::{InputId, OperatorId, OutputId, StepId};
 
 const TOPIC_NAME_MAX: usize = 249;
 const MEMORY_MIN: usize = 16 << 20;
@@ -171,6 +166,10 @@ pub(crate) struct OperatorPlan {
 
 /// Decodes a key's stored value for a query.
 pub(crate) type Query = Box<dyn Fn(&[u8]) -> Result<Option<Box<dyn Any>>, BoxError> + Send + Sync>;
+
+/// Returns a key's windows, as a `Vec<Windowed<A>>` in the order of their ends. Without a time, they are those whose
+/// result is still to come. With one, they are all that are kept and end after it.
+pub(crate) type WindowQuery = Box<dyn Fn(&State, &[u8], Option<i64>) -> Result<Box<dyn Any>> + Send + Sync>;
 
 pub(crate) struct StorePlan {
     pub(crate) name: String,

@@ -1,13 +1,11 @@
 //! Reads committed state for `Running` and `Test`: a key's value, its windows, or a range of keys.
 
 mod keys;
-mod order;
 mod range;
 
-use std::any::{Any, TypeId};
+use std::any::TypeId;
 use std::sync::Arc;
 
-use crate::api::Windowed;
 use crate::engine::{CacheBudget, State, value_key};
 use crate::error::{Error, ErrorKind, Result};
 use crate::key::{self, Key};
@@ -15,17 +13,13 @@ use crate::layout::{Layout, TaskId};
 use crate::plan::{OperatorId, StorePlan};
 use crate::store::{KEY_BYTES_MAX, Store};
 use crate::topic::short_name;
+use crate::windowed::Windowed;
 
 pub use keys::Keys;
-pub(crate) use order::Order;
 pub use range::Page;
 
 /// Most windows in one answer.
 const WINDOWS_MAX: usize = 10_000;
-
-/// Returns a key's windows, as a `Vec<Windowed<A>>` in the order of their ends. Without a time, they are those whose
-/// result is still to come. With one, they are all that are kept and end after it.
-pub(crate) type WindowQuery = Box<dyn Fn(&State, &[u8], Option<i64>) -> Result<Box<dyn Any>> + Send + Sync>;
 
 /// A store of an app that answers a kind of query.
 #[derive(Clone)]

@@ -5,7 +5,6 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::api::Windowed;
 use crate::engine::{CORRECTION, OwnedRecord};
 use crate::error::{Error, Result};
 use crate::key::{self, Key};
@@ -13,6 +12,7 @@ use crate::plan::Plan;
 use crate::query::{Keys, Page, Queried};
 use crate::timestamp::{Timestamp, millis};
 use crate::topic::Topic;
+use crate::windowed::Windowed;
 
 use world::World;
 

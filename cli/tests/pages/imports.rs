@@ -11,7 +11,7 @@ use crate::packages::packages;
 use crate::page::root;
 
 /// The circles that have a reason: the first file of the crate, and all modules of the circle.
-const ALLOWED: [(&str, &str); 4] = [
+const ALLOWED: [(&str, &str); 5] = [
     // `Log` holds the state of its segments, compaction, checkpoints and journal. The files of these parts add methods
     // to `Log`, or take its configuration, because one step of a log changes several parts.
     (
@@ -25,16 +25,12 @@ const ALLOWED: [(&str, &str); 4] = [
     // plan.
     (
         "streams/src/lib.rs",
-        "engine engine::changelog engine::input engine::keyed engine::scope engine::shuffle engine::start engine::task
-         layout plan",
+        "engine engine::changelog engine::input engine::keyed engine::marks engine::scope engine::shuffle engine::start
+         engine::task engine::times layout plan",
     ),
-    // The public types create operators and start the runtime. These call the user's code with public types.
-    (
-        "streams/src/lib.rs",
-        "api api::aggregate api::app api::pattern api::processor api::table api::window operators::counted
-         operators::pattern operators::processor operators::sessions operators::slices operators::table runtime
-         runtime::sink runtime::supervisor testing testing::world",
-    ),
+    // These public types create their operators, which call the user's code with them.
+    ("streams/src/lib.rs", "api::pattern operators::pattern"),
+    ("streams/src/lib.rs", "api::processor operators::processor"),
     // `World` holds every simulated actor, and each actor handles its events in methods of `World`, since an event can
     // affect any other actor.
     (

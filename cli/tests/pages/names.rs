@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 /// environment variables.
 const NO_CODES: [&str; 4] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 11] = [
+const KAFKA_KEYS: [&str; 12] = [
     "__connect.errors.topic",
     "advertised.listeners",
     "client.rack",
+    "decimal.handling.mode",
     "flush.messages",
     "group.protocol",
     "group.version",
@@ -24,9 +25,20 @@ const KAFKA_KEYS: [&str; 11] = [
     "transaction.version",
 ];
 /// Beginnings of other names that look like configuration keys: Kafka's security settings, a claim, a setting of Linux, example
-/// topics, a placeholder, a field, and the fields of a filter.
-const OTHER_PREFIXES: [&str; 10] =
-    ["sasl.", "realm_access.", "ssl.", "vm.", "orders.", "section.", "wait.", "key.", "value.", "header."];
+/// topics, a placeholder, a field, the fields of a filter, and a header.
+const OTHER_PREFIXES: [&str; 11] = [
+    "sasl.",
+    "realm_access.",
+    "ssl.",
+    "vm.",
+    "orders.",
+    "section.",
+    "wait.",
+    "key.",
+    "value.",
+    "header.",
+    "flowstone.correction",
+];
 /// Endings of the file names in the documentation.
 const FILE_ENDINGS: [&str; 11] =
     [".js", ".json", ".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties"];

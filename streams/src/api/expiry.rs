@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Table;
 use crate::key::Key;
-use crate::operators::table::{Effect, Rule};
+use crate::plan::{Effect, Rule};
 use crate::timestamp::millis;
 use crate::topic::Value;
 

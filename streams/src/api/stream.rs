@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use futures::{FutureExt, TryFutureExt};
 
-use super::Writer;
 use super::lineage::Lineage;
 use crate::engine::{Outlet, Scope, shuffle};
 use crate::error::{BoxError, Result};
 use crate::key::Key;
 use crate::operators::calls::{Call, Calls};
 use crate::operators::pairs::{Paired, Pairs};
+use crate::operators::writer::Writer;
 use crate::plan::{Carried, StepId, TimeSource};
 use crate::timestamp::Timestamp;
 use crate::topic::{Data, Topic, Value};

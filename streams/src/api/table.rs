@@ -9,21 +9,21 @@ mod views;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::Stream;
 use super::lineage::{Lineage, NewStore, TimeUse};
-use super::{Stream, Writer};
-use crate::engine::{Outlet, Scope};
-use crate::error::Result;
+use crate::engine::Outlet;
 use crate::key::Key;
 use crate::layout::Layout;
 use crate::operators::follower::{self, Follow, Follower, Keys};
-use crate::operators::table::{Apply, Expiring, TableStore, TableWriter};
+use crate::operators::table::{Apply, Expiring, Getter, TableStore, TableWriter};
+use crate::operators::writer::Writer;
 use crate::plan::{OperatorId, Query, StepId};
 use crate::topic::{Codec, Data, Topic, Value, message_pack};
 
 pub use groups::Groups;
 
-/// Returns a key's value in a table: the current one, unless [`Scope::as_of`] is set.
-pub(crate) type Getter<K, V> = Arc<dyn Fn(&mut Scope, &K) -> Result<Option<V>> + Send + Sync>;
+/// A new value, or a deletion. The tuple tells that from a value which is itself encoded as nil.
+type Row<V> = Option<(V,)>;
 
 /// The newest value of each key. Each task has the keys of its partitions.
 pub struct Table<K, V> {

@@ -3,8 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::aggregate::Combine;
 use super::lineage::{NewStore, TimeUse};
 use super::{Aggregate, Number, Stream};
@@ -20,8 +18,9 @@ use crate::operators::shape::Shape;
 use crate::operators::slices::{self, Slices};
 use crate::operators::table::Values;
 use crate::plan::StepId;
-use crate::timestamp::{Timestamp, millis};
+use crate::timestamp::millis;
 use crate::topic::{Data, Value, message_pack};
+use crate::windowed::Windowed;
 
 /// Most slices of a sliding window. Closing a window reads them all.
 const SLICES_MAX: i64 = 1440;
@@ -121,19 +120,6 @@ impl Window {
             _ => None,
         }
     }
-}
-
-/// The result of one window of one key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Windowed<A> {
-    /// The first time in the window. For a session or a number of records, it is that of the earliest record.
-    pub start: Timestamp,
-    /// The first time after the window. A session ends one gap after its last record.
-    pub end: Timestamp,
-    /// The sum of the window's records.
-    pub value: A,
-    /// False for an [early](InWindow::early) result, and for an [open](crate::Running::windows) window.
-    pub is_final: bool,
 }
 
 /// A stream whose records are sorted into windows; made by [`Stream::window`].

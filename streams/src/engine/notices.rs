@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::plan::StepId;
+use crate::plan::ids::StepId;
 
 /// Time between two lines of one kind, for one step of one task, in milliseconds.
 const LINE_EVERY: i64 = 60_000;

@@ -2,7 +2,7 @@
 
 use super::injected_bugs::{Bug, is_injected};
 use super::{HashMap, Header, OwnedRecord, Standing};
-use crate::plan::{InputId, OutputId};
+use crate::plan::ids::{InputId, OutputId};
 use crate::store::Entries;
 
 /// The header of a record that corrects a result. It holds the earlier value.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::follower::{rests, work_through};
-use crate::api::Getter;
+use super::table::Getter;
 use crate::engine::{Moment, Operator, Outlet, Scope, State, Tick, named, tag};
 use crate::error::Result;
 use crate::key::{self, Key};

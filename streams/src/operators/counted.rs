@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use super::adder::{Adder, Piece};
 use super::table::Values;
-use crate::api::Windowed;
 use crate::engine::{Moment, Operator, Outlet, Scope, State, value_key};
 use crate::error::Result;
 use crate::key::Key;
-use crate::query::WindowQuery;
+use crate::plan::WindowQuery;
 use crate::timestamp::Timestamp;
 use crate::topic::{Data, message_pack};
+use crate::windowed::Windowed;
 
 /// The number of records, their earliest and latest time, and their sum.
 type Open<A> = (u64, i64, i64, A);

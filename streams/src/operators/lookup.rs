@@ -9,7 +9,7 @@ mod page;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::api::Getter;
+use super::table::Getter;
 use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{AsOf, HashMap, Moment, Notice, Operator, Outlet, Scope, Standing, State, Tick, Times, result_id};
 use crate::error::Result;

@@ -18,3 +18,4 @@ pub(crate) mod sessions;
 pub(crate) mod shape;
 pub(crate) mod slices;
 pub(crate) mod table;
+pub(crate) mod writer;

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::Pattern;
+use crate::api::pattern::Pattern;
 use crate::engine::{
     Entry, Journal, Keyed, Moment, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, limit, result_id, tag,
 };

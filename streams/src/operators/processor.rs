@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::pairs::Paired;
-use crate::api::{Context, Processor};
+use crate::api::processor::{Context, Processor};
 use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{
     Entry, Keyed, Moment, Notice, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, catching, limit,

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::adder::{Adder, Piece};
-use crate::api::Windowed;
 use crate::engine::{
     Entry, Keyed, Moment, Operator, Outlet, Queue, Scope, Standing, State, Tick, Timer, limit, named, result_id, tag,
 };
@@ -19,6 +18,7 @@ use crate::error::Result;
 use crate::key::{self, Key};
 use crate::timestamp::{Timestamp, sortable};
 use crate::topic::{Data, message_pack};
+use crate::windowed::Windowed;
 
 pub(crate) use query::query;
 

@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use super::adder::{Adder, Piece};
 use super::shape::Shape;
-use crate::api::Windowed;
 use crate::engine::{
     Bytes, HashMap, Journal, Operator, Outlet, Queue, Replay, Scope, Standing, State, Tick, limit, result_id, tag,
 };
@@ -26,6 +25,7 @@ use crate::error::Result;
 use crate::key::{self, Key};
 use crate::timestamp::{Timestamp, after_tag, sortable};
 use crate::topic::{Data, message_pack};
+use crate::windowed::Windowed;
 
 pub(crate) use query::query;
 

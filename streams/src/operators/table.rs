@@ -5,7 +5,7 @@ mod life;
 
 use std::sync::Arc;
 
-use crate::api::{Getter, Writer};
+use super::writer::Writer;
 use crate::engine::injected_bugs::{Bug, is_injected};
 use crate::engine::{
     AfterTick, AsOf, Bytes, Cache, HashMap, Journal, Notice, Operator, Replay, Scope, Standing, State, Tick,
@@ -17,11 +17,13 @@ use crate::topic::{Codec, Value};
 
 pub(crate) use expiry::Expiring;
 use expiry::Expiry;
-pub(crate) use life::{Effect, Rule};
 use life::{from_snapshot, plain_snapshot};
 
 /// Most keys of a commit that are written in their order. That is for tests and for people; more would cost time.
 const SORTED_MAX: usize = 4096;
+
+/// Returns a key's value in a table: the current one, unless [`Scope::as_of`] is set.
+pub(crate) type Getter<K, V> = Arc<dyn Fn(&mut Scope, &K) -> Result<Option<V>> + Send + Sync>;
 
 /// One value for each key.
 pub(crate) struct Values<K, V> {

@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::order::following;
 use super::{Keys, Queried};
 use crate::engine::{limit, tag, value_key};
 use crate::error::{Error, ErrorKind, Result};
+use crate::key::order::following;
 use crate::key::{self, Key};
 use crate::store::{KEY_BYTES_MAX, Store};
 

@@ -10,7 +10,6 @@ use tokio::sync::watch;
 
 use super::board::{Board, TaskState, TaskStatus};
 use super::{metrics, scrapes};
-use crate::api::Windowed;
 use crate::error::{Error, ErrorKind, Result};
 use crate::key::{self, Key};
 use crate::layout::TaskId;
@@ -18,6 +17,7 @@ use crate::locked;
 use crate::query::{Keys, Page, Queried};
 use crate::store::Store;
 use crate::timestamp::Timestamp;
+use crate::windowed::Windowed;
 
 /// An app that runs in the background; made by [`App::start`](crate::App::start). Dropping this stops it.
 pub struct Running {

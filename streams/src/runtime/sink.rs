@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::commit::dead_letter;
 use super::prepare::{is_compacted, record_bytes_max};
-use crate::api::{Row, Sink};
+use crate::api::sink::{Row, Sink};
 use crate::engine::{CORRECTION, OwnedRecord, catching};
 use crate::error::{BoxError, Error, ErrorKind, Result, panic_message};
 use crate::key::{self, Key};

@@ -8,11 +8,10 @@ use flowstone_random::mix;
 use futures::channel::oneshot;
 
 use super::numbers::{
-    Balance, LABEL, Sum, accepts, folded, joined, key_of, ms, of_window, pair, pair_with, time_of, topic, words,
+    Balance, LABEL, LEFT, RIGHT, Sum, accepts, folded, joined, key_of, ms, of_window, pair, pair_with, time_of, topic,
+    words,
 };
-use super::program::{
-    Asked, FEED_WINDOW, Feed, HOUR, LEFT, Program, RIGHT, Step, TABLE, Total, late_topic, results_topic,
-};
+use super::program::{Asked, FEED_WINDOW, Feed, HOUR, Program, Step, TABLE, Total, late_topic, results_topic};
 use crate::{App, InWindow, Pattern, Stream, Table, Timestamp, Window, Within, locked};
 
 /// The silence after which the clock moves the firm time. Only the last pause of a run is that long.

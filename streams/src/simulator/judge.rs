@@ -8,9 +8,9 @@ use flowstone_random::mix;
 
 use super::Fault;
 use super::cluster::Cluster;
-use super::numbers::{accepts, key_of, time_of, words};
+use super::numbers::{LEFT, RIGHT, accepts, key_of, time_of, words};
 use super::outputs::{self, Results, Row, decode, table, table_rows};
-use super::program::{Corrects, LEFT, Program, RIGHT, Step, Total, late_topic, results_topic};
+use super::program::{Corrects, Program, Step, Total, late_topic, results_topic};
 use super::tables::Rows;
 use super::tally::Tally;
 use crate::engine::OwnedRecord;

@@ -8,6 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Aggregate, BoxError, Codec, Context, Processor, Timestamp, Topic};
 
+/// The start of the chain.
+pub(super) const LEFT: &str = "left";
+/// The partner of joins and merges.
+pub(super) const RIGHT: &str = "right";
+
 /// A value in a source is its time, shifted by this, and a serial number.
 pub(super) const SERIAL_BITS: u32 = 12;
 /// The header of the sources' records. It holds a number.

@@ -2,13 +2,9 @@
 
 use flowstone_random::Random;
 
-use super::numbers::Reminder;
+use super::numbers::{LEFT, RIGHT, Reminder};
 use super::tables::Tables;
 
-/// The start of the chain.
-pub(super) const LEFT: &str = "left";
-/// The partner of joins and merges.
-pub(super) const RIGHT: &str = "right";
 /// The source of the lookups' tables. It has tombstones, and its time is always that of its timestamps.
 pub(super) const TABLE: &str = "table";
 /// Times and durations are multiples of this, so that records often lie exactly on a boundary.

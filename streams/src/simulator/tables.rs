@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_random::{Random, mix};
 
-use super::numbers::{accepts, folded, joined, key_of, topic};
-use super::program::{LEFT, RIGHT};
+use super::numbers::{LEFT, RIGHT, accepts, folded, joined, key_of, topic};
 use crate::{App, Table};
 
 pub(super) type Rows = BTreeMap<u32, u64>;

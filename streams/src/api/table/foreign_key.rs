@@ -14,8 +14,7 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
-use super::Table;
-use super::to_table::Row;
+use super::{Row, Table};
 use crate::api::Stream;
 use crate::api::lineage::{NewStore, TimeUse};
 use crate::key::{self, Key};

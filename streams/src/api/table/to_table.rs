@@ -5,15 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use super::Table;
 use super::shuffle::Reroute;
+use super::{Row, Table};
 use crate::api::Stream;
 use crate::key::Key;
 use crate::plan::StepId;
 use crate::topic::{Data, Value};
-
-/// A new value, or a deletion. The tuple tells that from a value which is itself encoded as nil.
-pub(super) type Row<V> = Option<(V,)>;
 
 /// A row with its time.
 #[derive(Clone, Serialize, Deserialize)]

@@ -1,11 +1,12 @@
 //! Reads the sessions of one key from committed state.
 
 use super::{Session, held_key};
-use crate::api::Windowed;
 use crate::engine::{keyed_query, value_key};
-use crate::query::{WindowQuery, check_windows};
+use crate::plan::WindowQuery;
+use crate::query::check_windows;
 use crate::timestamp::Timestamp;
 use crate::topic::{Data, message_pack};
+use crate::windowed::Windowed;
 
 pub(crate) fn query<A: Data>(gap: i64) -> WindowQuery {
     let of_key = keyed_query::<Vec<Session<A>>>();

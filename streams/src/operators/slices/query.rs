@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{FORGOTTEN, Progress, entry, merged};
-use crate::api::Windowed;
 use crate::engine::{State, tag};
 use crate::error::Result;
 use crate::operators::adder::Adder;
 use crate::operators::shape::Shape;
-use crate::query::{WindowQuery, check_windows};
+use crate::plan::WindowQuery;
+use crate::query::check_windows;
 use crate::timestamp::{Timestamp, after_tag};
 use crate::topic::{Data, message_pack};
+use crate::windowed::Windowed;
 
 /// Returns a key's entries with this tag, by their ends from `from` on.
 fn entries(state: &State, tag: u8, key: &[u8], mut from: i64) -> Result<BTreeMap<i64, Vec<u8>>> {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::life::{Life, Rule, from_snapshot};
+use super::life::{Life, from_snapshot};
 use super::{Apply, TableStore, Values};
 use crate::engine::{
     AfterTick, AsOf, Bytes, HashMap, Moment, Outlet, Queue, Replay, Scope, Standing, State, Tick, limit, list, named,
@@ -21,7 +21,7 @@ use crate::engine::{
 };
 use crate::error::{BoxError, Result};
 use crate::key::{self, Key};
-use crate::plan::OperatorId;
+use crate::plan::{OperatorId, Rule};
 use crate::topic::{Codec, Value};
 
 /// Most keys that one tick looks at.

@@ -15,27 +15,13 @@ use serde_bytes::ByteBuf;
 use super::Apply;
 use crate::engine::Bytes;
 use crate::error::BoxError;
+use crate::plan::{Effect, Rule};
 use crate::topic::Codec;
 
 /// The last byte of a snapshot that has only a value.
 const PLAIN: u8 = 0;
 /// The last byte of a snapshot that has a [`Life`] and a value.
 const WITH_LIFE: u8 = 1;
-
-/// What a change does to a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
-    Replaces,
-    /// The change is a sum like the value, so two changes can become one.
-    Merges,
-    Folds,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Rule {
-    pub(crate) time_to_live: i64,
-    pub(crate) effect: Effect,
-}
 
 /// The bytes of a value or a change, with a time in the span to which they belong.
 type Part = (i64, Option<ByteBuf>);

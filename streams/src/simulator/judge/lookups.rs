@@ -2,8 +2,8 @@
 
 use super::steps::{LateForSessions, sessions, sliding, total};
 use super::{Event, Judge};
-use crate::simulator::numbers::{joined, pair_with};
-use crate::simulator::program::{Asked, FEED_WINDOW, Feed, RIGHT, TABLE, Total};
+use crate::simulator::numbers::{RIGHT, joined, pair_with};
+use crate::simulator::program::{Asked, FEED_WINDOW, Feed, TABLE, Total};
 
 /// All changes of a table with a store. Those from one partition are in their order.
 struct History {

@@ -17,7 +17,7 @@ pub enum Order {
 }
 
 /// Returns the least bytes after `key`.
-pub(super) fn following(key: &[u8]) -> Vec<u8> {
+pub(crate) fn following(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
@@ -36,7 +36,7 @@ impl Order {
     /// Returns the bytes at which a scan goes on after an unwanted key, or `None` if no later bytes can be wanted.
     ///
     /// With `least`, the keys below that are unwanted. Without it, the keys from `key` on are.
-    pub(super) fn skip(&self, key: &[u8], least: Option<&[u8]>) -> Option<Vec<u8>> {
+    pub(crate) fn skip(&self, key: &[u8], least: Option<&[u8]>) -> Option<Vec<u8>> {
         let is_negative = |number: &[u8]| number.first().is_some_and(|byte| *byte >= 0x80);
         match (self, least, parts(key)) {
             (Self::Bytes, ..) => least.map(<[u8]>::to_vec),

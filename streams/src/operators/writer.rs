@@ -13,12 +13,12 @@ const AHEAD_MAX: i64 = 60_000;
 pub(crate) struct Writer<V> {
     topic: OutputId,
     codec: Codec<V>,
-    pub(super) step: StepId,
+    pub(crate) step: StepId,
 }
 
 impl<V> Writer<V> {
     #[track_caller]
-    pub(super) fn new<K: Key>(plan: &mut Plan, topic: &Topic<K, V>) -> Self {
+    pub(crate) fn new<K: Key>(plan: &mut Plan, topic: &Topic<K, V>) -> Self {
         Self { topic: plan.output(topic.name()), codec: topic.codec, step: plan.step("to") }
     }
 
