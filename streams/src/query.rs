@@ -82,7 +82,7 @@ impl Queried {
         stored.map_or(Ok(None), |bytes| self.decode(key, &bytes))
     }
 
-    /// Returns what a [`WindowQuery`] finds in the state of one commit; `None` if that is nothing.
+    /// Returns what a [`WindowQuery`](crate::plan::WindowQuery) finds in the state of one commit; `None` if that is nothing.
     pub(crate) fn windows<A: 'static>(
         &self,
         local: &Arc<dyn Store>,

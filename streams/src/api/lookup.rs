@@ -10,6 +10,9 @@ use crate::operators::lookup::{Finder, Lookup, Steps};
 use crate::plan::StepId;
 use crate::topic::{Data, Value};
 
+/// The records in the tasks of their table, the stream of the results, and the steps that make those.
+type Beside<K, V, T, U> = (Stream<K, V>, Stream<K, U>, Arc<Steps<K, V, T, U>>);
+
 impl<K: Key, V: Value> Stream<K, V> {
     /// Gives each record the value that its key had in a table at the record's time.
     ///
@@ -84,15 +87,9 @@ impl<K: Key, V: Value> Stream<K, V> {
         next
     }
 
-    /// Returns the records in the tasks of the table, the stream of the results, and what makes those.
+    /// Brings the records into the tasks of the table.
     #[track_caller]
-    #[expect(clippy::type_complexity, reason = "the parts are named above")]
-    fn beside<T: Value, U: Value>(
-        &self,
-        table: &Table<K, T>,
-        step: StepId,
-        f: Finder<V, T, U>,
-    ) -> (Self, Stream<K, U>, Arc<Steps<K, V, T, U>>)
+    fn beside<T: Value, U: Value>(&self, table: &Table<K, T>, step: StepId, f: Finder<V, T, U>) -> Beside<K, V, T, U>
     where
         V: Data,
     {

@@ -37,7 +37,7 @@ struct Kind {
     /// The step and the task, in words.
     place: String,
     told_at: i64,
-    /// How many have not been told.
+    /// How many have had no line yet.
     more: u64,
 }
 

@@ -33,7 +33,7 @@ impl Span {
         self.grace + if corrects { self.after } else { 0 }
     }
 
-    /// Returns for how long a left record waits for a partner, before it is told alone.
+    /// Returns how long a left record waits for a partner. After that, a left join gives its result without one.
     pub(crate) fn waits(self) -> i64 {
         self.after + self.grace + 1
     }

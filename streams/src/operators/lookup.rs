@@ -1,6 +1,7 @@
 //! Looks the records of a stream up in a table, each as of its time.
 //!
-//! A record *waits* until the table has caught up with it, and is then *told*. It is kept for the app's history after
+//! A record *waits* until the table has caught up with it, and is then *told*: its result is passed on.
+//! It is kept for the app's history after
 //! that, so that a change of the table from before its time can correct its result. Records are kept in pages, in the
 //! order of their arrival: that costs no entry for each record, and a correction reads only the pages from its time on.
 
@@ -42,7 +43,7 @@ pub(crate) struct Lookup<K, V, T, U> {
     state: State,
     told: VecDeque<Page>,
     waiting: VecDeque<Page>,
-    /// The newest records. They wait if `waits` is set or a page does, and are told otherwise.
+    /// The newest records. Their results have been passed on, unless `waits` is set or an older page still waits.
     open: OpenPage,
     /// The latest time for which the table has been asked.
     told_to: i64,
@@ -203,7 +204,7 @@ impl<K: Key, V: Data, T: Value, U: Value> Lookup<K, V, T, U> {
                 Ok((key, value)) => {
                     scope.attempt(&kept.key, |scope| self.steps.tell(scope, key, value, Some(as_of))).map(drop)
                 }
-                // The withdrawal before has told the log.
+                // The withdrawal before it has logged the error.
                 Err(_) if matches!(standing, Standing::Correction(_)) => Ok(()),
                 Err(error) => scope.reject(format_args!("it was kept for a lookup, and cannot be decoded: {error}")),
             })

@@ -1,6 +1,6 @@
 //! Session windows. A key keeps its open sessions, and a record between two of them joins them.
 //!
-//! A session that has been told is *held* in an entry of its own, until each record that could extend it would be late.
+//! A session that has given its result is *held* in an entry of its own, until each record that could extend it is late.
 //! Such a record withdraws its result, and opens it again.
 
 mod query;

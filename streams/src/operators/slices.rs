@@ -8,7 +8,8 @@
 //!
 //! An entry's key is a tag, an end and the record's key. So closing a window reads each of its slices in order.
 //!
-//! A window is *told* at the provisional time, and *forgotten* at the firm time. In between, a record corrects it.
+//! A window is *told* at the provisional time: its result is passed on. It is *forgotten* at the firm time. In between, a
+//! record corrects it.
 
 mod closing;
 mod query;
@@ -257,7 +258,7 @@ impl<K: Key, V, A: Data> Slices<K, V, A> {
         window < *end || window == *end && last_key.as_deref().is_none_or(|last| key <= last)
     }
 
-    /// Keeps the sums that were told of these windows, before they change.
+    /// Saves the results that these windows have given, so that a correction can withdraw them. Call it before a change.
     fn remember_told(&mut self, key: &[u8], windows: impl Iterator<Item = i64>) -> Result<()> {
         self.state.check_key(key)?;
         let mut read = BTreeMap::new();

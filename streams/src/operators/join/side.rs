@@ -19,7 +19,7 @@ pub(super) struct Kept<T>(
     #[serde(default, skip_serializing_if = "Notes::is_empty")] pub(super) Notes,
 );
 
-/// The record's id if it is tentative, how many tentative partners it has, and whether it was told without a partner.
+/// The record's id if it is tentative, how many tentative partners it has, and whether it has a result without one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Notes(pub(super) Option<u64>, pub(super) u32, pub(super) bool);
 
@@ -27,7 +27,8 @@ pub(super) struct Notes(pub(super) Option<u64>, pub(super) u32, pub(super) bool)
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Page([u8; 12], i64, i64);
 
-/// The newest records, their size, the pages with the others, and a time up to which no record waits to be told alone.
+/// The newest records, their size, the pages with the others, and a time up to which no record
+/// [is untold](Kept::is_untold).
 ///
 /// A cache holds millions of these, and moves them often. So they are kept small.
 #[derive(Clone, Serialize, Deserialize)]
@@ -60,7 +61,7 @@ impl Notes {
 }
 
 impl<T> Kept<T> {
-    /// Returns whether the record has no partner, and has not been told so.
+    /// Returns whether the record has no partner, and its result without one has not been given yet.
     pub(super) fn is_untold(&self) -> bool {
         !self.1 && self.3.1 == 0 && !self.3.2
     }
@@ -205,7 +206,7 @@ impl<T: Data> Side<T> {
         self.0.iter().filter(|kept| kept.is_untold()).map(|kept| kept.0).chain(pages).min()
     }
 
-    /// Notes that a record of this time waits to be told alone.
+    /// Notes that a record of this time may [be untold](Kept::is_untold).
     pub(super) fn has_untold(&mut self, time: i64) {
         self.3 = self.3.min(time - 1);
     }
