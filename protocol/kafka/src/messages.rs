@@ -168,6 +168,8 @@ mod quorum;
 mod quotas;
 mod replicas;
 mod scram;
+mod share_fetch;
+mod share_groups;
 mod topics;
 mod transactions;
 
@@ -185,5 +187,7 @@ pub use quorum::*;
 pub use quotas::*;
 pub use replicas::*;
 pub use scram::*;
+pub use share_fetch::*;
+pub use share_groups::*;
 pub use topics::*;
 pub use transactions::*;
