@@ -20,9 +20,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "flowstone/v1/keys.proto",
         "flowstone/v1/autopilot.proto",
         "flowstone/v1/schemas.proto",
+        "flowstone/v1/queues.proto",
     ];
     let internal = [
         "flowstone/internal/v1/metadata.proto",
+        "flowstone/internal/v1/deliveries.proto",
         "flowstone/internal/v1/producers.proto",
         "flowstone/internal/v1/groups.proto",
         "flowstone/internal/v1/transactions.proto",

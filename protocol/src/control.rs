@@ -105,6 +105,8 @@ pub enum ControlType {
     Writers = 105,
     /// Change of the list of the partition's erased keys. The storage module encodes the payload.
     Erasure = 106,
+    /// Change of what a queue has delivered of the partition. Payload: [`Deliveries`](crate::internal::Deliveries).
+    Deliveries = 107,
 }
 
 impl ControlType {
@@ -124,6 +126,7 @@ impl ControlType {
             104 => Self::Archived,
             105 => Self::Writers,
             106 => Self::Erasure,
+            107 => Self::Deliveries,
             _ => return None,
         })
     }

@@ -106,6 +106,9 @@ impl ErrorCode {
             | Self::InvalidSubject
             | Self::SchemaChangeRefused
             | Self::SchemaReferenced
+            | Self::UnknownQueue
+            | Self::QueueAlreadyExists
+            | Self::LockLost
             | Self::CorruptBatch
             | Self::InvalidRecord
             | Self::BatchTooLarge

@@ -14,6 +14,7 @@ mod iter;
 mod parser;
 mod parts;
 pub mod rules;
+mod selection;
 mod shortcut;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ pub(crate) use self::builder::seal;
 pub use self::error::RecordError;
 pub use self::iter::{RecordIter, RecordLayout, RecordView, headers_at, records};
 pub(crate) use self::parser::walk;
+pub use self::selection::batch_of;
 use crate::ids::{Offset, Timestamp};
 
 /// One record as a consumer sees it. Key, value and headers share the batch's memory.

@@ -106,3 +106,7 @@ pub const COPY_LIMIT: u32 = 4;
 /// Minimum feature level for the schema registry: the topic `__schemas`, ACLs on subjects, and the topic settings that
 /// validate records. Older brokers would treat the topic as an ordinary one, and let every record pass.
 pub const SCHEMAS: u32 = 4;
+
+/// Minimum feature level for queues: their records in the metadata, `Deliveries` entries, checkpoints with their state,
+/// and ACLs on the settings of groups. Older brokers cannot read them.
+pub const QUEUES: u32 = 4;

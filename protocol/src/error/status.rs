@@ -43,8 +43,9 @@ impl ErrorCode {
             | Self::UnknownSubject
             | Self::UnknownSchemaVersion
             | Self::UnknownSchema
+            | Self::UnknownQueue
             | Self::UnknownTransaction => Code::NotFound,
-            Self::TopicAlreadyExists | Self::DuplicateSequence => Code::AlreadyExists,
+            Self::TopicAlreadyExists | Self::QueueAlreadyExists | Self::DuplicateSequence => Code::AlreadyExists,
             Self::PermissionDenied | Self::InternalTopic => Code::PermissionDenied,
             Self::Unauthenticated => Code::Unauthenticated,
             Self::Unsupported => Code::Unimplemented,
@@ -93,6 +94,7 @@ impl ErrorCode {
             | Self::IncompatibleSchema
             | Self::SchemaChangeRefused
             | Self::SchemaReferenced
+            | Self::LockLost
             | Self::InvalidTransactionState => Code::FailedPrecondition,
             Self::ProducerFenced
             | Self::StaleMemberEpoch

@@ -115,6 +115,11 @@ impl RecordIter {
         &self.records
     }
 
+    /// Returns the position in [`Self::record_bytes`] at which the next record begins.
+    pub fn position(&self) -> usize {
+        self.at
+    }
+
     /// Like [`Iterator::next`], but returns only the positions of the record's parts.
     #[inline(always)]
     pub fn next_layout(&mut self) -> Option<Result<RecordLayout, BatchError>> {

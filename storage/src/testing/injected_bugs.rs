@@ -248,9 +248,31 @@ pub enum Bug {
     HealDuringSplit,
     /// Injected bug: a new controller plans before it has the sizes and loads, and takes them for 0.
     PlanWithoutLoads,
+    /// Injected bug: a queue keeps its locks only in the leader's memory.
+    KeepLocksInMemory,
+    /// Injected bug: a queue delivers records before their locks are committed.
+    DeliverBeforeCommit,
+    /// Injected bug: a queue confirms a settlement before it is committed.
+    ConfirmBeforeCommit,
+    /// Injected bug: a queue uses the number of a record's deliveries as the id of its lock.
+    CountAsLockId,
+    /// Injected bug: a queue finishes a record although its dead letter could not be written.
+    DropDeadLetters,
+    /// Injected bug: a queue's new leader forgets the keys of the open records.
+    ForgetOpenKeys,
 }
 
 impl Bug {
+    /// The bugs that break a rule of queues. The simulator's runs with queues must find them.
+    pub const OF_QUEUES: [Self; 6] = [
+        Self::KeepLocksInMemory,
+        Self::DeliverBeforeCommit,
+        Self::ConfirmBeforeCommit,
+        Self::CountAsLockId,
+        Self::DropDeadLetters,
+        Self::ForgetOpenKeys,
+    ];
+
     /// The bugs that break a rule of the autopilot. The simulator's runs with the autopilot must find them.
     pub const OF_AUTOPILOT: [Self; 4] =
         [Self::IgnoreMovesUnderWay, Self::BalanceWithoutBand, Self::HealDuringSplit, Self::PlanWithoutLoads];

@@ -1,0 +1,21 @@
+//! What queues have delivered of one partition: the state that every replica keeps, and the log entries that change it.
+//!
+//! A [`DeliveryState`] belongs to one queue. An entry sets the states of records, so applying it cannot fail.
+//! [`QueueStates`] has the states of all queues, as a part of the partition's state machine. `flowstone_queues` decides
+//! what the entries say.
+//!
+//! The crate uses no files, sockets or clocks.
+
+#![forbid(unsafe_code)]
+
+mod machine;
+mod ranges;
+mod record;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use self::machine::{Loaded, QueueStates};
+pub use self::ranges::RangeWriter;
+pub use self::record::{Generation, LockId, OpenRecord, Phase, QueueId};
+pub use self::state::{DeliveryState, OPEN_MAX};

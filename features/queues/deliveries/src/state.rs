@@ -1,0 +1,97 @@
+//! The stored state of one queue in one partition.
+
+use std::collections::BTreeMap;
+
+use flowstone_protocol::Offset;
+use flowstone_protocol::internal::Deliveries;
+
+use crate::ranges::{RangeWriter, phase};
+use crate::record::{Generation, OpenRecord, Phase, QueueId};
+
+/// Maximum number of open records of a queue in a partition. At this limit, the queue reads no further there.
+pub const OPEN_MAX: usize = 20_000;
+
+/// What one queue has delivered of one partition.
+///
+/// ```text
+///           lowest()              next
+///  . . . . . o . . o o . . . o . . | x x x x       . finished    o open    x not read yet
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeliveryState {
+    /// Generation of the start from which the queue has read.
+    pub generation: Generation,
+    /// Number of the last applied entry.
+    pub number: u64,
+    /// First offset that the queue has not read.
+    pub next: Offset,
+    /// The records below `next` that are not finished.
+    pub open: BTreeMap<Offset, OpenRecord>,
+    /// Whether a forced recovery has lost an entry, and no later one has replaced the state. That entry may have opened
+    /// records. So the state is only the lowest unfinished offset, and all records from there on come again.
+    pub has_gap: bool,
+}
+
+impl DeliveryState {
+    /// Returns the offset below which all records are finished.
+    pub fn lowest(&self) -> Offset {
+        self.open.first_key_value().map_or(self.next, |(offset, _)| *offset)
+    }
+
+    /// Applies an entry that does not remove the queue.
+    pub fn apply(&mut self, entry: &Deliveries) {
+        let follows = !self.has_gap && self.number.checked_add(1) == Some(entry.number);
+        self.has_gap = entry.has_gap || !(entry.restarts || follows);
+        (self.generation, self.number) = (Generation(entry.generation), entry.number);
+        if self.has_gap || entry.restarts {
+            self.open.clear();
+        }
+        if self.has_gap {
+            self.next = Offset::new(entry.lowest);
+            return;
+        }
+        self.next = Offset::new(entry.next);
+        for range in &entry.ranges {
+            let first = Offset::new(range.first);
+            let Some(phase) = phase(range) else {
+                self.open.extract_if(first..first.plus(range.count.into()), |_, _| true).for_each(drop);
+                continue;
+            };
+            for index in 0..OPEN_MAX.min(range.count as usize) {
+                let offset = first.plus(index as i64);
+                let (deliveries, has_expired) = (range.deliveries, range.has_expired);
+                let key = range.keys.get(index).copied();
+                self.open.insert(offset, OpenRecord { deliveries, has_expired, key, phase: phase.clone() });
+            }
+        }
+    }
+
+    /// Returns the entry that creates this state.
+    pub fn whole(&self, queue: QueueId) -> Deliveries {
+        let mut ranges = RangeWriter::default();
+        for (offset, record) in &self.open {
+            ranges.push(*offset, Some(record));
+        }
+        Deliveries {
+            queue: queue.0,
+            generation: self.generation.0,
+            number: self.number,
+            next: self.next.get(),
+            lowest: self.lowest().get(),
+            ranges: ranges.finish(),
+            restarts: true,
+            removed: false,
+            has_gap: self.has_gap,
+        }
+    }
+
+    /// Fits the state to a log that ends before `end`, and whose earlier workers are gone.
+    pub(crate) fn continue_restored(&mut self, end: Offset) {
+        self.next = self.next.min(end);
+        self.open.split_off(&end);
+        for record in self.open.values_mut().filter(|it| matches!(it.phase, Phase::Locked { .. })) {
+            record.phase = Phase::Available;
+            record.deliveries = record.deliveries.saturating_sub(1);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+use flowstone_protocol::internal::Deliveries;
+use flowstone_protocol::{ErrorCode, Offset, Term, Timestamp};
+use prost::Message;
+
+use crate::*;
+
+const QUEUE: QueueId = QueueId(7);
+const TERM: Term = Term::new(3);
+
+fn record(phase: Phase, key: Option<u32>) -> OpenRecord {
+    OpenRecord { deliveries: 1, has_expired: false, key, phase }
+}
+
+fn locked(key: Option<u32>) -> OpenRecord {
+    record(Phase::Locked { id: LockId(9), is_kafka: false }, key)
+}
+
+/// Returns the entry `number`, which locks and finishes records.
+fn entry(number: u64, lowest: i64, next: i64, changes: &[(i64, bool)]) -> Deliveries {
+    let lock = locked(None);
+    let mut ranges = RangeWriter::default();
+    for &(offset, is_open) in changes {
+        ranges.push(Offset::new(offset), is_open.then_some(&lock));
+    }
+    let (ranges, restarts) = (ranges.finish(), number == 1);
+    Deliveries { queue: QUEUE.0, generation: 5, number, next, lowest, ranges, restarts, ..Deliveries::default() }
+}
+
+fn leader(entries: &[Deliveries]) -> QueueStates {
+    let mut states = QueueStates::default();
+    entries.iter().for_each(|entry| states.committed(&entry.encode_to_vec()));
+    states.lead(TERM);
+    states
+}
+
+/// Returns the open offsets and `next`.
+fn shape(states: &QueueStates) -> (Vec<i64>, i64) {
+    let state = states.load(QUEUE).unwrap().state.unwrap();
+    (state.open.keys().map(|it| it.get()).collect(), state.next.get())
+}
+
+#[test]
+fn checkpoint_keeps_every_phase_and_joins_equal_neighbours() {
+    let records = [
+        locked(Some(1)),
+        locked(Some(2)),
+        locked(None),
+        record(Phase::Available, Some(1)),
+        record(Phase::Waiting { until: Timestamp::new(80), length_ms: 30 }, None),
+        record(Phase::Dying { rejection: Some("".into()) }, None),
+        record(Phase::Dying { rejection: None }, None),
+        OpenRecord { has_expired: true, deliveries: 4, ..record(Phase::Dying { rejection: None }, None) },
+    ];
+    let open = (10..).map(Offset::new).zip(records).collect();
+    let state = DeliveryState { generation: Generation(5), number: 8, next: Offset::new(30), open, has_gap: false };
+    let whole = Deliveries::decode(&*state.whole(QUEUE).encode_to_vec()).unwrap();
+    assert_eq!(whole.ranges.len(), 7);
+    let mut states = leader(&[]);
+    states.restore(&[whole]);
+    assert_eq!(states.load(QUEUE).unwrap().state, Some(state));
+}
+
+#[test]
+fn entry_from_an_outdated_state_is_refused() {
+    let mut states = leader(&[entry(1, 0, 2, &[(0, true), (1, true)])]);
+    let second = entry(2, 1, 2, &[(0, false)]);
+    let code = |states: &QueueStates, term, entry: &Deliveries| states.admit(term, entry).map_err(|it| it.code);
+    assert_eq!(code(&states, Term::new(2), &second), Err(ErrorCode::NotLeader));
+    for wrong in [
+        Deliveries { number: 3, ..second.clone() },
+        Deliveries { generation: 4, restarts: true, ..second.clone() },
+        Deliveries { generation: 6, ..second.clone() },
+    ] {
+        assert_eq!(code(&states, TERM, &wrong), Err(ErrorCode::LeaderNotReady), "{wrong:?}");
+    }
+    assert_eq!(code(&states, TERM, &second), Ok(()));
+    states.appended(&second.encode_to_vec());
+    assert_eq!(code(&states, TERM, &second), Err(ErrorCode::LeaderNotReady));
+    assert_eq!(shape(&states), (vec![1], 2));
+    states.step_down();
+    states.lead(Term::new(4));
+    assert_eq!(shape(&states), (vec![0, 1], 2));
+}
+
+#[test]
+fn lost_entry_makes_the_queue_continue_at_the_lowest_unfinished_offset() {
+    // The second entry has locked offset 1.
+    let mut states = leader(&[entry(1, 0, 1, &[(0, true)]), entry(3, 1, 3, &[(0, false), (2, true)])]);
+    assert_eq!(shape(&states), (vec![], 1));
+    states.restore(&states.checkpoint());
+    states.committed(&entry(4, 1, 4, &[(3, true)]).encode_to_vec());
+    assert_eq!(shape(&states), (vec![], 1));
+    states.committed(&Deliveries { restarts: true, ..entry(5, 1, 2, &[(1, true)]) }.encode_to_vec());
+    assert_eq!(shape(&states), (vec![1], 2));
+}
+
+#[test]
+fn state_is_removed_only_by_metadata_that_knows_its_generation() {
+    let mut states = leader(&[entry(1, 0, 1, &[(0, true)])]);
+    assert_eq!(states.removal(QUEUE, Generation(4)), None);
+    states.committed(&states.removal(QUEUE, Generation(5)).unwrap().encode_to_vec());
+    assert_eq!(states.checkpoint(), []);
+}
+
+#[test]
+fn restored_state_has_no_locks_and_ends_with_its_log() {
+    let mut states = leader(&[entry(1, 0, 3, &[(0, true), (2, true)])]);
+    states.continue_restored(Offset::new(2));
+    assert_eq!(shape(&states), (vec![0], 2));
+    let state = states.load(QUEUE).unwrap().state.unwrap();
+    assert_eq!(state.open[&Offset::ZERO], OpenRecord { deliveries: 0, ..record(Phase::Available, None) });
+}

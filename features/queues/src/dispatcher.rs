@@ -1,0 +1,271 @@
+//! [`Dispatcher`]: one queue in all partitions that a broker leads.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flowstone_deliveries::{Loaded, QueueId};
+use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition};
+use flowstone_random::Random;
+
+use crate::block::Block;
+use crate::effects::{Effect, Now, Slot, Start};
+use crate::partition::{Context, Partition};
+use crate::rules::Rules;
+use crate::settlement::Settlement;
+use crate::status::PartitionStatus;
+use crate::workers::{Departure, Reach, Worker, WorkerId, WorkerKind, Workers};
+
+/// Decides which worker of one queue gets which record, in all partitions that a broker leads.
+///
+/// Methods only change the state. After any number of them, [`Self::poll`] returns what to do. So all that happens
+/// between two polls shares one entry in each partition. Calls that name a worker which has left are ignored.
+#[derive(Debug)]
+pub struct Dispatcher {
+    queue: QueueId,
+    rules: Rules,
+    partitions: BTreeMap<TopicPartition, Partition>,
+    workers: Workers,
+    random: Random,
+    effects: Vec<Effect>,
+    /// Number of calls of [`Self::load`].
+    loads: u64,
+    /// The partition that has delivered last. The one after it has the next turn.
+    served: Option<TopicPartition>,
+    /// A worker that gets no further records, so that it becomes free for one that must come alone.
+    reserved: Option<WorkerId>,
+    /// Workers whose revocation is not confirmed yet.
+    revoking: Vec<WorkerId>,
+    sheds: bool,
+}
+
+impl Dispatcher {
+    /// Creates a dispatcher without partitions. `seed` must be random, because the ids of locks follow from it.
+    pub fn new(queue: QueueId, rules: Rules, seed: u64) -> Self {
+        Self {
+            queue,
+            rules,
+            partitions: BTreeMap::new(),
+            workers: Workers::default(),
+            random: Random::from_seed(seed),
+            effects: Vec::new(),
+            loads: 0,
+            served: None,
+            reserved: None,
+            revoking: Vec::new(),
+            sheds: false,
+        }
+    }
+
+    /// Changes the rules for what happens from now on. `is_ordered` must not change while a partition is loaded.
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.rules = rules;
+    }
+
+    /// Begins to serve a partition that this broker leads, or serves it from a new start. Each stored lock gets its
+    /// full time again.
+    pub fn load(&mut self, tp: TopicPartition, loaded: Loaded, start: Start, now: Now) -> Slot {
+        self.unload(tp, &Error::new(ErrorCode::LeaderNotReady, "the queue's state was loaded again; try again"));
+        self.loads += 1;
+        let (slot, queue) = (Slot { tp, load: self.loads }, self.queue);
+        let (partitions, mut context) = self.split(now);
+        partitions.insert(tp, Partition::new(queue, slot, loaded, start, &mut context));
+        slot
+    }
+
+    /// Stops serving a partition. Unconfirmed settlements get `error`, and credit for unsent records is returned.
+    pub fn unload(&mut self, tp: TopicPartition, error: &Error) {
+        if let Some(partition) = self.partitions.remove(&tp) {
+            partition.end(error, &mut self.workers, &mut self.effects);
+        }
+    }
+
+    /// Returns the present load of a partition.
+    pub fn slot(&self, tp: TopicPartition) -> Option<Slot> {
+        self.partitions.get(&tp).map(Partition::slot)
+    }
+
+    /// Adds a worker without credit. It gets no record while it has `bytes_max` bytes that are not [sent](Self::sent).
+    pub fn join(&mut self, worker: WorkerId, kind: WorkerKind, reach: Reach, bytes_max: usize) {
+        self.workers.add(worker, Worker::new(kind, reach, bytes_max));
+    }
+
+    /// Removes a worker. The locks of a stream stay. Those of a Kafka session end, unless the queue is ordered and the
+    /// worker may still run.
+    pub fn leave(&mut self, worker: WorkerId, departure: Departure, now: Now) {
+        let Some(left) = self.workers.remove(worker) else { return };
+        let may_overlap = departure == Departure::Lost && self.rules.is_ordered;
+        if left.kind == WorkerKind::Kafka && left.locks > 0 && !may_overlap {
+            let (partitions, mut context) = self.split(now);
+            partitions.values_mut().for_each(|partition| partition.unlock_all_of(worker, departure, &mut context));
+        }
+    }
+
+    /// Changes the partitions from which a worker gets records.
+    pub fn set_reach(&mut self, worker: WorkerId, reach: Reach) {
+        self.workers.change(worker, |worker| worker.reach = reach);
+    }
+
+    /// Changes the `bytes_max` of [`Self::join`].
+    pub fn set_bytes_max(&mut self, worker: WorkerId, bytes_max: usize) {
+        self.workers.change(worker, |worker| worker.bytes_max = bytes_max);
+    }
+
+    /// Lets a worker have `records` further records.
+    pub fn credit(&mut self, worker: WorkerId, records: u32) {
+        self.workers.change(worker, |worker| {
+            if worker.kind != WorkerKind::Settler {
+                worker.credit = worker.credit.saturating_add(records);
+            }
+        });
+    }
+
+    /// Ends a worker's credit, including what it gives before [`Effect::Revoked`] confirms this.
+    pub fn revoke(&mut self, worker: WorkerId) {
+        if self.workers.change(worker, |worker| std::mem::replace(&mut worker.revokes, true)) == Some(false) {
+            self.revoking.push(worker);
+        }
+    }
+
+    /// Notes that a delivery of this [size](crate::Delivery::bytes) has left the broker.
+    pub fn sent(&mut self, worker: WorkerId, bytes: usize) {
+        self.workers.change(worker, |worker| worker.unsent_bytes = worker.unsent_bytes.saturating_sub(bytes));
+    }
+
+    /// Settles jobs of one partition. [`Effect::Settled`] answers with `request`. The caller must limit the number of a
+    /// worker's unanswered requests.
+    pub fn settle(&mut self, worker: WorkerId, request: u64, tp: TopicPartition, settlements: &[Settlement], now: Now) {
+        let Some(kind) = self.workers.get(worker).map(|worker| worker.kind) else { return };
+        let (partitions, mut context) = self.split(now);
+        match partitions.get_mut(&tp) {
+            Some(partition) => partition.settle(worker, kind, request, settlements, &mut context),
+            None => {
+                let error = Error::new(ErrorCode::NotLeader, "this broker does not serve the partition; try again");
+                self.effects.push(Effect::Settled { worker, request, result: Err(error) });
+            }
+        }
+    }
+
+    /// Reports the result of [`Effect::Read`]. A block must begin at `from`, and cover at least one offset. After an
+    /// error, the read is repeated a second later.
+    pub fn read(&mut self, slot: Slot, from: Offset, result: Result<Block, Error>, now: Now) {
+        self.with(slot, now, |partition, context| partition.read(from, result, context));
+    }
+
+    /// Reports that the entry of [`Effect::Write`] is committed.
+    pub fn written(&mut self, slot: Slot, now: Now) {
+        self.with(slot, now, Partition::written);
+    }
+
+    /// Reports the result of [`Effect::DeadLetters`]. After an error, all are written again a second later.
+    pub fn letters_written(&mut self, slot: Slot, result: Result<(), Error>, now: Now) {
+        self.with(slot, now, |partition, context| partition.letters_written(result, context));
+    }
+
+    /// Reports that the log begins at `log_start`. Unfinished records below it are counted as removed. The offsets from
+    /// `records_end` to `log_start` had no records. If a read has found this out, report its error too.
+    pub fn trimmed(&mut self, slot: Slot, log_start: Offset, records_end: Offset, now: Now) {
+        self.with(slot, now, |partition, context| partition.trimmed(log_start, records_end, context));
+    }
+
+    /// Frees all blocks at the end of the next poll, because memory is short. Those that are needed are read again.
+    pub fn shed(&mut self) {
+        self.sheds = true;
+    }
+
+    /// Returns all that is to do now.
+    pub fn poll(&mut self, now: Now) -> Vec<Effect> {
+        let (partitions, mut context) = self.split(now);
+        partitions.values_mut().for_each(|partition| partition.pass_time(&mut context));
+        self.deal_suspects(now);
+        self.deal(now);
+        let sheds = std::mem::take(&mut self.sheds);
+        let (partitions, mut context) = self.split(now);
+        partitions.values_mut().for_each(|partition| partition.act(sheds, &mut context));
+        self.confirm_revocations();
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Returns the monotonic time of the next poll, if nothing happens before.
+    pub fn wake_at(&self) -> Option<Duration> {
+        self.partitions.values().filter_map(Partition::wake_at).min()
+    }
+
+    /// Returns the state of a loaded partition, with up to `jobs_max` of its oldest open records.
+    pub fn status(&self, tp: TopicPartition, jobs_max: usize, now: Now) -> Option<PartitionStatus> {
+        Some(self.partitions.get(&tp)?.status(jobs_max, &self.rules, now))
+    }
+
+    /// Returns the number of records that are locked for a worker.
+    pub fn locks_of(&self, worker: WorkerId) -> u32 {
+        self.workers.get(worker).map_or(0, |worker| worker.locks)
+    }
+
+    /// Gives the records that must come alone to workers without locks. If some remain, reserves a worker for them.
+    fn deal_suspects(&mut self, now: Now) {
+        let reserved = self.reserved.take();
+        let (partitions, mut context) = self.split(now);
+        let mut candidates = Vec::new();
+        for partition in partitions.values_mut() {
+            let tp = partition.slot().tp;
+            while partition.has_suspects(context.rules) {
+                let least_busy = context.workers.waiting_for(tp).min_by_key(|(_, worker)| worker.locks);
+                let least_busy = least_busy.map(|(id, worker)| (id, worker.locks));
+                if !least_busy.is_some_and(|(id, locks)| locks == 0 && partition.lock_suspect(id, &mut context)) {
+                    candidates.push((tp, least_busy.map(|(id, _)| id)));
+                    break;
+                }
+            }
+        }
+        // A busy worker stays reserved even without credit. An idle one without credit may never ask again.
+        let stays = |id: &WorkerId| {
+            let is_useful = |it: &Worker| !it.is_alone && (it.locks > 0 || it.wants_records());
+            self.workers.get(*id).is_some_and(|it| is_useful(it) && candidates.iter().any(|(tp, _)| it.reaches(*tp)))
+        };
+        self.reserved = reserved.filter(stays).or_else(|| candidates.iter().find_map(|(_, worker)| *worker));
+    }
+
+    /// Gives records to the workers that want some. Partitions and workers take turns.
+    fn deal(&mut self, now: Now) {
+        let (reserved, began_after) = (self.reserved, self.served);
+        let mut served = began_after;
+        let (partitions, mut context) = self.split(now);
+        for is_later in [true, false] {
+            for (tp, partition) in partitions.iter_mut().filter(|(tp, _)| (Some(**tp) > began_after) == is_later) {
+                loop {
+                    let next = context.workers.waiting_for(*tp).map(|(id, _)| id).find(|id| Some(*id) != reserved);
+                    if !next.is_some_and(|worker| partition.lock_for(worker, &mut context)) {
+                        break;
+                    }
+                    served = Some(*tp);
+                }
+            }
+        }
+        self.served = served;
+    }
+
+    fn confirm_revocations(&mut self) {
+        let Self { revoking, workers, effects, .. } = self;
+        revoking.retain(|&id| {
+            let waits = workers.change(id, |worker| {
+                if worker.pending == 0 {
+                    worker.revokes = false;
+                    effects.push(Effect::Revoked { worker: id, unused: std::mem::take(&mut worker.credit) });
+                }
+                worker.revokes
+            });
+            waits == Some(true)
+        });
+    }
+
+    fn with(&mut self, slot: Slot, now: Now, change: impl FnOnce(&mut Partition, &mut Context<'_>)) {
+        let (partitions, mut context) = self.split(now);
+        if let Some(partition) = partitions.get_mut(&slot.tp).filter(|partition| partition.slot() == slot) {
+            change(partition, &mut context);
+        }
+    }
+
+    fn split(&mut self, now: Now) -> (&mut BTreeMap<TopicPartition, Partition>, Context<'_>) {
+        let Self { partitions, rules, workers, random, effects, .. } = self;
+        (partitions, Context { rules, workers, random, effects, now })
+    }
+}

@@ -1,0 +1,225 @@
+//! One partition of a [`Dispatcher`](crate::Dispatcher).
+//!
+//! | module | job |
+//! |---|---|
+//! | `open` | the open records, and which can be delivered |
+//! | `blocks` | the records in memory, and the reads that bring them |
+//! | `locking` | gives records to workers |
+//! | `unlocking` | settlements, expiry, and what follows a failure |
+//! | `letters` | dead letters |
+//! | `rounds` | turns changes into entries, and holds deliveries and answers until their commit |
+
+mod blocks;
+mod letters;
+mod locking;
+mod open;
+mod rounds;
+mod unlocking;
+
+use std::time::Duration;
+
+use flowstone_deliveries::{DeliveryState, Generation, Loaded, Phase, QueueId};
+use flowstone_protocol::{Error, Offset, Term};
+use flowstone_random::Random;
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+
+use self::blocks::Blocks;
+use self::letters::Letters;
+use self::open::{Open, OpenRecords};
+use self::rounds::Rounds;
+use crate::block::Block;
+use crate::effects::{Effect, Now, Slot, Start};
+use crate::rules::Rules;
+use crate::status::{OpenCounts, OpenJob, PartitionStatus, Stall};
+use crate::workers::Workers;
+
+/// Wait before a failed read or a failed write of dead letters is repeated.
+const RETRY: Duration = Duration::from_secs(1);
+/// Time without the end of any lock, after which a partition at its limit of locks counts as stalled.
+const LOCKS_STALL: Duration = Duration::from_secs(5);
+
+/// The parts of the dispatcher that all its partitions share.
+pub(crate) struct Context<'a> {
+    pub(crate) rules: &'a Rules,
+    pub(crate) workers: &'a mut Workers,
+    pub(crate) random: &'a mut Random,
+    pub(crate) effects: &'a mut Vec<Effect>,
+    pub(crate) now: Now,
+}
+
+/// The state of a queue in one partition, including changes that are not committed yet.
+#[derive(Debug)]
+pub(crate) struct Partition {
+    queue: QueueId,
+    slot: Slot,
+    term: Term,
+    generation: Generation,
+    /// First offset that is not read. It passes offsets without records without an entry.
+    next: Offset,
+    log_start: Offset,
+    open: OpenRecords,
+    blocks: Blocks,
+    rounds: Rounds,
+    letters: Letters,
+    /// No lock expires before this time.
+    expiry_check_at: Option<Duration>,
+    /// When a lock began or ended last.
+    locks_changed_at: Duration,
+}
+
+impl Partition {
+    pub(crate) fn new(queue: QueueId, slot: Slot, loaded: Loaded, start: Start, context: &mut Context<'_>) -> Self {
+        let number = loaded.state.as_ref().map_or(0, |state| state.number);
+        let stored = loaded.state.filter(|state| state.generation >= start.generation);
+        let restarts = stored.as_ref().is_none_or(|state| state.has_gap);
+        let fresh = || DeliveryState { generation: start.generation, next: start.offset, ..DeliveryState::default() };
+        let DeliveryState { generation, next, open, .. } = stored.unwrap_or_else(fresh);
+        let now = context.now;
+        let mut partition = Self {
+            queue,
+            slot,
+            term: loaded.term,
+            generation,
+            next,
+            log_start: Offset::ZERO,
+            open: OpenRecords::default(),
+            blocks: Blocks::default(),
+            rounds: Rounds::new(number, next, restarts),
+            letters: Letters::default(),
+            expiry_check_at: None,
+            locks_changed_at: now.monotonic,
+        };
+        for (offset, mut record) in open {
+            if is_injected(Bug::ForgetOpenKeys) {
+                record.key = None;
+            }
+            let remaining = match record.phase {
+                Phase::Available => None,
+                Phase::Locked { .. } => Some(context.rules.lock),
+                Phase::Waiting { until, length_ms } => {
+                    let remaining = until.get().saturating_sub(now.wall.get()).max(0).unsigned_abs();
+                    Some(Duration::from_millis(remaining.min(length_ms)))
+                }
+                Phase::Dying { .. } => {
+                    partition.letters.add(offset);
+                    None
+                }
+            };
+            // A Kafka client never settles at a new leader. In an ordered queue, it may still work until the expiry.
+            let is_abandoned = matches!(record.phase, Phase::Locked { is_kafka: true, .. });
+            let deadline = remaining.map(|it| now.monotonic + it);
+            partition.open.insert(offset, Open { record, deadline, holder: None, is_abandoned }, context.rules);
+            if is_abandoned && !context.rules.is_ordered {
+                partition.give_back(offset, context);
+            }
+        }
+        partition.expiry_check_at = (partition.open.locked() > 0).then(|| now.monotonic + context.rules.lock);
+        partition
+    }
+
+    pub(crate) fn slot(&self) -> Slot {
+        self.slot
+    }
+
+    /// Fails the unconfirmed settlements, and ends the workers' part in the partition.
+    pub(crate) fn end(self, error: &Error, workers: &mut Workers, effects: &mut Vec<Effect>) {
+        self.open.iter().for_each(|(_, open)| workers.unlocked(open.holder));
+        self.rounds.fail(error, workers, effects);
+    }
+
+    pub(crate) fn read(&mut self, from: Offset, result: Result<Block, Error>, context: &mut Context<'_>) {
+        // The log start may have passed the read. It then needs no repeat.
+        let result = if from < self.log_start { result.map(Some).or(Ok(None)) } else { result.map(Some) };
+        self.blocks.arrived(from, result, context.now);
+    }
+
+    pub(crate) fn trimmed(&mut self, log_start: Offset, records_end: Offset, context: &mut Context<'_>) {
+        if log_start <= self.log_start {
+            return;
+        }
+        self.log_start = log_start;
+        let is_idle = |open: &Open| matches!(open.record.phase, Phase::Available | Phase::Waiting { .. });
+        let gone = self.open.range(Offset::ZERO..log_start).filter(|(_, open)| is_idle(open));
+        for offset in gone.map(|(offset, _)| offset).collect::<Vec<_>>() {
+            self.finish_removed(offset, context);
+        }
+        if self.next < records_end {
+            let counts = self.rounds.counts();
+            counts.removed += (records_end.get() - self.next.get()).unsigned_abs();
+            counts.removed_at = Some(self.next);
+            // Otherwise the next leader would count them again.
+            self.rounds.store_next();
+        }
+        self.next = self.next.max(log_start);
+        self.blocks.trimmed(log_start);
+    }
+
+    /// Ends the locks and waits whose time is over.
+    pub(crate) fn pass_time(&mut self, context: &mut Context<'_>) {
+        self.expire(context);
+        self.open.end_waits(context.now.monotonic, context.rules);
+        self.blocks.pass_time(context.now);
+    }
+
+    /// Begins the reads and writes that the changes since the last poll need.
+    pub(crate) fn act(&mut self, sheds: bool, context: &mut Context<'_>) {
+        self.write_letters(context);
+        self.write_round(context);
+        if sheds {
+            self.blocks.shed(context.now);
+        }
+        context.effects.extend(self.blocks.new_reads().map(|from| Effect::Read { slot: self.slot, from }));
+    }
+
+    pub(crate) fn wake_at(&self) -> Option<Duration> {
+        let times = [self.expiry_check_at, self.open.first_wait_end(), self.blocks.wake_at(), self.letters.retry_at()];
+        times.into_iter().flatten().min()
+    }
+
+    pub(crate) fn status(&self, jobs_max: usize, rules: &Rules, now: Now) -> PartitionStatus {
+        let (mut counts, mut jobs) = (OpenCounts::default(), Vec::new());
+        for (offset, open) in self.open.iter() {
+            let state = self.open.state(offset, open);
+            counts.add(state);
+            if jobs.len() < jobs_max {
+                let remaining = open.deadline.map(|it| it.saturating_sub(now.monotonic));
+                let (deliveries, has_expired) = (open.record.deliveries, open.record.has_expired);
+                jobs.push(OpenJob { offset, state, deliveries, remaining, worker: open.holder, has_expired });
+            }
+        }
+        let are_locks_stuck = now.monotonic >= self.locks_changed_at + LOCKS_STALL;
+        let stall = if let Some(error) = self.blocks.error() {
+            Some(Stall::Read(error.clone()))
+        } else if let Some(error) = self.letters.error() {
+            Some(Stall::DeadLetters(error.clone()))
+        } else if self.open.is_full() && counts.available == 0 {
+            Some(Stall::OpenLimit(counts))
+        } else {
+            (self.open.locked() >= rules.locks_max && are_locks_stuck).then(|| Stall::LockLimit(self.open.locked()))
+        };
+        PartitionStatus { lowest: self.lowest(), next: self.next, counts, stall, jobs }
+    }
+
+    fn lowest(&self) -> Offset {
+        self.open.iter().next().map_or(self.next, |(offset, _)| offset)
+    }
+
+    /// Changes an open record, and notes the change for the next entry.
+    fn change(&mut self, offset: Offset, context: &mut Context<'_>, change: impl FnOnce(&mut Open)) {
+        self.open.change(offset, context.rules, change);
+        self.rounds.changed(offset);
+    }
+
+    fn finish(&mut self, offset: Offset, context: &mut Context<'_>) {
+        context.workers.unlocked(self.open.remove(offset, context.rules).holder);
+        self.rounds.changed(offset);
+    }
+
+    /// Finishes a record that the log no longer has.
+    fn finish_removed(&mut self, offset: Offset, context: &mut Context<'_>) {
+        self.finish(offset, context);
+        let counts = self.rounds.counts();
+        counts.removed += 1;
+        counts.removed_at.get_or_insert(offset);
+    }
+}

@@ -1,0 +1,219 @@
+//! Ends locks: by a worker's settlement, by expiry, or because a Kafka session has ended.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_deliveries::{OPEN_MAX, Phase};
+use flowstone_protocol::Offset;
+
+use super::open::Open;
+use super::{Context, Partition};
+use crate::effects::Effect;
+use crate::rules::DELAY_MAX;
+use crate::settlement::{Outcome, REASON_BYTES_MAX, Refusal, Settlement};
+use crate::workers::{Departure, WorkerId, WorkerKind};
+
+/// Shortest time between two searches for expired locks.
+const EXPIRY_STEP: Duration = Duration::from_millis(20);
+/// Number of offsets that one request may name. Each open record can be renewed and settled.
+const REQUEST_OFFSETS_MAX: u64 = 2 * OPEN_MAX as u64;
+
+impl Partition {
+    pub(crate) fn settle(
+        &mut self,
+        worker: WorkerId,
+        kind: WorkerKind,
+        request: u64,
+        settlements: &[Settlement],
+        context: &mut Context<'_>,
+    ) {
+        let mut refused = Vec::new();
+        if kind == WorkerKind::Kafka {
+            let mut allowance = REQUEST_OFFSETS_MAX;
+            for (index, settlement) in settlements.iter().enumerate() {
+                self.held(worker, index, settlement, &mut allowance, &mut refused);
+            }
+        }
+        if refused.is_empty() {
+            let mut allowance = REQUEST_OFFSETS_MAX;
+            for (index, settlement) in settlements.iter().enumerate() {
+                for offsets in self.held(worker, index, settlement, &mut allowance, &mut refused) {
+                    self.apply(worker, kind, offsets, &settlement.outcome, context);
+                }
+            }
+        }
+        // A renewal stores nothing. A refusal may rest on changes that are not committed yet.
+        if refused.is_empty() && settlements.iter().all(|it| it.outcome == Outcome::Renew) {
+            context.effects.push(Effect::Settled { worker, request, result: Ok(refused) });
+        } else {
+            self.rounds.answer(worker, request, refused);
+        }
+    }
+
+    /// Returns the offsets of a settlement that have its lock, and adds the others to `refused`.
+    fn held(
+        &self,
+        worker: WorkerId,
+        index: usize,
+        settlement: &Settlement,
+        allowance: &mut u64,
+        refused: &mut Vec<Refusal>,
+    ) -> Vec<Range<Offset>> {
+        let &Settlement { first, count, lock, .. } = settlement;
+        let mut refuse = |first: Offset, count: u64, is_finished| match refused.last_mut() {
+            _ if count == 0 => {}
+            Some(last)
+                if (last.settlement, last.is_finished) == (index, is_finished)
+                    && last.first.plus(last.count as i64) == first =>
+            {
+                last.count += count;
+            }
+            _ => refused.push(Refusal { settlement: index, first, count, is_finished }),
+        };
+        if first < Offset::ZERO || count > *allowance || first.plus(count as i64) > self.next {
+            refuse(first, count, false);
+            return Vec::new();
+        }
+        *allowance -= count;
+        let has_lock = |open: &Open| match open.record.phase {
+            Phase::Locked { id, .. } if open.deadline.is_some() => {
+                lock.map_or(open.holder == Some(worker), |lock| lock == id)
+            }
+            _ => false,
+        };
+        let (mut held, mut next, end) = (Vec::<Range<Offset>>::new(), first, first.plus(count as i64));
+        for (offset, open) in self.open.range(first..end) {
+            refuse(next, offset.get().abs_diff(next.get()), true);
+            next = offset.next();
+            match held.last_mut() {
+                _ if !has_lock(open) => refuse(offset, 1, matches!(open.record.phase, Phase::Dying { .. })),
+                Some(last) if last.end == offset => last.end = next,
+                _ => held.push(offset..next),
+            }
+        }
+        refuse(next, end.get().abs_diff(next.get()), true);
+        held
+    }
+
+    fn apply(
+        &mut self,
+        worker: WorkerId,
+        kind: WorkerKind,
+        offsets: Range<Offset>,
+        outcome: &Outcome,
+        context: &mut Context<'_>,
+    ) {
+        let each = (offsets.start.get()..offsets.end.get()).map(Offset::new);
+        match outcome {
+            Outcome::Renew => return self.renew((kind == WorkerKind::Stream).then_some(worker), offsets, context),
+            Outcome::Accept => each.for_each(|offset| {
+                self.finish(offset, context);
+                self.rounds.counts().accepted += 1;
+            }),
+            Outcome::Release(delay) => each.for_each(|offset| self.fail(offset, *delay, false, context)),
+            Outcome::Reject(reason) => {
+                let reason: Arc<str> = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
+                each.for_each(|offset| self.give_up(offset, Some(Arc::clone(&reason)), context));
+            }
+            Outcome::GiveBack => each.for_each(|offset| self.give_back(offset, context)),
+        }
+        self.locks_changed_at = context.now.monotonic;
+    }
+
+    /// Gives locks their full time. They pass to `stream`, which replaces the one that the worker had before.
+    fn renew(&mut self, stream: Option<WorkerId>, offsets: Range<Offset>, context: &mut Context<'_>) {
+        let deadline = self.lock_deadline(context);
+        for open in self.open.locks_mut(offsets) {
+            open.deadline = Some(deadline);
+            if let Some(stream) = stream.filter(|stream| open.holder != Some(*stream)) {
+                context.workers.unlocked(open.holder.replace(stream));
+                context.workers.change(stream, |worker| worker.locks += 1);
+            }
+        }
+    }
+
+    /// Returns the deadline of a lock that begins now, and plans the search for it.
+    pub(super) fn lock_deadline(&mut self, context: &Context<'_>) -> Duration {
+        let deadline = context.now.monotonic + context.rules.lock;
+        self.expiry_check_at = Some(self.expiry_check_at.map_or(deadline, |at| at.min(deadline)));
+        deadline
+    }
+
+    pub(super) fn expire(&mut self, context: &mut Context<'_>) {
+        let now = context.now.monotonic;
+        if self.expiry_check_at.is_none_or(|at| at > now) {
+            return;
+        }
+        for offset in self.delivered(|open| open.deadline <= Some(now)) {
+            if self.open.get(offset).is_some_and(|open| open.is_abandoned) {
+                self.give_back(offset, context);
+            } else {
+                self.fail(offset, None, true, context);
+            }
+        }
+        let locks = self.open.iter().filter(|(_, open)| matches!(open.record.phase, Phase::Locked { .. }));
+        self.expiry_check_at = locks.filter_map(|(_, open)| open.deadline).min().map(|at| at.max(now + EXPIRY_STEP));
+    }
+
+    /// Ends the locks of a Kafka session. Its client may have started the jobs, so their deliveries count.
+    pub(crate) fn unlock_all_of(&mut self, worker: WorkerId, departure: Departure, context: &mut Context<'_>) {
+        let is_lost = departure == Departure::Lost;
+        for offset in self.delivered(|open| open.holder == Some(worker)) {
+            self.fail(offset, (!is_lost).then_some(Duration::ZERO), is_lost, context);
+        }
+    }
+
+    /// Returns the locked records that were sent and match `filter`.
+    fn delivered(&self, filter: impl Fn(&Open) -> bool) -> Vec<Offset> {
+        let is_sent = |open: &Open| matches!(open.record.phase, Phase::Locked { .. }) && open.deadline.is_some();
+        self.open.iter().filter(|(_, open)| is_sent(open) && filter(open)).map(|(offset, _)| offset).collect()
+    }
+
+    /// Ends a lock whose job has failed. The record comes again after `delay` or the back-off, or is given up.
+    fn fail(&mut self, offset: Offset, delay: Option<Duration>, has_expired: bool, context: &mut Context<'_>) {
+        let deliveries = self.open.get(offset).map_or(0, |open| open.record.deliveries);
+        if deliveries >= context.rules.deliveries_max {
+            return self.give_up(offset, None, context);
+        }
+        let (delay, now) = (delay.unwrap_or(context.rules.backoff_after(deliveries)).min(DELAY_MAX), context.now);
+        self.unlock(offset, context, |open| {
+            open.record.has_expired |= has_expired;
+            if !delay.is_zero() {
+                open.wait(delay, now);
+            }
+        });
+    }
+
+    /// Ends a lock whose job has not failed.
+    pub(super) fn give_back(&mut self, offset: Offset, context: &mut Context<'_>) {
+        self.unlock(offset, context, |open| open.record.deliveries = open.record.deliveries.saturating_sub(1));
+    }
+
+    fn give_up(&mut self, offset: Offset, rejection: Option<Arc<str>>, context: &mut Context<'_>) {
+        if !context.rules.has_dead_letters {
+            return self.finish_dropped(offset, context);
+        }
+        self.end_lock(offset, context, |open| open.record.phase = Phase::Dying { rejection });
+        self.rounds.dying(offset);
+    }
+
+    /// Ends the lock of a record that is to be delivered again.
+    fn unlock(&mut self, offset: Offset, context: &mut Context<'_>, change: impl FnOnce(&mut Open)) {
+        if offset < self.log_start {
+            self.finish_removed(offset, context);
+        } else {
+            self.end_lock(offset, context, change);
+        }
+    }
+
+    fn end_lock(&mut self, offset: Offset, context: &mut Context<'_>, change: impl FnOnce(&mut Open)) {
+        let mut holder = None;
+        self.change(offset, context, |open| {
+            holder = open.holder.take();
+            (open.record.phase, open.deadline, open.is_abandoned) = (Phase::Available, None, false);
+            change(open);
+        });
+        context.workers.unlocked(holder);
+    }
+}

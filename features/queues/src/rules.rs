@@ -1,0 +1,40 @@
+//! The settings of a queue that decide about deliveries.
+
+use std::time::Duration;
+
+use flowstone_deliveries::OpenRecord;
+
+/// Longest back-off.
+pub const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
+/// Longest delay that a producer or a worker may ask for.
+pub const DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The settings of a queue that decide about deliveries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// Time from a delivery or a renewal until the lock expires.
+    pub lock: Duration,
+    /// Number of deliveries after which a record that fails is given up.
+    pub deliveries_max: u32,
+    /// Maximum number of locked records in a partition.
+    pub locks_max: usize,
+    /// Wait after a record's first failure. It doubles with each further one, up to [`BACKOFF_MAX`].
+    pub backoff: Duration,
+    /// Whether records with the same key are delivered one after another.
+    pub is_ordered: bool,
+    /// Whether records that are given up become dead letters. If not, they are dropped.
+    pub has_dead_letters: bool,
+}
+
+impl Rules {
+    /// Returns the wait after the failure of delivery number `deliveries`.
+    pub(crate) fn backoff_after(&self, deliveries: u32) -> Duration {
+        self.backoff.saturating_mul(1 << deliveries.saturating_sub(1).min(31)).min(BACKOFF_MAX)
+    }
+
+    /// Returns whether `record` may have crashed a worker, and has at most two deliveries left. These come alone, so
+    /// that another crash uses up no delivery of other records.
+    pub(crate) fn is_suspect(&self, record: &OpenRecord) -> bool {
+        record.has_expired && record.deliveries.saturating_add(2) >= self.deliveries_max
+    }
+}

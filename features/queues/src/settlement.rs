@@ -1,0 +1,50 @@
+//! What a worker says about its jobs, and which of that is refused.
+
+use std::time::Duration;
+
+use flowstone_deliveries::LockId;
+use flowstone_protocol::Offset;
+
+/// Maximum length of a rejection's reason. A longer one is cut.
+pub const REASON_BYTES_MAX: usize = 256;
+
+/// The outcome of `count` records with consecutive offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settlement {
+    /// Offset of the first record.
+    pub first: Offset,
+    /// Number of records.
+    pub count: u64,
+    /// The lock under which they were delivered. `None` for a Kafka client, which may settle all locks of its session.
+    pub lock: Option<LockId>,
+    /// What happens to the records.
+    pub outcome: Outcome,
+}
+
+/// What a worker does with a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The job is done.
+    Accept,
+    /// The job has failed. It comes again after this delay, or after the queue's back-off.
+    Release(Option<Duration>),
+    /// The job can never succeed, for this reason.
+    Reject(String),
+    /// The job still runs.
+    Renew,
+    /// The job was never started, so its delivery does not count.
+    GiveBack,
+}
+
+/// Records of a settlement that did not have its lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// Index of the settlement in its request.
+    pub settlement: usize,
+    /// Offset of the first record.
+    pub first: Offset,
+    /// Number of records.
+    pub count: u64,
+    /// Whether the records are finished, or are becoming dead letters.
+    pub is_finished: bool,
+}

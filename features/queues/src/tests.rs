@@ -1,0 +1,7 @@
+mod blocks;
+mod faults;
+mod locks;
+mod order;
+mod rig;
+mod seeds;
+mod turns;
