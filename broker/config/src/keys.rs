@@ -112,6 +112,7 @@ pub const NEW_KEYS: &[&str] = &[
     "cluster.upgrade_wait",
     "limits.schemas",
     "limits.schema_bytes",
+    "limits.queue_cache_bytes",
 ];
 
 /// All configuration keys of the broker, except those that set topic defaults (`topic.retention.ms`, for example, is
@@ -913,6 +914,15 @@ pub const KEYS: &[Key] = &[
          smaller files and merge them more often."
     ),
     key!(
+        "limits.queue_cache_bytes",
+        "64 MiB",
+        queues.cache_bytes,
+        size,
+        size_usize,
+        "Memory for the records that all queues have read for their workers. With less memory, they read records more \
+         than once."
+    ),
+    key!(
         "group.session_timeout",
         "10s",
         group.session_timeout,
@@ -970,7 +980,14 @@ pub const KEYS: &[Key] = &[
         shown,
         "Assignor of groups whose members name none: `range`, `roundrobin`, `sticky` or `cooperative`."
     ),
-    key!("group.members", "10000", group.members, positive, shown, "Maximum number of members of a consumer group."),
+    key!(
+        "group.members",
+        "10000",
+        group.members,
+        positive,
+        shown,
+        "Maximum number of members of a consumer group, and of workers of a queue."
+    ),
     key!(
         "group.groups_per_partition",
         "10000",

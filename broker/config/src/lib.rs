@@ -36,8 +36,8 @@ pub use self::origin::{ConfigError, Explained, Origin};
 pub use self::paths::{data_dir_warning, expand_home, resolve_data_dir};
 pub use self::settings::{
     Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaAddress, KafkaConfig, KeyIndexConfig,
-    LimitsConfig, LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig,
-    StorageConfig, TlsConfig, TlsMode, TransactionConfig, UpgradeConfig,
+    LimitsConfig, LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, QueuesConfig,
+    SecurityConfig, StorageConfig, TlsConfig, TlsMode, TransactionConfig, UpgradeConfig,
 };
 pub use self::syntax::split_address;
 pub use self::tls_files::{TlsFiles, TlsMaterial};

@@ -34,6 +34,8 @@ pub struct Config {
     pub archive: ArchiveConfig,
     /// Settings of the indexes of topics with `flowstone.key.index=true`.
     pub key_index: KeyIndexConfig,
+    /// Settings that all queues share.
+    pub queues: QueuesConfig,
     /// Section `[cluster]`: settings that concern the whole cluster.
     pub cluster: ClusterConfig,
     /// Settings of upgrades.
@@ -152,6 +154,14 @@ pub struct UpgradeConfig {
 pub struct KeyIndexConfig {
     /// Key `limits.key_index_bytes`: memory for the newest entries of all indexes, in bytes.
     pub bytes: usize,
+}
+
+/// Settings that all queues of a broker share.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct QueuesConfig {
+    /// Key `limits.queue_cache_bytes`: memory for the records that queues have read, in bytes.
+    pub cache_bytes: usize,
 }
 
 /// Section `[cluster]` of the configuration.

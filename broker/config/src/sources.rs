@@ -16,8 +16,8 @@ use super::origin::{ConfigError, Explained, Origin};
 use super::paths::data_dir_warning;
 use super::settings::{
     Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, KeyIndexConfig, LimitsConfig,
-    LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig,
-    TlsConfig, TransactionConfig, UpgradeConfig,
+    LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, QueuesConfig, SecurityConfig,
+    StorageConfig, TlsConfig, TransactionConfig, UpgradeConfig,
 };
 
 /// Prefix of environment variables that set configuration keys. After the prefix, `__` must separate the section from
@@ -161,6 +161,7 @@ impl Config {
             history: HistoryConfig::default(),
             archive: ArchiveConfig::default(),
             key_index: KeyIndexConfig::default(),
+            queues: QueuesConfig::default(),
             upgrade: UpgradeConfig::default(),
             cluster: ClusterConfig {
                 seeds: Vec::new(),

@@ -12,6 +12,7 @@ use flowstone_broker_mirror::Mirrors;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
+use flowstone_broker_queues::Queues;
 use flowstone_broker_schemas::Schemas;
 use flowstone_protocol::{Error, ErrorCode};
 use futures::future::BoxFuture;
@@ -29,6 +30,7 @@ pub struct Parts {
     pub archive: Arc<Archive>,
     pub mirrors: Arc<Mirrors>,
     pub keys: Arc<Keys>,
+    pub queues: Arc<Queues>,
     pub schemas: Arc<Schemas>,
 }
 

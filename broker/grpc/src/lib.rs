@@ -24,6 +24,7 @@ mod metadata;
 mod mirrors;
 mod produce;
 mod produce_requests;
+mod queues;
 mod schemas;
 mod security;
 pub mod server;

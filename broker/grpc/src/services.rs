@@ -14,7 +14,7 @@ use tonic::service::Routes;
 use crate::bodies::Sizes;
 use crate::calls::{Call, Parts};
 use crate::{
-    admin, archive, auth, autopilot, coordinators, groups, keys, log, mirrors, schemas, security, standard,
+    admin, archive, auth, autopilot, coordinators, groups, keys, log, mirrors, queues, schemas, security, standard,
     transactions,
 };
 
@@ -70,6 +70,9 @@ fn calls(request_bytes_max: usize) -> HashMap<&'static str, (&'static Call, Size
         (keys::CALLS, usual),
         (mirrors::CALLS, usual),
         (mirrors::STREAMS, usual),
+        (queues::CALLS, usual),
+        (queues::MIRROR_CALLS, usual),
+        (queues::STREAMS, usual),
         (schemas::CALLS, Sizes { request_bytes_max: request_bytes_max.max(schemas::REQUEST_BYTES_MAX), ..usual }),
         (security::CALLS, usual),
         (transactions::CALLS, usual),

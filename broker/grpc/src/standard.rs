@@ -9,7 +9,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 12] = [
+const SERVICES: [&str; 13] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
@@ -22,6 +22,7 @@ const SERVICES: [&str; 12] = [
     "flowstone.v1.Mirrors",
     "flowstone.v1.Keys",
     "flowstone.v1.Autopilot",
+    "flowstone.v1.Queues",
 ];
 
 /// Returns the two services, and spawns the task that keeps the health current.

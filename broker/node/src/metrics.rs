@@ -46,10 +46,11 @@ pub enum Api {
     Groups,
     Transactions,
     Keys,
+    Queues,
 }
 
 impl Api {
-    const ALL: [Api; 9] = [
+    const ALL: [Api; 10] = [
         Api::Produce,
         Api::Fetch,
         Api::Metadata,
@@ -59,6 +60,7 @@ impl Api {
         Api::Groups,
         Api::Transactions,
         Api::Keys,
+        Api::Queues,
     ];
 }
 

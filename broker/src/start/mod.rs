@@ -31,6 +31,7 @@ use flowstone_broker_mirror::Mirrors;
 use flowstone_broker_node::access::{Oidc, Provider, audit};
 use flowstone_broker_node::metrics::traffic;
 use flowstone_broker_node::{groups, transactions};
+use flowstone_broker_queues::Queues;
 use flowstone_broker_schemas::Schemas;
 use flowstone_coordination::metadata::table::FEATURE_LEVEL;
 use flowstone_storage::{Disk, RealDisk};
@@ -155,6 +156,8 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     starting.life.serving.push(tokio::spawn(task));
     let schemas = Schemas::start(&node);
     starting.spawn(schemas.refresh_cache());
+    let (queues, task) = Queues::start(&node);
+    starting.spawn(task);
 
     starting.spawn(groups::driver::run(Arc::clone(&node)));
     starting.spawn(transactions::driver::run(Arc::clone(&node)));
@@ -164,9 +167,11 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     // A shutdown waits for this task as it does for the servers, so that the last write is completed.
     starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
     peer_service.serve_all(&node);
-    starting.gate.open(Parts { node: Arc::clone(&node), history, archive, mirrors, keys, schemas });
+    let parts =
+        Parts { node: Arc::clone(&node), history, archive, mirrors, keys, queues: Arc::clone(&queues), schemas };
+    starting.gate.open(parts);
     http_port.open(&node, starting.serve_relayed(&node, &peer_service));
-    starting.serve_kafka(&node, kafka);
+    starting.serve_kafka(&node, queues, kafka);
     starting.spawn(catching_up::hold(Arc::clone(&node), starting.readiness.clone()));
     starting.readiness.release("replicas");
     let cluster = node.cluster;

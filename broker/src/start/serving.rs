@@ -7,6 +7,7 @@ use flowstone_broker_http::api::{self, Port, Site};
 use flowstone_broker_kafka::fetch_sessions::FetchSessions;
 use flowstone_broker_kafka::metrics::KafkaMetrics;
 use flowstone_broker_kafka::server::Server;
+use flowstone_broker_kafka::share::Shares;
 use flowstone_broker_net::peer::PeerNetwork;
 use flowstone_broker_net::sockets::connections::Connections;
 use flowstone_broker_net::sockets::listener::Listener;
@@ -14,6 +15,7 @@ use flowstone_broker_net::sockets::pipes::Pipes;
 use flowstone_broker_node::cluster::peer_service::PeerService;
 use flowstone_broker_node::cluster::relay::Relay;
 use flowstone_broker_node::node::Node;
+use flowstone_broker_queues::Queues;
 use tokio::net::TcpListener;
 
 use super::error::StartError;
@@ -89,17 +91,24 @@ impl Starting {
 
     /// Starts serving Kafka clients. Their connections wait until the cluster's feature level (version of the storage
     /// formats) is high enough to store the data that these clients write.
-    pub(super) fn serve_kafka(&mut self, node: &Arc<Node>, listeners: Vec<(Arc<str>, TcpListener)>) {
+    pub(super) fn serve_kafka(
+        &mut self,
+        node: &Arc<Node>,
+        queues: Arc<Queues>,
+        listeners: Vec<(Arc<str>, TcpListener)>,
+    ) {
         if listeners.is_empty() {
             return;
         }
         let metrics = Arc::new(KafkaMetrics::new(&node.metrics));
         let fetch_sessions = Arc::new(FetchSessions::new(node));
+        let shares = Arc::new(Shares::new(queues));
         let connections = Connections::for_kafka(&node.config, &node.metrics.connections, &self.admission);
         for (name, listener) in listeners {
             let (node, space, metrics) = (Arc::clone(node), self.space.clone(), Arc::clone(&metrics));
-            let fetch_sessions = Arc::clone(&fetch_sessions);
-            let server = Arc::new(Server { node, name, space, metrics, fetch_sessions, warned: Default::default() });
+            let (fetch_sessions, shares) = (Arc::clone(&fetch_sessions), Arc::clone(&shares));
+            let server =
+                Arc::new(Server { node, name, space, metrics, fetch_sessions, shares, warned: Default::default() });
             let (drains, cuts) = (self.life.drain.subscribe(), self.life.cut.subscribe());
             let serving =
                 flowstone_broker_kafka::listener::serve(server, listener, Arc::clone(&connections), drains, cuts);

@@ -39,6 +39,7 @@ const STREAMS: &[&str] = &[
     "/flowstone.v1.Keys/Exchange",
     "/flowstone.v1.Mirrors/AppendCopied",
     "/flowstone.v1.Groups/Session",
+    "/flowstone.v1.Queues/Work",
     "/flowstone.v1.Auth/Login",
     "/flowstone.peer.v1.Peer/Votes",
     "/flowstone.peer.v1.Peer/Appends",

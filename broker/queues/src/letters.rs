@@ -1,0 +1,133 @@
+//! Writes dead letters at the leader of their partition.
+//!
+//! As in Kafka, the letters of partition `p` go to the partition `p % partitions` of the dead-letter topic. They pass the
+//! same checks as a producer's records. If one fails, its records stay open and the queue's description has the error.
+//!
+//! ```text
+//!   call to the leader:  topic id: u128 | partition: i32 | batch
+//! ```
+
+mod batches;
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::clock;
+use flowstone_broker_node::cluster::feature_calls::{self, FeatureCalls};
+use flowstone_broker_node::node::Node;
+use flowstone_broker_node::partitions::open::OpenPartition;
+use flowstone_broker_node::records::write::{Write, Writer};
+use flowstone_coordination::config::queue::DEAD_LETTER_TOPIC;
+use flowstone_coordination::config::topic::{CompressionPolicy, TopicConfig};
+use flowstone_coordination::metadata::queues::Queue;
+use flowstone_coordination::transactions::state::TransactionVersion;
+use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicId, TopicPartition};
+use flowstone_queues::Letter;
+use flowstone_replication::Acks;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use self::batches::{Limits, Origin, batches};
+
+const METHOD: &str = "AppendDeadLetters";
+/// Time for the write of one batch.
+const ATTEMPT_MAX: Duration = Duration::from_secs(15);
+/// Size of a batch that a call between brokers can always carry.
+const CALL_BYTES_MAX: usize = 15 << 20;
+
+/// What a write of dead letters has done. After an error, the first letters may be stored.
+#[derive(Default)]
+pub(crate) struct Written {
+    /// The records whose letters are committed.
+    pub(crate) offsets: Vec<Offset>,
+    /// Those of them that were too large, so that their letters have only headers.
+    pub(crate) shortened: Vec<Offset>,
+    pub(crate) error: Option<Error>,
+}
+
+/// Writes the letters for records of `source`, in their order.
+pub(crate) async fn write(node: &Node, queue: &Queue, source: &OpenPartition, letters: Vec<Letter>) -> Written {
+    let (name, partition) = (queue.settings.dead_letter_topic.as_deref().unwrap_or_default(), source.tp.partition);
+    let mut written = Written::default();
+    let write_all = async {
+        let (tp, limits) = target(node, name, partition)?;
+        let copies = queue.settings.copies_dead_records;
+        let origin = Origin { queue: &queue.name, topic: &source.topic, partition, copies };
+        for batch in batches(&origin, letters, limits, clock::now())? {
+            send(node, tp, &batch.bytes).await.map_err(|error| error.with_topic(name).with_partition(tp.partition))?;
+            written.offsets.extend(batch.offsets);
+            written.shortened.extend(batch.shortened);
+        }
+        Ok::<(), Error>(())
+    };
+    let error = write_all.await.err();
+    Written { error, ..written }
+}
+
+/// Returns the partition for the letters of the partition `source`, and the limits of its batches.
+fn target(node: &Node, name: &str, source: PartitionId) -> Result<(TopicPartition, Limits), Error> {
+    let found = node.table.with(|table| table.topic_named(name).map(|it| (Arc::clone(it), table.inherited(it))));
+    let Some((topic, inherited)) = found else {
+        let message =
+            format!("the dead-letter topic `{name}` does not exist; create it, or change `{DEAD_LETTER_TOPIC}`");
+        return Err(Error::new(ErrorCode::UnknownTopic, message));
+    };
+    let config = TopicConfig::resolve(&inherited, &topic.overrides)?;
+    // The topic may have been created or changed after the queue's settings were checked.
+    if topic.internal || config.compaction.is_some() || config.key_index {
+        let message = format!(
+            "the dead-letter topic `{name}` is internal, compacted or indexed by key, so it cannot keep dead letters; \
+             change it, or change `{DEAD_LETTER_TOPIC}`"
+        );
+        return Err(Error::new(ErrorCode::InvalidConfig, message));
+    }
+    let own = &node.config;
+    let mut bytes_max =
+        config.max_message_bytes.min(own.batch_bytes_max()).min(own.limits.decompressed_bytes).min(CALL_BYTES_MAX);
+    if config.compression != CompressionPolicy::Producer {
+        // Compression can make a batch larger.
+        bytes_max -= bytes_max / 32;
+    }
+    let partition = PartitionId::new(source.get() % topic.partitions.len().max(1) as i32);
+    Ok((TopicPartition::new(topic.id, partition), Limits { bytes_max, records_max: own.limits.records_per_batch }))
+}
+
+async fn send(node: &Node, tp: TopicPartition, batch: &[u8]) -> Result<(), Error> {
+    let no_leader = || Error::new(ErrorCode::NoLeader, "the partition has no leader; see `flowstone cluster health`");
+    let leader = node.leader(tp).by.ok_or_else(no_leader)?;
+    let mut request = Vec::with_capacity(size_of::<u128>() + size_of::<i32>() + batch.len());
+    request.put_u128(tp.topic.get());
+    request.put_i32(tp.partition.get());
+    request.put_slice(batch);
+    feature_calls::call(node, leader, METHOD, request.into(), ATTEMPT_MAX).await.map(drop)
+}
+
+/// Appends the dead letters of all brokers to the partitions that this broker leads.
+#[derive(Debug)]
+pub(crate) struct Appender(pub(crate) Arc<Node>);
+
+impl FeatureCalls for Appender {
+    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
+        (method == METHOD).then(|| append(Arc::clone(&self.0), request).boxed())
+    }
+}
+
+async fn append(node: Arc<Node>, mut request: Bytes) -> Result<Bytes, Error> {
+    let (Ok(topic), Ok(partition)) = (request.try_get_u128(), request.try_get_i32()) else {
+        return Err(Error::new(ErrorCode::InvalidRequest, "a call with dead letters is too short; report this bug"));
+    };
+    let tp = TopicPartition::new(TopicId::new(topic), PartitionId::new(partition));
+    let (caller, (sender, mut appended)) = (Caller::broker(node.id), oneshot::channel());
+    let mut writer = Writer::new(node, caller, |sender: oneshot::Sender<_>, result| drop(sender.send(result)));
+    let (transactional_id, version) = (String::new(), TransactionVersion::V2);
+    writer.write(Write { sender, tp, acks: Acks::Quorum, transactional_id, version, batch: request });
+    let result = poll_fn(move |cx| {
+        writer.drive(cx);
+        appended.poll_unpin(cx)
+    });
+    result.await.map_err(|_| Error::shutting_down())?.map(|_| Bytes::new()).map_err(|refused| refused.error)
+}

@@ -1,0 +1,110 @@
+//! Makes record batches of dead letters. The six headers and their values are those of Kafka (KIP-1191).
+
+use bytes::Bytes;
+use flowstone_protocol::batch::HEADER_BYTES;
+use flowstone_protocol::{Compression, Error, Offset, PartitionId, RecordBatchBuilder, Timestamp};
+use flowstone_queues::{DELIVER_AT_HEADER, Letter};
+
+const HEADERS: [&str; 6] = [
+    "__dlq.errors.topic",
+    "__dlq.errors.partition",
+    "__dlq.errors.offset",
+    "__dlq.errors.group",
+    "__dlq.errors.delivery.count",
+    "__dlq.errors.message",
+];
+/// The message for a rejection without a reason.
+const REJECTED: &str = "Offset rejected by client.";
+const EXHAUSTED: &str = "Offset delivery count exceeded the threshold.";
+
+/// Where letters come from.
+pub(super) struct Origin<'a> {
+    pub(super) queue: &'a str,
+    pub(super) topic: &'a str,
+    pub(super) partition: PartitionId,
+    /// Whether a letter has its record's key, value and headers.
+    pub(super) copies: bool,
+}
+
+/// The largest batch that the dead-letter topic takes.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) bytes_max: usize,
+    pub(super) records_max: u32,
+}
+
+/// Dead letters for one write.
+pub(super) struct Batch<B = Bytes> {
+    pub(super) bytes: B,
+    /// Offsets of the original records.
+    pub(super) offsets: Vec<Offset>,
+    /// Those of them that were too large to be copied.
+    pub(super) shortened: Vec<Offset>,
+}
+
+/// Returns batches with all letters. They get the timestamp `now`, so that retention counts from their death.
+pub(super) fn batches(
+    origin: &Origin<'_>,
+    letters: Vec<Letter>,
+    limits: Limits,
+    now: Timestamp,
+) -> Result<Vec<Batch>, Error> {
+    let mut batches = Vec::<Batch<RecordBatchBuilder>>::new();
+    for letter in letters {
+        let values = values(origin, &letter);
+        let own = HEADERS.iter().zip(&values).map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
+        let (mut key, mut value, mut headers) = (None, None, Vec::new());
+        if let Some(record) = letter.record.as_ref().filter(|_| origin.copies) {
+            (key, value) = (record.key.as_deref(), record.value.as_deref());
+            let kept = record.headers.iter().filter(|(name, _)| is_kept(name));
+            headers.extend(kept.map(|(name, value)| (&name[..], value.as_deref())));
+        }
+        headers.extend(own);
+        let mut bytes = RecordBatchBuilder::record_bytes_max(key, value, headers.iter().copied());
+        let is_too_large = HEADER_BYTES + bytes > limits.bytes_max;
+        if is_too_large {
+            (key, value, headers) = (None, None, headers.split_off(headers.len() - HEADERS.len()));
+            bytes = RecordBatchBuilder::record_bytes_max(key, value, headers.iter().copied());
+        }
+        let is_full = |batch: &Batch<RecordBatchBuilder>| {
+            batch.bytes.estimated_bytes() + bytes > limits.bytes_max
+                || batch.offsets.len() >= limits.records_max as usize
+        };
+        if batches.last().is_none_or(is_full) {
+            let bytes = RecordBatchBuilder::new(Compression::None);
+            batches.push(Batch { bytes, offsets: Vec::new(), shortened: Vec::new() });
+        }
+        let batch = batches.last_mut().expect("a batch was added");
+        batch.bytes.append(now, key, value, headers.iter().copied())?;
+        batch.offsets.push(letter.offset);
+        batch.shortened.extend(is_too_large.then_some(letter.offset));
+    }
+    let build = |Batch { bytes, offsets, shortened }: Batch<RecordBatchBuilder>| Batch {
+        bytes: bytes.build(),
+        offsets,
+        shortened,
+    };
+    Ok(batches.into_iter().map(build).collect())
+}
+
+/// Returns the values of [`HEADERS`].
+fn values(origin: &Origin<'_>, letter: &Letter) -> [String; 6] {
+    let message = match letter.rejection.as_deref() {
+        None => EXHAUSTED,
+        Some("") => REJECTED,
+        Some(reason) => reason,
+    };
+    [
+        origin.topic.to_owned(),
+        origin.partition.get().to_string(),
+        letter.offset.get().to_string(),
+        origin.queue.to_owned(),
+        letter.deliveries.to_string(),
+        message.to_owned(),
+    ]
+}
+
+/// Returns whether a letter keeps a header of its record. It must not wait again, and must name only one origin.
+fn is_kept(name: &[u8]) -> bool {
+    name != DELIVER_AT_HEADER.as_bytes() && HEADERS.iter().all(|own| own.as_bytes() != name)
+}

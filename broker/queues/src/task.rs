@@ -1,0 +1,219 @@
+//! The task of one queue. It reports what has happened to its dispatcher, polls it once, and performs the effects.
+//!
+//! All events that are ready share one poll, and so one entry in each partition. Reads and writes are futures that the
+//! task polls itself. Without locks, waits or blocks, it has no timer.
+//!
+//! | module | job |
+//! |---|---|
+//! | `assignment` | what the metadata and the replicas want this task to serve |
+//! | `partitions` | loads and unloads partitions, and handles the results of their jobs |
+//! | `effects` | performs the dispatcher's effects |
+//! | `roster` | the workers, and what they have not sent |
+//! | `losses` | logs records that were dropped or removed |
+
+mod assignment;
+mod effects;
+mod losses;
+mod partitions;
+mod roster;
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+
+use flowstone_broker_node::clock;
+use flowstone_coordination::metadata::commands::unknown_queue;
+use flowstone_coordination::metadata::queues::Queue;
+use flowstone_protocol::{Error, ErrorCode, Offset, TopicId, TopicPartition};
+use flowstone_queues::{Block, Departure, Dispatcher, Now, Slot, WorkerId, WorkerKind};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
+
+use self::assignment::{Assignment, rules};
+use self::losses::LossLog;
+use self::partitions::Led;
+use self::roster::Roster;
+use crate::Queues;
+use crate::inbox::{Event, Events, Joining};
+use crate::letters::Written;
+use crate::messages::{LocalState, Notice, Request};
+use crate::reads::ARCHIVE_TURNS;
+use crate::stored::{Opened, Trim};
+
+/// Maximum number of events, and of finished jobs, between two polls.
+const STEP_MAX: usize = 1024;
+
+pub(crate) struct Task {
+    queues: Arc<Queues>,
+    queue: Arc<Queue>,
+    /// The queue's topics that exist.
+    topics: Vec<TopicId>,
+    is_deleted: bool,
+    dispatcher: Dispatcher,
+    /// The partitions that this broker leads, whether they are loaded or not.
+    partitions: BTreeMap<TopicPartition, Led>,
+    roster: Roster,
+    /// Loads, reads and writes. A job gives `None` if its partition was unloaded.
+    jobs: FuturesUnordered<BoxFuture<'static, Option<Done>>>,
+    archive_turns: Arc<Semaphore>,
+    /// Whether the dispatcher has got a block since it last freed them all.
+    has_blocks: bool,
+    losses: LossLog,
+    /// The moment from which [`Now::monotonic`] counts.
+    began: Instant,
+}
+
+/// The result of a job.
+enum Done {
+    Opened(TopicPartition, Result<Opened, Error>),
+    Read(Slot, Offset, Result<Block, Error>),
+    Written(Slot, Result<(), Error>),
+    Letters(Slot, Written),
+    Trimmed(Slot, Result<Trim, Error>),
+}
+
+impl Task {
+    pub(crate) fn new(queues: Arc<Queues>, queue: Arc<Queue>) -> Self {
+        Self {
+            topics: Vec::new(),
+            is_deleted: false,
+            dispatcher: Dispatcher::new(queue.id, rules(&queue.settings), rand::random()),
+            partitions: BTreeMap::new(),
+            roster: Roster::default(),
+            jobs: FuturesUnordered::new(),
+            archive_turns: Arc::new(Semaphore::new(ARCHIVE_TURNS)),
+            has_blocks: false,
+            losses: LossLog::default(),
+            began: Instant::now(),
+            queues,
+            queue,
+        }
+    }
+
+    /// Serves the queue until it is deleted.
+    pub(crate) async fn run(mut self, mut events: Events) {
+        let queues = Arc::clone(&self.queues);
+        let (mut timer, mut shortage) = (pin!(sleep_until(self.began)), pin!(queues.memory.shortage()));
+        self.refresh();
+        while !self.is_deleted {
+            let wake_at = self.dispatcher.wake_at().map(|at| self.began + at);
+            if let Some(at) = wake_at.filter(|at| *at != timer.deadline()) {
+                timer.as_mut().reset(at);
+            }
+            tokio::select! {
+                Some(event) = events.recv() => self.handle(event),
+                Some(done) = self.jobs.next() => self.finish(done),
+                () = &mut timer, if wake_at.is_some() => {}
+                () = &mut shortage, if self.has_blocks => shortage.set(queues.memory.shortage()),
+                else => break,
+            }
+            for _ in 0..STEP_MAX {
+                let Some(Some(done)) = self.jobs.next().now_or_never() else { break };
+                self.finish(done);
+            }
+            for _ in 0..STEP_MAX {
+                let Ok(event) = events.try_recv() else { break };
+                self.handle(event);
+            }
+            self.poll();
+        }
+        queues.inboxes.lock().remove(&self.queue.id);
+        self.roster.end(&unknown_queue(&self.queue.name));
+    }
+
+    fn now(&self) -> Now {
+        Now { monotonic: self.began.elapsed(), wall: clock::now() }
+    }
+
+    fn poll(&mut self) {
+        if self.has_blocks && self.queues.memory.is_short() {
+            self.has_blocks = false;
+            self.dispatcher.shed();
+        }
+        self.dispatcher.poll(self.now()).into_iter().for_each(|effect| self.perform(effect));
+    }
+
+    fn handle(&mut self, event: Event) {
+        // A caller may know of a change that the supervisor has not reported yet.
+        if matches!(event, Event::Refresh | Event::Join(_) | Event::Describe { .. }) {
+            self.refresh();
+        }
+        match event {
+            // The senders find out why their replies were dropped.
+            Event::Join(_) | Event::Describe { .. } if self.is_deleted => {}
+            Event::Refresh => {}
+            Event::Join(joining) => self.join(*joining),
+            Event::Requests { worker, requests, _place } => requests.into_iter().for_each(|it| self.apply(worker, it)),
+            Event::Leave { worker, departure } => self.leave(worker, departure),
+            Event::Describe { jobs_max, reply } => {
+                let workers = self.roster.describe(|worker| self.dispatcher.locks_of(worker));
+                let state = LocalState { partitions: self.describe_partitions(jobs_max), workers };
+                drop(reply.send((state, self.is_loading())));
+            }
+        }
+    }
+
+    /// Makes the task match the metadata and this broker's leaderships.
+    fn refresh(&mut self) {
+        let Some(Assignment { queue, topics, partitions }) = Assignment::of(&self.queues.node, self.queue.id) else {
+            self.is_deleted = true;
+            return self.assign(BTreeMap::new(), false);
+        };
+        let has_changed = !Arc::ptr_eq(&queue, &self.queue) || topics != self.topics;
+        // Blocks and open records depend on these settings.
+        let shape = |it: &Queue| (it.settings.reads_committed, it.settings.is_ordered);
+        let reloads = shape(&queue) != shape(&self.queue);
+        (self.queue, self.topics) = (queue, topics);
+        self.assign(partitions, reloads);
+        if has_changed {
+            self.dispatcher.set_rules(rules(&self.queue.settings));
+            self.roster.changed(&self.queue);
+        }
+    }
+
+    fn join(&mut self, Joining { worker, join, host, sink, reply }: Joining) {
+        let workers_max = self.queues.node.config.group.members;
+        if join.kind != WorkerKind::Settler && self.roster.workers() >= workers_max {
+            let name = &self.queue.name;
+            let message = format!("queue `{name}` has {workers_max} workers; stop some, or raise `group.members`");
+            return drop(reply.send(Err(Error::new(ErrorCode::GroupFull, message))));
+        }
+        self.dispatcher.join(worker, join.kind, join.reach.clone(), join.bytes_max);
+        self.roster.add(worker, join, host, sink);
+        drop(reply.send(Ok(())));
+    }
+
+    fn leave(&mut self, worker: WorkerId, departure: Departure) {
+        let now = self.now();
+        for (tp, unsent) in self.roster.remove(worker) {
+            self.dispatcher.settle(worker, 0, tp, &unsent, now);
+        }
+        self.dispatcher.leave(worker, departure, now);
+    }
+
+    fn apply(&mut self, worker: WorkerId, request: Request) {
+        match request {
+            Request::Settle { request, tp, settlements } if self.dispatcher.slot(tp).is_some() => {
+                self.dispatcher.settle(worker, request, tp, &settlements, self.now());
+            }
+            Request::Settle { request, tp, .. } => {
+                let result = Err(self.why_unserved(tp));
+                self.roster.tell(worker, Notice::Settled { request, result });
+            }
+            Request::Credit(records) => self.dispatcher.credit(worker, records),
+            Request::Revoke => self.dispatcher.revoke(worker),
+            Request::Sent(bytes) => {
+                self.roster.sent(worker, bytes);
+                self.dispatcher.sent(worker, bytes);
+            }
+            Request::Reach(reach) => {
+                self.roster.set_reach(worker, reach.clone());
+                self.dispatcher.set_reach(worker, reach);
+            }
+            Request::BytesMax(bytes_max) => self.dispatcher.set_bytes_max(worker, bytes_max),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Logs what one queue has lost or cannot do. The metrics count every record, so each cause gets one line a minute.
+
+use std::time::{Duration, Instant};
+
+use flowstone_broker_node::partitions::open::OpenPartition;
+use flowstone_coordination::config::queue::DEAD_LETTER_TOPIC;
+use flowstone_coordination::metadata::queues::Queue;
+use flowstone_protocol::{Error, ErrorCode, Offset};
+use flowstone_queues::{Counts, DELIVER_AT_HEADER};
+
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy)]
+enum Cause {
+    Dropped,
+    Removed,
+    BadDelay,
+    Shortened,
+    Letters,
+    Trouble,
+}
+
+/// When each [`Cause`] was logged last.
+#[derive(Default)]
+pub(super) struct LossLog([Option<Instant>; Cause::Trouble as usize + 1]);
+
+impl LossLog {
+    pub(super) fn counted(&mut self, queue: &Queue, source: &OpenPartition, counts: &Counts) {
+        let Counts { dropped, removed, .. } = counts;
+        if counts.dropped_at.is_some() {
+            let what = format_args!(
+                "dropped {dropped} records that were rejected or have had their last delivery; set \
+                 `{DEAD_LETTER_TOPIC}` to keep such records"
+            );
+            self.log(Cause::Dropped, queue, source, counts.dropped_at, what);
+        }
+        if counts.removed_at.is_some() {
+            let what = format_args!(
+                "{removed} records were deleted from the topic before the queue had finished them; add workers, or \
+                 keep records longer"
+            );
+            self.log(Cause::Removed, queue, source, counts.removed_at, what);
+        }
+        if counts.bad_delay_at.is_some() {
+            let what = format_args!(
+                "a record is delivered at once, because its header `{DELIVER_AT_HEADER}` is malformed or more than 7 \
+                 days ahead; it must have milliseconds since 1970, as text"
+            );
+            self.log(Cause::BadDelay, queue, source, counts.bad_delay_at, what);
+        }
+    }
+
+    pub(super) fn letters(
+        &mut self,
+        queue: &Queue,
+        source: &OpenPartition,
+        shortened: &[Offset],
+        error: Option<&Error>,
+    ) {
+        if let Some(offset) = shortened.first() {
+            let what = format_args!(
+                "a dead letter has only headers, because its record is too large; raise `max.message.bytes` of the \
+                 dead-letter topic"
+            );
+            self.log(Cause::Shortened, queue, source, Some(*offset), what);
+        }
+        // An election is over before the next attempt.
+        if let Some(error) = error.filter(|it| !matches!(it.code, ErrorCode::NotLeader | ErrorCode::LeaderNotReady)) {
+            let what = format_args!("cannot write dead letters, so their records stay open: {error}");
+            self.log(Cause::Letters, queue, source, None, what);
+        }
+    }
+
+    pub(super) fn trouble(&mut self, queue: &Queue, source: &OpenPartition, error: &Error) {
+        self.log(Cause::Trouble, queue, source, None, format_args!("cannot deliver records: {error}"));
+    }
+
+    fn log(
+        &mut self,
+        cause: Cause,
+        queue: &Queue,
+        source: &OpenPartition,
+        offset: Option<Offset>,
+        what: std::fmt::Arguments<'_>,
+    ) {
+        let logged = &mut self.0[cause as usize];
+        if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            *logged = Some(Instant::now());
+            tracing::warn!(
+                queue = queue.name.as_str(),
+                topic = &*source.topic,
+                partition = source.tp.partition.get(),
+                offset = offset.map(Offset::get),
+                "{what} (logged once a minute for each queue)"
+            );
+        }
+    }
+}

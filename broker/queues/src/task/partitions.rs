@@ -1,0 +1,216 @@
+//! Loads and unloads a queue's partitions, and passes the results of their jobs to the dispatcher.
+//!
+//! After any error of a write, the entry may or may not be in the log. So the partition is loaded again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_backoff::Backoff;
+use flowstone_broker_node::partitions::open::OpenPartition;
+use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition};
+use flowstone_queues::Slot;
+use flowstone_replication::Role;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::assignment::Wanted;
+use super::{Done, Task};
+use crate::letters::Written;
+use crate::messages::LocalPartition;
+use crate::stored::{self, Opened, Trim};
+
+/// Waits before a partition is loaded again after an error.
+const RETRIES: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(1);
+/// Time for which the description shows an error although the partition was loaded again. With a full disk, each load
+/// succeeds, and the write after it fails.
+const FAILURE_SHOWN: Duration = Duration::from_secs(3);
+
+/// A partition that this broker leads.
+pub(super) struct Led {
+    wanted: Wanted,
+    /// Dropping it cancels the jobs of the present load.
+    load: watch::Sender<()>,
+    backoff: Backoff,
+    /// The last error of a load or a write, and its time. `None` after a write has succeeded.
+    failure: Option<(Error, Instant)>,
+    /// Records whose dead letters were stored by a write that failed later. Its repeats leave them out.
+    pub(super) copied: BTreeSet<Offset>,
+}
+
+impl Led {
+    pub(super) fn partition(&self) -> &Arc<OpenPartition> {
+        &self.wanted.partition
+    }
+}
+
+impl Task {
+    /// Serves exactly the partitions in `wanted`. With `reloads`, all of them are loaded again.
+    pub(super) fn assign(&mut self, mut wanted: BTreeMap<TopicPartition, Wanted>, reloads: bool) {
+        let stays = |tp: &TopicPartition, led: &Led| !reloads && wanted.get(tp) == Some(&led.wanted);
+        let outdated: Vec<_> = self.partitions.extract_if(.., |tp, led| !stays(tp, led)).map(|(tp, _)| tp).collect();
+        for tp in outdated {
+            let error = self.why_unserved(tp);
+            self.dispatcher.unload(tp, &error);
+            if error.code == ErrorCode::NotLeader {
+                self.roster.trouble(tp, &error);
+            } else if !wanted.contains_key(&tp) {
+                self.queues.sweeper.left(tp);
+            }
+        }
+        wanted.retain(|tp, _| !self.partitions.contains_key(tp));
+        for (tp, wanted) in wanted {
+            let (load, backoff) = (watch::Sender::new(()), Backoff::default());
+            self.partitions.insert(tp, Led { wanted, load, backoff, failure: None, copied: BTreeSet::new() });
+            self.open(tp, Duration::ZERO);
+        }
+    }
+
+    /// Runs a job until its partition is unloaded.
+    pub(super) fn begin(&mut self, tp: TopicPartition, job: BoxFuture<'static, Done>) {
+        let mut load = self.partitions[&tp].load.subscribe();
+        self.jobs.push(Box::pin(async move {
+            tokio::select! {
+                biased;
+                _ = load.changed() => None,
+                done = job => Some(done),
+            }
+        }));
+    }
+
+    pub(super) fn finish(&mut self, done: Option<Done>) {
+        let Some(done) = done else { return };
+        let now = self.now();
+        match done {
+            Done::Opened(tp, Ok(Opened { loaded, start, trim })) => {
+                let slot = self.dispatcher.load(tp, loaded, start, now);
+                self.trimmed(slot, trim);
+            }
+            Done::Trimmed(slot, Ok(trim)) => self.trimmed(slot, trim),
+            Done::Written(slot, Ok(())) => {
+                let led = self.led(slot.tp);
+                led.backoff.succeeded();
+                led.failure = None;
+                self.dispatcher.written(slot, now);
+            }
+            Done::Opened(tp, Err(error))
+            | Done::Trimmed(Slot { tp, .. }, Err(error))
+            | Done::Written(Slot { tp, .. }, Err(error)) => self.fail(tp, error),
+            Done::Read(slot, from, result) => {
+                match &result {
+                    Ok(_) => self.has_blocks = true,
+                    // A trim is reported in a moment.
+                    Err(error) if error.code == ErrorCode::OffsetOutOfRange => {}
+                    Err(error) => self.report(slot.tp, error),
+                }
+                self.dispatcher.read(slot, from, result, now);
+            }
+            Done::Letters(slot, Written { offsets, shortened, error }) => {
+                let partition = self.partitions[&slot.tp].partition();
+                self.losses.letters(&self.queue, partition, &shortened, error.as_ref());
+                match error {
+                    Some(_) => self.led(slot.tp).copied.extend(offsets),
+                    None => self.led(slot.tp).copied.clear(),
+                }
+                self.dispatcher.letters_written(slot, error.map_or(Ok(()), Err), now);
+            }
+        }
+    }
+
+    /// Returns the error for a settlement in a partition that is not loaded.
+    pub(super) fn why_unserved(&self, tp: TopicPartition) -> Error {
+        let node = &self.queues.node;
+        if self.is_deleted {
+            return self.queues.why_ended(&self.queue);
+        }
+        let reads = node.table.with(|table| {
+            let (queue, topic) = (table.queue_table().with_id(self.queue.id)?, table.topic(tp.topic)?);
+            Some(queue.topics.contains_key(&topic.name))
+        });
+        if reads == Some(false) {
+            let message = format!("queue `{}` does not read this topic, so it has no locks there", self.queue.name);
+            return Error::new(ErrorCode::LockLost, message);
+        }
+        let partition = match stored::replica(node, tp) {
+            Ok(partition) => partition,
+            Err(error) => return error,
+        };
+        let leads = matches!(partition.replica.status().role, Role::Leader | Role::Elected);
+        let error = match self.partitions.get(&tp).and_then(|led| led.failure.as_ref()) {
+            _ if !leads => Error::new(ErrorCode::NotLeader, "this broker does not lead the partition; ask its leader"),
+            Some((error, _)) => error.clone(),
+            None => Error::new(ErrorCode::LeaderNotReady, "the queue's state is being loaded; try again in a moment"),
+        };
+        node.explain(error, &partition)
+    }
+
+    pub(super) fn describe_partitions(&self, jobs_max: usize) -> Vec<LocalPartition> {
+        let now = self.now();
+        let describe = |(tp, led): (&TopicPartition, &Led)| {
+            let status = match &led.failure {
+                Some((error, at)) if is_lasting(error) && at.elapsed() < FAILURE_SHOWN => Err(error.clone()),
+                _ => self.dispatcher.status(*tp, jobs_max, now).ok_or_else(|| self.why_unserved(*tp)),
+            };
+            LocalPartition { partition: Arc::clone(led.partition()), status }
+        };
+        self.partitions.iter().map(describe).collect()
+    }
+
+    /// Returns whether a partition is being loaded, and has had no error.
+    pub(super) fn is_loading(&self) -> bool {
+        self.partitions.iter().any(|(tp, led)| led.failure.is_none() && self.dispatcher.slot(*tp).is_none())
+    }
+
+    fn open(&mut self, tp: TopicPartition, pause: Duration) {
+        let led = &self.partitions[&tp];
+        let (node, partition) = (Arc::clone(&self.queues.node), Arc::clone(led.partition()));
+        let (queue, start) = (self.queue.id, led.wanted.start);
+        let open = async move {
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            stored::replica(&node, tp)?;
+            stored::open(&partition, queue, start).await
+        };
+        self.begin(tp, open.map(move |opened| Done::Opened(tp, opened)).boxed());
+    }
+
+    /// Reports where the log begins, and waits for its next trim.
+    fn trimmed(&mut self, slot: Slot, Trim { log_start, records_end }: Trim) {
+        self.dispatcher.trimmed(slot, log_start, records_end, self.now());
+        let partition = Arc::clone(self.partitions[&slot.tp].partition());
+        self.begin(slot.tp, Box::pin(async move { Done::Trimmed(slot, stored::trimmed(&partition, log_start).await) }));
+    }
+
+    /// Unloads a partition, and loads it again after a pause.
+    fn fail(&mut self, tp: TopicPartition, error: Error) {
+        let error = self.queues.node.explain(error, self.partitions[&tp].partition());
+        self.dispatcher.unload(tp, &error);
+        self.report(tp, &error);
+        let led = self.led(tp);
+        (led.load, led.failure) = (watch::Sender::new(()), Some((error, Instant::now())));
+        let pause = led.backoff.failed(RETRIES);
+        self.open(tp, pause);
+    }
+
+    /// Tells the workers and the log why a partition delivers nothing.
+    fn report(&mut self, tp: TopicPartition, error: &Error) {
+        if is_lasting(error) {
+            self.roster.trouble(tp, error);
+            self.losses.trouble(&self.queue, self.partitions[&tp].partition(), error);
+        }
+    }
+
+    fn led(&mut self, tp: TopicPartition) -> &mut Led {
+        self.partitions.get_mut(&tp).expect("the jobs of a partition end with it")
+    }
+}
+
+/// Returns whether an error is more than a change of leader, a stop, or the deletion of the topic.
+fn is_lasting(error: &Error) -> bool {
+    use ErrorCode::{LeaderNotReady, NotLeader, ShuttingDown, UnknownTopic};
+    !matches!(error.code, NotLeader | LeaderNotReady | ShuttingDown | UnknownTopic)
+}

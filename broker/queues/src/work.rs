@@ -1,0 +1,77 @@
+//! Connects a worker of any protocol to its queue.
+
+use std::fmt;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_coordination::metadata::queues::Queue;
+use flowstone_protocol::Error;
+use flowstone_queues::{Departure, WorkerId};
+use tokio::sync::oneshot;
+
+use crate::Queues;
+use crate::inbox::{Backlog, Event, Inbox, Joining};
+pub use crate::messages::{Join, Notice, Request, Sink};
+
+/// Adds a worker to a queue. It has no credit at first. The caller needs `read` on the queue.
+///
+/// # Errors
+/// `UNSUPPORTED` below feature level 4, `UNKNOWN_QUEUE`, and `GROUP_FULL` if the queue has `group.members` workers at
+/// this broker.
+pub async fn join(queues: &Arc<Queues>, caller: &Caller, join: Join, sink: Sink) -> Result<WorkerLink, Error> {
+    caller.check(Operation::Read, Resource::Group(&join.queue))?;
+    let queue = queues.find(&join.queue).await?;
+    let (inbox, worker) = (queues.inbox(&queue), queues.next_worker());
+    let host = caller.address().map(|address| address.ip().to_canonical().to_string()).unwrap_or_default();
+    let (reply, joined) = oneshot::channel();
+    inbox.send(Event::Join(Box::new(Joining { worker, join, host, sink, reply })));
+    // Made before the wait, so that the worker also leaves if this future is dropped.
+    let link = WorkerLink { queue, worker, inbox, backlog: Arc::default(), departure: Departure::Lost };
+    joined.await.unwrap_or_else(|_| Err(queues.why_ended(&link.queue)))?;
+    Ok(link)
+}
+
+/// A worker's membership in a queue. Dropping it makes the worker leave as [`Departure::Lost`].
+pub struct WorkerLink {
+    queue: Arc<Queue>,
+    worker: WorkerId,
+    inbox: Inbox,
+    backlog: Arc<Backlog>,
+    departure: Departure,
+}
+
+impl WorkerLink {
+    /// Returns the queue as it was when the worker joined.
+    pub fn queue(&self) -> &Arc<Queue> {
+        &self.queue
+    }
+
+    /// Passes requests to the queue, which applies them in one step. A protocol that does not wait for an answer before
+    /// it sends again must wait for [`Self::poll_ready`].
+    pub fn send(&self, requests: Vec<Request>) {
+        self.inbox.send(Event::Requests { worker: self.worker, requests, _place: self.backlog.enter() });
+    }
+
+    /// Waits until the queue has taken all but the last few requests.
+    pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.backlog.poll_short(cx)
+    }
+
+    /// Removes the worker, after the requests that it has sent.
+    pub fn leave(mut self, departure: Departure) {
+        self.departure = departure;
+    }
+}
+
+impl Drop for WorkerLink {
+    fn drop(&mut self) {
+        self.inbox.send(Event::Leave { worker: self.worker, departure: self.departure });
+    }
+}
+
+impl fmt::Debug for WorkerLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WorkerLink").field("worker", &self.worker).finish_non_exhaustive()
+    }
+}
