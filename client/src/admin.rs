@@ -9,6 +9,7 @@ mod health;
 mod history;
 mod operations;
 mod placement;
+mod queues;
 mod recovery;
 mod retention;
 mod survey;
@@ -43,6 +44,10 @@ pub use history::{BrokerStart, History, HistoryItem, HistoryOf, HistorySpan};
 pub use operations::{
     BrokerHealth, BrokerState, ClusterHealth, HealthCause, MoveDescription, PartitionHealth, PartitionProblem,
     PlannedMove, RebalancePlan,
+};
+pub use queues::{
+    AlterQueue, NewQueue, OpenJob, OpenJobCounts, OpenJobState, QueueDefinition, QueueDescription, QueueFigures,
+    QueueListing, QueueMove, QueuePartition, QueuePosition, QueueProgress, QueueTopic, QueueWorker, SeekQueue,
 };
 pub use recovery::{RecoveredPartition, RecoveryOutcome};
 pub use retention::RetentionLoss;
@@ -158,7 +163,7 @@ pub enum ConfigSource {
     Default,
     /// The cluster's configuration sets the value.
     Cluster,
-    /// The topic's own configuration sets the value.
+    /// The topic's own configuration sets the value; for a key of a queue, the queue's.
     Topic,
 }
 

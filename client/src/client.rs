@@ -17,6 +17,7 @@ use crate::keys::Keys;
 use crate::login::Login;
 use crate::mirror::Mirrors;
 use crate::producer::ProducerBuilder;
+use crate::queue::Queue;
 use crate::retry::FOREVER;
 use crate::schemas::Schemas;
 use crate::security::Security;
@@ -149,6 +150,11 @@ impl Client {
     /// Returns a builder for a member of the consumer group with this name.
     pub fn group(&self, group: impl Into<String>) -> GroupBuilder {
         GroupBuilder::new(self.cluster.clone(), group.into(), self.client_id.to_string())
+    }
+
+    /// Returns the queue with this name, to start a worker or to take jobs.
+    pub fn queue(&self, name: impl Into<String>) -> Queue {
+        Queue::new(self.cluster.clone(), name.into(), &self.client_id)
     }
 
     /// Returns the id of the cluster to which this client is connected.

@@ -287,7 +287,7 @@ impl Cluster {
     /// Returns the broker addresses in the order to try them: the preferred address `first`, the brokers in the
     /// metadata, then the bootstrap servers. Apart from `first`, brokers that failed recently come last. If the client
     /// uses a local Unix socket, returns only that socket. A relayed client prefers the broker in which it runs.
-    fn candidates(&self, first: Option<&ServerAddress>) -> Vec<ServerAddress> {
+    pub(crate) fn candidates(&self, first: Option<&ServerAddress>) -> Vec<ServerAddress> {
         if self.settings().access.is_local() {
             return self.bootstrap.clone();
         }

@@ -46,6 +46,8 @@
 //!   after its last commit was answered. A member that lost a partition cannot overwrite the group's committed offset
 //!   for it.
 //! - Records and consumed offsets of a [`Transaction`] are committed together or not at all, even if a process crashes.
+//! - A [`Worker`] of a queue has at most [`jobs_max`](Queue::jobs_max) unsettled jobs, and renews their locks. A record
+//!   whose accept was confirmed is not delivered again.
 //! - [`Keys`] reads a key's newest record or history, and appends only if the key is unchanged.
 //! - The client retries brokers that are down and follows leaders that move. The program sees only a delay.
 //! - With [`Tls`] and a [`Login`], the client logs in at each broker and renews its logins. The program notices only
@@ -98,6 +100,7 @@ pub mod mirror;
 mod offsets;
 pub mod placement;
 pub mod producer;
+pub mod queue;
 mod quota_kind;
 mod record;
 pub mod resend;
@@ -113,13 +116,13 @@ pub mod transaction;
 mod waiting;
 
 pub use admin::{
-    Admin, AlterClusterConfig, AlterTopic, Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode,
+    Admin, AlterClusterConfig, AlterQueue, AlterTopic, Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode,
     AutopilotObstacle, AutopilotStep, Boundary, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerRelease,
     BrokerStart, BrokerState, ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered,
     GroupDescription, GroupMember, GroupState, GroupSummary, HealthCause, HealthNote, History, HistoryItem, HistoryOf,
-    HistorySpan, MemberPartition, MoveDescription, NewTopic, NotedTopic, OffsetChange, OffsetInfo, OffsetSpec,
-    PartitionDescription, PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove,
-    RebalancePlan, RecoveredPartition, RecoveryOutcome, ResetTo, RetentionLoss, SeekPlan, SeekTo, StopCheck,
+    HistorySpan, MemberPartition, MoveDescription, NewQueue, NewTopic, NotedTopic, OffsetChange, OffsetInfo,
+    OffsetSpec, PartitionDescription, PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove,
+    RebalancePlan, RecoveredPartition, RecoveryOutcome, ResetTo, RetentionLoss, SeekPlan, SeekQueue, SeekTo, StopCheck,
     TopicDescription, TopicLag, TopicSummary, TransactionDescription, TransactionState, TransactionSummary, Upgrade,
     UpgradeState,
 };
@@ -139,6 +142,7 @@ pub use keys::{Condition, Event, Keys, Version};
 pub use login::Login;
 pub use mirror::Mirrors;
 pub use producer::{Ack, Acks, Partitioner, Producer, ProducerBuilder, ProducerStats};
+pub use queue::{Job, Queue, Worker};
 pub use record::{Payload, Record, RecordMetadata};
 pub use schemas::Schemas;
 pub use secret::Secret;

@@ -358,6 +358,7 @@ impl Producer {
     /// - `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`
     /// - `MESSAGE_TOO_LARGE` for a record larger than [`record_bytes_max`](ProducerBuilder::record_bytes_max)
     /// - `INVALID_TIMESTAMP` for a timestamp before 1970
+    /// - `INVALID_RECORD` for a [delay](Record::delay) of more than 7 days
     /// - `SHUTTING_DOWN` if the producer is closed
     #[inline]
     #[expect(clippy::manual_async_fn, reason = "an `async fn` would copy the record once more, which is slow")]

@@ -1,5 +1,7 @@
 //! Types for a record to send, and for the location of an acknowledged record.
 
+pub(crate) mod delay;
+
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -124,13 +126,23 @@ pub struct Record<'a> {
     pub(crate) key: Payload<'a>,
     pub(crate) value: Payload<'a>,
     pub(crate) headers: Vec<(Payload<'a>, Payload<'a>)>,
+    /// Whether [`Self::deliver_at`] or [`Self::delay`] has set a time that the producer must refuse.
+    pub(crate) is_delayed_too_long: bool,
 }
 
 impl<'a> Record<'a> {
     /// Creates a record for this topic. Its key and value are null.
     #[inline]
     pub fn to(topic: &'a str) -> Self {
-        Self { topic, partition: None, timestamp: None, key: Payload::Null, value: Payload::Null, headers: Vec::new() }
+        Self {
+            topic,
+            partition: None,
+            timestamp: None,
+            key: Payload::Null,
+            value: Payload::Null,
+            headers: Vec::new(),
+            is_delayed_too_long: false,
+        }
     }
 
     /// Sets the key. By default records with the same key go to the same partition.

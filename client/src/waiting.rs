@@ -124,6 +124,16 @@ pub enum WaitFor {
     /// Waiting for the broker that coordinates the schema registry.
     #[non_exhaustive]
     SchemaRegistry {},
+    /// A queue delivers nothing from one partition for now. Its other partitions go on.
+    #[non_exhaustive]
+    QueuePartition {
+        /// Name of the queue.
+        queue: String,
+        /// Topic of the partition.
+        topic: String,
+        /// Number of the partition.
+        partition: i32,
+    },
 }
 
 impl fmt::Display for WaitFor {
@@ -136,6 +146,9 @@ impl fmt::Display for WaitFor {
                 write!(f, "the coordinator of transactional id {transactional_id}")
             }
             Self::SchemaRegistry {} => f.write_str("the schema registry"),
+            Self::QueuePartition { queue, topic, partition } => {
+                write!(f, "queue {queue} to deliver partition {partition} of topic {topic}")
+            }
             Self::Assignment { group } => write!(f, "partitions of group {group}: its other members have them all"),
             Self::OpenTransaction { topic, partition } => {
                 write!(f, "an open transaction to end: it holds up partition {partition} of topic {topic}")

@@ -242,6 +242,12 @@ error_codes! {
     SchemaChangeRefused = 131,
     /// Other schemas refer to the version.
     SchemaReferenced = 132,
+    /// There is no such queue.
+    UnknownQueue = 140,
+    /// A queue or a consumer group has this name already.
+    QueueAlreadyExists = 141,
+    /// The job's lock has expired, or the queue was moved. Another worker may have the job.
+    LockLost = 142,
 }
 
 impl ErrorCode {

@@ -36,6 +36,7 @@ calls! {
     create_topic(CreateMirrorTopicRequest) -> CreateMirrorTopicResponse;
     change_source(ChangeMirrorSourceRequest) -> ChangeMirrorSourceResponse;
     copy_offsets(CopyOffsetsRequest) -> CopyOffsetsResponse;
+    copy_queue(CopyQueueRequest) -> CopyQueueResponse;
     report(ReportMirrorRequest) -> ReportMirrorResponse;
     end(EndMirrorRequest) -> EndMirrorResponse;
 }

@@ -69,7 +69,9 @@ impl Operation {
         match resource {
             _ if matches!(self, Self::All | Self::Describe) => true,
             Resource::Topic(_) => !matches!(self, Self::ClusterAction | Self::IdempotentWrite),
-            Resource::Group(_) => matches!(self, Self::Read | Self::Delete),
+            Resource::Group(_) => {
+                matches!(self, Self::Read | Self::Delete | Self::DescribeConfigs | Self::AlterConfigs)
+            }
             Resource::TransactionalId(_) => self == Self::Write,
             Resource::Subject(_) => {
                 matches!(self, Self::Write | Self::Delete | Self::DescribeConfigs | Self::AlterConfigs)

@@ -93,6 +93,24 @@ async fn grouped(client: &Client) -> Result {
     Ok(())
 }
 
+async fn send_mail(_: &flowstone_client::ConsumerRecord) -> Result {
+    Ok(())
+}
+
+async fn working(client: &Client) -> Result {
+    let mut worker = client.queue("mail").jobs_max(16).start().await?;
+    while let Some(job) = worker.next_job().await {
+        let job = job?; // an error ends the worker: the queue was deleted, or a permission is lost
+        tokio::spawn(async move {
+            match send_mail(job.record()).await {
+                Ok(()) => job.accept().await,
+                Err(_) => job.release().await, // or release_after(delay), reject(reason)
+            }
+        });
+    }
+    Ok(())
+}
+
 async fn events(group: &GroupConsumer) -> Result {
     let mut events = group.events();
     while let Some(event) = events.next().await {
@@ -255,6 +273,7 @@ async fn documented_examples_run_against_a_broker() {
 async fn not_run(client: Client, group: GroupConsumer, _: TransactionalProducer) -> Result {
     reading(&client).await?;
     events(&group).await?;
+    working(&client).await?;
     ending(&client).await?;
     securing(&logging_in().await?).await?;
     operating(&client).await

@@ -15,6 +15,7 @@ mod waiting;
 mod counting;
 mod groups;
 mod leases;
+mod queues;
 mod reader;
 mod real_broker;
 mod schemas;

@@ -14,8 +14,9 @@ use flowstone_client::schemas::{
 use flowstone_client::security::{AccessTest, Acl, Operation, PrincipalChange, QuotaKind, Resource};
 use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
-    Admin, AlterClusterConfig, AlterTopic, Client, Condition, Consumer, Cursor, Event, GroupConsumer, Keys, NewTopic,
-    OffsetSpec, Position, Producer, Record, Result, Secret, Security, StartAt, TransactionalProducer,
+    Admin, AlterClusterConfig, AlterQueue, AlterTopic, Client, Condition, Consumer, Cursor, Event, GroupConsumer, Keys,
+    NewQueue, NewTopic, OffsetSpec, Position, Producer, Record, Result, Secret, Security, SeekQueue, StartAt,
+    TransactionalProducer,
 };
 
 const SOON: Duration = Duration::from_secs(1);
@@ -38,6 +39,28 @@ fn schemas(schemas: Schemas, source: Source) {
         schemas.delete(DeleteVersions::all("s")).await?;
         schemas.settings(None).await?;
         schemas.alter_settings(AlterSettings::new(None)).await
+    });
+}
+
+#[expect(dead_code, reason = "compiled, never run")]
+fn queues(client: Client) {
+    spawnable(async move {
+        let (admin, queue) = (client.admin(), client.queue("q"));
+        admin.create_queue(NewQueue::new("q")).await?;
+        admin.alter_queue(AlterQueue::new("q")).await?;
+        admin.seek_queue(SeekQueue::new("q")).await?;
+        admin.list_queues(true).await?;
+        admin.describe_queue("q", 1).await?;
+        admin.delete_queue("q", false).await?;
+        queue.take(1, SOON).await?;
+        queue.settle(&[]).await?;
+        let mut worker = queue.start().await?;
+        worker.next_jobs(2).await;
+        if let Some(job) = worker.next_job().await.transpose()? {
+            spawnable(job.lock_lost());
+            spawnable(job.accept());
+        }
+        worker.close(SOON).await
     });
 }
 

@@ -45,6 +45,9 @@ impl ProducerCore {
         if timestamp < 0 {
             return Attempt::Refused(before_1970(record, timestamp));
         }
+        if record.is_delayed_too_long {
+            return Attempt::Refused(record.delay_error());
+        }
         let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
         let Some(topic) = topics.get(record.topic) else { return Attempt::UnknownTopic };
         let count = topic.info.partition_count();

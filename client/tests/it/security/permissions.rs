@@ -168,3 +168,21 @@ async fn users_roles_acls_and_quotas_are_listed_as_they_were_set() {
     let listed: Vec<_> = quotas.iter().map(|quota| (&*quota.entity, quota.kind, quota.value)).collect();
     assert_eq!(listed, [("Ip:10.0.0.7", QuotaKind::Connections, 5)]);
 }
+
+#[tokio::test]
+async fn worker_needs_only_read_and_ends_when_it_loses_that() {
+    let secured = Secured::start().await;
+    let admin = secured.local.admin();
+    admin.create_queue(flowstone_client::NewQueue::new("mail").topic("orders")).await.unwrap();
+    secured.allow([(Operation::Read, orders())]).await;
+    let queue = secured.billing().await.queue("mail");
+    fails(queue.clone().start(), DENIED, "").await;
+
+    secured.allow([(Operation::Read, Resource::group("mail"))]).await;
+    store(&producer(&secured.local).await, "job").await.unwrap();
+    let mut worker = eventually("the permission", || queue.clone().start()).await;
+    soon("a job", worker.next_job()).await.unwrap().unwrap().accept().await.unwrap();
+    let read = Acl::allow("billing", Operation::Read, Resource::group("mail"));
+    secured.local.security().remove_acls([read]).await.unwrap();
+    assert_eq!(soon("the end", worker.next_job()).await.unwrap().unwrap_err().code(), DENIED);
+}
