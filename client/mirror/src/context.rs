@@ -28,6 +28,8 @@ pub(crate) enum Purpose {
     Pass,
     /// With its groups, and the topics of their offsets.
     CopyOffsets(Vec<(String, Vec<TopicId>)>),
+    /// With the name of the queue, and the topics of its offsets.
+    CopyQueue(String, Vec<TopicId>),
     /// With the recovery points that it carries.
     Report(Vec<(TopicId, Timestamp)>),
     End,

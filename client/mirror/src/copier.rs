@@ -186,6 +186,11 @@ impl Copier {
                     self.reports.hurry();
                 }
             }
+            (Purpose::CopyQueue(name, read), Answer::QueueCopied(answer)) => {
+                if self.round.queue_copied(cx, topics, (&name, &read), answer) {
+                    self.reports.hurry();
+                }
+            }
             (Purpose::Report(points), Answer::Reported(answer)) => {
                 self.reports.answered(cx, topics, (asked, points), answer)
             }

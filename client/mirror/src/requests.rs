@@ -126,6 +126,8 @@ pub enum Request {
     },
     /// Stores groups' offsets. Gives [`Answer::OffsetsCopied`].
     CopyOffsets(pb::CopyOffsetsRequest),
+    /// Creates or moves a queue. Gives [`Answer::QueueCopied`].
+    CopyQueue(pb::CopyQueueRequest),
     /// Reports the copier's progress. Gives [`Answer::Reported`].
     Report(pb::ReportMirrorRequest),
     /// Promotes topics. Gives [`Answer::Done`].
@@ -160,6 +162,8 @@ pub enum Answer {
     Appended(pb::AppendCopiedResult),
     /// Answers [`Request::CopyOffsets`].
     OffsetsCopied(Result<pb::CopyOffsetsResponse, Error>),
+    /// Answers [`Request::CopyQueue`].
+    QueueCopied(Result<pb::CopyQueueResponse, Error>),
     /// Answers [`Request::Report`].
     Reported(Result<pb::ReportMirrorResponse, Error>),
     /// Answers any other change at the destination.

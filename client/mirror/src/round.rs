@@ -5,6 +5,8 @@
 //! A round leaves out the topics that have trouble. The destination first stores that the groups' offsets have passed
 //! them, so that a forced promotion keeps them apart from the others.
 
+mod queues;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -19,6 +21,7 @@ use crate::report::problems;
 use crate::requests::{Note, REQUEST_BYTES, Request};
 use crate::settings::Mode;
 use crate::snapshot::Snapshot;
+use crate::source::GroupOffset;
 use crate::topics::{Standing, Topics};
 
 /// Most groups that the operator is told to have moved.
@@ -42,6 +45,7 @@ pub(crate) struct SyncRound {
     included: BTreeSet<TopicId>,
     /// The offsets that wait until the destination knows which topics they pass.
     unsent: Vec<pb::CopyOffsetsRequest>,
+    unsent_queues: Vec<pb::CopyQueueRequest>,
     /// The groups that have been found to have moved to the destination.
     moved: BTreeSet<String>,
     /// Whether the operator has been told that the source has no wanted group.
@@ -107,7 +111,8 @@ impl SyncRound {
             self.leave_out_read_topics(cx, &snapshot, topics);
         }
         self.unsent = requests(cx, &snapshot, topics, &self.included);
-        if cx.stores_passes && !self.unsent.is_empty() {
+        self.unsent_queues = queues::requests(cx, &snapshot, topics, &self.included);
+        if cx.stores_passes && !(self.unsent.is_empty() && self.unsent_queues.is_empty()) {
             self.report_passed(cx, &snapshot, &readiness.behind);
         }
         self.go_on(cx, topics)
@@ -149,6 +154,7 @@ impl SyncRound {
         if let Some(error) = error {
             cx.problem(Until::Round, format!("cannot use the destination: {error}"));
             self.unsent.clear();
+            self.unsent_queues.clear();
             self.included.clear();
         }
         self.go_on(cx, topics)
@@ -204,6 +210,11 @@ impl SyncRound {
             };
             let groups = request.groups.iter().map(|group| (group.group.clone(), read(group))).collect();
             cx.ask(Purpose::CopyOffsets(groups), Request::CopyOffsets(request));
+            self.unanswered += 1;
+        }
+        for request in std::mem::take(&mut self.unsent_queues) {
+            let read = request.offsets.iter().filter_map(|offset| TopicId::from_slice(&offset.topic_id)).collect();
+            cx.ask(Purpose::CopyQueue(request.name.clone(), read), Request::CopyQueue(request));
             self.unanswered += 1;
         }
         let Some(snapshot) = self.present.take_if(|_| self.unanswered == 0) else { return false };
@@ -272,14 +283,9 @@ fn requests(
 ) -> Vec<pb::CopyOffsetsRequest> {
     let read_at_ms = cx.clock.at_least(snapshot.at).get();
     let (mut requests, mut bytes) = (Vec::<pb::CopyOffsetsRequest>::new(), 0);
-    for group in &snapshot.groups.read {
+    for group in snapshot.groups.read.iter().filter(|group| group.queue.is_none()) {
         let name = cx.job.name_at_destination(&group.name);
-        for offset in &group.offsets {
-            let Some((id, topic)) = topics.of_source(&offset.topic) else { continue };
-            let is_known = usize::try_from(offset.partition.get()).is_ok_and(|index| index < topic.partitions.len());
-            if !is_known || !included.contains(&id) || !matches!(topic.standing, Standing::Copied(_)) {
-                continue;
-            }
+        for offset in group.offsets.iter().filter_map(|offset| copied(offset, topics, included)) {
             if requests.last().is_none_or(|request| bytes >= REQUEST_BYTES || request.groups.len() >= GROUPS_MAX) {
                 requests.push(pb::CopyOffsetsRequest { groups: Vec::new(), read_at_ms });
                 bytes = 0;
@@ -291,14 +297,21 @@ fn requests(
                 bytes += name.len();
             }
             let last = groups.len() - 1;
-            groups[last].offsets.push(pb::CopiedOffset {
-                topic_id: Bytes::copy_from_slice(&id.to_bytes()),
-                partition: offset.partition.get(),
-                offset: offset.offset.get(),
-                metadata: offset.metadata.clone(),
-            });
             bytes += OFFSET_BYTES + offset.metadata.len();
+            groups[last].offsets.push(offset);
         }
     }
     requests
+}
+
+/// Returns an offset of the source as one of the destination, if its partition is copied and its topic `included`.
+fn copied(offset: &GroupOffset, topics: &Topics, included: &BTreeSet<TopicId>) -> Option<pb::CopiedOffset> {
+    let (id, topic) = topics.of_source(&offset.topic)?;
+    let is_known = usize::try_from(offset.partition.get()).is_ok_and(|index| index < topic.partitions.len());
+    (is_known && included.contains(&id) && matches!(topic.standing, Standing::Copied(_))).then(|| pb::CopiedOffset {
+        topic_id: Bytes::copy_from_slice(&id.to_bytes()),
+        partition: offset.partition.get(),
+        offset: offset.offset.get(),
+        metadata: offset.metadata.clone(),
+    })
 }

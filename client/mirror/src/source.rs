@@ -21,6 +21,8 @@ mod metadata;
 #[cfg(feature = "net")]
 mod partitions;
 #[cfg(feature = "net")]
+mod queues;
+#[cfg(feature = "net")]
 mod refusals;
 #[cfg(feature = "net")]
 mod settings;

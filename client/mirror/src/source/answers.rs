@@ -113,13 +113,15 @@ pub struct Fetched {
     pub records: Bytes,
 }
 
-/// A consumer group of the source.
+/// A consumer group or a queue of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     /// Name of the group.
     pub name: String,
     /// The committed offsets in all topics that the user may describe.
     pub offsets: Vec<GroupOffset>,
+    /// For a queue, the settings that are set on it. Its offsets are the lowest unfinished ones.
+    pub queue: Option<Vec<(String, String)>>,
 }
 
 /// The groups that could be read, and the failures of the others.

@@ -134,7 +134,7 @@ impl Source {
         stable: bool,
     ) -> Result<Vec<Group>> {
         let Groups { read, unread } = self.readable_groups(cluster, wanted, stable).await;
-        unread.into_iter().next().map_or(Ok(read), |unread| Err(unread.error))
+        unread.into_iter().find(|unread| unread.concerns(&|_| true)).map_or(Ok(read), |unread| Err(unread.error))
     }
 
     /// Like [`Self::groups`], but returns the groups that could be read beside the failures.

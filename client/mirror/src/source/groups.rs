@@ -18,7 +18,7 @@ const GROUPS_AT_ONCE: usize = 100;
 type Row<'a> = (&'a ByteString, i32, i64, &'a Option<ByteString>, ErrorCode);
 
 /// One group's offsets, or why they are missing.
-type Read = std::result::Result<Group, UnreadGroups>;
+pub(super) type Read = std::result::Result<Group, UnreadGroups>;
 
 impl Link {
     pub(super) async fn groups(&mut self, wanted: &(dyn Fn(&str) -> bool + Sync), stable: bool) -> Result<Groups> {
@@ -26,9 +26,9 @@ impl Link {
         if listed.error_code != ErrorCode::NONE {
             return Err(SourceError::refused(self.address(), listed.error_code, "list its groups", "Describe"));
         }
-        // Share groups have no committed offsets.
-        let listed = listed.groups.into_iter().filter(|group| group.protocol_type != "share");
-        let names: Vec<ByteString> = listed.map(|group| group.group_id).filter(|name| wanted(name)).collect();
+        let listed = listed.groups.into_iter().filter(|group| wanted(&group.group_id));
+        let (queues, others): (Vec<_>, Vec<_>) = listed.partition(|group| group.protocol_type == "share");
+        let names: Vec<ByteString> = others.into_iter().map(|group| group.group_id).collect();
         let takes_several = self.connection.version(ApiKey::OffsetFetch)? >= SEVERAL_GROUPS;
         let mut groups = Groups::default();
         for names in names.chunks(if takes_several { GROUPS_AT_ONCE } else { 1 }) {
@@ -47,6 +47,9 @@ impl Link {
                     Err(unread) => groups.unread.push(unread),
                 }
             }
+        }
+        for queues in queues.chunks(GROUPS_AT_ONCE) {
+            self.queues(&Vec::from_iter(queues.iter().map(|queue| queue.group_id.clone())), &mut groups).await?;
         }
         Ok(groups)
     }
@@ -93,6 +96,6 @@ impl Link {
             offset: Offset::new(offset),
             metadata: metadata.as_deref().unwrap_or_default().to_owned(),
         });
-        Ok(Group { name: name.to_owned(), offsets: offsets.collect() })
+        Ok(Group { name: name.to_owned(), offsets: offsets.collect(), queue: None })
     }
 }

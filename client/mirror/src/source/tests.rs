@@ -69,7 +69,7 @@ async fn oldest_and_newest_versions_give_the_same_answers() {
         assert_eq!(settings, [Ok(vec![setting("own", true), setting("default", false)])]);
         let (partition, offset) = (PartitionId::new(0), Offset::new(4));
         let offsets = vec![GroupOffset { topic: "t".into(), partition, offset, metadata: String::new() }];
-        let groups = ["a", "b"].map(|name| Group { name: name.into(), offsets: offsets.clone() });
+        let groups = ["a", "b"].map(|name| Group { name: name.into(), offsets: offsets.clone(), queue: None });
         assert_eq!(source.groups(&cluster, &|name| name != "c", false).await.unwrap(), groups);
         assert_eq!(broker.script().connections, 2);
     }

@@ -78,6 +78,10 @@ impl DestinationCalls {
                 let _turn = self.changes.acquire().await;
                 Answer::OffsetsCopied(async { self.copying().await?.copy_offsets(request).await }.await.map_err(plain))
             }
+            Request::CopyQueue(request) => {
+                let _turn = self.changes.acquire().await;
+                Answer::QueueCopied(async { self.copying().await?.copy_queue(request).await }.await.map_err(plain))
+            }
             Request::Report(request) => {
                 Answer::Reported(async { self.copying().await?.report(request).await }.await.map_err(plain))
             }

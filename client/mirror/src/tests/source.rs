@@ -231,6 +231,7 @@ impl Source {
             Group {
                 name: (*group).to_owned(),
                 offsets: vec![GroupOffset { topic, partition, offset, metadata: String::new() }],
+                queue: None,
             }
         };
         self.offsets.iter().map(group).collect()

@@ -5,6 +5,7 @@ mod equality;
 mod erasure;
 mod faults;
 mod logins;
+mod queues;
 mod schemas;
 
 use std::path::Path;
