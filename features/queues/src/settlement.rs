@@ -21,6 +21,13 @@ pub struct Settlement {
     pub outcome: Outcome,
 }
 
+impl Settlement {
+    pub(crate) fn without_below(&self, lowest: Offset) -> Self {
+        let below = if self.first < lowest { lowest.get().abs_diff(self.first.get()) } else { 0 };
+        Self { first: self.first.max(lowest), count: self.count.saturating_sub(below), ..self.clone() }
+    }
+}
+
 /// What a worker does with a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {

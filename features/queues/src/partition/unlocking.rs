@@ -28,8 +28,12 @@ impl Partition {
         settlements: &[Settlement],
         context: &mut Context<'_>,
     ) {
-        let mut refused = Vec::new();
+        let (mut settlements, mut refused) = (settlements, Vec::new());
+        let unfinished: Vec<_>;
         if kind == WorkerKind::Kafka {
+            // Kafka ignores the offsets below the lowest unfinished one.
+            unfinished = settlements.iter().map(|settlement| settlement.without_below(self.lowest())).collect();
+            settlements = &unfinished;
             let mut allowance = REQUEST_OFFSETS_MAX;
             for (index, settlement) in settlements.iter().enumerate() {
                 self.held(worker, index, settlement, &mut allowance, &mut refused);

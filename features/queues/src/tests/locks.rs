@@ -95,6 +95,19 @@ fn range_is_settled_where_it_has_the_lock_unless_it_is_a_kafka_clients() {
 }
 
 #[test]
+fn kafka_client_may_name_offsets_below_the_lowest_unfinished_one() {
+    let mut rig = three(RULES);
+    rig.join(2, WorkerKind::Kafka);
+    rig.ask(2, 3);
+    for count in [1, 1, 3] {
+        let request =
+            rig.send_all(2, 0, &[Settlement { first: Offset::ZERO, count, lock: None, outcome: Outcome::Accept }]);
+        rig.run();
+        assert_eq!((&rig.answers[&request], rig.status().lowest.get()), (&Ok(vec![]), count as i64));
+    }
+}
+
+#[test]
 fn back_off_doubles_after_release_and_expiry_until_the_record_is_a_dead_letter() {
     let mut rig = Rig::new(Rules { backoff: Duration::from_secs(400), deliveries_max: 4, ..RULES }, 1);
     rig.produce(0, ["a"]);
