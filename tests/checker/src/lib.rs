@@ -19,6 +19,8 @@
 //! assert_eq!(verdict.anomalies[0].kind, Kind::Unseen);
 //! ```
 //!
+//! [`queue`] has a history of its own, for the workers of a queue.
+//!
 //! # How it is used
 //! A *value* is the unique payload of one test record.
 //!
@@ -46,6 +48,7 @@ mod marks;
 mod offsets;
 pub mod payload;
 mod pipeline;
+pub mod queue;
 mod transactions;
 
 pub use flowstone_protocol::{Offset, PartitionId};

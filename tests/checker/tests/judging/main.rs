@@ -2,4 +2,5 @@
 
 mod anomalies;
 mod legal;
+mod queues;
 mod world;
