@@ -13,7 +13,7 @@ pub(crate) enum Exit {
     Failed = 1,
     /// The command line or a configuration is invalid. The same call can never succeed.
     Usage = 2,
-    /// A topic, partition, group, transactional id or key does not exist.
+    /// A topic, partition, group, queue, transactional id or key does not exist.
     NotFound = 3,
     /// No broker answered within the time of `--timeout`.
     Unreachable = 4,
@@ -109,6 +109,7 @@ pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
         | ErrorCode::UnknownSubject
         | ErrorCode::UnknownSchemaVersion
         | ErrorCode::UnknownSchema
+        | ErrorCode::UnknownQueue
         | ErrorCode::UnknownTransaction => Exit::NotFound,
         ErrorCode::PermissionDenied | ErrorCode::Unauthenticated | ErrorCode::InternalTopic => Exit::Denied,
         ErrorCode::InvalidTopicName

@@ -32,7 +32,7 @@ use command_line::{Cli, Command, similar_names};
 use commands::debug::DebugCommand;
 use commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
-    dev, doctor, export, group, key, mirror, partition, produce, profile, quota, role, schema, topic, txn, user,
+    dev, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema, topic, txn, user,
     verify, whoami,
 };
 use failure::{Exit, Failure, Outcome};
@@ -98,6 +98,7 @@ fn dispatch(command: Command, common: &Common) -> Outcome {
         Command::Backup(command) => ask(archive::backup::run(command, common)),
         Command::Mirror(command) => ask(mirror::run(command, common)),
         Command::Group(command) => ask(group::run(command, common)),
+        Command::Queue(command) => ask(queue::run(command, common)),
         Command::Txn(command) => ask(txn::run(command, common)),
         Command::User(command) => ask(user::run(command, common)),
         Command::Role(command) => ask(role::run(command, common)),

@@ -10,7 +10,7 @@ pub(crate) mod tips;
 use crate::command_line::args::{Common, Given, VERSION};
 use crate::commands::{
     acl, apply, archive, autopilot, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug,
-    dev, doctor, export, group, key, mirror, partition, produce, profile, quota, role, schema, topic, txn, user,
+    dev, doctor, export, group, key, mirror, partition, produce, profile, queue, quota, role, schema, topic, txn, user,
     verify, whoami,
 };
 use crate::failure::{Failure, Outcome};
@@ -58,6 +58,8 @@ pub(crate) enum Command {
     Schema(schema::SchemaCommand),
     #[command(subcommand, aliases = ["groups", "consumer-group", "consumer-groups"])]
     Group(group::GroupCommand),
+    #[command(subcommand, aliases = ["queues", "share-group", "share-groups"])]
+    Queue(queue::QueueCommand),
     #[command(subcommand, aliases = ["transaction", "transactions", "txns"])]
     Txn(txn::TxnCommand),
     #[command(subcommand)]

@@ -1,4 +1,4 @@
-//! Suggests an existing topic, group, transactional id or subject for a name that was not found. The candidates come from the
+//! Suggests an existing topic, group, queue, transactional id or subject for a name that was not found. The candidates come from the
 //! cluster's lists, which have only the names that the user may see.
 
 use crate::command_line::args::Common;
@@ -19,7 +19,7 @@ pub(crate) fn typed(mut matches: &ArgMatches) -> Vec<(Kind, String)> {
     let mut names = Vec::new();
     for id in matches.ids().map(clap::Id::as_str) {
         // Users are left out: listing them needs a permission, and the audit log would record the denial.
-        if let Some(kind @ (Kind::Topic | Kind::Group | Kind::TransactionalId | Kind::Subject)) =
+        if let Some(kind @ (Kind::Topic | Kind::Group | Kind::Queue | Kind::TransactionalId | Kind::Subject)) =
             completion::kind_of(group, command, id)
             && let Ok(Some(values)) = matches.try_get_many::<String>(id)
         {
@@ -32,7 +32,7 @@ pub(crate) fn typed(mut matches: &ArgMatches) -> Vec<(Kind, String)> {
 /// Returns an existing name that is similar to one of the `typed` names. Considers only names that do not exist and
 /// that the error `message` mentions. Control characters in the result are escaped.
 pub(crate) async fn meant(common: &Common, typed: &[(Kind, String)], message: &str) -> Option<String> {
-    for kind in [Kind::Topic, Kind::Group, Kind::TransactionalId, Kind::Subject] {
+    for kind in [Kind::Topic, Kind::Group, Kind::Queue, Kind::TransactionalId, Kind::Subject] {
         let mentioned: Vec<&String> =
             typed.iter().filter(|(of, name)| *of == kind && mentions(message, name)).map(|(_, name)| name).collect();
         if mentioned.is_empty() {

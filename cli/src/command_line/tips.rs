@@ -164,6 +164,27 @@ const TIPS: &[Tip] = &[
     Tip("group seek", &["--execute"], "no flag is needed: the change is applied unless --dry-run is given"),
     Tip("group seek", &["--all-topics"], "without --topic it seeks in all topics that the group has committed"),
     Tip(
+        "queue",
+        &["--group", "--queue"],
+        "write the queue's name without a flag, as in `flowstone queue describe mail`",
+    ),
+    Tip(
+        "queue",
+        &["send", "put", "push", "publish", "produce"],
+        "`flowstone produce TOPIC` writes to the queue's topic",
+    ),
+    Tip(
+        "queue",
+        &["consume", "receive", "pop", "worker", "run"],
+        "`flowstone queue take QUEUE` prints records, `flowstone queue work QUEUE -- COMMAND` runs a command for each",
+    ),
+    Tip(
+        "queue",
+        &["purge", "reset", "reset-offsets", "--reset-offsets"],
+        "`flowstone queue seek QUEUE --to end` skips all unfinished records; --to start delivers all again",
+    ),
+    Tip("queue", &["lag", "status", "peek"], "`flowstone queue describe QUEUE --open`"),
+    Tip(
         "consume",
         &["--from-beginning", "-b", "--earliest"],
         "reading begins with the oldest record; --from end waits for new ones",

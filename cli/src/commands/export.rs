@@ -1,4 +1,4 @@
-//! `flowstone export`: prints a cluster's topics, roles, ACLs, quotas and levels of compatibility as a file for `apply`.
+//! `flowstone export`: prints a cluster's topics, queues, roles, ACLs, quotas and levels of compatibility as a file for `apply`.
 
 use crate::command_line::args::Common;
 use crate::commands::apply::state::{self, Section};
@@ -9,14 +9,14 @@ use crate::output::stdio::say;
 use crate::output::{self, Format};
 use clap::Args;
 
-/// Print topics, their settings, roles, ACLs, quotas and the schemas' levels of compatibility as a file for `flowstone apply`
+/// Print topics, queues, their settings, roles, ACLs, quotas and the schemas' levels of compatibility as a file for `flowstone apply`
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   flowstone export > cluster.toml
   flowstone export --only topics > topics.toml
 
-The file has no records, schemas, passwords, mirror topics, pins or settings of the cluster, such as the autopilot's. The
+The file has no records, positions of queues, schemas, passwords, mirror topics, pins or settings of the cluster, such as the autopilot's. The
 users and topics that it leaves out are named on stderr.")]
 pub(crate) struct ExportArgs {
     /// Only these sections
@@ -31,7 +31,7 @@ pub(crate) async fn run(args: ExportArgs, common: &Common) -> Outcome {
     let sections = if args.only.is_empty() { Section::ALL.into() } else { args.only.iter().copied().collect() };
     let (mut state, _) = state::fetch(&connect(common).await?, &sections, |_| true).await?;
     if args.only.is_empty() {
-        state.leave_out_empty_levels();
+        state.leave_out_empty_sections();
     }
     for left_out in state.leave_out() {
         say(format_args!("warning: {left_out}"));

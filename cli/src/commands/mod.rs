@@ -22,6 +22,7 @@ pub(crate) mod mirror;
 pub(crate) mod partition;
 pub(crate) mod produce;
 pub(crate) mod profile;
+pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod role;
 pub(crate) mod schema;

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 /// Language tags of the Markdown code blocks that are treated as shell commands.
 const SHELLS: [&str; 2] = ["", "sh"];
 /// Command groups that the documentation may mention without the leading `flowstone`, as in `topic trim`.
-const GROUPS: [&str; 17] = [
+const GROUPS: [&str; 18] = [
     "acl",
     "archive",
     "backup",
@@ -26,6 +26,7 @@ const GROUPS: [&str; 17] = [
     "mirror",
     "partition",
     "profile",
+    "queue",
     "quota",
     "role",
     "topic",

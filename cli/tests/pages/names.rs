@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// environment variables.
 const NO_CODES: [&str; 5] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY", "READONLY_OVERRIDE"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 17] = [
+const KAFKA_KEYS: [&str; 20] = [
     "__connect.errors.topic",
     "advertised.listeners",
     "auto.register.schemas",
@@ -18,6 +18,8 @@ const KAFKA_KEYS: [&str; 17] = [
     "connect.name",
     "connect.type",
     "decimal.handling.mode",
+    "delivery.count",
+    "errors.deadletterqueue.group.enable",
     "flush.messages",
     "group.protocol",
     "group.version",
@@ -26,6 +28,7 @@ const KAFKA_KEYS: [&str; 17] = [
     "metadata.recovery.strategy",
     "schema.registry.url",
     "security.protocol",
+    "share.version",
     "transaction.version",
     "use.latest.version",
 ];
@@ -73,15 +76,28 @@ const OWN_TOPIC_KEYS: [&str; 9] = [
     "confluent.value.schema.validation",
     "confluent.value.subject.name.strategy",
 ];
+/// Settings of a queue.
+const QUEUE_KEYS: [&str; 10] = [
+    "errors.deadletterqueue.copy.record.enable",
+    "errors.deadletterqueue.topic.name",
+    "flowstone.backoff.ms",
+    "flowstone.order",
+    "share.auto.offset.reset",
+    "share.delivery.count.limit",
+    "share.isolation.level",
+    "share.partition.max.record.locks",
+    "share.record.lock.duration.ms",
+    "share.renew.acknowledge.enable",
+];
 
 /// Returns all keys of a broker's configuration.
 pub(crate) fn settings() -> BTreeSet<String> {
     Config::dev("data", 0).explain().into_iter().map(|row| row.key).collect()
 }
 
-/// Returns whether `key` is a configuration key of a broker, of a topic or of the cluster.
+/// Returns whether `key` is a configuration key of a broker, of a topic, of a queue or of the cluster.
 pub(crate) fn is_setting(settings: &BTreeSet<String>, key: &str) -> bool {
-    let is_listed = CLUSTER_KEYS.contains(&key) || OWN_TOPIC_KEYS.contains(&key);
+    let is_listed = CLUSTER_KEYS.contains(&key) || OWN_TOPIC_KEYS.contains(&key) || QUEUE_KEYS.contains(&key);
     is_listed || settings.contains(key) || settings.contains(&format!("topic.{key}"))
 }
 

@@ -12,6 +12,7 @@ mod dev_cluster;
 mod from_kafka;
 mod packaging;
 mod profiles;
+mod queues;
 mod records;
 mod running;
 mod spellings;

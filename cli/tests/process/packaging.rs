@@ -114,15 +114,21 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     broker.run(&["archive", "enable"]).ok();
     broker.run(&["backup", "create"]).ok();
     create_mirror_topic(&broker);
+    broker.run(&["queue", "create", "q", "--topic", "t"]).ok();
     // Cause an error, so that the metric for errors has a value.
     broker.run(&["topic", "delete", "nothing", "--yes"]).fails(3, &["nothing"]);
     ask_for_missing_topic(kafka);
     let mut text = scraped(admin);
     // The broker updates some metrics only every few seconds.
     let began = Instant::now();
-    while !["flowstone_group_lag{", "flowstone_kafka_errors_total{", "flowstone_autopilot_broker_load{"]
-        .iter()
-        .all(|metric| text.contains(metric))
+    while ![
+        "flowstone_group_lag{",
+        "flowstone_queue_stalled_partitions{",
+        "flowstone_kafka_errors_total{",
+        "flowstone_autopilot_broker_load{",
+    ]
+    .iter()
+    .all(|metric| text.contains(metric))
     {
         assert!(began.elapsed() < Duration::from_secs(90), "a metric is missing: {text}");
         std::thread::sleep(Duration::from_millis(50));

@@ -23,8 +23,8 @@ pub(crate) struct Selection {
     /// A topic; 'orders-*' matches the prefix orders-, '*' matches all topics. May be given several times
     #[arg(long = "topic", value_name = "TOPIC", value_parser = topic)]
     topics: Vec<String>,
-    /// A consumer group, written like --topic
-    #[arg(long = "group", value_name = "GROUP", value_parser = NonEmptyStringValueParser::new())]
+    /// A consumer group or a queue, written like --topic
+    #[arg(long = "group", visible_alias = "queue", value_name = "GROUP", value_parser = NonEmptyStringValueParser::new())]
     groups: Vec<String>,
     /// A transactional id, written like --topic
     #[arg(long = "transactional-id", value_name = "ID", value_parser = NonEmptyStringValueParser::new())]

@@ -1,8 +1,10 @@
 //! Decides what must change so that a cluster matches a file. Uses no network.
 
 use super::document::Mistake;
+use super::queues::{Queue, QueueChange};
 use super::read::{File, Named};
 use super::state::{Section, State, Topic};
+use crate::commands::queue::settings::DEAD_LETTERS;
 use crate::commands::topic::change::Change;
 use clap::ValueEnum;
 use flowstone_client::schemas::Compatibility;
@@ -15,8 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) enum Prune {
     /// Topics, with all their records
     Topics,
-    /// Settings of the file's topics, which then inherit the cluster's
+    /// Settings of the file's topics and queues, which then get those of a new one
     Settings,
+    /// Queues, and topics of the file's queues; the records stay
+    Queues,
     /// Members of roles; the users stay
     Roles,
     /// ACLs, also those that deny
@@ -35,6 +39,7 @@ impl Prune {
     fn section(self) -> Section {
         match self {
             Prune::Topics | Prune::Settings => Section::Topics,
+            Prune::Queues => Section::Queues,
             Prune::Roles => Section::Roles,
             Prune::Acls => Section::Acls,
             Prune::Quotas => Section::Quotas,
@@ -50,6 +55,9 @@ pub(super) struct Diff {
     /// Settings are compared as text, so a change may only spell the present value in another way.
     pub(super) altered: Vec<Change>,
     pub(super) deleted: Vec<String>,
+    /// As in `altered`, a change may only spell a value in another way.
+    pub(super) queues: Vec<QueueChange>,
+    pub(super) deleted_queues: Vec<String>,
     /// Pairs of a role and a member, as is `revoked`.
     pub(super) granted: Vec<(String, String)>,
     pub(super) revoked: Vec<(String, String)>,
@@ -70,13 +78,18 @@ pub(super) struct Diff {
 pub(super) fn diff(file: &File, cluster: &State, prune: &[Prune]) -> Diff {
     let wanted = &file.state;
     let mut diff = Diff::default();
-    for kind in prune.iter().filter(|kind| !wanted.sections.contains(&kind.section())) {
+    let has_section = |kind: Prune| {
+        wanted.sections.contains(&kind.section())
+            || kind == Prune::Settings && wanted.sections.contains(&Section::Queues)
+    };
+    for kind in prune.iter().filter(|kind| !has_section(**kind)) {
         let (kind, section) = (kind.name(), kind.section().name());
         let what =
             format!("`--prune {kind}` needs the section [{section}], which the file lacks; add it, even if empty");
         diff.mistakes.push(Mistake { line: None, what });
     }
     diff.topics(file, cluster, prune);
+    diff.queues(file, cluster, prune);
     diff.roles(wanted, cluster, prune);
 
     diff.added_acls = wanted.acls.difference(&cluster.acls).cloned().collect();
@@ -177,6 +190,39 @@ impl Diff {
         if change.replicas.is_some() || !change.set.is_empty() {
             self.altered.push(change);
         }
+    }
+
+    fn queues(&mut self, file: &File, cluster: &State, prune: &[Prune]) {
+        let wanted = &file.state.queues;
+        for (name, queue) in wanted {
+            let (before, mut after) = (cluster.queues.get(name).cloned(), queue.clone());
+            if let Some(present) = &before {
+                let removed = self.pruned(Prune::Queues, prune, present.topics.difference(&queue.topics));
+                after.topics.extend(present.topics.iter().filter(|topic| !removed.contains(topic)).cloned());
+                let unnamed = present.settings.iter().filter(|(key, _)| !queue.settings.contains_key(*key));
+                let unset = self.pruned(Prune::Settings, prune, unnamed.clone());
+                after
+                    .settings
+                    .extend(unnamed.filter(|it| !unset.contains(it)).map(|(key, value)| (key.clone(), value.clone())));
+            } else {
+                self.warn_of_case("queue", name, cluster.queues.keys().chain(wanted.keys()).map(String::as_str));
+            }
+            let line = file.lines.get(&Named::Queue(name.clone())).copied();
+            let change = QueueChange { name: name.clone(), line, before, after };
+            if change.is_empty() {
+                continue;
+            }
+            let had_dead_letters = change.before.as_ref().is_none_or(Queue::has_dead_letters);
+            if had_dead_letters && !change.after.has_dead_letters() {
+                self.warnings.push(format!(
+                    "queue {name} drops the records that are rejected or use up their attempts; to keep them, name a \
+                     topic in `config.{DEAD_LETTERS}`"
+                ));
+            }
+            self.queues.push(change);
+        }
+        let unnamed = cluster.queues.keys().filter(|name| !wanted.contains_key(*name));
+        self.deleted_queues = self.pruned(Prune::Queues, prune, unnamed.cloned());
     }
 
     fn roles(&mut self, wanted: &State, cluster: &State, prune: &[Prune]) {

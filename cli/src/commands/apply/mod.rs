@@ -1,4 +1,4 @@
-//! `flowstone apply`: makes a cluster's topics, roles, ACLs, quotas and levels of compatibility match a file.
+//! `flowstone apply`: makes a cluster's topics, queues, roles, ACLs, quotas and levels of compatibility match a file.
 //!
 //! `read` turns the file into a `State`, and `state` fetches the cluster's. `diff` compares the two. `plan` has the
 //! cluster check the result, and only then changes anything. `write` is the reverse of `read`, for `flowstone export`.
@@ -6,6 +6,7 @@
 mod diff;
 mod document;
 mod plan;
+mod queues;
 mod read;
 pub(crate) mod state;
 #[cfg(test)]
@@ -45,6 +46,10 @@ A file has any of these sections:
   replicas = 3
   config.retention.ms = "7d"
 
+  [queues.mail]
+  topics = ["orders"]
+  config.share.delivery.count.limit = 10
+
   [roles]
   admin = ["ann", "Group:ops"]
 
@@ -58,7 +63,7 @@ A file has any of these sections:
   global = "FULL"
   subjects.orders-value = "NONE""#;
 
-/// Make topics, their settings, roles, ACLs, quotas and the schemas' levels of compatibility match a file
+/// Make topics, queues, their settings, roles, ACLs, quotas and the schemas' levels of compatibility match a file
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ApplyArgs {
@@ -71,7 +76,7 @@ pub(crate) struct ApplyArgs {
     /// Only show the differences
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before topics or replicas are deleted; a script needs this flag to delete topics
+    /// Do not ask before topics, queues or replicas are deleted; a script needs this flag to delete topics or queues
     #[arg(short, long)]
     yes: bool,
     /// Do not wait for new replicas to catch up
@@ -171,7 +176,12 @@ fn remark_on(plan: &Plan) {
 }
 
 fn confirm_deletions(plan: &Plan, yes: bool) -> Outcome {
-    let deleted = &plan.diff.deleted;
+    let mut deleted = Vec::from_iter(plan.diff.deleted_queues.iter().map(|name| format!("the queue {name}")));
+    for queue in &plan.diff.queues {
+        deleted.extend(queue.topics().1.iter().map(|topic| format!("the progress of queue {} in {topic}", queue.name)));
+    }
+    deleted
+        .extend((!plan.diff.deleted.is_empty()).then(|| format!("{} with all records", plan.diff.deleted.join(", "))));
     if !deleted.is_empty() {
         if !(yes || io::stdin().is_terminal() && io::stderr().is_terminal()) {
             return Err(Failure::usage(format!(
@@ -179,7 +189,7 @@ fn confirm_deletions(plan: &Plan, yes: bool) -> Outcome {
                 deleted.join(", ")
             )));
         }
-        confirm(&format!("Delete {} with all records permanently?", deleted.join(", ")), yes)?;
+        confirm(&format!("Delete {} permanently?", deleted.join(", ")), yes)?;
     }
     if plan.altered.iter().any(|topic| topic.drops_replicas()) {
         confirm("Keep fewer replicas, as shown?", yes)?;

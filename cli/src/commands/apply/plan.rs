@@ -2,6 +2,7 @@
 
 use super::diff::Diff;
 use super::document::Mistake;
+use super::queues;
 use super::read::{File, Named};
 use super::state::{Described, Topic};
 use crate::commands::topic::change::{self, Checked};
@@ -46,7 +47,7 @@ fn refused(file: &File, topic: &str, failure: Failure) -> Outcome<Mistake> {
 }
 
 impl Plan {
-    /// Asks the cluster whether it would accept each change of a topic, and adds its refusals to the diff's mistakes.
+    /// Asks the cluster whether it would accept each change of a topic or a queue, and adds its refusals to the diff's mistakes.
     /// Changes nothing.
     pub(super) async fn check(client: &Client, file: &File, mut diff: Diff, mut described: Described) -> Outcome<Plan> {
         let admin = client.admin();
@@ -68,6 +69,13 @@ impl Plan {
                 }
                 Err(failure) => diff.mistakes.push(refused(file, &name, failure)?),
             }
+        }
+        for queue in &mut diff.queues {
+            diff.mistakes.extend(queue.check(&admin, |topic| diff.created.iter().any(|(new, _)| new == topic)).await?);
+        }
+        diff.queues.retain(|queue| !queue.is_empty());
+        for name in &diff.deleted_queues {
+            diff.mistakes.extend(queues::check_deletion(&admin, name).await?);
         }
         Ok(Plan { diff, altered })
     }
@@ -115,6 +123,12 @@ impl Plan {
         }
         for topic in &self.altered {
             topic.begin(&admin).await?;
+        }
+        for queue in &diff.queues {
+            queue.send(&admin, false).await?;
+        }
+        for name in &diff.deleted_queues {
+            admin.delete_queue(name, false).await?;
         }
         for name in &diff.deleted {
             admin.delete_topic(name).await?;

@@ -1,6 +1,7 @@
 //! Reads the file of `flowstone apply`, and finds the mistakes that can be found without a cluster.
 
 use super::document::{Mistake, Node, Parsed};
+use super::queues::Queue;
 use super::state::{QUOTA_KEYS, Section, State, Topic};
 use crate::commands::acl::selection::{self, Action};
 use crate::commands::{quota, role};
@@ -20,6 +21,9 @@ pub(super) enum Named {
     Topic(String),
     /// A topic, and `partitions`, `replicas` or the key of a setting.
     Key(String, String),
+    Queue(String),
+    /// A queue, and the key of a setting.
+    QueueKey(String, String),
     Acl(Acl),
     Quota(String, QuotaKind),
     /// The level of a subject, or the global one.
@@ -33,7 +37,7 @@ pub(super) struct File {
     pub(super) lines: BTreeMap<Named, usize>,
 }
 
-/// Reads a file. Fails with the first mistake of each topic, role, ACL, quota and level.
+/// Reads a file. Fails with the first mistake of each topic, queue, role, ACL, quota and level.
 pub(super) fn read(bytes: &[u8]) -> Result<File, Vec<Mistake>> {
     let parsed = Parsed::of(bytes).map_err(|mistake| vec![mistake])?;
     let (mut file, mut mistakes) = (File::default(), Vec::new());
@@ -49,6 +53,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<File, Vec<Mistake>> {
         for entry in entries {
             match section {
                 Section::Topics => mistakes.extend(file.topic(entry).err()),
+                Section::Queues => mistakes.extend(file.queue(entry).err()),
                 Section::Roles => mistakes.extend(file.role(entry).err()),
                 Section::Acls => mistakes.extend(entry.elements().into_iter().filter_map(|acl| file.acl(acl).err())),
                 Section::Quotas => mistakes.extend(file.quotas(entry).err()),
@@ -79,7 +84,30 @@ impl File {
             node.parse(positive).map(Some)
         };
         let (partitions, replicas) = (number("partitions", partitions)?, number("replicas", replicas)?);
-        let mut topic = Topic { partitions, replicas, settings: BTreeMap::new() };
+        let settings = self.settings(config, |key| Named::Key(name.to_owned(), key))?;
+        self.state.topics.insert(name.to_owned(), Topic { partitions, replicas, settings });
+        Ok(())
+    }
+
+    fn queue(&mut self, node: Node<'_>) -> Result<(), Mistake> {
+        let name = node.key;
+        self.note(Named::Queue(name.to_owned()), name, node)?;
+        let [topics, config] = node.fields(["topics", "config"])?;
+        let topics = topics.ok_or_else(|| node.mistake("a queue needs its topics, as in topics = [\"jobs\"]"))?;
+        let topics =
+            topics.elements().iter().map(|it| it.parse(|name| Ok(name.to_owned()))).collect::<Result<_, _>>()?;
+        let settings = self.settings(config, |key| Named::QueueKey(name.to_owned(), key))?;
+        self.state.queues.insert(name.to_owned(), Queue { topics, settings });
+        Ok(())
+    }
+
+    /// Reads the table `config` of a topic or a queue.
+    fn settings(
+        &mut self,
+        config: Option<Node<'_>>,
+        named: impl Fn(String) -> Named,
+    ) -> Result<BTreeMap<String, String>, Mistake> {
+        let mut settings = BTreeMap::new();
         // TOML reads `retention.ms` without quotes as the key `ms` of a table `retention`.
         let mut open: Vec<_> = config
             .map(|config| config.entries().map(|all| (String::new(), all)))
@@ -92,12 +120,11 @@ impl File {
                     open.push((format!("{key}."), inner));
                     continue;
                 }
-                self.note(Named::Key(name.to_owned(), key.clone()), &key, entry)?;
-                topic.settings.insert(key, entry.parse(|value| Ok(value.to_owned()))?);
+                self.note(named(key.clone()), &key, entry)?;
+                settings.insert(key, entry.parse(|value| Ok(value.to_owned()))?);
             }
         }
-        self.state.topics.insert(name.to_owned(), topic);
-        Ok(())
+        Ok(settings)
     }
 
     fn role(&mut self, node: Node<'_>) -> Result<(), Mistake> {

@@ -1,5 +1,6 @@
-//! The topics, roles, ACLs, quotas and levels of compatibility of a cluster or a file, and how a cluster's are fetched.
+//! The topics, queues, roles, ACLs, quotas and levels of compatibility of a cluster or a file, and how a cluster's are fetched.
 
+use super::queues::{self, Queue};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::values::principal;
 use clap::ValueEnum;
@@ -25,6 +26,7 @@ pub(super) const QUOTA_KEYS: [(&str, QuotaKind); 5] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Section {
     Topics,
+    Queues,
     Roles,
     Acls,
     Quotas,
@@ -32,12 +34,13 @@ pub(crate) enum Section {
 }
 
 impl Section {
-    pub(crate) const ALL: [Section; 5] =
-        [Section::Topics, Section::Roles, Section::Acls, Section::Quotas, Section::Compatibility];
+    pub(crate) const ALL: [Section; 6] =
+        [Section::Topics, Section::Queues, Section::Roles, Section::Acls, Section::Quotas, Section::Compatibility];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Section::Topics => "topics",
+            Section::Queues => "queues",
             Section::Roles => "roles",
             Section::Acls => "acls",
             Section::Quotas => "quotas",
@@ -52,6 +55,7 @@ pub(crate) struct State {
     /// The sections that are described. An empty section differs from a missing one: only the first can be pruned.
     pub(super) sections: BTreeSet<Section>,
     pub(super) topics: BTreeMap<String, Topic>,
+    pub(super) queues: BTreeMap<String, Queue>,
     /// Names of the topics that a copier fills. A file has none.
     pub(super) mirrored: BTreeSet<String>,
     /// Names of the users that a file cannot recreate, because it has only their roles. A file has none.
@@ -106,8 +110,11 @@ impl State {
         topics.into_iter().chain(users).collect()
     }
 
-    /// Takes an empty section `compatibility` out of an export, so that earlier releases can read the file.
-    pub(crate) fn leave_out_empty_levels(&mut self) {
+    /// Takes `queues` and `compatibility` out of an export if they are empty, so that earlier releases can read the file.
+    pub(crate) fn leave_out_empty_sections(&mut self) {
+        if self.queues.is_empty() {
+            self.sections.remove(&Section::Queues);
+        }
         if self.levels.is_empty() {
             self.sections.remove(&Section::Compatibility);
         }
@@ -155,6 +162,9 @@ pub(crate) async fn fetch(
         described = describe(&admin, &wanted).await?;
         state.topics.extend(others.into_iter().map(|name| (name, Topic::default())));
         state.topics.extend(described.iter().map(|(name, topic)| (name.clone(), Topic::of(topic))));
+    }
+    if sections.contains(&Section::Queues) {
+        state.queues = queues::fetch(&admin).await?;
     }
     if sections.contains(&Section::Roles) {
         for known in security.list_principals().await? {

@@ -13,6 +13,9 @@ config.retention.ms = "7d"
 config."min.cleanable.dirty.ratio" = 0.25
 [topics.bills]
 replicas = 1
+[queues."mail.eu"]
+topics = ["orders.eu", "bills"]
+config.errors.deadletterqueue.topic.name = "007"
 [roles]
 admin = ["ann", "Group:ops", "User:Role:odd", "zoë \"z\""]
 [acls]
@@ -42,7 +45,7 @@ fn compared(file: &str, cluster: &str, prune: &[Prune]) -> Diff {
 
 #[test]
 fn written_state_is_read_back_and_needs_no_change() {
-    for text in [SAMPLE, "[topics]\n[roles]\n[acls]\n[quotas]\n[compatibility]"] {
+    for text in [SAMPLE, "[topics]\n[queues]\n[roles]\n[acls]\n[quotas]\n[compatibility]"] {
         let written = write(&state(text));
         assert_eq!(state(&written), state(text), "{written}");
         assert_eq!(compared(&written, text, Prune::value_variants()), Diff::default());
@@ -77,6 +80,8 @@ fn mistake_is_named_with_its_line() {
         (b"[topics.a]\nconfig.a.b = 1\nconfig.\"A.b\" = 1", Some(2), "also on line 3"),
         (b"[topics.orders.eu]", Some(1), "in quotes"),
         (b"[topics.a]\npartitions = 0", Some(2), "above 0"),
+        (b"[queues.a]", Some(1), "needs its topics"),
+        (b"[queues.a]\ntopic = \"t\"", Some(2), "did you mean `topics`"),
         (b"[roles]\nadmin = [\n\"ann\",\n\"ann \"]", Some(4), "spaces"),
         (b"[roles]\nadmin = \"User:*\"", Some(2), "one user"),
         (b"[[acls.a]]\ntopic = \"t\"\nallow = \"wirte\"", Some(3), "did you mean `write`"),
@@ -95,13 +100,21 @@ fn mistake_is_named_with_its_line() {
 
 #[test]
 fn only_pruned_kinds_are_removed() {
-    let file = "[topics.\"orders.eu\"]\n[roles]\nadmin = \"ann\"\n[acls]\n[quotas]\n[compatibility]";
+    let file = "[topics.\"orders.eu\"]\n[queues]\n[roles]\nadmin = \"ann\"\n[acls]\n[quotas]\n[compatibility]";
     let removed = |diff: &Diff| {
         let unset = diff.altered.iter().map(|change| change.unset.len()).sum();
-        [diff.deleted.len(), unset, diff.revoked.len(), diff.removed_acls.len(), diff.quotas.len(), diff.levels.len()]
+        [
+            diff.deleted.len(),
+            unset,
+            diff.deleted_queues.len(),
+            diff.revoked.len(),
+            diff.removed_acls.len(),
+            diff.quotas.len(),
+            diff.levels.len(),
+        ]
     };
-    let (unpruned, all) = (compared(file, SAMPLE, &[]), [1, 2, 3, 8, 4, 2]);
-    assert_eq!(removed(&unpruned), [0; 6]);
+    let (unpruned, all) = (compared(file, SAMPLE, &[]), [1, 2, 1, 3, 8, 4, 2]);
+    assert_eq!(removed(&unpruned), [0; 7]);
     assert_eq!(Vec::from_iter(unpruned.kept.into_values()), all);
     for (at, kind) in Prune::value_variants().iter().enumerate() {
         let expected = std::array::from_fn(|other| if other == at { all[at] } else { 0 });
@@ -140,6 +153,7 @@ fn mutated_file_is_refused_or_survives_writing() {
         // A cluster has only known settings, so the others need not be written.
         let mut written = file.state;
         written.topics.values_mut().for_each(|topic| topic.settings.clear());
+        written.queues.values_mut().for_each(|queue| queue.settings.clear());
         assert_eq!(state(write(&written)), written, "{}", String::from_utf8_lossy(&bytes));
         accepted += 1;
     }

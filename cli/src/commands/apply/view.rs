@@ -16,9 +16,9 @@ pub(super) struct Differences(pub(super) Vec<Difference>);
 pub(super) struct Difference {
     /// `add`, `change` or `remove`.
     action: &'static str,
-    /// `topic`, `partitions`, `replicas`, `setting`, `role`, `acl`, `quota` or `compatibility`.
+    /// `topic`, `partitions`, `replicas`, `setting`, `queue`, `queue-topic`, `queue-setting`, `role`, `acl`, `quota` or `compatibility`.
     kind: &'static str,
-    /// Name of the topic, role or subject, or the principal of the ACL or quota. Empty for the global level.
+    /// Name of the topic, queue, role or subject, or the principal of the ACL or quota. Empty for the global level.
     name: String,
     /// What the cluster has; `None` if the thing is added.
     from: Option<String>,
@@ -30,7 +30,7 @@ impl Differences {
     /// Lists the changes that `plan` makes to `cluster`.
     pub(super) fn of(plan: &Plan, cluster: &State) -> Self {
         let (mut all, diff) = (Differences(Vec::new()), &plan.diff);
-        let setting = |key: &String, value: &String| format!("{key} = {value}");
+        let setting = |key: &str, value: &str| format!("{key} = {value}");
         for (name, topic) in &diff.created {
             let count = |count: Option<i32>| count.map_or_else(|| "default".to_owned(), |count| count.to_string());
             let size = format!("partitions = {}, replicas = {}", count(topic.partitions), count(topic.replicas));
@@ -56,6 +56,31 @@ impl Differences {
         for name in &diff.deleted {
             let partitions = cluster.topics.get(name).and_then(|topic| topic.partitions).unwrap_or_default();
             all.push("topic", name, Some(format!("{} with all records", moves::counted(partitions as usize))), None);
+        }
+        for queue in &diff.queues {
+            let (name, (added, removed)) = (&queue.name, queue.topics());
+            if queue.before.is_none() {
+                all.push(
+                    "queue",
+                    name,
+                    None,
+                    Some(format!("topics = {}", Vec::from_iter(added.into_iter().cloned()).join(", "))),
+                );
+                queue
+                    .after
+                    .settings
+                    .iter()
+                    .for_each(|(key, new)| all.push("queue-setting", name, None, Some(setting(key, new))));
+                continue;
+            }
+            added.into_iter().for_each(|topic| all.push("queue-topic", name, None, Some(topic.clone())));
+            removed.into_iter().for_each(|topic| all.push("queue-topic", name, Some(topic.clone()), None));
+            for (key, old, new) in queue.settings() {
+                all.push("queue-setting", name, old.map(|old| setting(key, old)), new.map(|new| setting(key, new)));
+            }
+        }
+        for name in &diff.deleted_queues {
+            all.push("queue", name, Some("with its progress; the topics keep their records".to_owned()), None);
         }
         diff.granted.iter().for_each(|(role, member)| all.push("role", role, None, Some(member.clone())));
         diff.revoked.iter().for_each(|(role, member)| all.push("role", role, Some(member.clone()), None));

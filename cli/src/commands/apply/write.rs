@@ -15,6 +15,12 @@ pub(crate) fn write(state: &State) -> String {
         lines.push(format!("\n[{}]", section.name()));
         match section {
             Section::Topics => topics(state, &mut lines),
+            Section::Queues => {
+                for (name, queue) in &state.queues {
+                    lines.push(format!("\n[queues.{}]\ntopics = {}", Key::new(name), Array::from_iter(&queue.topics)));
+                    lines.extend(queue.settings.iter().map(setting));
+                }
+            }
             Section::Roles => {
                 for (role, members) in grouped(state.members.iter().map(|(role, member)| (role, short(member)))) {
                     lines.push(format!("{} = {}", Key::new(role), Array::from_iter(members)));
@@ -44,8 +50,12 @@ fn topics(state: &State, lines: &mut Vec<String>) {
             Some(count) => format!("replicas = {count}"),
             None => "# The partitions have different numbers of replicas.".to_owned(),
         });
-        lines.extend(topic.settings.iter().map(|(key, value)| format!("config.{key} = {}", number_or_text(value))));
+        lines.extend(topic.settings.iter().map(setting));
     }
+}
+
+fn setting((key, value): (&String, &String)) -> String {
+    format!("config.{key} = {}", number_or_text(value))
 }
 
 fn acls(state: &State, lines: &mut Vec<String>) {
@@ -82,7 +92,8 @@ pub(super) fn limit(kind: QuotaKind, value: u64) -> String {
 }
 
 fn number_or_text(text: &str) -> Value {
-    text.parse::<i64>().map_or_else(|_| Value::from(text), Value::from)
+    // A topic may be named `007`.
+    text.parse::<i64>().ok().filter(|number| number.to_string() == text).map_or_else(|| Value::from(text), Value::from)
 }
 
 /// Returns a principal without `User:`, unless the rest would be read as something else.

@@ -6,6 +6,7 @@ mod e2e;
 mod keys;
 mod load;
 mod produce;
+mod queue;
 mod report;
 mod transactions;
 
@@ -28,7 +29,8 @@ Examples:
   flowstone bench produce
   flowstone bench consume --topic orders
   flowstone bench e2e --records 1000
-  flowstone bench keys get";
+  flowstone bench keys get
+  flowstone bench queue --workers 4 --jobs 500";
 
 const PRODUCE_EXAMPLES: &str = "\
 Examples:
@@ -61,6 +63,9 @@ pub(crate) enum BenchCommand {
     /// Read records by key, or append them on a condition; latency is the time of one call
     #[command(after_help = keys::EXAMPLES)]
     Keys(keys::KeysArgs),
+    /// Write a backlog, and let the workers of a queue accept each record; latency is the time until an accept is confirmed
+    #[command(after_help = queue::EXAMPLES)]
+    Queue(queue::QueueArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -122,7 +127,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_span, conflicts_with_all = ["rate", "in_flight", "acks"])]
     commit_every: Option<Duration>,
 
-    /// Number of keys that the records get in turn. Only `bench keys` sets it.
+    /// Number of keys that the records get in turn. Only `bench keys` and `bench queue` set it.
     #[arg(skip)]
     keys: Option<u64>,
 }
@@ -156,6 +161,7 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
     let args = &match &command {
         BenchCommand::Produce(args) | BenchCommand::Consume(args) | BenchCommand::E2e(args) => args.clone(),
         BenchCommand::Keys(args) => args.writing()?,
+        BenchCommand::Queue(args) => args.writing(),
     };
     if matches!(command, BenchCommand::E2e(_)) && args.commit_every.is_some() {
         return Err(Failure::usage("`bench e2e` uses no transactions; leave out --commit-every"));
@@ -169,10 +175,17 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
         Some(name) => (existing_or_new(&admin, name, args).await?, false),
         None => (new(&admin, &temporary_name(), args).await.map_err(suggest_topic)?, true),
     };
+    let queue = temporary_name();
     let measured = tokio::select! {
-        measured = measure(&command, &client, &topic, common) => measured,
+        measured = measure(&command, &client, &topic, &queue, common) => measured,
         _ = tokio::signal::ctrl_c() => Err(Failure::failed("interrupted")),
     };
+    if matches!(command, BenchCommand::Queue(_))
+        && let Err(error) = admin.delete_queue(&queue, true).await
+        && !matches!(error.code(), ErrorCode::UnknownQueue | ErrorCode::Unsupported)
+    {
+        say(format_args!("warning: cannot remove the temporary queue {queue}: {}", chain(&error)));
+    }
     if temporary && let Err(error) = admin.delete_topic(&topic.name).await {
         // A missing permission does not fail the run, and a failure of the run takes precedence.
         if measured.is_ok() && exit_of(&error) != Exit::Denied {
@@ -196,10 +209,12 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
     Ok(())
 }
 
+/// Runs a benchmark. `queue` is the name for the queue of `bench queue`.
 async fn measure(
     command: &BenchCommand,
     client: &Client,
     topic: &Topic,
+    queue: &str,
     common: &Common,
 ) -> Outcome<(&'static str, Measured)> {
     match command {
@@ -207,6 +222,7 @@ async fn measure(
         BenchCommand::Consume(args) => Ok(("consume", consume::run(args, client, topic, common).await?)),
         BenchCommand::E2e(args) => Ok(("e2e", e2e::run(args, client, topic, common).await?)),
         BenchCommand::Keys(args) => keys::run(args, client, topic, common).await,
+        BenchCommand::Queue(args) => queue::run(args, queue, client, topic, common).await,
     }
 }
 

@@ -20,7 +20,7 @@ Examples:
   source <(flowstone completion zsh)      in ~/.zshrc, below `compinit`
   flowstone completion fish | source      in ~/.config/fish/config.fish
 
-It completes the names of topics, groups, transactional ids, subjects, users, profiles and archived clusters too.";
+It completes the names of topics, groups, queues, transactional ids, subjects, users, profiles and archived clusters too.";
 
 /// Print a script with which a shell completes commands, flags and names
 #[derive(Args, Debug)]
@@ -78,6 +78,7 @@ pub(crate) fn kind_of(group: &str, command: &str, id: &str) -> Option<Kind> {
         ("topic" | "group" | "user", "create", _) => return None,
         (_, _, "topic" | "topics") | ("topic", _, "name" | "names") => Kind::Topic,
         (_, _, "group" | "groups") => Kind::Group,
+        (_, _, "queue" | "queues") => Kind::Queue,
         ("txn", _, "id") | (_, _, "transactional_id" | "transactional_ids") => Kind::TransactionalId,
         (_, _, "subject" | "subjects") => Kind::Subject,
         (_, _, "principal" | "principals" | "entity") => Kind::User,
@@ -106,6 +107,9 @@ mod tests {
             (&["produce"], "topic"),
             (&["group", "lag"], "group"),
             (&["group", "seek"], "topics"),
+            (&["queue", "create"], "topics"),
+            (&["queue", "work"], "queue"),
+            (&["queue", "delete"], "queues"),
             (&["partition", "move"], "topic"),
             (&["txn", "abort"], "id"),
             (&["user", "passwd"], "principal"),

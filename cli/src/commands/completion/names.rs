@@ -20,6 +20,7 @@ const NAMES_MAX: usize = 1_000;
 pub(crate) enum Kind {
     Topic,
     Group,
+    Queue,
     TransactionalId,
     User,
     Profile,
@@ -62,6 +63,7 @@ pub(crate) async fn listed(kind: Kind, common: &Common, timeout: Duration) -> Op
         Ok::<Vec<String>, flowstone_client::Error>(match kind {
             Kind::Topic => admin.list_topics().await?.into_iter().map(|topic| topic.name).collect(),
             Kind::Group => admin.list_groups().await?.into_iter().map(|group| group.group).collect(),
+            Kind::Queue => admin.list_queues(false).await?.into_iter().map(|it| it.queue.name).collect(),
             Kind::TransactionalId => {
                 admin.list_transactions(None).await?.into_iter().map(|it| it.transactional_id).collect()
             }

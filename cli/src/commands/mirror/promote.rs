@@ -186,9 +186,22 @@ async fn check(file: &MirrorFile, selection: &Selection, common: &Common) -> Out
 async fn check_positions(client: &Client, mirror: &Mirror, file: &MirrorFile, topics: &[&MirrorTopic]) {
     let groups = tell_groups(file).await;
     starts::warn(client, file, topics, &groups).await;
-    for Group { name, .. } in groups {
+    for Group { name, queue, .. } in groups {
         let group = format!("{}{name}", file.prefix);
         let shown = group.escape_debug();
+        if queue.is_some() {
+            match client.admin().describe_queue(&group, 0).await {
+                Ok(described) if described.figures.workers > 0 => say(format_args!(
+                    "warning: queue {shown} has workers at the destination, so it may not continue at the source's \
+                     offsets; stop them first"
+                )),
+                Err(error) if !error.is_not_found() => {
+                    say(format_args!("warning: cannot check queue {shown} at the destination: {error}"));
+                }
+                _ => {}
+            }
+            continue;
+        }
         match has_moved(client, mirror, &group).await {
             Ok(false) => {}
             Ok(true) => say(format_args!(

@@ -17,6 +17,7 @@ use crate::values::escape::unescape;
 use crate::values::moment;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
+use flowstone_client::queue::{DELAY_MAX, DELIVER_AT_HEADER, check_deliver_at};
 use flowstone_client::{
     Ack, Acks, Client, Compression, ErrorCode, Producer, ProducerBuilder, Record, Transaction, TransactionState,
     TransactionalProducer,
@@ -56,6 +57,8 @@ Examples:
   flowstone produce orders orders.csv -k ,         One record per line; the key ends at the first comma
   echo 'order-17:' | flowstone produce orders -k : -Z
                                                    A tombstone: compaction deletes the key order-17
+  echo 'hello' | flowstone produce jobs --delay 10m
+                                                   A job that queues deliver in ten minutes
   echo '{\"total\":3}' | flowstone produce orders --schema latest
                                                    JSON, stored as Avro or Protobuf
   flowstone consume a -e -o json | flowstone produce b --input json --keep-partitions
@@ -86,6 +89,10 @@ pub(crate) struct ProduceArgs {
     /// Header for all records; may be given several times
     #[arg(short = 'H', long = "header", value_name = "KEY=VALUE", value_parser = key_value)]
     headers: Vec<(String, String)>,
+
+    /// Queues deliver each record only this long after it is sent, at most 7d. Other readers get it at once
+    #[arg(long, value_name = "SPAN", value_parser = delay)]
+    delay: Option<Duration>,
 
     /// When a record counts as written
     #[arg(long, value_enum, default_value_t)]
@@ -157,6 +164,11 @@ impl AcksArg {
 /// Returns the parser for the value of `--compression`, which is the name of a codec.
 pub(crate) fn compression() -> impl TypedValueParser<Value = Compression> {
     PossibleValuesParser::new(Compression::ALL.map(Compression::as_str)).try_map(|name| name.parse::<Compression>())
+}
+
+fn delay(text: &str) -> Result<Duration, String> {
+    let delay = Some(moment::parse_span(text)?).filter(|delay| *delay <= DELAY_MAX);
+    delay.ok_or_else(|| "a queue delays a record for at most 7d".to_owned())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -424,6 +436,12 @@ fn check(args: &ProduceArgs, common: &Common) -> Outcome<bool> {
     if args.keep_partitions && args.input != InputForm::Json {
         return Err(Failure::usage("--keep-partitions needs --input json; -p sets the partition of plain lines"));
     }
+    for (_, value) in args.headers.iter().filter(|(key, _)| key == DELIVER_AT_HEADER) {
+        if args.delay.is_some() {
+            return Err(Failure::usage(format!("--delay sets the header {DELIVER_AT_HEADER}; leave out one of them")));
+        }
+        check_deliver_at(value.as_bytes()).map_err(|error| Failure::usage(error.message()))?;
+    }
     if !matches!(common.output, Format::Table | Format::Json) {
         return Err(Failure::usage("produce prints nothing, or with -o json what was acknowledged; leave -o out"));
     }
@@ -525,7 +543,10 @@ async fn feed(
                          copy, or give --schema and --key-schema",
                     );
                 }
-                for (key, value) in parsed.headers.iter().filter(|(name, _)| !encoders.replaces(name)) {
+                let is_delay = |name: &[u8]| args.delay.is_some() && name == DELIVER_AT_HEADER.as_bytes();
+                for (key, value) in
+                    parsed.headers.iter().filter(|(name, _)| !encoders.replaces(name) && !is_delay(name))
+                {
                     record = record.header(key, value.as_ref());
                 }
                 if let Some(timestamp) = parsed.timestamp {
@@ -552,6 +573,9 @@ async fn feed(
         }
         for (key, value) in &args.headers {
             record = record.header(key.as_str(), value.as_str());
+        }
+        if let Some(delay) = args.delay {
+            record = record.delay(delay);
         }
         let bytes = record.value_bytes().map_or(0, <[u8]>::len);
         match sink.send(record).await {

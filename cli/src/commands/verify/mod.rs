@@ -7,6 +7,7 @@ mod forged;
 mod keys;
 mod members;
 mod producing;
+mod queue;
 mod reading;
 mod workers;
 
@@ -36,7 +37,8 @@ const EXAMPLES: &str = "\
 Examples:
   flowstone verify --for 10m                          Write and read for ten minutes, then check the results
   flowstone verify --workload transaction --rate 500  The same with a consumer group and transactions
-  flowstone verify keys accounts                      Compare the key index of a topic with its log";
+  flowstone verify keys accounts                      Compare the key index of a topic with its log
+  flowstone verify queue --for 10m                    Run the workers of queues, which fail and crash";
 
 /// Check a running cluster: write and read for a while, and report lost, repeated or reordered records
 ///
@@ -50,7 +52,7 @@ Examples:
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct VerifyArgs {
     #[command(subcommand)]
-    stored: Option<Stored>,
+    other: Option<Other>,
 
     /// How long the workload runs
     #[arg(long = "for", value_name = "SPAN", default_value = "60s", value_parser = moment::parse_span)]
@@ -98,10 +100,11 @@ pub(crate) struct VerifyArgs {
     heal: Duration,
 }
 
-/// Checks of what is stored. They run no workload.
+/// Checks that have flags of their own.
 #[derive(Debug, Subcommand)]
-enum Stored {
+enum Other {
     Keys(keys::KeysArgs),
+    Queue(queue::QueueArgs),
 }
 
 /// What the clients of `flowstone verify` do to test the cluster. The flag `--workload` selects it.
@@ -169,11 +172,14 @@ async fn stopped(stop: &mut Stop) {
 }
 
 pub(crate) async fn run(args: &VerifyArgs, common: &Common) -> Outcome {
-    if let Some(Stored::Keys(args)) = &args.stored {
+    if let Some(Other::Keys(args)) = &args.other {
         return keys::run(args, common).await;
     }
     if !matches!(common.output, Format::Table | Format::Wide | Format::Json | Format::Yaml) {
         return Err(Failure::usage("verify prints -o table, wide, json or yaml"));
+    }
+    if let Some(Other::Queue(args)) = &args.other {
+        return queue::run(args, common).await;
     }
     // From here on, a signal ends the workload and not the process.
     let mut signals = StopSignals::new()?;

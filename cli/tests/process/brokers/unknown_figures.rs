@@ -25,6 +25,7 @@ fn partition_of_a_dead_broker_is_unknown_and_counts_as_leaderless() {
         cluster.feed(&["produce", "solo", "-p", partition], b"a\nb\n").ok();
     }
     cluster.run(&["consume", "solo", "-g", "readers", "-e", "--from", "earliest"]).ok();
+    cluster.run(&["queue", "create", "mail", "--topic", "solo"]).ok();
     let dead = cluster.leader("solo", 1);
     cluster.signal(dead, Signal::KILL);
 
@@ -42,4 +43,15 @@ fn partition_of_a_dead_broker_is_unknown_and_counts_as_leaderless() {
     until("one leaderless partition", || {
         cluster.brokers.iter().filter(|broker| broker.id != dead).map(leaderless).sum::<u64>() == 1
     });
+
+    let words = |command: &str| {
+        let text = String::from_utf8_lossy(&cluster.run(&["queue", command, "mail"]).stdout).into_owned();
+        Vec::from_iter(text.split_whitespace()).join(" ")
+    };
+    let described = until("the queue's other partitions", || Some(words("describe")).filter(|it| it.contains("at least 4")));
+    for part in ["lag: unknown, at least 4 workers: unknown", "solo 1 unknown ? ?", "the state of solo/1 is unknown"] {
+        assert!(described.contains(part), "{part}: {described}");
+    }
+    assert!(words("list").ends_with("mail solo unknown unknown unknown unknown"), "{}", words("list"));
+    cluster.run(&["queue", "take", "mail", "--idle", "100ms"]).fails(4, &["the queue may have some", "solo/1"]);
 }

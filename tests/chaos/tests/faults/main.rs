@@ -7,6 +7,7 @@ mod namespaces;
 mod network;
 mod operations;
 mod processes;
+mod queues;
 mod slow;
 mod table;
 mod topics;

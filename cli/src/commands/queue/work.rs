@@ -1,0 +1,278 @@
+//! `flowstone queue work`: runs a command for each record of a queue, and settles the record by the exit code.
+
+use super::command::{self, GRACE, Running};
+use super::until::{Until, explain_idleness};
+use crate::command_line::args::Common;
+use crate::connect::connect;
+use crate::failure::{Failure, Outcome};
+use crate::output::stdio::{remark, say};
+use crate::output::{Format, counted};
+use crate::signals::StopSignals;
+use crate::values::moment;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use clap::Args;
+use flowstone_client::Job;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::ffi::{OsStr, OsString};
+use std::fmt;
+use std::os::unix::ffi::OsStrExt;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// The exit code that rejects a record: `EX_DATAERR` of `sysexits.h`.
+const REJECT: i32 = 65;
+/// Longest key that a command gets. A command with too large an environment could not be started.
+const KEY_BYTES_MAX: usize = 32 << 10;
+/// Longest wait for the brokers after the commands were killed.
+const CLOSE_AFTER_KILL: Duration = Duration::from_secs(2);
+
+const EXAMPLES: &str = "\
+Examples:
+  flowstone queue work mail -- ./send.sh                        One record at a time, until Ctrl-C
+  flowstone queue work mail --parallel 8 --job-timeout 5m -- ./send.sh
+  flowstone queue work mail --idle 5s -- sh -c 'cat > \"mail-$FLOWSTONE_JOB_OFFSET\"'
+
+The command gets these variables:
+  FLOWSTONE_JOB_QUEUE, FLOWSTONE_JOB_TOPIC, FLOWSTONE_JOB_PARTITION, FLOWSTONE_JOB_OFFSET
+  FLOWSTONE_JOB_TIMESTAMP     Of the record, in milliseconds since 1970
+  FLOWSTONE_JOB_DELIVERIES    1 for the first attempt
+  FLOWSTONE_JOB_KEY           The key's bytes; not set if they contain NUL
+  FLOWSTONE_JOB_KEY_BASE64    The same for any bytes. Neither is set without a key, or for one above 32 KiB";
+
+/// Run a command for each record of a queue
+///
+/// The command gets the record's value on stdin. Exit code 0 accepts the record. 65 rejects it, with the end of stderr
+/// as the reason in its dead letter. Any other end releases it for a later attempt. The lock is renewed while the
+/// command runs; if it is lost, the command is stopped. Processes that the command leaves behind are killed.
+///
+/// Ctrl-C or SIGTERM lets the running commands finish, and takes no more records. A second signal kills them.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct WorkArgs {
+    /// Name of the queue
+    queue: String,
+
+    /// Number of commands that run at the same time
+    #[arg(short = 'P', long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    parallel: u16,
+
+    /// Stop a command that runs longer, and release its record. It gets SIGTERM, and SIGKILL 5s later
+    #[arg(long, value_name = "SPAN", default_value = "1h", value_parser = job_timeout)]
+    job_timeout: Duration,
+
+    #[command(flatten)]
+    until: Until,
+
+    /// The program and its arguments. No shell reads them
+    #[arg(required = true, last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+fn job_timeout(text: &str) -> Result<Duration, String> {
+    Some(moment::parse_span(text)?).filter(|span| !span.is_zero()).ok_or_else(|| "write a time above 0".to_owned())
+}
+
+/// How a job has ended.
+#[derive(Clone, Copy)]
+enum Fate {
+    Accepted,
+    Rejected,
+    Released,
+    /// The lock was lost, or the settlement got no answer.
+    Unsettled,
+}
+
+/// Number of jobs for each [`Fate`].
+#[derive(Default)]
+struct Tally([u64; 4]);
+
+impl Tally {
+    fn add(&mut self, fate: Fate) {
+        self.0[fate as usize] += 1;
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [accepted, rejected, released, unsettled] = self.0;
+        write!(f, "{accepted} accepted, {rejected} rejected, {released} released")?;
+        if unsettled > 0 { write!(f, ", {unsettled} not settled") } else { Ok(()) }
+    }
+}
+
+/// Why no further record is taken.
+enum End {
+    Count,
+    Idle,
+    Signal,
+    Failed(Failure),
+}
+
+pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
+    if common.output != Format::Table {
+        return Err(Failure::usage("`queue work` prints only what its command prints; leave -o out"));
+    }
+    if !command::is_executable(&args.command[0]) {
+        let program = args.command[0].display();
+        return Err(Failure::usage(format!(
+            "cannot start `{program}`: there is no such program, or it is not executable; write ./NAME for a file in \
+             this folder, or `sh -c 'COMMAND'` for a line of the shell"
+        )));
+    }
+    let client = connect(common).await?;
+    let queue = args.until.queue(&client, &args.queue, args.parallel.into());
+    let mut worker = queue.renew_for(args.job_timeout + 2 * GRACE).start().await?;
+    let mut signals = StopSignals::new()?;
+    // Users may take the common flag `--timeout` for the limit of a job.
+    let (records, limit) = (counted(args.parallel.into(), "record"), moment::span(args.job_timeout.as_millis() as i64));
+    remark(format_args!("working on queue {}: {records} at a time, each for at most {limit} (--job-timeout)", args.queue));
+
+    let (mut running, mut tally, mut idle_since) = (FuturesUnordered::new(), Tally::default(), Instant::now());
+    let end = loop {
+        tokio::select! {
+            biased;
+            () = signals.next() => break End::Signal,
+            job = worker.next_job() => match job {
+                Some(Ok(job)) => match start(args, &job) {
+                    Ok(command) => running.push(see_through(job, command, args.job_timeout)),
+                    Err(failure) => {
+                        // The worker stops first, so that it does not get the record again.
+                        worker.stop();
+                        drop(job.give_back());
+                        break End::Failed(failure);
+                    }
+                },
+                Some(Err(error)) => break End::Failed(error.into()),
+                None => break End::Count,
+            },
+            Some(fate) = running.next() => {
+                tally.add(fate);
+                idle_since = Instant::now();
+            }
+            () = args.until.idle(idle_since), if running.is_empty() => break End::Idle,
+        }
+    };
+    worker.stop();
+
+    let is_busy = !running.is_empty();
+    let second_signal = async {
+        if !matches!(end, End::Signal) {
+            signals.next().await;
+        }
+        if is_busy {
+            say(format_args!("waiting for the running commands; a second signal kills them"));
+        }
+        signals.again().await;
+    };
+    let finished = async {
+        while let Some(fate) = running.next().await {
+            tally.add(fate);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = second_signal => {}
+        () = finished => {}
+    }
+    let killed = running.len() as u64;
+    drop(running);
+    let closed = worker.close(if killed > 0 { CLOSE_AFTER_KILL } else { common.timeout }).await;
+    say(format_args!("{tally}"));
+    match end {
+        End::Failed(failure) => return Err(failure),
+        _ if killed > 0 => {
+            return Err(Failure::failed(format!("killed {}; such records come again", counted(killed, "job"))));
+        }
+        End::Idle => explain_idleness(&client, &args.queue).await?,
+        End::Count | End::Signal => {}
+    }
+    Ok(closed?)
+}
+
+fn place(job: &Job) -> String {
+    let record = job.record();
+    format!("{}/{} at offset {}", record.topic, record.partition, record.offset)
+}
+
+/// Starts the command for a job. The record's bytes reach it only through stdin and variables.
+fn start(args: &WorkArgs, job: &Job) -> Outcome<Running> {
+    let record = job.record();
+    let mut command = Command::new(&args.command[0]);
+    command.args(&args.command[1..]).envs([
+        ("FLOWSTONE_JOB_QUEUE", args.queue.clone()),
+        ("FLOWSTONE_JOB_TOPIC", record.topic.to_string()),
+        ("FLOWSTONE_JOB_PARTITION", record.partition.to_string()),
+        ("FLOWSTONE_JOB_OFFSET", record.offset.to_string()),
+        ("FLOWSTONE_JOB_TIMESTAMP", record.timestamp.to_string()),
+        ("FLOWSTONE_JOB_DELIVERIES", job.deliveries().to_string()),
+    ]);
+    // The worker may itself be the command of a job.
+    command.env_remove("FLOWSTONE_JOB_KEY").env_remove("FLOWSTONE_JOB_KEY_BASE64");
+    match record.key.as_deref() {
+        Some(key) if key.len() > KEY_BYTES_MAX => {
+            say(format_args!(
+                "warning: {}: the command does not get the key, which has {} bytes",
+                place(job),
+                key.len()
+            ));
+        }
+        Some(key) => {
+            command.env("FLOWSTONE_JOB_KEY_BASE64", BASE64_STANDARD.encode(key));
+            command.envs((!key.contains(&0)).then(|| ("FLOWSTONE_JOB_KEY", OsStr::from_bytes(key))));
+        }
+        None => {}
+    }
+    Running::start(command, record.value_bytes().unwrap_or_default()).map_err(|error| {
+        let program = args.command[0].display();
+        let hint = match error.kind() {
+            std::io::ErrorKind::NotFound => "check its first line, which must name an interpreter after #!",
+            _ if error.raw_os_error() == Some(rustix::io::Errno::NOEXEC.raw_os_error()) => {
+                "begin a script with #!/bin/sh"
+            }
+            _ => "mend that, or lower --parallel",
+        };
+        Failure::failed(format!("cannot start `{program}`: {error}; {hint}. The record keeps its attempts"))
+    })
+}
+
+/// Waits for a job's command, and settles the job. Dropping the future kills the command, and releases the job.
+async fn see_through(job: Job, mut command: Running, timeout: Duration) -> Fate {
+    let place = place(&job);
+    let ended = tokio::select! {
+        biased;
+        () = tokio::time::sleep(timeout) => Some(Err("the command ran longer than --job-timeout".to_owned())),
+        status = command.wait() => Some(status.map_err(|error| format!("cannot wait for the command: {error}"))),
+        () = job.lock_lost() => None,
+    };
+    if ended.is_none() {
+        say(format_args!(
+            "warning: {place}: the lock is lost, so the command is stopped; another worker may get the record"
+        ));
+    }
+    if !matches!(ended, Some(Ok(_))) {
+        command.stop().await;
+    }
+    let last_lines = command.finish();
+    let attempt = job.deliveries();
+    let (fate, confirmation, told) = match ended {
+        None => return Fate::Unsettled,
+        Some(Ok(status)) if status.success() => (Fate::Accepted, job.accept(), None),
+        Some(Ok(status)) if status.code() == Some(REJECT) => {
+            let reason = if last_lines.is_empty() { format!("exit code {REJECT}") } else { last_lines };
+            (Fate::Rejected, job.reject(reason), Some(format!("rejected: exit code {REJECT}")))
+        }
+        Some(ended) => {
+            let why =
+                ended.map(|status| status.code().map_or_else(|| status.to_string(), |it| format!("exit code {it}")));
+            let (Ok(why) | Err(why)) = why;
+            (Fate::Released, job.release(), Some(format!("released after attempt {attempt}: {why}")))
+        }
+    };
+    if let Err(error) = confirmation.await {
+        say(format_args!("warning: {place}: the result is not confirmed, so the record may come again: {error}"));
+        return Fate::Unsettled;
+    }
+    told.iter().for_each(|told| say(format_args!("{place} {told}")));
+    fate
+}
