@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::{
-    BatchHeader, Error, ErrorCode, Marker, Offset, ProducerId, Term, Timestamp, TransactionNumber, WritersState,
+    BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, Term, Timestamp, TransactionNumber,
+    WritersState,
 };
 use flowstone_replication::{Admission, Commanded, Machine, MachineEntry};
 use flowstone_storage::AbortedTransaction;
@@ -18,6 +19,7 @@ use crate::internal_topics::InternalTopic;
 use crate::metadata::commands::{MetadataCommand, MetadataReply};
 use crate::metadata::table::MetadataTable;
 use crate::producers::{ActiveProducer, Producers};
+pub use crate::producers::{QueueCommand, QueueReply};
 use crate::schemas::commands::{SchemaCommand, SchemaReply};
 use crate::schemas::table::SchemaTable;
 use crate::transactions::commands::{TransactionCommand, TransactionReply};
@@ -26,7 +28,7 @@ use crate::transactions::state::{TransactionRules, TransactionTable};
 /// State machine to which a replica applies its log entries.
 #[derive(Debug)]
 pub enum PartitionMachine {
-    /// State machine for a partition of an ordinary (not internal) topic. It tracks the partition's producers.
+    /// State machine for a partition of an ordinary (not internal) topic. It tracks its producers and queues.
     Records(Box<Producers>),
     /// State machine of `__cluster_metadata-0`, which holds the cluster's metadata.
     Metadata(Box<Coordinator<MetadataTable>>),
@@ -71,6 +73,7 @@ pub enum PartitionCommand {
     Groups(GroupCommand),
     Transactions(TransactionCommand),
     Schemas(SchemaCommand),
+    Queues(QueueCommand),
     /// Lists the producers known to a partition of an ordinary (not internal) topic.
     DescribeProducers,
     /// Asks what the partition would do with a producer's batch that has this header. Nothing is appended.
@@ -84,6 +87,7 @@ pub enum PartitionReply {
     Groups(GroupReply),
     Transactions(TransactionReply),
     Schemas(SchemaReply),
+    Queues(QueueReply),
     Producers(Vec<ActiveProducer>),
     Admission(Admission),
 }
@@ -331,6 +335,9 @@ impl Machine for PartitionMachine {
                 let Commanded { batch, reply } = coordinator.command(command, now);
                 Commanded { batch, reply: reply.map(PartitionReply::Schemas) }
             }
+            (Self::Records(producers), PartitionCommand::Queues(command)) => {
+                Commanded { batch: None, reply: producers.queue_reply(&command).map(PartitionReply::Queues) }
+            }
             (Self::Records(producers), PartitionCommand::DescribeProducers) => {
                 Commanded { batch: None, reply: Ok(PartitionReply::Producers(producers.describe())) }
             }
@@ -351,9 +358,27 @@ impl Machine for PartitionMachine {
         }
     }
 
+    fn control_entry(&self, command: &PartitionCommand) -> Option<(ControlType, Bytes)> {
+        match (self, command) {
+            (Self::Records(producers), PartitionCommand::Queues(command)) => {
+                producers.queue_entry(command).map(|payload| (ControlType::Deliveries, payload))
+            }
+            _ => None,
+        }
+    }
+
+    fn control_appended(&mut self, ctype: ControlType, payload: &Bytes) {
+        if let (Self::Records(producers), ControlType::Deliveries) = (self, ctype) {
+            producers.queue_entry_appended(payload);
+        }
+    }
+
     fn lead(&mut self, term: Term) {
         match self {
-            Self::Records(producers) => producers.lead(),
+            Self::Records(producers) => {
+                producers.lead();
+                producers.lead_queues(term);
+            }
             Self::Metadata(coordinator) => coordinator.lead(term),
             Self::Groups(coordinator) => coordinator.lead(term),
             Self::Transactions(coordinator) => coordinator.lead(term),

@@ -29,6 +29,7 @@
 //! uses transaction protocol version 1 continue.
 //!
 //! The machine also keeps who may append ([`WritersState`]). A mirror's batches are copies, and leave no state here.
+//! It also holds what queues have delivered of the partition ([`QueueStates`]), because they share its checkpoint.
 //!
 //! Only the list of aborted transactions may differ between replicas. Each replica compacts its log by itself, and then
 //! forgets the aborted transactions whose records it has removed.
@@ -36,6 +37,7 @@
 mod checkpoint;
 mod forgotten;
 mod producer;
+mod queues;
 mod restored;
 mod transactions;
 mod writers;
@@ -45,6 +47,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_deliveries::QueueStates;
 use flowstone_protocol::control::decode_marker;
 use flowstone_protocol::internal::ProducersExpired;
 use flowstone_protocol::{
@@ -59,6 +62,7 @@ use prost::Message;
 use forgotten::{Forgotten, RemovedProducer};
 pub use producer::ActiveProducer;
 use producer::{BATCHES_MAX, Batch, Producer, ProducerChange, ahead_of};
+pub use queues::{QueueCommand, QueueReply};
 use transactions::Transactions;
 
 /// Maximum number of producers that one partition remembers, and of transactions that may be open in it.
@@ -88,6 +92,7 @@ pub struct Producers {
     began_as_mirror: bool,
     /// Whether the topic was frozen when this replica was opened.
     began_frozen: bool,
+    queues: QueueStates,
 }
 
 /// The latest change of the log start offset, as recorded in a control entry. Holds the new log start offset, and the
@@ -215,6 +220,7 @@ impl Producers {
             proposed_writers: None,
             began_as_mirror: false,
             began_frozen: false,
+            queues: QueueStates::default(),
         }
     }
 
@@ -468,6 +474,7 @@ impl Producers {
                 }
                 ControlType::ProducerExpiry => self.forget(payload),
                 ControlType::Writers => self.commit_writers(payload),
+                ControlType::Deliveries => self.queues.committed(payload),
                 _ => {}
             }
             return;
@@ -585,17 +592,19 @@ impl Producers {
     pub fn step_down(&mut self) {
         self.overlay.clear();
         self.proposed_writers = None;
+        self.queues.step_down();
         self.idle.clear();
     }
 
     pub fn checkpoint(&self) -> Bytes {
-        checkpoint::encode(&self.committed)
+        checkpoint::encode(&self.committed, self.queues.checkpoint())
     }
 
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error> {
-        let committed = checkpoint::decode(checkpoint)?;
+        let (committed, queues) = checkpoint::decode(checkpoint)?;
         let Self { began_as_mirror, began_frozen, .. } = *self;
         *self = Self { committed, began_as_mirror, began_frozen, ..Self::new(self.expiration) };
+        self.queues.restore(&queues);
         Ok(())
     }
 }

@@ -20,7 +20,8 @@ pub struct ArchiveStatus {
     pub objects: u32,
     /// Total size of the objects in the catalog.
     pub stored_bytes: u64,
-    /// Approximate size of the committed batches above the catalog. 0 if they are only control batches and markers.
+    /// Approximate size of the committed batches above the catalog. 0 if they are only a few control batches and
+    /// markers.
     pub pending_bytes: u64,
     /// Time since which records wait for their upload. It starts again after each upload and each opening of the
     /// replica. `None` if no record waits.

@@ -169,6 +169,18 @@ pub trait Machine: Debug + Send + 'static {
     /// disk has no space for them.
     fn command(&mut self, command: Self::Command, now: Timestamp) -> Commanded<Self::Reply>;
 
+    /// Leader only: returns the type and payload of a control entry that `command` appends. Called just before
+    /// [`Machine::command`], which must then return no batch. The entry may not use the emergency disk reserve.
+    fn control_entry(&self, command: &Self::Command) -> Option<(ControlType, Bytes)> {
+        let _ = command;
+        None
+    }
+
+    /// Leader only: called before the next command, if the entry of [`Machine::control_entry`] was appended.
+    fn control_appended(&mut self, ctype: ControlType, payload: &Bytes) {
+        let _ = (ctype, payload);
+    }
+
     /// Called when the replica starts serving as leader in `term`. All entries of earlier terms are committed and
     /// applied.
     fn lead(&mut self, term: Term);

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use flowstone_protocol::internal::{
-    AbortedTransactionState, ForgottenProducer, LogStartState, ProducerBatch, ProducerContinuation, ProducerMarker,
-    ProducerState, ProducersCheckpoint,
+    AbortedTransactionState, Deliveries, ForgottenProducer, LogStartState, ProducerBatch, ProducerContinuation,
+    ProducerMarker, ProducerState, ProducersCheckpoint,
 };
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Timestamp, TransactionNumber,
@@ -16,8 +16,8 @@ use super::producer::{BATCHES_MAX, Batch, Continuation, Ended, Producer};
 use super::transactions::Aborted;
 use super::{Known, LoggedStart};
 
-/// Encodes a partition's state of producers and transactions as a checkpoint. Equal states give equal bytes.
-pub(super) fn encode(known: &Known) -> Bytes {
+/// Encodes a partition's state of producers, transactions and queues as a checkpoint. Equal states give equal bytes.
+pub(super) fn encode(known: &Known, queues: Vec<Deliveries>) -> Bytes {
     let mut producers: Vec<ProducerState> = known.producers.iter().map(|(id, producer)| state(*id, producer)).collect();
     producers.sort_by_key(|producer| producer.producer_id);
     let aborted = known.transactions.aborted().map(|aborted| AbortedTransactionState {
@@ -44,6 +44,7 @@ pub(super) fn encode(known: &Known) -> Bytes {
         aborts_forgotten_to: known.transactions.aborts_forgotten_to.get(),
         restored_to: known.restored_to.get(),
         writers: known.writers.as_deref().map(|state| (*state).into()),
+        queues,
     };
     checkpoint.encode_to_vec().into()
 }
@@ -75,13 +76,21 @@ fn state(id: ProducerId, producer: &Producer) -> ProducerState {
     }
 }
 
-/// Decodes a partition's state of producers and transactions from a checkpoint.
+/// Decodes a partition's state of producers, transactions and queues from a checkpoint.
 ///
 /// # Errors
 /// `CORRUPT_LOG` if the bytes are not a valid checkpoint.
-pub(super) fn decode(bytes: &[u8]) -> Result<Known, Error> {
-    let ProducersCheckpoint { producers, aborted, forgotten, log_start, aborts_forgotten_to, restored_to, writers } =
-        ProducersCheckpoint::decode(bytes).map_err(|error| malformed(&format!("is malformed: {error}")))?;
+pub(super) fn decode(bytes: &[u8]) -> Result<(Known, Vec<Deliveries>), Error> {
+    let ProducersCheckpoint {
+        producers,
+        aborted,
+        forgotten,
+        log_start,
+        aborts_forgotten_to,
+        restored_to,
+        writers,
+        queues,
+    } = ProducersCheckpoint::decode(bytes).map_err(|error| malformed(&format!("is malformed: {error}")))?;
     let writers = writers.filter(|_| !is_injected(Bug::ForgetWriters)).map(|entry| Box::new(entry.into()));
     let mut known = Known { restored_to: Offset::new(restored_to), writers, ..Known::default() };
     for state in producers {
@@ -109,7 +118,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Known, Error> {
         log_start: Offset::new(offset),
         records_end: Offset::new(records_end),
     });
-    Ok(known)
+    Ok((known, queues))
 }
 
 fn producer(state: ProducerState) -> Result<Producer, Error> {

@@ -24,6 +24,7 @@ impl Producers {
         known.forgotten = Forgotten::default();
         known.restored_to = end;
         self.restore_writers();
+        self.queues.continue_restored(end);
     }
 
     /// Treats the open transactions that begin below `offset` like those of a backup: no coordinator ends them.

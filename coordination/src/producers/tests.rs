@@ -1,3 +1,4 @@
+mod queues;
 mod writers;
 
 use std::collections::VecDeque;

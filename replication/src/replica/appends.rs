@@ -132,16 +132,23 @@ impl<M: Machine> Replica<M> {
             fx.answers.push(Answer::Command { reply, result: Err(error) });
             return Ok(());
         }
+        let control = self.machine.control_entry(&command);
         let Commanded { batch, reply: answer } = self.machine.command(command, now);
-        if let Some(batch) = batch {
-            let header = BatchHeader::parse(&batch).unwrap_or_else(|error| {
-                panic!("the state machine of {} built an invalid batch: {error}", self.config.tp)
-            });
-            // If the append fails, the machine is unchanged. It must never be ahead of its log.
-            if let Err(error) = self.accept(batch, &header) {
-                fx.answers.push(Answer::Command { reply, result: Err(error) });
-                return Ok(());
+        let appended = match (batch, control) {
+            (None, None) => Ok(()),
+            (None, Some((ctype, payload))) => self.accept_commanded_control(ctype, payload),
+            (Some(batch), None) => {
+                let header = BatchHeader::parse(&batch).unwrap_or_else(|error| {
+                    panic!("the state machine of {} built an invalid batch: {error}", self.config.tp)
+                });
+                self.accept(batch, &header).map(drop)
             }
+            (Some(_), Some(_)) => panic!("the state machine of {} built two entries for a command", self.config.tp),
+        };
+        // If the append fails, the machine is unchanged. It must never be ahead of its log.
+        if let Err(error) = appended {
+            fx.answers.push(Answer::Command { reply, result: Err(error) });
+            return Ok(());
         }
         // The answer waits for everything that was applied before it. So reads too return nothing that may still be
         // lost.
@@ -275,11 +282,27 @@ impl<M: Machine> Replica<M> {
             return Err(error);
         }
         self.reserve_cure(CONTROL_BYTES + payload.len())?;
+        Ok(self.queue_control(ctype, payload))
+    }
+
+    /// Queues the control entry of a command. Clients cause such entries without limit, so they need disk space and
+    /// are flushed like batches.
+    fn accept_commanded_control(&mut self, ctype: ControlType, payload: Bytes) -> Result<(), Error> {
+        self.reserve(CONTROL_BYTES + payload.len())?;
+        self.machine.control_appended(ctype, &payload);
+        self.flushes.add_bytes(payload.len() as u64);
+        self.queue_control(ctype, payload);
+        Ok(())
+    }
+
+    /// Queues a control batch as a Raft proposal, and returns its Raft index. The caller must have reserved disk space
+    /// for it.
+    fn queue_control(&mut self, ctype: ControlType, payload: Bytes) -> RaftIndex {
         let index = self.next_index();
         let offsets = self.log().control_format().offsets();
         self.leadership.take_offsets(offsets);
         self.proposals.push(raft_adapter::proposal(EntryBody::Control { ctype, payload }));
-        Ok(index)
+        index
     }
 
     /// Returns the index that the next accepted entry will get.

@@ -1,6 +1,6 @@
 //! Handles messages from other replicas of the Raft group, and entries that were copied from them.
 
-use flowstone_protocol::{BatchHeader, RaftIndex, ReplicaId, Term};
+use flowstone_protocol::{BatchHeader, ControlType, RaftIndex, ReplicaId, Term};
 use flowstone_storage::{EntryBody, LogEntry};
 
 use super::Replica;
@@ -92,7 +92,8 @@ impl<M: Machine> Replica<M> {
         let last = self.raft.last_index();
         let new = entries.iter().filter(|entry| entry.index > last);
         let (bytes, is_control) = new.fold((0, true), |(bytes, is_control), entry| {
-            let control = matches!(entry.body, EntryBody::Control { .. });
+            // Queues write without limit, so their entries must leave the reserve free, as on the leader.
+            let control = matches!(entry.body, EntryBody::Control { ctype, .. } if ctype != ControlType::Deliveries);
             (bytes + CONTROL_BYTES + entry.data_bytes(), is_control && control)
         });
         if bytes == 0 || self.raft.log().is_poisoned() {

@@ -11,6 +11,7 @@ mod shell;
 
 // Replicas, driven step by step.
 mod archive;
+mod commanded_entries;
 mod conditions;
 mod flush_modes;
 mod one_voter;

@@ -1,7 +1,11 @@
 //! [`Backlog`]: the committed records that wait for their upload to the archive.
 
-use flowstone_protocol::{Offset, Timestamp};
+use flowstone_protocol::{ControlFormat, Offset, Timestamp};
 use flowstone_storage::Log;
+
+/// Size from which control batches that take offsets are uploaded without a record. A queue that works off old records
+/// writes many, and their segments stay on the disk until the archive has their offsets.
+const CONTROL_BYTES_MAX: u64 = 1 << 20;
 
 /// Size and age of the committed batches above the catalog. Every replica tracks them, so an election does not reset
 /// the age.
@@ -12,7 +16,7 @@ pub(crate) struct Backlog {
     bytes: u64,
     /// Whether there is a record that is neither a control record nor a marker.
     has_records: bool,
-    /// Time at which this replica first saw such a record. Timestamps of records are not used, because records with old
+    /// Time at which this replica first saw such a record, or too many control batches. Timestamps of records are not used, because records with old
     /// timestamps would each make an object due.
     since: Option<Timestamp>,
 }
@@ -42,10 +46,11 @@ impl Backlog {
                 since: self.since.filter(|_| log.catalog().is_empty()),
             };
         }
-        self.since = self.has_records.then(|| self.since.map_or(now, |since| since.min(now)));
+        let is_much = self.bytes >= CONTROL_BYTES_MAX && log.control_format() == ControlFormat::WithOffset;
+        self.since = (self.has_records || is_much).then(|| self.since.map_or(now, |since| since.min(now)));
     }
 
-    /// Returns the size of the batches, or 0 if they have no record.
+    /// Returns the size of the batches, or 0 if they need no upload.
     pub(crate) fn bytes(&self) -> u64 {
         if self.since.is_some() { self.bytes } else { 0 }
     }

@@ -26,8 +26,8 @@ pub(crate) struct LogFlushes {
     written: WriteNumber,
     flushed: WriteNumber,
     in_flight: Option<FlushInFlight>,
-    /// Total size in bytes of the batches written since the last flush began. Control batches that this replica wrote
-    /// while it was the leader are not counted.
+    /// Total size in bytes of the batches written since the last flush began. Of the control batches that this replica
+    /// wrote while it was the leader, only those of commands are counted.
     bytes_waiting: u64,
     /// Whether a log flush was requested although no acknowledgement is waiting for one. Only a replica that
     /// acknowledges entries before flushing them ([`FlushMode::Relaxed`]) needs this flag.
