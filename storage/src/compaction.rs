@@ -266,7 +266,7 @@ impl Log {
         let limits = &CompactionLimits { up_to: limits.up_to.min(applied), ..*limits };
         let inputs = self.inputs(config.lag_min, last_stable.min(self.compactable_to()), limits);
         let cleaning = &self.compaction.cleaning;
-        let is_dirty = |input: &&Input| input.end_offset > cleaning.clean_to;
+        let is_dirty = |input: &&Input| self.is_dirty(input.name, input.end_offset);
         let total: u64 = inputs.iter().map(|input| input.bytes).sum();
         let dirty: u64 = inputs.iter().filter(is_dirty).map(|input| input.bytes).sum();
         let is_overdue = config.lag_max.is_some_and(|lag| {
@@ -287,6 +287,12 @@ impl Log {
         (is_overdue || is_much || are_tombstones_due || is_wanted || lags_archive).then_some((config, inputs))
     }
 
+    /// Returns whether a pass has yet to clean a sealed segment. One that has only entries without an offset ends at
+    /// the same offset as the segment before it, which takes its place.
+    fn is_dirty(&self, segment: SegmentName, end_offset: Offset) -> bool {
+        end_offset > self.clean_to() || (end_offset == segment.base_offset && end_offset > self.local_start().0)
+    }
+
     /// Returns whether compacted segments are being written, either by a compaction pass or by a repair.
     pub fn is_compacting(&self) -> bool {
         Arc::strong_count(&self.compaction.busy) > 1
@@ -304,8 +310,7 @@ impl Log {
 
     /// Returns two sizes: that of the sealed segments that are not compacted yet, and that of all sealed segments.
     pub fn dirty_bytes(&self) -> (u64, u64) {
-        let clean_to = self.compaction.cleaning.clean_to;
-        let dirty = self.sealed.iter().filter(|segment| segment.end_offset > clean_to);
+        let dirty = self.sealed.iter().filter(|segment| self.is_dirty(segment.name, segment.end_offset));
         (dirty.map(|segment| segment.bytes).sum(), self.sealed.iter().map(|segment| segment.bytes).sum())
     }
 
@@ -617,7 +622,9 @@ impl Compaction {
         let (Some(output), Some(next)) = (&self.output, self.inputs.get(self.at)) else { return true };
         let writer = &output.writer;
         // A cleaned segment must have a batch. The inputs so far may have only control batches without an offset.
+        // If the next input has only those, it adds nothing.
         !writer.is_empty()
+            && next.end_offset > next.name.base_offset
             && (writer.bytes() + next.bytes > self.segment_bytes
                 || self.erasing.as_ref().is_some_and(|erasing| !erasing.joins(next))
                 || writer.batches() + next.batches > self.segment_batches_max

@@ -2,13 +2,13 @@
 //! caller runs on a thread pool.
 
 pub(crate) mod archived;
+mod hidden;
 pub(crate) mod lookup;
 pub mod range;
 pub(crate) mod visible_records;
 
 use std::cmp::Reverse;
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use flowstone_protocol::record::records;
 use flowstone_protocol::{BatchError, BatchHeader, HEADER_BYTES, LeaderEpoch, Offset, RaftIndex, Timestamp};
 
 use self::archived::ArchivedRead;
+use self::hidden::Hidden;
 use crate::disk::DiskFile;
 use crate::error::ReadError;
 use crate::segment::segment_name::SegmentName;
@@ -111,15 +112,23 @@ impl ReadBytes {
     }
 
     /// Checks every batch's CRC, and that offsets are continuous from `first` to `next`. Removes control batches that
-    /// take no offset, as readers must not get them.
+    /// take no offset, and replaces each run of `Deliveries` entries by one control batch, as readers must not get them.
     ///
     /// This reads all bytes, so do not call it on the thread that owns the log. Fails with [`ReadError::Corrupt`] if a
     /// check fails.
     pub fn verify(&mut self) -> Result<(), ReadError> {
+        self.verify_hiding(Hidden::is_deliveries)
+    }
+
+    /// Like [`Self::verify`], but keeps every batch that takes an offset as it is stored.
+    pub(crate) fn verify_for_copy(&mut self) -> Result<(), ReadError> {
+        self.verify_hiding(|_, _| false)
+    }
+
+    fn verify_hiding(&mut self, is_hidden: impl Fn(&BatchHeader, &[u8]) -> bool) -> Result<(), ReadError> {
         let mut position = self.place.position;
         let mut offset = self.first;
-        // Batches to remove, by chunk and position in the chunk. There are rarely any.
-        let mut unread: Vec<(usize, Range<usize>)> = Vec::new();
+        let mut hidden = Hidden::default();
         for (number, chunk) in self.chunks.iter().enumerate() {
             let mut rest = &chunk[..];
             while !rest.is_empty() {
@@ -131,12 +140,12 @@ impl ReadBytes {
                         found => Err(format!("a batch with base offset {found}")),
                     });
                 let header = checked.map_err(|detail| self.corrupt(position, offset, detail))?;
-                if !header.takes_offsets() && !is_injected(Bug::GiveControlBatches) {
-                    let from = chunk.len() - rest.len();
-                    unread.push((number, from..from + header.total_bytes()));
-                }
                 // `verify_crc` has checked that the batch is complete.
-                rest = &rest[header.total_bytes()..];
+                let (batch, later) = rest.split_at(header.total_bytes());
+                if (!header.takes_offsets() || is_hidden(&header, batch)) && !is_injected(Bug::GiveControlBatches) {
+                    hidden.add(number, chunk.len() - rest.len(), &header);
+                }
+                rest = later;
                 position += header.total_bytes() as u64;
                 offset = header.next_offset();
             }
@@ -144,12 +153,7 @@ impl ReadBytes {
         if offset != self.next {
             return Err(self.corrupt(position, offset, "batches are missing".to_owned()));
         }
-        // Begins at the end, so that earlier positions stay valid.
-        for (number, range) in unread.into_iter().rev() {
-            let after = self.chunks[number].slice(range.end..);
-            self.chunks[number].truncate(range.start);
-            self.chunks.insert(number + 1, after);
-        }
+        hidden.remove_from(&mut self.chunks);
         self.chunks.retain(|chunk| !chunk.is_empty());
         Ok(())
     }

@@ -14,7 +14,7 @@ use flowstone_protocol::{Offset, RaftIndex, Timestamp};
 
 use self::batch_index::Slot;
 use self::segment_name::SegmentName;
-use self::slots::SealedFiles;
+use self::slots::{SealedFiles, Slots, View, WaitingSlots};
 use crate::disk::DiskFile;
 
 /// State of the active segment's index file. The file is open only while a block of 127 index entries is written.
@@ -137,12 +137,14 @@ impl Sealed {
     }
 
     /// Returns the highest record timestamp in the segment's first batch that has timestamps. Falls back to the
-    /// segment's highest timestamp if the first index block has no such batch or cannot be read. The first call reads
+    /// segment's highest timestamp if the index has no such batch or cannot be read. The first call reads
     /// from the disk, unless the segment was sealed since the broker started.
     pub(crate) fn first_timestamp(&self) -> Timestamp {
         *self.first_timestamp.get_or_init(|| {
-            // If the first block holds only control batches, use the latest timestamp of the segment.
-            self.files.block(0).ok().and_then(|slots| first_timestamp(&slots)).unwrap_or(self.max_timestamp)
+            let slots = &mut WaitingSlots::of(&self.files);
+            let first = View::search_near(slots, 0..self.batches, 0, |slot| slot.max_timestamp == Timestamp::NONE);
+            let slot = first.ok().filter(|first| *first < self.batches).and_then(|first| slots.slot(first).ok());
+            slot.map_or(self.max_timestamp, |slot| slot.max_timestamp)
         })
     }
 }

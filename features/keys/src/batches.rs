@@ -179,7 +179,8 @@ impl Digest {
             }
             (digest.to, digest.last_epoch) = (header.next_offset(), header.leader_epoch);
             digest.log_bytes += batch.len() as u64;
-            if i64::from(header.record_count) < header.offsets() {
+            // One control batch may stand for many entries of a queue. No record is missing there.
+            if i64::from(header.record_count) < header.offsets() && !header.attributes.is_control() {
                 digest.holes_to = Some(digest.to);
             }
             while let Some((producer, _)) = later_aborts.pop_if(|(_, first)| *first < digest.to) {

@@ -188,7 +188,7 @@ impl OffsetRangeTicket {
     pub fn run(self) -> Result<OffsetRange, ReadError> {
         let Self { read, from, to, cleanness, erasures } = self;
         let mut read = read.run()?;
-        read.verify()?;
+        read.verify_for_copy()?;
         let next = read.next.min(to);
         let out_of_range = || ReadError::OutOfRange { offset: from, log_start: read.first, high_watermark: read.next };
         let range = |bytes| -> Result<OffsetRange, ReadError> {

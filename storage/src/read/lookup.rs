@@ -19,6 +19,7 @@ use crate::disk::DiskFile;
 use crate::error::{ReadError, StorageError};
 use crate::log::epochs::Epochs;
 use crate::log::{EntryBody, EntryMeta, Log, LogEntry};
+use crate::read::hidden::stand_in;
 use crate::read::{
     CountTicket, FilePosition, FoundRecord, Lookup, LookupTicket, Question, Read, ReadBytes, ReadTicket, RecordCount,
     RecordsBefore, Source, Span, read_now,
@@ -73,6 +74,16 @@ impl Log {
             return Ok(Read::Archived(Box::new(self.read_archived(from, below))));
         }
         match self.with_slots(which, false, |slots, view| view.extent(slots, from, max_bytes, below)) {
+            Ok(extent) if extent.begins_with_deliveries => {
+                match self.with_slots(which, false, |slots, view| view.deliveries_end(slots, from, below)) {
+                    // The read would have only such entries, so the index is enough.
+                    Ok((next, epoch)) if next >= extent.next => {
+                        let bytes = stand_in(from..next, epoch);
+                        Ok(Read::Bytes(ReadBytes::of_extent(name, Extent { next, ..extent }, bytes)))
+                    }
+                    _ => Ok(self.give(which, extent)),
+                }
+            }
             Ok(extent) => Ok(self.give(which, extent)),
             Err(NoSlot::NotCached) => {
                 let Which::Sealed(number) = which else { unreachable!("the active segment's index is in memory") };
@@ -287,7 +298,7 @@ impl Log {
             match which {
                 Which::Sealed(number) => {
                     let segment = &self.sealed[number];
-                    if segment.max_timestamp < timestamp {
+                    if segment.max_timestamp < timestamp || segment.records == 0 {
                         continue;
                     }
                     spans.push(Span::Sealed { files: Arc::clone(&segment.files), view });

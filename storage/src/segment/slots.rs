@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use bytes::Bytes;
 use flowstone_protocol::batch::verify_crc;
 use flowstone_protocol::record::records;
-use flowstone_protocol::{BatchError, LeaderEpoch, Offset, Timestamp};
+use flowstone_protocol::{BatchError, ControlType, LeaderEpoch, Offset, Timestamp};
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{ReadError, StorageError};
@@ -25,6 +25,9 @@ use crate::segment::walk::{Step, Walker};
 /// Maximum number of index blocks of sealed segments that a log keeps in memory (4 KiB each). A binary search uses
 /// about a dozen.
 const INDEX_BLOCKS_KEPT: usize = 16;
+
+/// Maximum number of `Deliveries` entries that one read skips. It looks at the index entry of each.
+const SKIPPED_ENTRIES_MAX: usize = 1 << 14;
 
 /// Why an index entry is not available.
 #[derive(Debug)]
@@ -90,6 +93,12 @@ pub(crate) struct Extent {
     pub(crate) bytes: usize,
     pub(crate) first: Offset,
     pub(crate) next: Offset,
+    /// Whether the first batch is a `Deliveries` entry.
+    pub(crate) begins_with_deliveries: bool,
+}
+
+fn is_deliveries(slot: &Slot) -> bool {
+    slot.control() == Some(ControlType::Deliveries.id())
 }
 
 impl View {
@@ -115,7 +124,7 @@ impl View {
 
     /// Like [`Self::search`], but begins at `guess` and moves away from it in doubling steps. With a good guess it reads
     /// one block of the index, where a binary search of a full segment reads ten.
-    fn search_near(
+    pub(crate) fn search_near(
         slots: &mut dyn Slots,
         Range { start: mut from, end: mut to }: Range<usize>,
         guess: usize,
@@ -200,12 +209,30 @@ impl View {
             let guess = number.saturating_add(bytes_max / (first.batch_bytes as usize).max(1));
             Self::search_near(slots, number + 1..self.readable, guess, fits)?
         };
-        while end > number + 1 && !slots.slot(end - 1)?.takes_offsets() {
-            end -= 1;
+        let last = slots.slot(end - 1)?;
+        if !last.takes_offsets() {
+            // All batches that it follows without an offset have its base offset.
+            end =
+                Self::search_near(slots, number + 1..end, end - 1, |slot| slot.relative_offset < last.relative_offset)?;
         }
         let bytes = (slots.slot(end - 1)?.end_position() - position) as usize;
         let next = self.offset_after(slots, end - 1)?;
-        Ok(Extent { position, bytes, first: first.base_offset(self.base_offset), next })
+        let begins_with_deliveries = is_deliveries(&first);
+        Ok(Extent { position, bytes, first: first.base_offset(self.base_offset), next, begins_with_deliveries })
+    }
+
+    /// Follows the committed `Deliveries` entries from the one that takes the offset `from`, at most up to `below`.
+    /// Returns the offset after the last of them, and their epoch. May stop early in a long run.
+    pub(crate) fn deliveries_end(
+        &self,
+        slots: &mut dyn Slots,
+        from: Offset,
+        below: Offset,
+    ) -> Result<(Offset, LeaderEpoch), NoSlot> {
+        let (number, first) = self.batch_of(slots, from)?;
+        let later = (number + 1..self.readable).take(SKIPPED_ENTRIES_MAX - 1);
+        let count = later.take_while(|number| slots.slot(*number).is_ok_and(|slot| is_deliveries(&slot))).count();
+        Ok((from.plus(count as i64 + 1).min(below), first.epoch))
     }
 
     /// Finds the first committed batch, at or after offset `from`, whose `max_timestamp` in the segment's index is at
@@ -290,7 +317,7 @@ impl View {
         if records == 0 {
             return Ok(None);
         }
-        // There are rarely many control batches in a row. Search near slots first, which are usually in the same block.
+        // Most runs of control batches are short. Search near slots first, which are usually in the same block.
         let mut step = 1;
         while last > 0 && slots.slot(last.saturating_sub(step))?.records == records {
             (last, step) = (last.saturating_sub(step), 2 * step);

@@ -162,6 +162,15 @@ impl Run {
         } else if self.random.one_in(20) {
             let payload = Bytes::from_static(b"whoever");
             self.append(EntryBody::Control { ctype: ControlType::ProducerExpiry, payload }, term);
+        } else if self.random.one_in(25) {
+            // The longer runs fill whole segments.
+            for _ in 0..self.random.below(60) {
+                let payload = Bytes::from_static(b"locks");
+                self.append(EntryBody::Control { ctype: ControlType::Deliveries, payload }, term);
+                if self.sim.is_crashed() {
+                    break;
+                }
+            }
         } else if self.random.one_in(6) && !self.open.is_empty() {
             let mut open: Vec<_> = self.open.keys().copied().collect();
             open.sort_unstable();

@@ -197,6 +197,50 @@ fn copy_continues_while_source_is_compacted() {
 }
 
 #[test]
+fn log_with_segments_of_a_queues_entries_is_copied_and_repaired_by_offset() {
+    for seed in 0..8 {
+        let filled = |replica, all: &mut Records| {
+            source::choose_format(seed);
+            let (mut random, (sim, mut log)) = (Random::from_seed(seed), created(replica, 3_000));
+            log.set_config(config(Duration::from_secs(60)));
+            for _ in 0..3 {
+                write(&mut log, &mut random, 40, all);
+                source::append_deliveries(&mut log, 150);
+            }
+            settle(&mut log);
+            source::checkpoint(&mut log);
+            (sim, log)
+        };
+        let mut all = Records::new();
+        let (sim, mut log) = filled(1, &mut all);
+        if seed % 2 == 0 {
+            compact(&mut log, NOW);
+        }
+        let bytes = checkpoint::read_file(&sim.shared(), &log.newest_checkpoint_file().1).expect("a checkpoint");
+        let (disk, dir, settings) = (SimDisk::new(seed).shared(), Path::new(DIR), config(Duration::from_secs(60)));
+        let begun = Install::begin_by_offset(&disk, dir, identity(2), &bytes, log.local_start(), settings.clone());
+        let mut install = begun.expect("begun");
+        copy(&mut log, &mut install, |_, _| {}).expect("copied");
+        install.finish().expect("in place");
+        let mut copied = Log::open(disk, dir, settings.clone(), RaftIndex::new(1), NOW).expect("opens");
+        assert_eq!(view(&read_all(&mut copied)), view(&all), "seed {seed}");
+
+        // The last sealed segment has only entries.
+        let (sim, mut damaged) = filled(3, &mut Records::new());
+        let files = segments(&sim, false);
+        let rotten = damage_segment(&sim, &damaged, &files[files.len() - 2]);
+        let mut repair = damaged.copy_all_to(rotten.segment, Offset::ZERO).expect("begun");
+        give(&log, &mut repair).expect("taken");
+        damaged.copied(&mut repair);
+        drop((repair, damaged));
+        sim.restart(Crash::Power);
+        let mut repaired = Log::open(sim.shared(), dir, settings, RaftIndex::new(1), NOW).expect("opens");
+        assert!(repaired.first_index() > rotten.last_index);
+        assert_eq!(view(&read_all(&mut repaired)), view(&all), "seed {seed}");
+    }
+}
+
+#[test]
 fn copy_for_state_that_forgot_aborts_needs_source_that_is_compacted_that_far() {
     let (sim, mut log, _) = compacted_source(1, &mut Records::new());
     let bytes = checkpoint::read_file(&sim.shared(), &log.newest_checkpoint_file().1).expect("a checkpoint");

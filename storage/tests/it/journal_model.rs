@@ -301,7 +301,11 @@ impl Run {
             self.random.fill(&mut value[..16]);
             let mut builder = RecordBatchBuilder::new(Compression::None);
             builder.append(NOW, None, Some(&value), std::iter::empty()).expect("a small record");
-            EntryBody::Batch(builder.build())
+            // A queue writes runs of entries.
+            match tracked.entries.len() % 32 {
+                20.. => EntryBody::Control { ctype: ControlType::Deliveries, payload: value.into() },
+                _ => EntryBody::Batch(builder.build()),
+            }
         };
         tracked.entries.push(body.clone());
         if log.append(&[LogEntry { index: index(tracked.entries.len()), term: Term::new(2), body }], NOW).is_err() {

@@ -9,6 +9,7 @@ fn log_matches_model_through_random_operations_and_crashes() {
         let counts = model::run(seed, 2_000);
         total.crashed_within += counts.crashed_within;
         total.crashed_while_opening += counts.crashed_while_opening;
+        total.long_runs += counts.long_runs;
         total.truncations += counts.truncations;
         total.entries_lost += counts.entries_lost;
         total.fell_back += counts.fell_back;
@@ -28,6 +29,7 @@ fn log_matches_model_through_random_operations_and_crashes() {
     for (what, count) in [
         ("crashes in the middle of an operation", total.crashed_within),
         ("crashes while opening", total.crashed_while_opening),
+        ("long runs of control entries", total.long_runs),
         ("truncations", total.truncations),
         ("unflushed entries lost", total.entries_lost),
         ("damaged checkpoints", total.fell_back),

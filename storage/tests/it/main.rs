@@ -13,6 +13,8 @@ mod catalog;
 mod compaction;
 // Copies of compacted logs.
 mod copying;
+// Long runs of the entries of queues.
+mod deliveries;
 // Erasing keys, compared with a model.
 mod erasure;
 // The saved inputs of the fuzz targets.

@@ -14,9 +14,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_protocol::batch::stamped_prefix;
 use flowstone_protocol::control::{ControlFormat, encode_control};
+use flowstone_protocol::rewrite::with_last_offset_delta;
 use flowstone_protocol::{
-    Compression, ControlType, LeaderEpoch, Offset, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term,
-    Timestamp, TopicId, TopicPartition,
+    BatchHeader, Compression, ControlType, LeaderEpoch, Offset, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId,
+    Term, Timestamp, TopicId, TopicPartition,
 };
 use flowstone_random::Random;
 use flowstone_storage::feature_level::RECORDS_END;
@@ -33,6 +34,7 @@ pub(crate) struct Counts {
     pub(crate) operations: u64,
     pub(crate) appends: u64,
     pub(crate) entries: u64,
+    pub(crate) long_runs: u64,
     pub(crate) truncations: u64,
     pub(crate) flushes: u64,
     pub(crate) flushes_failed: u64,
@@ -69,6 +71,12 @@ struct ModelEntry {
     end: i64,
     /// Offset and timestamp of each record, without control records.
     records: Vec<(i64, i64)>,
+}
+
+impl ModelEntry {
+    fn is_deliveries(&self) -> bool {
+        matches!(self.body, EntryBody::Control { ctype: ControlType::Deliveries, .. })
+    }
 }
 
 /// Model of what the log under test should contain. `entries[n]` is the entry with Raft index `n`. Entries 0 and 1
@@ -319,16 +327,22 @@ impl Run {
 
     fn append(&mut self) {
         let count = if self.random.one_in(10) { self.random.within(2, 40) } else { self.random.within(1, 3) };
+        // A queue writes long runs of entries, which fill whole segments.
+        let is_run = self.random.one_in(15);
+        let count = if is_run { count * self.random.within(1, 8) } else { count };
+        self.counts.long_runs += u64::from(is_run && count > 100);
         let mut entries = Vec::new();
         let before = self.model.entries.len();
         for _ in 0..count {
             let last = self.model.entry(self.model.last());
             let index = self.model.last() + 1;
-            let begins_term = last.term == 1 || self.random.one_in(25);
+            let begins_term = last.term == 1 || self.random.one_in(if is_run { 200 } else { 25 });
             let term = if begins_term { last.term + self.random.within(1, 3) } else { last.term };
             let base = last.end;
             let entry = if begins_term {
                 self.control(index, term, base, ControlType::NoOp, Bytes::new())
+            } else if is_run || self.random.one_in(8) {
+                self.control(index, term, base, ControlType::Deliveries, Bytes::from_static(b"locks"))
             } else if self.random.one_in(12) {
                 let payload = Bytes::from(vec![7; self.random.below(50) as usize]);
                 self.control(index, term, base, ControlType::ProducerExpiry, payload)
@@ -630,8 +644,15 @@ impl Run {
         let mut expected = Vec::new();
         while expected.len() < all.len() {
             let entry = self.model.entry(index);
-            // Readers do not get batches that take no offset.
-            if entry.end > entry.base {
+            // Readers do not get batches that take no offset, and get one batch for each run of a queue's entries.
+            if entry.end > entry.base && entry.is_deliveries() {
+                let is_read = |later: &&ModelEntry| later.is_deliveries() && later.base < bytes.next.get();
+                let more = self.model.entries[index as usize + 1..].iter().take_while(is_read).count();
+                let (term, base) = (Term::new(entry.term), Offset::new(entry.base));
+                let empty = encode_control(ControlType::Deliveries, term, RaftIndex::new(0), base, &[], self.format);
+                expected.extend_from_slice(&with_last_offset_delta(&empty, more as i32).expect("a batch"));
+                index += more as u64;
+            } else if entry.end > entry.base {
                 expected.extend_from_slice(&entry.stored);
             }
             index += 1;
@@ -639,7 +660,7 @@ impl Run {
         assert_eq!(all, expected);
         assert_eq!(bytes.next.get(), self.model.entry(index - 1).end);
         assert!(index - 1 <= self.model.committed, "only what is committed");
-        let is_one = self.model.entry(index - 1).base <= from;
+        let is_one = BatchHeader::parse(&all).is_ok_and(|first| first.total_bytes() == all.len());
         assert!(is_one || all.len() <= max_bytes, "{} bytes where {max_bytes} were asked for", all.len());
     }
 
@@ -672,7 +693,7 @@ impl Run {
                     assert_eq!((meta.base_offset.get(), meta.last_offset.get() + 1), (expected.base, expected.end));
                     assert_eq!(meta.batch_bytes as usize, expected.stored.len());
                     assert_eq!(meta.control.is_some(), matches!(expected.body, EntryBody::Control { .. }));
-                    assert_eq!(Ok(header), flowstone_protocol::BatchHeader::parse(&expected.stored));
+                    assert_eq!(Ok(header), BatchHeader::parse(&expected.stored));
                 }
                 _ => return self.read_failed("an entry that was read a moment ago"),
             }
@@ -1014,6 +1035,7 @@ impl Counts {
         self.operations += other.operations;
         self.appends += other.appends;
         self.entries += other.entries;
+        self.long_runs += other.long_runs;
         self.truncations += other.truncations;
         self.flushes += other.flushes;
         self.flushes_failed += other.flushes_failed;

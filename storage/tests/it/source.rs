@@ -17,6 +17,8 @@ use flowstone_storage::{Disk, EntryBody, Log, LogConfig, LogEntry, Range, ReadEr
 pub(crate) const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 /// Directory of the replica in these tests. Each simulated disk has only one replica.
 pub(crate) const DIR: &str = "/data/topics/5/3";
+/// Payload of the entries that [`append_deliveries`] writes.
+pub(crate) const DELIVERIES_PAYLOAD: &[u8] = b"locks and reasons";
 
 thread_local! {
     static FORMAT: Cell<Option<ControlFormat>> = const { Cell::new(None) };
@@ -73,6 +75,14 @@ pub(crate) fn append_some(log: &mut Log, random: &mut Random, count: u64) {
         };
         log.append(&[LogEntry { index: log.last_index().next(), term, body }], NOW).expect("appended");
     }
+}
+
+/// Appends `count` entries of a queue to the log's last term.
+pub(crate) fn append_deliveries(log: &mut Log, count: u64) {
+    let body = EntryBody::Control { ctype: ControlType::Deliveries, payload: Bytes::from_static(DELIVERIES_PAYLOAD) };
+    let entry = |number| LogEntry { index: log.last_index().plus(number), term: log.last_term(), body: body.clone() };
+    let entries: Vec<_> = (1..=count).map(entry).collect();
+    log.append(&entries, NOW).expect("appended");
 }
 
 /// Flushes and commits all entries.

@@ -263,6 +263,18 @@ fn history_of_a_mirror_is_complete_only_after_its_last_skipped_offset() {
 }
 
 #[test]
+fn history_stays_complete_behind_the_entries_of_a_queue() {
+    let world = compacted(1);
+    let last = world.partition.change(|log| {
+        log.put("k");
+        log.write_deliveries(100);
+        log.put("k")
+    });
+    let page = world.history("k");
+    assert_eq!((page.records.len(), page.version.last, page.complete_from), (2, Some(last), Offset::ZERO));
+}
+
+#[test]
 fn open_transaction_holds_conditions_on_its_keys_and_its_abort_releases_them() {
     let world = World::new(1);
     world.fill(2, 2);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flowstone_protocol::batch::stamped_prefix;
-use flowstone_protocol::control::encode_marker;
+use flowstone_protocol::control::{encode_control, encode_marker};
 use flowstone_protocol::record::cleaning::{Cleaned, Horizon, clean, empty_batch};
 use flowstone_protocol::{
-    BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RaftIndex,
-    RecordBatchBuilder, Sequence, Term, Timestamp,
+    BatchHeader, Compression, ControlFormat, ControlType, Error, ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch,
+    ProducerId, RaftIndex, RecordBatchBuilder, Sequence, Term, Timestamp,
 };
 use flowstone_replication::{Health, ReadAnswer, ReadBytes, ReadRequest, ReplicaStatus, Role};
 use flowstone_storage::{ErasureChange, Erasures, KeyHash};
@@ -96,6 +96,21 @@ impl Log {
     /// Commits offsets without records, as a mirror does.
     pub(super) fn leave_out(&mut self, offsets: i64) {
         self.push(&empty_batch(self.end, self.end.plus(offsets), LeaderEpoch::NONE));
+    }
+
+    /// Commits entries of a queue that take offsets.
+    pub(super) fn write_deliveries(&mut self, entries: u64) {
+        let (term, index) = (Term::new(self.term), RaftIndex::new(1));
+        for _ in 0..entries {
+            self.push(&encode_control(
+                ControlType::Deliveries,
+                term,
+                index,
+                self.end,
+                b"locks",
+                ControlFormat::WithOffset,
+            ));
+        }
     }
 
     pub(super) fn end_transaction(&mut self, commit: bool) {
