@@ -74,7 +74,8 @@ impl Restorer {
         let enable = ArchiveCommand::Enable { id: table.archive().id().unwrap_or(0), validate_only: false };
         let early = if is_injected(Bug::TopicsBeforeRestoreBegan) { topics.clone() } else { Vec::new() };
         let registry = schemas::command(&table, &salvage.loaded, id, 0);
-        let commands = [RestoreCommand::Begin { hold: id }, settings].into_iter().chain(registry).chain(topics);
+        let queues = RestoreCommand::Queues(Arc::clone(salvage.loaded.table.queue_table()));
+        let commands = [RestoreCommand::Begin { hold: id }, settings, queues].into_iter().chain(registry).chain(topics);
         let commands = [MetadataCommand::Archive(enable)].into_iter().chain(commands.map(MetadataCommand::Restore));
         let commands = commands.collect();
         let copy = table.clone();
@@ -130,6 +131,8 @@ impl Restorer {
         self.submit(settings).await?;
         let access = RestoreCommand::Access(Arc::clone(loaded.table.access()));
         while matches!(self.submit(access.clone()).await?, MetadataReply::More) {}
+        let queues = RestoreCommand::Queues(Arc::clone(loaded.table.queue_table()));
+        while matches!(self.submit(queues.clone()).await?, MetadataReply::More) {}
         self.restore_schemas(loaded, hold).await?;
         self.create_topics(topics).await?;
         self.restore_offsets(loaded, None).await?;
