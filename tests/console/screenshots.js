@@ -33,7 +33,7 @@ for (const [look, options] of Object.entries(LOOKS)) {
     for (const problem of page.problems.splice(0)) console.error(`${file}: ${problem}`);
   };
   const page = await openTab(browser, cluster, '', options);
-  await tour(page, [['topics', 'orders'], ['groups', 'billing'], ['users', 'ann']], (view) => save(page, view));
+  await tour(page, [['topics', 'orders'], ['groups', 'billing'], ['queues', 'receipts'], ['users', 'ann']], (view) => save(page, view));
   await visit(page, '#/topics/returns');
   await save(page, 'empty');
   await visit(page, '#/topics/orders?filter=value.status+%3D+failed+and+value.total+>+100');

@@ -107,6 +107,23 @@ def keys() -> None:
     call("describeKeyIndex", "accounts")
 
 
+def queues() -> None:
+    call("createTopic", status=201, body={"name": "jobs", "partitions": 1})
+    call("createQueue", status=201, body={"name": "mail", "topics": ["jobs"], "configs": {"flowstone.order": "key"}})
+    call("produceRecords", "jobs", body={"records": [{"value": "later"}]}, delay="1h")
+    call("produceRecords", "jobs", body={"records": [{"value": {"json": {"to": "ann"}}}]})
+    [job] = call("takeJobs", "mail", count=5, wait="20s", decode="json")["jobs"]
+    assert len(call("describeQueue", "mail", open_=10)["partitions"][0]["progress"]["open_jobs"]) == 2
+    for status in 200, 409:
+        call("settleJobs", "mail", body={"jobs": [{"receipt": job["receipt"], "outcome": "release", "delay": "1m"}]}, status=status)
+    call("listQueues", sort="-lag")
+    call("listQueues", topic="jobs", figures=False)
+    call("alterQueue", "mail", body={"set": {"share.delivery.count.limit": "3"}, "add_topics": ["orders"]})
+    call("seekQueue", "mail", body={"to": "start"}, dry_run=True, force=True)
+    call("seekQueue", "mail", body={"offsets": [{"topic": "jobs", "partition": 0, "offset": 1}]}, force=True)
+    call("deleteQueue", "mail", force=True)
+
+
 def topics_and_groups() -> None:
     call("listTopics", sort="-bytes")
     call("alterTopic", "orders", body={"partitions": 2, "set": {"retention.ms": "7d"}}, dry_run=True)
@@ -189,7 +206,7 @@ def access() -> None:
     call("logOut", status=204)
 
 
-for part in records, keys, topics_and_groups, cluster, archive, access:
+for part in records, keys, queues, topics_and_groups, cluster, archive, access:
     part()
 assert called == set(OPERATIONS), f"add calls of these operations: {sorted(set(OPERATIONS) - called)}"
 print(f"the generated client has called all {len(called)} operations")

@@ -137,6 +137,8 @@ fn status_of(code: ErrorCode, kind: ErrorKind) -> StatusCode {
         IncompatibleSchema | SchemaChangeRefused | SchemaReferenced | SubjectNotDeleted | SchemaVersionNotDeleted => {
             StatusCode::CONFLICT
         }
+        UnknownQueue => StatusCode::NOT_FOUND,
+        QueueAlreadyExists | LockLost => StatusCode::CONFLICT,
         KeyChanged => StatusCode::PRECONDITION_FAILED,
         OffsetOutOfRange => StatusCode::GONE,
         MessageTooLarge | BatchTooLarge | SchemaTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

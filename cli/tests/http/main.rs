@@ -5,6 +5,7 @@ mod contract;
 mod history;
 mod permissions;
 mod port;
+mod queues;
 mod records;
 mod registry;
 mod relay;

@@ -16,7 +16,8 @@ const NAME: &str = "guarded";
 
 /// Method, path, body, the permissions needed, and the status with them. No request changes what a later one finds.
 /// `&` joins permissions. A `*` marks a list that leaves out what a user may not see, instead of refusing.
-/// `indexed` and `copy` are two further topics. A status after `/` is that of a refusal, if it is not 403.
+/// `indexed`, `copy` and `dead` are further topics, and `queue` is a queue.
+/// A status after `/` is that of a refusal, if it is not 403.
 /// `role admin` is what no ACL gives. The cluster has no archive, so most of its routes end with 400.
 const REQUESTS: &str = r#"
 GET    topics/guarded/records           | | topic read | 200
@@ -58,6 +59,15 @@ GET    groups/guarded                   | | group describe | 200
 DELETE groups/guarded?dry_run=true      | | group delete | 200
 POST   groups/guarded/reset             | {"to":"0","topics":["guarded"]} | group read & topic read | 200
 POST   groups/guarded/reset?dry_run=true | {"to":"0"} | group read & topic read | 200
+GET    queues?match=queue               | | queue describe | *
+POST   queues?dry_run=true              | {"name":"queue","topics":["guarded"]} | queue alter-configs & topic read | 409
+GET    queues/queue                     | | queue describe | 200
+PATCH  queues/queue                     | {"set":{"flowstone.backoff.ms":"2s"}} | queue alter-configs & topic read | 200
+PATCH  queues/queue?dry_run=true        | {"set":{"errors.deadletterqueue.topic.name":"dead"}} | queue alter-configs & topic read & dead write | 200
+DELETE queues/queue?dry_run=true        | | queue delete | 200
+POST   queues/queue/seek?force=true     | {"to":"end"} | queue read & topic read | 200
+POST   queues/queue/take                | | queue read & topic read | 200
+POST   queues/queue/settle              | {"jobs":[{"receipt":"RECEIPT","outcome":"renew"}]} | queue read & topic read | 409
 GET    transactions?match=guarded       | | transactional-id describe | *
 GET    transactions/guarded             | | transactional-id describe | 200
 POST   transactions/guarded/abort       | | cluster alter & transactional-id describe | 409
@@ -145,8 +155,9 @@ fn requests() -> impl Iterator<Item = Request> {
 }
 
 impl Request {
-    async fn send(&self, api: &Api, (cursor, ticket): (&str, &str)) -> Answer {
-        api.send(self.method, self.path, self.body.replace("CURSOR", cursor).replace("TICKET", ticket)).await
+    async fn send(&self, api: &Api, [cursor, ticket, receipt]: [&str; 3]) -> Answer {
+        let body = self.body.replace("CURSOR", cursor).replace("TICKET", ticket).replace("RECEIPT", receipt);
+        api.send(self.method, self.path, body).await
     }
 
     #[track_caller]
@@ -180,7 +191,8 @@ impl Users {
                 let (resource, operation) = text.split_once(' ').expect("a resource and an operation");
                 let (resource, name) = match resource {
                     "cluster" => (resource, ""),
-                    "indexed" | "copy" => ("topic", resource),
+                    "indexed" | "copy" | "dead" => ("topic", resource),
+                    "queue" => ("group", resource),
                     _ => (resource, NAME),
                 };
                 json!({
@@ -207,8 +219,16 @@ fn every_route_has_a_request() {
 
 #[tokio::test]
 async fn every_route_needs_exactly_its_permissions() {
-    const EVERYTHING: &[&str] =
-        &["topic all", "indexed all", "copy all", "group all", "transactional-id all", "cluster all"];
+    const EVERYTHING: &[&str] = &[
+        "topic all",
+        "indexed all",
+        "copy all",
+        "dead all",
+        "group all",
+        "queue all",
+        "transactional-id all",
+        "cluster all",
+    ];
     let cluster = Cluster::secure();
     let (admin, anonymous) = (cluster.api(2), cluster.anonymous(2));
     admin.post("topics", json!({"name": NAME, "partitions": 1})).await.ok();
@@ -227,7 +247,10 @@ async fn every_route_needs_exactly_its_permissions() {
     let _producer = client.producer().transactional_id(NAME).build().await.expect("an id");
     let page = admin.get("topics/guarded/records").await.ok();
     let plan = admin.post("topics/guarded/resend/preview", json!({"to": "indexed"})).await.ok();
-    let tokens = (page["cursor"].as_str().expect("a cursor"), plan["ticket"].as_str().expect("a ticket"));
+    admin.post("topics", json!({"name": "dead", "partitions": 1})).await.ok();
+    admin.post("queues", json!({"name": "queue", "topics": [NAME]})).await.ok();
+    let taken = admin.send("POST", "queues/queue/take?wait=20s", "").await.ok();
+    let tokens = [&page["cursor"], &plan["ticket"], &taken["jobs"][0]["receipt"]].map(|it| it.as_str().expect("text"));
 
     let mut users = Users { admin: admin.clone(), anonymous: anonymous.clone(), known: BTreeMap::new() };
     for request in requests() {
@@ -253,6 +276,9 @@ async fn every_route_needs_exactly_its_permissions() {
     let groups = users.with(&["group describe"], &[]).await;
     assert_eq!(groups.get("groups/guarded").await.ok()["offsets"], json!([]), "the user may not see the topic");
     assert_eq!(groups.get("groups").await.ok()["items"][0]["topics"], json!([]));
+    let queue = users.with(&["queue describe"], &[]).await.get("queues/queue").await.ok();
+    assert_eq!((&queue["queue"]["allowed"], &queue["queue"]["configs"]), (&json!(["describe"]), &json!([])));
+    assert_eq!(queue["partitions"], json!([]), "the user may not see the topic");
     assert_eq!(admin.get("topics/__audit").await.ok()["allowed"], json!(["read", "describe", "describe-configs"]));
 
     let operator = users.with(&["cluster alter"], &[]).await;

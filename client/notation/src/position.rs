@@ -1,6 +1,7 @@
 //! Parses the positions at which reading of a partition begins and ends: `start`, `end`, an offset, `-N`, `@TIME`.
 //! A consumer group can also be moved to `group:NAME`, and shifted by `+N`. Elsewhere `+N` is offset N.
 
+use flowstone_client::admin::QueuePosition;
 use flowstone_client::{ResetTo, SeekTo};
 
 use crate::moment;
@@ -89,6 +90,22 @@ pub fn seek_to(text: &str) -> Result<SeekTo, String> {
     }))
 }
 
+/// Parses where a queue should continue: `start`, `end`, an offset or `@TIME`.
+///
+/// # Errors
+/// A text that says what to write instead.
+pub fn of_queue(text: &str) -> Result<QueuePosition, String> {
+    match text.parse() {
+        Ok(From::Start) => Ok(QueuePosition::Start),
+        Ok(From::End) => Ok(QueuePosition::End),
+        Ok(From::Time(ms)) => Ok(QueuePosition::Timestamp(ms)),
+        // For a group, +N is a number of records to skip.
+        Ok(From::Offset(offset)) if !text.starts_with('+') => Ok(QueuePosition::Offset(offset)),
+        Err(why) if text.starts_with('@') => Err(why),
+        _ => Err(invalid(text, "start, end, an offset or @TIME")),
+    }
+}
+
 /// Parses an offset, which may begin with `+`.
 ///
 /// # Errors
@@ -146,6 +163,12 @@ mod tests {
         for text in ["+", "++1", "+-1", "+ 1", " 1", "+1h", "group:", "+9223372036854775808"] {
             assert!(seek_to(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn queue_takes_no_relative_position() {
+        assert_eq!((of_queue("7"), of_queue("@5")), (Ok(QueuePosition::Offset(7)), Ok(QueuePosition::Timestamp(5))));
+        assert!(["+1", "-1", "group:a", ""].iter().all(|text| of_queue(text).is_err()));
     }
 
     proptest::proptest! {

@@ -5,6 +5,7 @@ import { HOSTILE, HOSTILE_NAME } from './harness.js';
 /** The longest name that a topic may have. Its characters are restricted, so its length is the worst about it. */
 export const LONG_TOPIC = 'w'.repeat(249);
 export const GROUPS = [HOSTILE_NAME, '..', 'a/b', '--help'];
+export const QUEUE = `queue ${HOSTILE_NAME}`;
 export const USER = '<img/src=x/onerror=alert(1)>\'"$(id)';
 
 let filled;
@@ -22,6 +23,8 @@ async function fill(cluster) {
   await Promise.all([
     ...GROUPS.map((group) => cluster.cli('group', 'seek', '--to', 'start', '--topic', LONG_TOPIC, '--', group)),
     cluster.user(USER, ['read', '--group', HOSTILE_NAME]),
+    cluster.api('POST', 'queues', { name: QUEUE, topics: [LONG_TOPIC] }),
   ]);
-  return [['topics', LONG_TOPIC], ['groups', HOSTILE_NAME], ['transactions', HOSTILE_NAME], ['brokers', 1], ['users', USER]];
+  await cluster.api('POST', `queues/-/take?${new URLSearchParams({ name: QUEUE, worker: HOSTILE_NAME, wait: '20s' })}`);
+  return [['topics', LONG_TOPIC], ['groups', HOSTILE_NAME], ['queues', QUEUE], ['transactions', HOSTILE_NAME], ['brokers', 1], ['users', USER]];
 }

@@ -39,6 +39,8 @@ export async function runShop(cluster) {
     cluster.begin('consume', topic, '--group', group, '--from', 'end');
   }
   await cluster.cli('group', 'seek', 'mailer', '--topic', 'returns', '--to', 'start');
+  await cluster.cli('queue', 'create', 'receipts', '--topic', 'payments', '--dead-letters', 'payments.dead');
+  cluster.begin('queue', 'work', 'receipts', '--parallel', '4', '--', 'sh', '-c', 'sleep 0.3; ! grep -q failed');
   // A reader whose output is taken more slowly than orders arrive.
   const { stdout: billed } = cluster.piped('consume', 'orders', '--group', 'billing', '--from', 'end', '--format', '%v%v%v%v%v%v%v%v\\n');
   setInterval(() => {

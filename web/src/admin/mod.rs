@@ -15,6 +15,7 @@ mod history;
 mod list;
 mod mirrors;
 mod moves;
+mod queues;
 mod quotas;
 mod replicas;
 mod reset;
@@ -62,6 +63,12 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::GET, "groups/{group}", NONE, groups::describe),
         Route::new(Method::DELETE, "groups/{group}", DRY_RUN, groups::delete),
         Route::new(Method::POST, "groups/{group}/reset", DRY_RUN, reset::reset),
+        Route::new(Method::GET, "queues", list!["topic", "figures"], queues::list),
+        Route::new(Method::POST, "queues", DRY_RUN, queues::create),
+        Route::new(Method::GET, "queues/{queue}", &["open"], queues::describe),
+        Route::new(Method::PATCH, "queues/{queue}", DRY_RUN, queues::alter),
+        Route::new(Method::DELETE, "queues/{queue}", &["dry_run", "force"], queues::delete),
+        Route::new(Method::POST, "queues/{queue}/seek", &["dry_run", "force"], queues::seek),
         Route::new(Method::GET, "transactions", list!["open", "hanging"], transactions::list),
         Route::new(Method::GET, "transactions/{transaction}", NONE, transactions::describe),
         Route::new(Method::POST, "transactions/{transaction}/abort", DRY_RUN, transactions::abort),

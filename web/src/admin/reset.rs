@@ -34,10 +34,10 @@ struct Reset {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Exact {
-    topic: String,
-    partition: Id,
-    offset: u64,
+pub(super) struct Exact {
+    pub(super) topic: String,
+    pub(super) partition: Id,
+    pub(super) offset: u64,
 }
 
 #[derive(Serialize)]

@@ -14,12 +14,14 @@ mod commit;
 mod copies;
 mod csv;
 mod cursor;
+mod delay;
 mod download;
 mod events;
 mod export;
 mod feed;
 mod flow;
 mod indexed;
+mod jobs;
 mod keys;
 mod memory;
 mod merge;
@@ -50,7 +52,7 @@ use crate::route::Route;
 pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![
         Route::new(Method::GET, "topics/{topic}/records", request::PARAMETERS, read::records),
-        Route::new(Method::POST, "topics/{topic}/records", &["keep_partitions"], produce::records),
+        Route::new(Method::POST, "topics/{topic}/records", &["keep_partitions", "delay"], produce::records),
         Route::new(Method::GET, "topics/{topic}/placement", &["key", "key_base64"], placement::placement),
         Route::new(Method::GET, "topics/{topic}/value", download::PARAMETERS, download::value),
         Route::new(Method::POST, "topics/{topic}/value", webhook::PARAMETERS, produce::value).taking_other_parameters(),
@@ -62,5 +64,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::GET, "subjects/{subject}/example", &["version"], schemas::example),
     ];
     routes.extend(keys::routes());
+    routes.extend(jobs::routes());
     routes
 }

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::response::response;
 use crate::route::Answer;
 
-const PAGE_BYTES_MAX: usize = 8 << 20;
+pub(super) const PAGE_BYTES_MAX: usize = 8 << 20;
 /// Time after which a page is sent with the records that it has. Proxies tend to give up after a minute.
 const PAGE_TIME: Duration = Duration::from_secs(30);
 const BEGINNING: &str = "{\"records\":";

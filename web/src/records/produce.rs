@@ -16,7 +16,7 @@ use super::copies::Copies;
 use super::keys::append_lone;
 use super::once::{Once, Results, Scope};
 use super::proxy::Embedded;
-use super::{schemas, webhook};
+use super::{delay, schemas, webhook};
 use crate::call::Call;
 use crate::clients::Connected;
 use crate::failure::Failure;
@@ -55,7 +55,8 @@ pub(super) async fn records(call: Call) -> Answer {
     let (bytes, mut records) = (body.len(), records_in(&call, body).await?);
     let copies = Copies::of(&call, &mut records)?;
     let once = Once::of(call.visitor.principal(), &call.headers, &records)?;
-    // A repetition has the same JSON, although the latest version or the order of a map may change its bytes.
+    // A repetition has the same JSON, although the clock, the latest version or the order of a map may change its bytes.
+    delay::apply(&call.query, &mut records)?;
     let records = schemas::encode(&call, records).await?;
     let Written { results, scope } = write(call, records, bytes, once).await?;
     let warning = copies.warning(results.iter().map(|result| result.as_ref().ok().map(|stored| stored.partition)));

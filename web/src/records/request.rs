@@ -189,11 +189,18 @@ fn scanner(query: &Query) -> Result<Scanner, Failure> {
     })
 }
 
+/// Returns the parameter `wait`.
+pub(super) fn wait(query: &Query) -> Result<Option<Duration>, Failure> {
+    match query.text("wait")?.map(moment::parse_span).transpose() {
+        Ok(Some(wait)) if wait > WAIT_MAX => Err(Failure::invalid(format!("`wait` is {WAIT_MAX:?} at most; lower it"))),
+        wait => wait.map_err(|error| Failure::invalid(format!("the parameter `wait` is not valid: {error}"))),
+    }
+}
+
 fn output(query: &Query, headers: &HeaderMap, form: Form) -> Result<Output, Failure> {
     let is_attachment = query.flag("download")?;
     let mut accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let wait = query.text("wait")?.map(moment::parse_span).transpose();
-    let wait = wait.map_err(|error| Failure::invalid(format!("the parameter `wait` is not valid: {error}")))?;
+    let wait = wait(query)?;
     let output = if is_attachment || form != Form::Json {
         Output::Export { is_attachment }
     } else if accepted.any(|types| types.to_ascii_lowercase().contains("text/event-stream")) {
@@ -202,9 +209,6 @@ fn output(query: &Query, headers: &HeaderMap, form: Form) -> Result<Output, Fail
         Output::Page { wait: wait.unwrap_or_default() }
     };
     match (wait, output) {
-        (Some(wait), _) if wait > WAIT_MAX => {
-            Err(Failure::invalid(format!("`wait` is {WAIT_MAX:?} at most; lower it")))
-        }
         (Some(_), Output::Events { .. } | Output::Export { .. }) => {
             Err(Failure::invalid("`wait` applies only to a page, not to a stream or an export; leave it out"))
         }

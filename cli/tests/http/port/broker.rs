@@ -13,7 +13,7 @@ use crate::support::running::{Running, program};
 
 pub(super) const PASSWORD: &str = "grün: a long password";
 
-pub(super) struct Broker {
+pub(crate) struct Broker {
     pub(super) process: Process,
     /// The APIs at the addresses of `listen.http`.
     pub(super) apis: Vec<Api>,
@@ -23,7 +23,7 @@ pub(super) struct Broker {
 
 impl Broker {
     /// Starts a broker with these values of `--set`.
-    pub(super) async fn start(settings: &[&str]) -> Self {
+    pub(crate) async fn start(settings: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let ports = ["client", "peer", "admin", "http"].map(|name| format!("{name} = \"127.0.0.1:0\"\n")).concat();
         std::fs::write(folder.path().join("broker.toml"), format!("[listen]\n{ports}")).expect("written");
@@ -51,7 +51,7 @@ impl Broker {
         self.wait_until_ready().await;
     }
 
-    pub(super) fn api(&self) -> &Api {
+    pub(crate) fn api(&self) -> &Api {
         &self.apis[0]
     }
 

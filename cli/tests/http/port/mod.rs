@@ -1,6 +1,6 @@
 //! Tests the port itself: its limits, its logins, and its checks against other websites.
 
-mod broker;
+pub(crate) mod broker;
 mod cookies;
 mod dev;
 mod embedded;

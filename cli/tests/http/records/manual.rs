@@ -44,7 +44,12 @@ async fn commands_and_filters_of_the_manual_work() {
     let strict = "set -euxo pipefail; curl() { command curl -q --noproxy '*' --silent --fail-with-body \"$@\"; }";
     bash.current_dir(&folder).arg("-c").arg(format!("{strict}\n{script}"));
     let printed = Running::spawn(bash).end().text();
-    for part in ["\"value\":{\"json\":{\"total\":249.90}}", "event: records", "\"group\":\"billing\""] {
+    for part in [
+        "\"value\":{\"json\":{\"total\":249.90}}",
+        "event: records",
+        "\"group\":\"billing\"",
+        "\"result\":\"accepted\"",
+    ] {
         assert!(printed.contains(part), "{part}: {printed}");
     }
 

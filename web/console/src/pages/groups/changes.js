@@ -77,8 +77,8 @@ export async function deleteGroup({ group, offsets }) {
   if (deleted) go(href(['groups']));
 }
 
-/** @param {string} where */
-function targetField(where) {
+/** The field that a choice of `Continue at` needs. @param {string} where */
+export function targetField(where) {
   const fields = {
     ago: () => field('How long ago', 'amount', { value: '1h', hint: 'Such as 30m, 1h or 2d.' }),
     time: () => field(`Time, ${zone()}`, 'moment', { type: 'datetime-local', step: 1, required: true }),

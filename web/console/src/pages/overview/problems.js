@@ -14,10 +14,11 @@ import { longTransactions } from '../transactions/long.js';
 
 /** A request that fails counts nothing: the pages show its error. @param {AbortSignal} signal @returns {Promise<Problems>} */
 export default async function problems(signal) {
-  const [health, groups, transactions] = await Promise.all([
+  const [health, groups, queues, transactions] = await Promise.all([
     // A denied request would appear among the denials and in the audit log.
     session().allowed.includes('describe') ? api.get('/cluster/health', { signal }).catch(() => undefined) : undefined,
     worstGroups(signal).catch(() => undefined),
+    api.get('/queues', { query: { sort: '-stalled_partitions' }, signal }).catch(() => undefined),
     longTransactions(signal).catch(() => undefined),
   ]);
   return {
@@ -25,6 +26,7 @@ export default async function problems(signal) {
     backups: counted(archiveCauses(health?.archive)),
     mirrors: counted(mirrorCauses(health)),
     groups: { level: 'warn', count: groups?.items.filter(({ outlook }) => isTrouble(outlook)).length ?? 0 },
+    queues: { level: 'warn', count: queues?.items.filter(({ figures }) => figures?.stalled_partitions).length ?? 0 },
     transactions: { level: 'warn', count: transactions?.total ?? 0 },
   };
 }

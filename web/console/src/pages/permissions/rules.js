@@ -25,7 +25,17 @@ export const RESOURCES = {
       all: 'Everything',
     },
   },
-  group: { name: 'Group', operations: { read: 'Join and commit', describe: 'See it', delete: 'Delete it', all: 'Everything' } },
+  group: {
+    name: 'Group',
+    operations: {
+      read: 'Join and commit',
+      describe: 'See it',
+      delete: 'Delete it',
+      'describe-configs': 'See a queue’s settings',
+      'alter-configs': 'Create or change a queue',
+      all: 'Everything',
+    },
+  },
   'transactional-id': { name: 'Transactional id', operations: { write: 'Use it', describe: 'See it', all: 'Everything' } },
   subject: {
     name: 'Subject',

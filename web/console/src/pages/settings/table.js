@@ -1,4 +1,4 @@
-// The table of settings, of the cluster or of a topic, and the dialogs that change one.
+// The table of settings, of the cluster, a topic or a queue, and the dialogs that change one.
 
 import { button } from '../../kit/controls.js';
 import { change } from '../../kit/dialog.js';
@@ -16,8 +16,9 @@ import { sentence, shown } from '../../kit/text.js';
 /** @typedef {Schemas['RetentionLoss']} Loss */
 /** @typedef {{ set?: Record<string, string>, unset?: string[] }} SettingsChange */
 /**
- * @typedef {object} Owner The cluster, or a topic.
+ * @typedef {object} Owner The cluster, a topic or a queue.
  * @property {'cluster' | 'topic'} source The `source` of the values that it sets itself.
+ * @property {string} [kind] What it is called, if `source` does not say so.
  * @property {string | undefined} refusal Why the user may not change them.
  * @property {(change: SettingsChange, dryRun: boolean) => Promise<{ configs: Setting[], losses?: Loss[], warning?: string }>} save
  * @property {(change: SettingsChange) => string} command
@@ -35,10 +36,12 @@ const CHOICES = new Map(Object.entries({
   'compression.type': ['producer', 'uncompressed', 'gzip', 'snappy', 'lz4', 'zstd'],
   'flowstone.flush': ['quorum', 'relaxed'],
   'flowstone.key.partitioner': ['murmur2', 'crc32', 'fnv1a'],
+  'flowstone.order': ['none', 'key'],
   'flowstone.schema.key': ['none', 'id', 'full'],
   'flowstone.schema.subjects': ['topic', 'record', 'topic-record'],
   'flowstone.schema.value': ['none', 'id', 'full'],
   'message.timestamp.type': ['CreateTime', 'LogAppendTime'],
+  'share.isolation.level': ['read_committed', 'read_uncommitted'],
 }));
 
 /** @param {Page} page @param {Setting[]} settings @param {Owner} owner */
@@ -51,7 +54,7 @@ export function settingsTable(page, settings, owner) {
     columns: [
       { title: 'Setting', cell: ({ key, help }) => h('div.wrap', h('code', key.split(/(?<=\.)/).map((part) => [part, h('wbr')])), h('small.dim.wide', withCode(help))) },
       { title: 'Value', cell: (setting) => h(setting.source === owner.source ? 'b' : 'span', { title: setting.value }, readable(setting)) },
-      { title: 'Set by', wide: true, cell: ({ source }) => h('span', { class: source !== owner.source && 'dim' }, SOURCES[source]) },
+      { title: 'Set by', wide: true, cell: ({ source }) => h('span', { class: source !== owner.source && 'dim' }, (source === owner.source && owner.kind) || SOURCES[source]) },
       {
         title: '',
         right: true,
@@ -138,6 +141,8 @@ function warning({ key, value: before }, after) {
       return limit(after) < limit(before) && 'Records beyond the new limit will be deleted for good.';
     case 'cleanup.policy':
       return 'Records that the new policy does not keep will be deleted for good.';
+    case 'errors.deadletterqueue.topic.name':
+      return after === '' && 'Records that the queue gives up will be dropped.';
     case 'flowstone.flush':
       return after === 'relaxed' && 'Acknowledged records can be lost if several brokers lose power together.';
     case 'security.access':

@@ -9,6 +9,7 @@ import { card, causes, header, tabs } from '../../kit/layout.js';
 import { refusal } from '../../kit/session.js';
 import { empty, failure, loaded } from '../../kit/states.js';
 import { sentence } from '../../kit/text.js';
+import { queuesLine } from '../queues/of-topic.js';
 import { subjectsLine } from '../schemas/of-topic.js';
 import { addPartitions, deleteTopic, trimTopic } from './changes.js';
 import { hasKeyIndex } from './key-index.js';
@@ -68,6 +69,7 @@ export function topicPage(page, described, view, { action, changed } = {}) {
     placementNotice(topic, placement),
     readOnlyNotice(topic),
     subjectsLine(page, topic),
+    queuesLine(page, topic),
     view(topic),
   ];
 }

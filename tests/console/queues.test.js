@@ -1,0 +1,130 @@
+// The page Queues.
+
+import assert from 'node:assert/strict';
+
+import { href } from '../../web/console/src/kit/address.js';
+import { shown } from '../../web/console/src/kit/text.js';
+import { WAYS, fill, finish, press } from './support/dialogs.js';
+import { HOSTILE_NAME, audit, test, unique, until, visit } from './support/harness.js';
+
+/** Creates a topic of one partition with these values. */
+async function topicWith(cluster, ...values) {
+  const name = unique('jobs');
+  await cluster.api('POST', 'topics', { name, partitions: 1 });
+  if (values.length > 0) await cluster.api('POST', `topics/${name}/records`, { records: values.map((value) => ({ value })) });
+  return name;
+}
+
+const row = (page, table, text) => page.getByRole('table', { name: table }).getByRole('row').filter({ hasText: text });
+
+async function choose(page, item) {
+  await page.getByRole('button', { name: /^Change\W*$/ }).click();
+  await press(page, item);
+}
+
+test('a queue shows its lag, attempts, workers and the reason of a stall, and links to records and dead letters', async ({ cluster, open, t }) => {
+  const [name, topic, dead] = [unique('mail'), await topicWith(cluster, 'flaky', 'bad'), await topicWith(cluster)];
+  const configs = { 'errors.deadletterqueue.topic.name': dead, 'flowstone.backoff.ms': '0', 'share.record.lock.duration.ms': '1h' };
+  await cluster.api('POST', 'queues', { name, topics: [topic], configs });
+  const take = async () => (await cluster.api('POST', `queues/${name}/take?wait=20s`)).jobs[0];
+  const settle = ({ receipt }, outcome) => cluster.api('POST', `queues/${name}/settle`, { jobs: [{ receipt, outcome }] });
+  await settle(await take(), 'release');
+  const [flaky, bad] = [await take(), await take()];
+  const worker = cluster.begin('queue', 'take', name);
+  t.after(() => worker.kill('SIGKILL'));
+  await cluster.api('DELETE', `topics/${dead}`);
+  await settle(bad, 'reject');
+  await until(async () => {
+    const { figures } = await cluster.api('GET', `queues/${name}`);
+    return figures.stalled_partitions === 1 && figures.workers === 1;
+  });
+
+  const page = await open(href(['queues'], { match: name }));
+  await row(page, 'Queues', '1 partition stalled').waitFor();
+  const [, topics, lag, age, workers] = await row(page, 'Queues', name).getByRole('cell').allTextContents();
+  assert.deepEqual([topics, lag, workers], [topic, '2', '1']);
+  assert.match(age, /^\d.* s$/);
+  await page.getByRole('navigation', { name: 'Pages' }).getByRole('link', { name: /Queues.*1/ }).waitFor();
+  await page.getByRole('link', { name, exact: true }).click();
+  await page.locator('.cause', { hasText: 'is stalled' }).filter({ hasText: dead }).waitFor();
+  await row(page, 'Workers', 'Flowstone').waitFor();
+  await row(page, 'Open records', 'Becoming a dead letter').waitFor();
+  assert.equal(await page.getByRole('link', { name: dead, exact: true }).getAttribute('href'), `#/topics/${dead}`);
+  await audit(page);
+
+  await row(page, 'Open records', '2 of 5').getByRole('link').click();
+  await page.getByRole('heading', { name: `Offset ${flaky.offset}` }).waitFor();
+  await page.locator('.topic-queues').getByRole('link', { name }).click();
+  await page.getByRole('heading', { name: `Queues / ${name}` }).waitFor();
+  await choose(page, 'Delete…');
+  await page.getByLabel('to confirm').fill(name);
+  await press(page.getByRole('dialog'), 'Delete queue');
+  await page.getByText('Stop them first, or tick the box.').waitFor();
+  await fill(page, { 'Even if it has workers': true });
+  await finish(page, cluster, 'Delete queue');
+  await assert.rejects(cluster.api('GET', `queues/${name}`), /UNKNOWN_QUEUE/);
+});
+
+test('queues with hostile names are created, changed, moved and deleted, by button and by command', async ({ cluster, open }) => {
+  const page = await open('#/queues');
+  const [first, second] = [await topicWith(cluster, 'a', 'b'), await topicWith(cluster, 'c')];
+  for (const way of WAYS) {
+    const name = `-${way}/../queue ${HOSTILE_NAME}`;
+    const describe = () => cluster.api('GET', `queues/-?name=${encodeURIComponent(name)}`);
+    const lagIs = (lag) => until(async () => (await describe()).figures.lag === lag, `a lag of ${lag} by ${way}`);
+    await visit(page, '#/queues');
+    await press(page, 'Create queue…');
+    await fill(page, { Name: name, Topics: first, Order: 'key' });
+    await finish(page, cluster, 'Create', way);
+    await lagIs(2);
+    assert.equal((await describe()).queue.is_ordered, true, way);
+
+    await visit(page, href(['queues', name]));
+    await choose(page, 'Topics…');
+    await fill(page, { Topics: `${first}, ${second}` });
+    await press(page, 'Preview');
+    await finish(page, cluster, 'Change topics', way);
+    await lagIs(3);
+
+    await choose(page, 'Seek…');
+    await fill(page, { 'Continue at': 'end', Topic: first });
+    await press(page, 'Preview');
+    await page.getByText('skips records').waitFor();
+    await lagIs(3);
+    await finish(page, cluster, 'Seek', way);
+    await lagIs(1);
+
+    await visit(page, href(['queues', name, 'settings']));
+    await press(page, 'Change share.delivery.count.limit');
+    await fill(page, { Value: '9' });
+    await press(page, 'Preview');
+    await finish(page, cluster, 'Change setting', way);
+    await until(async () => (await describe()).queue.configs.some(({ value }) => value === '9'));
+
+    await choose(page, 'Delete…');
+    await page.getByLabel('to confirm').fill(shown(name));
+    await finish(page, cluster, 'Delete queue', way);
+    await until(() => describe().then(() => false, (error) => error.message.includes('UNKNOWN_QUEUE')));
+  }
+  await page.close();
+});
+
+test('an unknown partition is not shown as empty, and an old cluster is told to upgrade', async ({ cluster, open }) => {
+  const [name, topic] = [unique('unknown'), await topicWith(cluster)];
+  await cluster.api('POST', 'queues', { name, topics: [topic] });
+  const described = await cluster.api('GET', `queues/${name}`);
+  Object.assign(described.figures, { lag: null, open: null, unknown_partitions: 1 });
+  Object.assign(described.partitions[0], { leader: null, progress: null, error: 'the partition has no leader' });
+  const page = await open('#/settings');
+  await page.route(`**/api/v1/queues/${name}?*`, (route) => route.fulfill({ json: described }));
+  await visit(page, href(['queues', name]));
+  assert.deepEqual((await page.locator('main dd').allTextContents()).slice(0, 4), ['1 partition unknown', '–', '–', '–']);
+  assert.equal(await page.getByText('Not known', { exact: true }).count(), 2);
+  await page.locator('.cause', { hasText: 'The partition has no leader.' }).waitFor();
+  await audit(page);
+
+  await page.route('**/api/v1/queues?*', (route) => route.fulfill({ status: 400, json: { error: { code: 'UNSUPPORTED', message: 'too old' } } }));
+  await visit(page, '#/queues');
+  await page.getByRole('heading', { name: 'Queues need feature level 4' }).waitFor();
+  assert.match(await cluster.paste(await page.locator('.command pre').textContent()), /level/);
+});

@@ -1,0 +1,90 @@
+// The page of one queue: its header, and the tabs Jobs and Settings.
+
+import { href } from '../../kit/address.js';
+import { ApiError, api } from '../../kit/api.js';
+import { filterBox, menu } from '../../kit/controls.js';
+import { h } from '../../kit/dom.js';
+import { plural } from '../../kit/format.js';
+import { card, causes, facts, header, tabs, updated } from '../../kit/layout.js';
+import { refusal } from '../../kit/session.js';
+import { commandLine } from '../../kit/shell.js';
+import { denied, empty, loaded } from '../../kit/states.js';
+import { shown } from '../../kit/text.js';
+import { settingsTable } from '../settings/table.js';
+import { changeTopics, deleteQueue, seekQueue } from './changes.js';
+import { openJobs, partitions, topicLink, workers } from './tables.js';
+import { ageOf, isUnsupported, lagOf, needsUpgrade, openText, queueCauses, stateOf } from './words.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Page } from '../../kit/page.js' */
+/** @typedef {Schemas['Queue']} Queue */
+
+/** This many of each partition's oldest open records are loaded. */
+const OPEN_LISTED = 50;
+
+/** @param {Page} page @param {string} name */
+export function queuePage(page, name) {
+  const showsSettings = page.path[1] === 'settings';
+  const query = { open: showsSettings ? 0 : OPEN_LISTED };
+  const described = page.poll((signal) => api.get('/queues/{queue}', { path: { queue: name }, query, signal }), { key: () => '' });
+  const parent = ['Queues', href(['queues'])];
+  const need = { operation: 'describe', group: name };
+
+  return () => {
+    const { data, error } = described;
+    if (isUnsupported(error)) return [header(name, { parent }), needsUpgrade()];
+    if (error instanceof ApiError && error.status === 404) {
+      return [header(name, { parent }), card(null, empty('There is no such queue', 'It was deleted, or never created.'))];
+    }
+    if (!data) return [header(name, { parent }), card(null, loaded(described, () => null, { need }))];
+    const summary = [plural(data.figures.partitions, 'partition'), data.queue.is_ordered && 'ordered by key'].filter(Boolean).join(' · ');
+    return [
+      header(name, { parent, facts: summary }, updated(described), changeMenu(data)),
+      tabs('Queue', [['Jobs', href(['queues', name]), !showsSettings], ['Settings', href(['queues', name, 'settings']), showsSettings]]),
+      loaded(described, () => [
+        causes(queueCauses(data)),
+        showsSettings ? settings(page, data.queue) : [overview(data), openJobs(page, data), partitions(page, data), workers(page, data)],
+      ], { need }),
+    ];
+  };
+}
+
+/** @param {Queue} described */
+function changeMenu(described) {
+  const { allowed, name } = described.queue;
+  /** @param {string} operation */
+  const needs = (operation) => ({ disabled: refusal(allowed, { operation, group: name }) });
+  return menu('Change', [
+    ['Topics…', () => changeTopics(described), needs('alter-configs')],
+    ['Seek…', () => seekQueue(described), needs('read')],
+    ['Delete…', () => deleteQueue(described), { ...needs('delete'), danger: true }],
+  ]);
+}
+
+/** @param {Queue} described */
+function overview({ queue, figures }) {
+  const dead = queue.dead_letter_topic;
+  return card(null, h('div.pad', facts([
+    ['State', stateOf(figures)],
+    ['Unfinished records', lagOf(figures)],
+    ['Oldest', ageOf(figures)],
+    ['Open', figures.open ? openText(figures.open) || h('span.dim', 'None') : '–'],
+    ['Topics', queue.topics.map(({ name }, index) => [index > 0 && ', ', topicLink(name)])],
+    ['Dead letters', dead === null ? 'None: records that are given up are dropped' : h('a', { href: href(['topics', dead]) }, shown(dead))],
+  ])));
+}
+
+/** @param {Page} page @param {Schemas['QueueDefinition']} queue */
+function settings(page, { name, allowed, configs }) {
+  const need = { operation: 'describe-configs', group: name };
+  return refusal(allowed, need) ? card(null, denied(need)) : [
+    h('div.row', filterBox(page, { placeholder: 'Part of a name or of its description' })),
+    card(null, settingsTable(page, configs, {
+      source: 'topic',
+      kind: 'Queue',
+      refusal: refusal(allowed, { operation: 'alter-configs', group: name }),
+      save: (body, dryRun) => api.patch('/queues/{queue}', { path: { queue: name }, query: { dry_run: dryRun }, body }),
+      command: ({ set = {}, unset }) => commandLine('queue alter', [name], { config: Object.entries(set).map((pair) => pair.join('=')), unset }),
+    })),
+  ];
+}

@@ -1,0 +1,84 @@
+// Puts a queue's figures and troubles into words.
+
+import { href } from '../../kit/address.js';
+import { ApiError } from '../../kit/api.js';
+import { h } from '../../kit/dom.js';
+import { count, duration, plural } from '../../kit/format.js';
+import { card, flag } from '../../kit/layout.js';
+import { flowstone } from '../../kit/shell.js';
+import { empty } from '../../kit/states.js';
+import { sentence, shown } from '../../kit/text.js';
+
+/** @import { Schemas } from '../../kit/api.js' */
+/** @import { Cause } from '../../kit/layout.js' */
+/** @typedef {Schemas['QueueFigures']} Figures */
+
+/** A queue's page gives the reasons of this many partitions above its tables. */
+const CAUSES_MAX = 3;
+
+/** Returns whether the cluster's feature level is too low for queues. @param {Error | undefined} error */
+export function isUnsupported(error) {
+  return error instanceof ApiError && error.code === 'UNSUPPORTED';
+}
+
+export function needsUpgrade() {
+  return card(null, empty('Queues need feature level 4',
+    'The cluster reaches it when all brokers run this release and the upgrade is finished. This shows what it waits for:',
+    flowstone('cluster', 'upgrade')));
+}
+
+/** @param {Figures} figures */
+export function lagOf({ lag, known_lag: known }) {
+  return lag === null && known > 0 ? `At least ${count(known)}` : count(lag);
+}
+
+/** @param {Figures} figures */
+export function workersOf({ workers, unknown_partitions: unknown }) {
+  return unknown === 0 ? count(workers) : workers > 0 ? `At least ${count(workers)}` : count(null);
+}
+
+/** The age of the oldest unfinished record. @param {{ lag: number | null, oldest_timestamp: number | null }} figures */
+export function ageOf({ lag, oldest_timestamp: oldest }) {
+  if (oldest === null) return lag === 0 ? h('span.dim', 'None') : duration(null);
+  const age = duration(Math.max(0, Math.floor((Date.now() - Number(oldest)) / 1000)) * 1000);
+  return lag === null ? `At least ${age}` : age;
+}
+
+/** @param {Figures} figures */
+export function stateOf({ lag, open, workers, partitions, stalled_partitions: stalled, unknown_partitions: unknown }) {
+  if (stalled > 0) return flag('warn', `${plural(stalled, 'partition')} stalled`);
+  if (unknown > 0) return flag('warn', `${plural(unknown, 'partition')} unknown`);
+  if (partitions === 0) return h('span.dim', 'No partitions');
+  if (lag === 0) return h('span.dim', 'Empty');
+  // A worker over HTTP shows only by its locks while it works.
+  if (open?.locked) return 'Working';
+  return h('span.dim', workers === 0 ? 'No workers' : 'Waiting');
+}
+
+/** 2 locked · 1 waiting @param {Schemas['OpenJobCounts']} open */
+export function openText(open) {
+  return Object.entries(open).filter(([, number]) => number > 0).map(([state, number]) => `${count(number)} ${state}`).join(' · ');
+}
+
+/** @param {Schemas['OpenJobCounts']} open */
+export function openTotal(open) {
+  return Object.values(open).reduce((sum, number) => sum + number, 0);
+}
+
+/** @param {Schemas['Queue']} queue @returns {Cause[]} */
+export function queueCauses({ queue, partitions }) {
+  const troubled = partitions.filter(({ progress }) => !progress || progress.stall);
+  const more = troubled.length - CAUSES_MAX;
+  /** @type {(title: string, text: string, action?: string[]) => Cause} */
+  const warn = (title, text, action) => ({ level: 'warn', title, text, action });
+  return [
+    ...queue.topics.filter((topic) => topic.topic_id === null).map(({ name }) => (
+      warn(`Topic ${shown(name)} does not exist.`, 'If it is created again, the queue reads it from its start.')
+    )),
+    ...troubled.slice(0, CAUSES_MAX).map(({ topic, partition, progress, error }) => (progress
+      ? warn(`${shown(topic)} / ${partition} is stalled.`, sentence(progress.stall ?? ''))
+      : warn(`The state of ${shown(topic)} / ${partition} is unknown.`, sentence(error ?? ''), ['Show partitions', href(['topics', topic, 'partitions'])])
+    )),
+    ...(more > 0 ? [warn(`And ${plural(more, 'more partition')}.`, 'The table of partitions has the reasons.')] : []),
+  ];
+}
