@@ -12,7 +12,7 @@ from .registry import check
 
 PROGRAMS = SUITE / "programs"
 # Version of the current Java client and of Kafka's tools. The versions of the Go clients are in `programs/go/*.mod`.
-KAFKA = "4.3.0"
+KAFKA = "4.4.0"
 CONFLUENT_KAFKA = ["confluent-kafka==2.16.2"]
 KAFKA_PYTHON = ["kafka-python==3.0.13", "lz4==4.4.5", "zstandard==0.26.0", "python-snappy==0.7.3", "cramjam==2.15.0"]
 AIOKAFKA = ["aiokafka==0.15.0", "cramjam==2.15.0"]
@@ -103,9 +103,16 @@ CLIENTS = [
     ),
 ]
 
+# Their programs have the modes `accept` and `work`. `renew`: can renew a lock.
+SHARE_CONSUMERS = [
+    Client("confluent-kafka", lambda: python(CONFLUENT_KAFKA, PROGRAMS / "python/with_share_consumer.py"), set()),
+    Client("franz-go", lambda: [packages.go_build(PROGRAMS / "go", "franz-go")], {"renew"}),
+    Client("java-4", lambda: java(KAFKA, PROGRAMS / "java/ShareClient.java"), {"renew"}),
+]
 
-def check_each_client(name, needs=None, **options):
-    """Registers `function(context, driver)` as `CLIENT/name` for each client with the feature `needs`.
+
+def check_each_client(name, needs=None, among=CLIENTS, **options):
+    """Registers `function(context, driver)` as `CLIENT/name` for each client of `among` with the feature `needs`.
 
     A client that `lacks` something of that name has no such check. `options` go to every start of the client's program.
     """
@@ -114,7 +121,7 @@ def check_each_client(name, needs=None, **options):
         def run(client, context):
             return function(context, Driver(context, client, options))
 
-        for client in CLIENTS:
+        for client in among:
             if (needs is None or needs in client.features) and name not in client.lacks:
                 check(f"{client.name}/{name}")(functools.partial(run, client))
         return function

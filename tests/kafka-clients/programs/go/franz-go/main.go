@@ -24,7 +24,9 @@ var codecs = map[string]kgo.CompressionCodec{
 }
 
 func main() {
-	cli.Main(map[string]func(context.Context){"produce": produce, "consume": consume, "copy": copyRecords})
+	cli.Main(map[string]func(context.Context){
+		"produce": produce, "consume": consume, "copy": copyRecords, "accept": accept, "work": work,
+	})
 }
 
 func settings(more ...kgo.Opt) []kgo.Opt {

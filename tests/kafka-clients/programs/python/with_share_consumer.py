@@ -1,0 +1,58 @@
+"""The modes `accept` and `work` of the common command line with the share consumer of confluent-kafka."""
+
+from __future__ import annotations
+
+import time
+
+from cli import main, options, report, stopped
+from confluent_kafka import AcknowledgeType, KafkaException, Message, ShareConsumer
+
+
+def subscribed(settings: dict[str, str]) -> ShareConsumer:
+    consumer = ShareConsumer({"bootstrap.servers": options.bootstrap, "group.id": options.group} | settings)
+    consumer.subscribe([options.topic])
+    return consumer
+
+
+def poll(consumer: ShareConsumer) -> list[Message]:
+    records = list(consumer.poll(0.1))
+    for record in records:
+        if record.error():
+            raise KafkaException(record.error())
+    return records
+
+
+def accept() -> None:
+    with subscribed({}) as consumer:
+        while not stopped.is_set():
+            for record in poll(consumer):
+                report("record", record.partition(), record.offset(), record.key(), record.value())
+        # Closing alone would release the records of the last poll.
+        consumer.commit_sync()
+
+
+def outcome(record: Message) -> AcknowledgeType:
+    if record.value() == b"reject":
+        return AcknowledgeType.REJECT
+    if record.value() == b"release" or (record.value() == b"retry" and record.delivery_count() == 1):
+        return AcknowledgeType.RELEASE
+    return AcknowledgeType.ACCEPT
+
+
+def work() -> None:
+    with subscribed({"share.acknowledgement.mode": "explicit"}) as consumer:
+        while not stopped.is_set():
+            if not (records := poll(consumer)):
+                continue
+            for record in records:
+                report("job", record.partition(), record.offset(), record.delivery_count(), time.time_ns() // 10**6)
+            time.sleep(int(options.pause) / 1000)
+            for record in records:
+                consumer.acknowledge(record, outcome(record))
+            committed = {it.partition for it, error in consumer.commit_sync().items() if error is None}
+            for record in records:
+                if outcome(record) == AcknowledgeType.ACCEPT and record.partition() in committed:
+                    report("confirmed", record.partition(), record.offset())
+
+
+main(accept, work)
