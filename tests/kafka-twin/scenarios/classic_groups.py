@@ -65,7 +65,7 @@ def probe(twin: Twin, group: str, topic: Topic, member: Struct, instance: str | 
         sender = {"member_id": member_id, "group_instance_id": instance_id}
         twin.send("Heartbeat", group_id=group, generation_id=number, **sender)
         commit(twin, ANY_VERSION, group, topic, {0: offset}, generation_id_or_member_epoch=number, **sender)
-        transaction.commit_offsets(topic, {1: offset}, generation_id=number, **sender)
+        transaction.commit_offsets(topic, {1: offset}, generation_id_or_member_epoch=number, **sender)
         fetch(twin, (9, 99), group, topic, member={"member_id": member_id, "member_epoch": number})
         if offset > 0:
             fields = syncing(group, member, [], generation_id=number, **sender)

@@ -15,6 +15,7 @@ SOFTWARE = {"client_software_name": "twin", "client_software_version": "1.0"}
 
 ANY_SOFTWARE = Known("client names", "ApiVersions.error_code", "INVALID_REQUEST", "NONE")
 FIXED_FEATURES = Known("features", "ApiVersions.supported_features*")
+NO_VERSION_5 = Known("missing", "ApiVersions.api_keys[18].max_version", 5, 4)
 NO_LIFETIME = Known("logins", "SaslAuthenticate.session_lifetime_ms", flowstone=0)
 FAILS_LATER = Known("logins", "SaslAuthenticate.error_code", "SASL_AUTHENTICATION_FAILED", "NONE")
 CLOSED_AT_ONCE = Known("logins", "*.error_code", flowstone="CONNECTION_CLOSED")
@@ -24,12 +25,12 @@ REFUSED_WITH_A_CODE = Known("logins", "SaslAuthenticate.error_code", "CONNECTION
 def _essentials(response: Struct) -> None:
     """Keeps what does not depend on the APIs that a server has."""
     response["api_keys"] = [it for it in response.api_keys if it.api_key == 18]
-    used = ("group.version", "transaction.version")
+    used = ("group.version", "share.version", "transaction.version")
     response["finalized_features"] = [it for it in response.finalized_features if it.name in used]
     response["supported_features"] = [it for it in response.supported_features if it.name in used]
 
 
-@scenario(known=[FIXED_FEATURES])
+@scenario(known=[NO_VERSION_5, FIXED_FEATURES])
 def api_versions(twin: Twin) -> None:
     for version in [*twin.versions("ApiVersions"), 99]:
         twin.case(str(version))
@@ -74,7 +75,7 @@ def log_in(client: Client, mechanism: str, first: str, password: bytes = PASSWOR
     probe(client)
 
 
-@scenario(known=[NO_LIFETIME], loose=["auth_bytes"])
+@scenario(known=[NO_VERSION_5, NO_LIFETIME], loose=["auth_bytes"])
 def scram(twin: Twin) -> None:
     user = create_user(twin)
     for mechanism in MECHANISMS:
@@ -86,7 +87,7 @@ def scram(twin: Twin) -> None:
             log_in(twin.connect(sasl=True), mechanism, f"n,,n={user},r=nonce", b"wrong", version)
 
 
-@scenario(loose=["auth_bytes"])
+@scenario(known=[NO_VERSION_5], loose=["auth_bytes"])
 def odd_first_messages(twin: Twin) -> None:
     user = create_user(twin)
     for first in (
@@ -103,7 +104,7 @@ def odd_first_messages(twin: Twin) -> None:
         client.send("SaslAuthenticate", auth_bytes=first.encode(), known=[FAILS_LATER])
 
 
-@scenario(known=[NO_LIFETIME], loose=["auth_bytes"])
+@scenario(known=[NO_VERSION_5, NO_LIFETIME], loose=["auth_bytes"])
 def odd_order(twin: Twin) -> None:
     user, other = create_user(twin), create_user(twin, ["SCRAM-SHA-512"])
     for version in twin.versions("SaslHandshake"):

@@ -105,7 +105,7 @@ def use_offsets(twin: Twin, group: str, topic: Topic, member: str, epoch: Any, *
     commit(twin, (9, 99), group, topic, {0: 1}, **sender, **options)
     fetch(twin, (9, 99), group, topic, (1,), {"member_id": member, "member_epoch": epoch}, **options)
     transaction = Transaction(twin, group, 4)
-    transaction.commit_offsets(topic, {0: 1}, member_id=member, generation_id=epoch, **options)
+    transaction.commit_offsets(topic, {0: 1}, **sender, **options)
     transaction.end(False)
 
 

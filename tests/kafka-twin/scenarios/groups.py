@@ -182,13 +182,14 @@ def offsets_in_transactions(twin: Twin) -> None:
             transaction.commit_offsets(topic, {2: 1}, "x" * 4097)
             transaction.commit_offsets(missing_topic(twin), {0: 1})
             if version >= 3:
-                transaction.commit_offsets(topic, {2: 1}, member_id="a", generation_id=1)
+                transaction.commit_offsets(topic, {2: 1}, member_id="a", generation_id_or_member_epoch=1)
             for require_stable in (False, True):
                 fetch(twin, (7, 99), group, topic, (0, 1, 2), require_stable=require_stable)
                 fetch(twin, (7, 99), group, None, require_stable=require_stable)
             transaction.end(committed)
             fetch(twin, (2, 99), group, None)
-    Transaction(twin, twin.name("unknown"), 4).commit_offsets(topic, {0: 1}, member_id="a", generation_id=1)
+    unknown = Transaction(twin, twin.name("unknown"), 4)
+    unknown.commit_offsets(topic, {0: 1}, member_id="a", generation_id_or_member_epoch=1)
 
 
 @scenario()

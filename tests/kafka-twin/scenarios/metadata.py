@@ -10,6 +10,7 @@ from twin import Known, Struct, Twin, scenario
 INVALID_NAMES = ("", ".", "..", "a b", "ä", "x" * 250)
 AT_ONCE = Known("new topics", "Metadata.topics.error_code", kafka="UNKNOWN_TOPIC_OR_PARTITION", flowstone="NONE")
 READ_ONLY = Known("internal topics", "*[__*].topic_authorized_operations", kafka=3576)
+NO_SHARE_STATE = Known("internal topics", "*[*__share_group_state]*")
 EMPTY_NAME = Known("malformed requests", "DescribeTopicPartitions.topics.error_code", kafka="UNKNOWN_SERVER_ERROR")
 OPERATIONS = {"include_topic_authorized_operations": True, "include_cluster_authorized_operations": True}
 
@@ -27,7 +28,7 @@ def metadata(twin: Twin, version: Any, names: list[str], **more: Any) -> None:
     twin.send("Metadata", version, topics=topics, allow_auto_topic_creation=False, view=without_own_layout, **more)
 
 
-@scenario()
+@scenario(known=[NO_SHARE_STATE])
 def by_name(twin: Twin) -> None:
     names = [twin.topic(partitions).name for partitions in (1, 3)]
     for version in twin.versions("Metadata"):

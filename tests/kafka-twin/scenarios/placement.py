@@ -6,6 +6,8 @@ from typing import Any
 
 from twin import Struct, Twin, scenario
 
+from .metadata import NO_SHARE_STATE
+
 ODD_NAMES = ("", "a b", "__cluster_metadata")
 
 
@@ -24,7 +26,7 @@ def elections(twin: Twin) -> None:
 
     for version in twin.versions("ElectLeaders"):
         for kind in (0, 1):
-            elect(version, kind, None, view=without_audit)
+            elect(version, kind, None, view=without_audit, known=[NO_SHARE_STATE])
             elect(version, kind, [])
             elect(version, kind, [(topic, [])])
             elect(version, kind, [(topic, [0, 1, 0, 2, -1])], words=f"No such partition as {topic}-2")

@@ -6,6 +6,8 @@ from typing import Any, Optional
 
 from twin import Known, Struct, Twin, scenario
 
+from .metadata import NO_SHARE_STATE
+
 SET, DELETE, APPEND, SUBTRACT = range(4)
 TOPIC, BROKER, LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 Resource = tuple[int, str]
@@ -17,6 +19,7 @@ MORE_VALUES = Known("values of settings", "*AlterConfigs.*.error_code", kafka="I
 INHERITED_LIST = Known("values of settings", "DescribeConfigs.*.value", kafka="delete,compact", flowstone="compact")
 LARGE_BATCHES = Known("values of settings", "*[*].error_code", kafka="NONE", flowstone="INVALID_CONFIG")
 ABOVE_MAJORITY = Known("`acks=all`", "*AlterConfigs.*.error_code", kafka="NONE", flowstone="INVALID_CONFIG")
+NOT_OF_QUEUES = Known("settings of groups", "*AlterConfigs.*.error_code", "NONE", "INVALID_CONFIG")
 FIXED = Known("broker settings", "*AlterConfigs.*.error_code", kafka="NONE")
 SIZES = Known("new topics", "*AlterConfigs.*.error_code", kafka="INVALID_REQUEST", flowstone="NONE")
 SAME_ON_ALL = Known("broker settings", "DescribeConfigs.*.read_only", kafka=False, flowstone=True)
@@ -42,6 +45,7 @@ KEYS: dict[str, tuple[str | None, list[str]]] = {
     "compression.type": ("compression.type", ["zstd", "producer", " uncompressed", "", "rar"]),
     "compression.zstd.level": ("compression.zstd.level", ["22", "-131072", "23", "-131073"]),
     "delete.retention.ms": ("log.cleaner.delete.retention.ms", ["0", LONG_MAX, "-1"]),
+    "errors.deadletterqueue.group.enable": (None, FLAGS),
     "file.delete.delay.ms": ("log.segment.delete.delay.ms", ["1000", "0", "-1"]),
     "flush.messages": ("log.flush.interval.messages", ["1", "0", *NOT_NUMBERS]),
     "flush.ms": ("log.flush.interval.ms", ["+05", "0", "-1"]),
@@ -51,6 +55,7 @@ KEYS: dict[str, tuple[str | None, list[str]]] = {
     "local.retention.bytes": ("log.local.retention.bytes", ["1", "-2", "-3"]),
     "local.retention.ms": ("log.local.retention.ms", ["1", "-1", "-3"]),
     "max.compaction.lag.ms": ("log.cleaner.max.compaction.lag.ms", [LONG_MAX, "1", "0"]),
+    "max.decompressed.message.bytes": ("max.decompressed.message.bytes", ["2000000", "1", "0", str(2**31 - 1)]),
     "max.message.bytes": ("message.max.bytes", ["2000000", "0", "1", "-1", str(2**31)]),
     "message.timestamp.after.max.ms": ("log.message.timestamp.after.max.ms", [LONG_MAX, "0", "-1"]),
     "message.timestamp.before.max.ms": ("log.message.timestamp.before.max.ms", ["86400000", "0", "-1"]),
@@ -62,6 +67,8 @@ KEYS: dict[str, tuple[str | None, list[str]]] = {
     "min.compaction.lag.ms": ("log.cleaner.min.compaction.lag.ms", ["1", LONG_MAX, "-1"]),
     "min.insync.replicas": ("min.insync.replicas", ["1", "01", "0"]),
     "preallocate": ("log.preallocate", ["false", *FLAGS]),
+    "remote.copy.lag.bytes": ("log.remote.copy.lag.bytes", ["0", "-1", "-2"]),
+    "remote.copy.lag.ms": ("log.remote.copy.lag.ms", ["0", "-1", "-2"]),
     "remote.log.copy.disable": (None, FLAGS),
     "remote.log.delete.on.disable": (None, FLAGS),
     "remote.storage.enable": (None, ["false", "true"]),
@@ -91,9 +98,9 @@ def change(twin: Twin, resource: Resource, edits: list[Edit], version: Any = (0,
     return twin.send("IncrementalAlterConfigs", version, resources=[named(resource, configs=configs)], **more)
 
 
-def replace(twin: Twin, resource: Resource, values: dict[str, Any], version: Any = (0, 99), **more: Any) -> None:
+def replace(twin: Twin, resource: Resource, values: dict[str, Any], version: Any = (0, 99), **more: Any) -> Struct:
     configs = [{"name": key, "value": value} for key, value in values.items()]
-    twin.send("AlterConfigs", version, resources=[named(resource, configs=configs)], **more)
+    return twin.send("AlterConfigs", version, resources=[named(resource, configs=configs)], **more)
 
 
 @scenario(known=[OWN_KEY])
@@ -183,14 +190,14 @@ def odd_resources(twin: Twin) -> None:
         # No resource is named twice, because Kafka 4.3 never responds to that.
         twin.send(api, resources=[named(it, configs=[]) for it in (topic, missing)])
     describe(twin, topic)
-    for resource in ((LOGGER, "1"), (GROUP, twin.name("group")), (CLIENT_METRICS, twin.name("metrics"))):
+    for resource in ((LOGGER, "1"), (CLIENT_METRICS, twin.name("metrics"))):
         describe(twin, resource, known=[NO_SETTINGS])
     change(
         twin,
         (GROUP, twin.name("group")),
         [(SET, "consumer.session.timeout.ms", "50000")],
         validate_only=True,
-        known=[FIXED],
+        known=[NOT_OF_QUEUES],
     )
 
 
@@ -244,7 +251,7 @@ def listeners(twin: Twin) -> None:
     describe(twin, THIS_BROKER, keys, include_synonyms=False, known=[SAME_ON_ALL, OWN_LISTENERS, DERIVED])
 
 
-@scenario()
+@scenario(known=[NO_SHARE_STATE])
 def resources(twin: Twin) -> None:
     twin.topic()
     for version in twin.versions("ListConfigResources"):

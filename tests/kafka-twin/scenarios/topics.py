@@ -7,11 +7,12 @@ from typing import Any
 
 from twin import Batch, Known, Record, Twin, scenario
 
-from .metadata import INVALID_NAMES, metadata
+from .metadata import INVALID_NAMES, NO_SHARE_STATE, metadata
 from .settings import OWN_KEY
 
 SIMILAR_NAMES = Known("topic names", "CreateTopics.*error_code", kafka="INVALID_TOPIC_EXCEPTION", flowstone="NONE")
 INTERNAL = Known("internal topics", "Create*.error_code", kafka="NONE", flowstone="INVALID_TOPIC_EXCEPTION")
+RESERVED = Known("internal topics", "CreateTopics.*.error_code", "TOPIC_ALREADY_EXISTS", "INVALID_TOPIC_EXCEPTION")
 WAIT = {"timeout_ms": 30_000}
 
 
@@ -77,7 +78,7 @@ def refused_creation(twin: Twin) -> None:
     metadata(twin, (4, 99), [name])
     create(twin, 4, [counted(twin.name("a.b"))])
     create(twin, 4, [counted(twin.name("a_b"))], known=[SIMILAR_NAMES])
-    create(twin, 4, [counted("__share_group_state")], validate_only=True, known=[INTERNAL])
+    create(twin, 4, [counted("__share_group_state")], validate_only=True, known=[RESERVED])
 
 
 @scenario()
@@ -95,9 +96,10 @@ def more_partitions(twin: Twin) -> None:
         invalid: list[list[list[int]]] = [[], [[]], [[9]], [[1, 1]], [[1], [1]]]
         for brokers in invalid:
             grow(version, name, 3, brokers)
-        for missing in (twin.name("missing"), "__cluster_metadata", "__share_group_state", *INVALID_NAMES):
+        for missing in (twin.name("missing"), "__cluster_metadata", *INVALID_NAMES):
             grow(version, missing, 3)
         grow(version, "__consumer_offsets", 100, validate_only=True, known=[INTERNAL])
+        grow(version, "__share_group_state", 100, validate_only=True, known=[NO_SHARE_STATE])
         twin.send("CreatePartitions", version, topics=[{"name": name, "count": 9, "assignments": None}] * 2, **WAIT)
         grow(version, name, 9, validate_only=True)
         grow(version, name, 3)
@@ -110,7 +112,7 @@ def more_partitions(twin: Twin) -> None:
 def deletion(twin: Twin) -> None:
     for version in twin.versions("DeleteTopics"):
         gone, twice = twin.topic().name, twin.topic().name
-        odd = [twin.name("missing"), "__cluster_metadata", "__share_group_state", *INVALID_NAMES]
+        odd = [twin.name("missing"), "__cluster_metadata", *INVALID_NAMES]
         for names in ([gone, twice, twice, *odd], [gone], []):
             topics = [{"name": name} for name in names]
             twin.send("DeleteTopics", version, topic_names=names, topics=topics, **WAIT)

@@ -20,17 +20,28 @@ from .values import FLOWSTONE, KAFKA, SIDES, Struct, fields_named
 KAFKA_SETTINGS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "super.users": "User:ANONYMOUS",
+    "share.coordinator.state.topic.min.isr": 1,
+    "share.coordinator.state.topic.num.partitions": 1,
+    "share.coordinator.state.topic.replication.factor": 1,
     # Without a lifetime of logins, Kafka lets no client log in again on its connection.
     "listener.name.sasl_plaintext.scram-sha-512.connections.max.reauth.ms": 3_600_000,
     # Flowstone's defaults.
     "group.min.session.timeout.ms": 1000,
     "group.consumer.min.heartbeat.interval.ms": 1000,
     "group.consumer.heartbeat.interval.ms": 3000,
+    "group.share.min.heartbeat.interval.ms": 1000,
+    "group.share.heartbeat.interval.ms": 3000,
+    "errors.deadletterqueue.topic.name.prefix": "",
+    "group.share.min.record.lock.duration.ms": 1000,
+    "group.share.max.record.lock.duration.ms": 3_600_000,
     # These only make Kafka act sooner.
     "connection.failed.authentication.delay.ms": 0,
     "group.consumer.assignment.interval.ms": 0,
     "group.consumer.assignor.offload.enable": "false",
     "group.coordinator.append.linger.ms": 0,
+    "group.share.assignment.interval.ms": 0,
+    "group.share.assignor.offload.enable": "false",
+    "share.coordinator.append.linger.ms": 0,
     "controller.quorum.append.linger.ms": 0,
     "log.cleaner.backoff.ms": 200,
     "log.initial.task.delay.ms": 0,
@@ -78,6 +89,10 @@ class Servers:
         self._own[KAFKA].call("CreateTopics", 7, topics=[topic], timeout_ms=TIMEOUT * 1000)
         for side in SIDES:
             self._wait_for_coordinators(side)
+        if version != KAFKA_3_VERSION:
+            # This creates `__share_group_state`. The key is a group, a topic id and a partition.
+            key = f"{OWN_NAME}:{'A' * 21}Q:0"
+            self.wait_for(KAFKA, "FindCoordinator", 6, succeeded, coordinator_keys=[key], key_type=2)
 
     def connect(self, side: str, sasl: bool = False) -> Connection:
         return Connection(self.schemas, side, self._addresses[side][sasl])
@@ -122,9 +137,9 @@ class Servers:
             self._own[KAFKA].call("DeleteTopics", 5, topic_names=names, timeout_ms=TIMEOUT * 1000)
 
     def _served(self, side: str) -> dict[str, range]:
-        served = {
-            self.schemas.apis[it.api_key]: it for it in self._own[side].call("ApiVersions", 3, **SOFTWARE).api_keys
-        }
+        listed = self._own[side].call("ApiVersions", 3, **SOFTWARE).api_keys
+        # Kafka 3 has no definitions of the newest APIs.
+        served = {self.schemas.apis[it.api_key]: it for it in listed if it.api_key in self.schemas.apis}
         versions = {api: range(it.min_version, it.max_version + 1) for api, it in served.items()}
         # Both list the versions 0 to 2 of `Produce` for librdkafka's sake, and refuse them.
         return {**versions, "Produce": range(3, versions["Produce"].stop)}
