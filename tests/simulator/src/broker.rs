@@ -472,7 +472,8 @@ impl Running {
         inner.begin_with(first_writers);
         // Without an archive, the topics of coordinators are not internal, so that operators can move their partitions.
         let is_internal = matches!(kind, Kind::Transactions | Kind::Groups);
-        let control_format = if is_internal { ControlFormat::WithOffset } else { control_format };
+        let has_control_offsets = is_internal || plan.queue.as_ref().is_some_and(|queue| queue.has_control_offsets);
+        let control_format = if has_control_offsets { ControlFormat::WithOffset } else { control_format };
         assert!(
             control_format == ControlFormat::WithOffset || self.release >= feature_level::CONTROL_WITHOUT_OFFSET,
             "a broker of an older release is given a log that it cannot read: {tp}"
@@ -502,6 +503,7 @@ impl Running {
 /// compaction happens even in a short run.
 fn compaction(plan: &Plan, kind: Kind) -> Option<CompactionConfig> {
     let (tombstones_kept, dirty_per_mille_min) = match kind {
+        Kind::Records if plan.queue.as_ref().is_some_and(|queue| queue.is_compacted) => (plan.tombstones_kept(), 50),
         Kind::Records | Kind::Plain | Kind::Temporary | Kind::Copy | Kind::Mirror | Kind::Idle | Kind::Metadata => {
             return None;
         }

@@ -1,6 +1,7 @@
 //! Simulated producers, readers and other clients. Their requests and results are recorded in a history, which is
 //! checked for anomalies at the end of a run.
 
+pub(crate) mod appending;
 pub(crate) mod callers;
 pub(crate) mod keyed;
 pub(crate) mod members;
@@ -219,6 +220,7 @@ impl World {
         self.make_keyed();
         self.start_copiers();
         self.start_key_clients();
+        self.start_queue_clients();
     }
 
     fn add_producer(&mut self, group: usize, id: i64, kind: SenderKind, acks: Acks) {

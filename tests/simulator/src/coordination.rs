@@ -27,10 +27,12 @@ use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, ReportedLoss}
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable, Topic};
 use flowstone_coordination::metadata::upkeep;
 use flowstone_coordination::metadata::wanted_replica::{RestoredVoter, WantedReplica};
-use flowstone_coordination::partition_machine::{PartitionCommand, PartitionMachine, PartitionReply};
+use flowstone_coordination::partition_machine::{
+    PartitionCommand, PartitionMachine, PartitionReply, QueueCommand, QueueReply,
+};
 use flowstone_protocol::{
-    BatchHeader, BrokerId, ClusterId, ControlFormat, DirectoryId, Error, LeaderEpoch, Marker, Offset, ProducerId,
-    ReplicaId, Term, Timestamp, TopicId, TopicPartition, TransactionNumber, WritersState,
+    BatchHeader, BrokerId, ClusterId, ControlFormat, ControlType, DirectoryId, Error, LeaderEpoch, Marker, Offset,
+    ProducerId, ReplicaId, Term, Timestamp, TopicId, TopicPartition, TransactionNumber, WritersState,
 };
 use flowstone_replication::membership_plan::PlanStep;
 use flowstone_replication::{Admission, Commanded, GroupStatus, Health, Machine, MachineEntry, Start};
@@ -68,6 +70,14 @@ impl Answer {
         match self.0 {
             PartitionReply::Groups(reply) => reply,
             other => unreachable!("no group coordinator answers {other:?}"),
+        }
+    }
+
+    /// Returns the reply to a command about a partition's queues.
+    pub(crate) fn of_queues(self) -> QueueReply {
+        match self.0 {
+            PartitionReply::Queues(reply) => reply,
+            other => unreachable!("no partition answers {other:?} about its queues"),
         }
     }
 
@@ -219,6 +229,14 @@ impl Machine for LogMachine {
     fn command(&mut self, command: Command, now: Timestamp) -> Commanded<Self::Reply> {
         let Commanded { batch, reply } = self.0.command(command.0, now);
         Commanded { batch, reply: reply.map(Answer) }
+    }
+
+    fn control_entry(&self, command: &Command) -> Option<(ControlType, Bytes)> {
+        self.0.control_entry(&command.0)
+    }
+
+    fn control_appended(&mut self, ctype: ControlType, payload: &Bytes) {
+        self.0.control_appended(ctype, payload);
     }
 
     fn lead(&mut self, term: Term) {
@@ -467,6 +485,11 @@ impl Command {
             seed,
             validate_only: false,
         }))
+    }
+
+    /// Wraps a command about a partition's queues.
+    pub(crate) fn queues(command: QueueCommand) -> Self {
+        Self(PartitionCommand::Queues(command))
     }
 
     /// Returns the command that creates the topic of a coordinator.

@@ -24,10 +24,12 @@ macro_rules! counts {
 }
 
 impl Counts {
-    /// Returns the kinds of events that have not occurred: those of runs with the autopilot, or all others.
-    pub fn missing(&self, of_autopilot: bool) -> Vec<&'static str> {
+    /// Returns the kinds of events that have not occurred: those of runs with the autopilot for the `prefix`
+    /// `autopilot_`, those of runs with a queue for `queue_`, and all others for an empty one.
+    pub fn missing(&self, prefix: &str) -> Vec<&'static str> {
         let missing = self.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name);
-        missing.filter(|name| name.starts_with("autopilot_") == of_autopilot).collect()
+        let prefix_of = |name: &str| ["autopilot_", "queue_"].into_iter().find(|it| name.starts_with(it)).unwrap_or("");
+        missing.filter(|name| prefix_of(name) == prefix).collect()
     }
 }
 
@@ -321,4 +323,40 @@ counts! {
     autopilot_give_ups,
     /// Number of its actions that failed, because the controller was deposed or the plan was outdated.
     autopilot_actions_refused,
+    /// Number of committed entries of the queue.
+    queue_entries,
+    /// Number of such entries that a forced recovery has lost.
+    queue_entries_lost,
+    /// Number of records that were sent to workers.
+    queue_deliveries,
+    /// Number of those that had a delivery before.
+    queue_deliveries_repeated,
+    /// Number of those that came alone, because they may have crashed a worker.
+    queue_deliveries_alone,
+    /// Number of records that were counted as accepted.
+    queue_accepts,
+    /// Number of records that were counted as dead letters.
+    queue_dead_letters,
+    /// Number of records that a queue without dead letters has given up.
+    queue_records_dropped,
+    /// Number of offsets that were deleted before they were finished.
+    queue_records_removed,
+    /// Number of locks whose renewal was confirmed.
+    queue_renewals,
+    /// Number of times that a worker took its credit back.
+    queue_revocations,
+    /// Number of settlements that had lost a lock.
+    queue_settlements_refused,
+    /// Number of settlements that were sent again.
+    queue_settlements_resent,
+    /// Number of jobs that were settled after their partition was loaded again.
+    queue_settlements_at_new_leader,
+    /// Number of times that a partition was loaded with open records.
+    queue_takeovers,
+    /// Number of workers that a record has crashed.
+    queue_poison_crashes,
+    /// Number of seeks of the queue.
+    queue_seeks,
+    /// Number of transactions in the queue's topic that were aborted.
+    queue_transactions_aborted,
 }

@@ -60,7 +60,7 @@ impl Plan {
 }
 
 impl World {
-    /// Waits for the clients, lets the mirrors catch up, and judges mirrors and indexes. The faults must have ended.
+    /// Waits for the clients, lets the mirrors catch up, and judges mirrors, indexes and the queue. The faults must have ended.
     pub(crate) fn finish_features(&mut self) {
         self.wait_for_callers("the clients of mirrors and keys do not finish");
         if self.plan.mirror.is_some() {
@@ -68,6 +68,9 @@ impl World {
         }
         if self.plan.index.is_some() {
             self.finish_indexes();
+        }
+        if self.plan.queue.is_some() {
+            self.finish_queue();
         }
     }
 

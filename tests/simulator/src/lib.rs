@@ -20,7 +20,7 @@
 //! Reading order: [`Plan`] (settings of a run), [`World`] (the cluster and its queue of events), `faults` (what can go
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
 //! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index),
-//! `autopilot` (runs in which the cluster moves its replicas by itself).
+//! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers).
 
 #![forbid(unsafe_code)]
 
@@ -41,6 +41,7 @@ mod machine;
 mod mirror;
 mod network;
 mod plan;
+mod queues;
 mod scenario;
 mod scripted;
 mod tasks;
@@ -60,6 +61,7 @@ pub use mirror::{MirrorPlan, Promotion};
 #[doc(hidden)]
 pub use network::Weather;
 pub use plan::{Fault, Plan};
+pub use queues::QueuePlan;
 pub use scripted::Owner;
 pub use world::{Report, World, hear_panics, take_panic};
 

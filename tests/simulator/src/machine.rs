@@ -218,6 +218,14 @@ impl Machine for SimMachine {
         self.inner.command(command, now)
     }
 
+    fn control_entry(&self, command: &Command) -> Option<(ControlType, Bytes)> {
+        self.inner.control_entry(command)
+    }
+
+    fn control_appended(&mut self, ctype: ControlType, payload: &Bytes) {
+        self.inner.control_appended(ctype, payload);
+    }
+
     fn lead(&mut self, term: Term) {
         self.inner.lead(term);
         self.ears.hear(self.who, Heard::Leads);

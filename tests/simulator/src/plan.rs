@@ -15,6 +15,7 @@ use super::groups::{Kind, RESTORED_IDS};
 use super::index::{Cleanup, IndexPlan};
 use super::mirror::MirrorPlan;
 use super::network::Weather;
+use super::queues::QueuePlan;
 
 /// Kinds of faults that the simulator can cause. `docs/faults.md` describes how the cluster must react to each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +99,8 @@ pub enum Fault {
     StarveIndex,
     /// Turns a replica's key index off and on again.
     RemoveIndex,
-    /// Cuts a replica of a mirror's source off, and then destroys all others, so that the source loses records.
+    /// Cuts a replica of a mirror's source or of a queue's topic off, and then destroys all others, so that the topic
+    /// loses records.
     LoseRecords,
     /// Destroys a broker for good.
     LoseBroker,
@@ -262,6 +264,8 @@ pub struct Plan {
     pub index: Option<IndexPlan>,
     /// Settings of the autopilot and of the machines that it balances; `None` if it does not run.
     pub autopilot: Option<AutopilotPlan>,
+    /// Settings of the queue that reads the main topic; `None` if there is none.
+    pub queue: Option<QueuePlan>,
     /// Whether every event is printed.
     pub prints: bool,
 }
@@ -305,6 +309,7 @@ impl Plan {
             mirror: None,
             index: None,
             autopilot: None,
+            queue: None,
             prints: false,
         }
     }
@@ -375,6 +380,7 @@ impl Plan {
             mirror: None,
             index: None,
             autopilot: None,
+            queue: None,
             prints: false,
         }
     }
@@ -430,9 +436,9 @@ impl Plan {
         ClusterId::new(u128::from(self.seed))
     }
 
-    /// Returns whether the run has mirrors or a key index.
+    /// Returns whether the run has mirrors, a key index or a queue.
     pub(crate) fn has_features(&self) -> bool {
-        self.mirror.is_some() || self.index.is_some()
+        self.mirror.is_some() || self.index.is_some() || self.queue.is_some()
     }
 
     /// Returns whether the main topic has few and slow clients, because the run spends its time on something else.

@@ -34,6 +34,7 @@ use super::machine::{CommittedBody, CommittedEntry, Heard, Listener};
 use super::mirror::Mirroring;
 use super::network::{Network, Node};
 use super::plan::Plan;
+use super::queues::Queueing;
 use super::time::{LocalClock, RATE_ONE};
 use super::trace::Trace;
 use super::transcript::Transcripts;
@@ -111,6 +112,7 @@ pub struct World {
     pub(crate) mirroring: Mirroring,
     pub(crate) key_log: KeyLog,
     pub(crate) piloting: Piloting,
+    pub(crate) queueing: Queueing,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
     /// Raft appends and vote requests that a scenario test records to deliver again later, each with its sender and
@@ -171,6 +173,7 @@ impl World {
             mirroring: Mirroring::default(),
             key_log: KeyLog::default(),
             piloting: Piloting::new(&plan),
+            queueing: Queueing::default(),
             strikes: Strikes::default(),
             behind: None,
             copies: None,
@@ -477,7 +480,7 @@ impl World {
         if !self.recovering.is_empty() {
             self.look_for_recovered(&running);
         }
-        let mut has_news = false;
+        let (mut has_news, mut leads) = (false, false);
         for (who, what) in running.ears.take() {
             // A recovered replica replays its log while it is opened. Its entries are checked later, when the point is
             // known up to which earlier entries still count.
@@ -492,7 +495,7 @@ impl World {
                     has_news |= who.tp == METADATA;
                     self.on_committed(who.tp, &entry);
                 }
-                Heard::Leads => {}
+                Heard::Leads => leads = true,
             }
         }
         if let Some(view) = running.view.clone().filter(|_| has_news) {
@@ -559,6 +562,9 @@ impl World {
             self.brokers[broker].crashed = false;
         }
         self.brokers[broker].running = Some(running);
+        if leads {
+            self.drive_queue_server(broker);
+        }
     }
 
     /// Handles an entry that a replica reports as committed. Another replica may have reported it before.
@@ -579,6 +585,9 @@ impl World {
             if entry.header.data_records() > 0 {
                 self.with_records[group].insert(entry.base_offset, entry.next_offset());
             }
+        }
+        if self.plan.queue.is_some() {
+            self.on_committed_for_queue(tp, entry);
         }
         self.counts.controls_without_offset += u64::from(!entry.header.takes_offsets());
         // No reader of any replica can read records that retention has deleted. This is derived from the committed
@@ -637,6 +646,7 @@ impl World {
                 Ok(())
             });
             self.transcripts.recovered(who.tp, cut.index);
+            self.on_recovered_for_queue(who.tp, cut.index);
             self.committed[group].truncate(cut.index as usize + 1);
             self.with_records[group].split_off(&cut.offset);
             self.history.recovered(self.logs[group], cut.offset);

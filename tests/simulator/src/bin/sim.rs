@@ -49,7 +49,7 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
-    /// Run only seeds with these features (`mirrors,keys`, one of them, or `autopilot`); by default, some seeds have the first two.
+    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot` or `queues`); by default, some seeds have the first two.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
     with: Vec<Feature>,
     /// Number of seeds to run in parallel.
@@ -72,6 +72,8 @@ enum Feature {
     Keys,
     /// The autopilot. Such runs have no other feature.
     Autopilot,
+    /// A queue with its workers. Such runs have no other feature.
+    Queues,
 }
 
 impl Arguments {
@@ -79,6 +81,7 @@ impl Arguments {
         let (has_mirror, has_index) = (self.with.contains(&Feature::Mirrors), self.with.contains(&Feature::Keys));
         let mut plan = match (self.coordinators, self.archive) {
             _ if self.with.contains(&Feature::Autopilot) => Plan::with_autopilot(seed),
+            _ if self.with.contains(&Feature::Queues) => Plan::with_queue(seed),
             _ if has_mirror || has_index => Plan::with_features(seed, has_mirror, has_index),
             (Some(_), _) => Plan::plain(seed),
             (None, Some(true)) => Plan::archived(seed),
@@ -131,7 +134,15 @@ fn main() -> std::process::ExitCode {
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 fn bugs_named(names: &str) -> Vec<Bug> {
     let is_named = |bug: &Bug| names.split('+').any(|name| format!("{bug:?}").eq_ignore_ascii_case(name));
-    let all = [&Bug::ALL[..], &Bug::OF_JOURNAL, &Bug::OF_ARCHIVE, &Bug::OF_MIRRORS, &Bug::OF_KEYS, &Bug::OF_AUTOPILOT];
+    let all = [
+        &Bug::ALL[..],
+        &Bug::OF_JOURNAL,
+        &Bug::OF_ARCHIVE,
+        &Bug::OF_MIRRORS,
+        &Bug::OF_KEYS,
+        &Bug::OF_AUTOPILOT,
+        &Bug::OF_QUEUES,
+    ];
     all.concat().into_iter().filter(is_named).collect()
 }
 
@@ -143,6 +154,7 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
         Feature::Mirrors => Bug::OF_MIRRORS.to_vec(),
         Feature::Keys => Bug::OF_KEYS.to_vec(),
         Feature::Autopilot => Bug::OF_AUTOPILOT.to_vec(),
+        Feature::Queues => Bug::OF_QUEUES.to_vec(),
     };
     let all = match arguments.archive {
         _ if !arguments.with.is_empty() => arguments.with.iter().flat_map(of_feature).collect(),
@@ -235,13 +247,17 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
         counts.torn_files,
     );
     // If there are few seeds or some faults are excluded, events may be missing without a reason for concern.
-    let has_autopilot = arguments.with.contains(&Feature::Autopilot);
+    let prefix = match arguments.with[..] {
+        [Feature::Autopilot] => "autopilot_",
+        [Feature::Queues] => "queue_",
+        _ => "",
+    };
     let is_whole = arguments.only.is_empty()
         && arguments.without.is_empty()
         && arguments.coordinators.or(arguments.archive).is_none()
-        && (arguments.with.is_empty() || has_autopilot)
+        && (arguments.with.is_empty() || !prefix.is_empty())
         && seeds >= VACUOUS_FROM;
-    let missing = counts.missing(has_autopilot);
+    let missing = counts.missing(prefix);
     let is_vacuous = is_whole && !missing.is_empty();
     if is_vacuous {
         println!("VACUOUS: never seen: {}", missing.join(", "));

@@ -1,4 +1,4 @@
-//! [`Host`]: a broker's part of mirrors and key indexes. It serves the calls of clients, and runs background work.
+//! [`Host`]: a broker's part of mirrors, key indexes and queues. It serves the calls of clients, and runs background work.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use flowstone_storage::ReadError;
 use crate::broker::process::{Process, reply_to};
 use crate::index::Indexes;
 use crate::mirror::Reports;
+use crate::queues::Inbox;
 use crate::tasks::Tasks;
 use crate::world::World;
 
@@ -30,6 +31,8 @@ pub(crate) struct Hosting {
     calls: Tasks,
     /// The tasks that follow logs. They are apart, so that they can starve while calls are served.
     pub(crate) followers: Tasks,
+    /// The way to the queue's server; `None` in a run without a queue.
+    pub(crate) queue: Option<Inbox>,
 }
 
 impl Hosting {
@@ -77,7 +80,8 @@ impl World {
             indexes: Indexes::new(&self.plan),
             reports: Reports::default(),
         };
-        running.host = Some(Hosting { host, calls: Tasks::default(), followers: Tasks::default() });
+        running.host = Some(Hosting { host, calls: Tasks::default(), followers: Tasks::default(), queue: None });
+        self.start_queue_server(broker);
     }
 
     pub(crate) fn hosting(&mut self, broker: usize) -> Option<&mut Hosting> {
@@ -97,6 +101,7 @@ impl World {
         if let Some(hosting) = self.hosting(broker) {
             hosting.host.set_writers();
             self.reconcile_indexes(broker);
+            self.drive_queue_server(broker);
         }
     }
 }

@@ -162,6 +162,7 @@ impl Answer {
             },
             PartitionReply::Metadata(_)
             | PartitionReply::Schemas(_)
+            | PartitionReply::Queues(_)
             | PartitionReply::Producers(_)
             | PartitionReply::Admission(_) => Answered::Other,
         }

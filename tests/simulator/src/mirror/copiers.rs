@@ -149,6 +149,7 @@ fn send(
                 Answer::Fetched(answer)
             }
             Request::Schemas => unreachable!("no source has a registry here"),
+            Request::CopyQueue(_) => unreachable!("no source has a queue here"),
             Request::Mirror => Answer::Mirror(destination::list(&caller).await),
             Request::Read { tp, offsets, .. } => Answer::Read(destination::read(&caller, tp, offsets).await),
             Request::Create(request) => Answer::Done(destination::create(&caller, request).await),

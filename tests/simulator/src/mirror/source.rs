@@ -112,7 +112,7 @@ pub(super) async fn groups(caller: &Caller, stable: bool) -> source::Result<Grou
             let (topic, metadata) = (Kind::Records.topic().to_owned(), String::new());
             offsets.extend(offset.map(|offset| GroupOffset { topic, partition: tp.partition, offset, metadata }));
         }
-        Ok(Vec::from_iter((!offsets.is_empty()).then(|| Group { name: GROUP.to_owned(), offsets })))
+        Ok(Vec::from_iter((!offsets.is_empty()).then(|| Group { name: GROUP.to_owned(), offsets, queue: None })))
     });
     groups.await.map(|read| Groups { read, unread: Vec::new() }).map_err(refusal)
 }

@@ -5,6 +5,7 @@
 //! - `archive`: the same for uploads, backups and sweeps.
 //! - `features`: the same for mirrors and the key index.
 //! - `autopilot`: seeds with the autopilot, and its injected bugs.
+//! - `queues`: the same with a queue.
 //! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
 //!   the other tests are not affected.
 
@@ -21,5 +22,6 @@ mod journal_model;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod known_seeds;
 mod panics;
+mod queues;
 mod scenarios;
 mod simulator;

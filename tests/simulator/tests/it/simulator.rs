@@ -75,5 +75,5 @@ fn every_seed_holds_and_replays_exactly() {
 
 /// Returns the kinds of events that have not occurred.
 fn missing(counts: &Counts) -> Vec<&'static str> {
-    counts.missing(false)
+    counts.missing("")
 }

@@ -1,0 +1,171 @@
+//! Runs the real dispatcher of a queue on the leaders of the main topic, and judges what its workers get.
+//!
+//! | module | job |
+//! |---|---|
+//! | `server` | a broker's shell around the dispatcher |
+//! | `producers` | writes jobs, and seeks |
+//! | `workers` | works on jobs, and fails in every way |
+//! | `connections` | carries messages between workers and servers |
+//! | `judge` | judges deliveries and answers by what workers can see |
+//! | `ledger` | follows the committed entries, and asks why each record is finished |
+//!
+//! The second topic takes the dead letters.
+
+mod connections;
+mod judge;
+mod ledger;
+mod producers;
+mod server;
+mod workers;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flowstone_protocol::Offset;
+use flowstone_queues::{Generation, Rules, WorkerId};
+use flowstone_random::Random;
+
+use self::connections::Connection;
+use self::judge::Judge;
+use self::ledger::Ledger;
+pub(crate) use self::server::Inbox;
+use self::workers::Worker;
+use crate::invariants::Held;
+use crate::network::Weather;
+use crate::plan::{Fault, Plan};
+use crate::world::World;
+
+/// Time in which the workers must finish all records once the faults have ended.
+const DRAINED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Settings of a run's queue.
+#[derive(Debug, Clone)]
+pub struct QueuePlan {
+    /// The queue's own settings.
+    pub rules: Rules,
+    /// Number of workers for each partition.
+    pub workers: usize,
+    /// Share of the workers, in thousandths, that use Kafka's protocol.
+    pub kafka_permille: u64,
+    /// Whether the topic gets transactions.
+    pub has_transactions: bool,
+    /// Whether an operator moves the queue to other offsets.
+    pub has_seeks: bool,
+    /// Whether the topic gets a record that crashes every worker.
+    pub has_poison: bool,
+    /// Whether that record is the only thing that goes wrong.
+    pub is_calm: bool,
+    /// Whether the topic may lose committed entries. Then the queue only promises to skip no record that is left.
+    pub may_lose_entries: bool,
+    /// Whether the topic is compacted.
+    pub is_compacted: bool,
+    /// Whether the topic's control batches take offsets.
+    pub has_control_offsets: bool,
+}
+
+/// All that a run knows about its queue, apart from the servers.
+#[derive(Default)]
+pub(crate) struct Queueing {
+    /// The start offset of each partition for each seek. The first seek has generation 2.
+    seeks: Vec<Vec<Offset>>,
+    workers: Vec<Worker>,
+    connections: BTreeMap<WorkerId, Connection>,
+    judge: Judge,
+    ledger: Ledger,
+}
+
+impl Queueing {
+    fn generation(&self) -> Generation {
+        Generation(self.seeks.len() as u64 + 1)
+    }
+
+    /// Returns where a generation begins in a partition.
+    fn start(&self, generation: Generation, partition: usize) -> Offset {
+        generation.0.checked_sub(2).map_or(Offset::ZERO, |seek| self.seeks[seek as usize][partition])
+    }
+}
+
+impl Plan {
+    /// Derives random settings from a seed, for a short run with a queue.
+    pub fn with_queue(seed: u64) -> Self {
+        let (mut plan, mut random) = (Self::with_features(seed, false, false), Random::for_purpose(seed, 45));
+        let is_calm = random.one_in(10);
+        let may_lose_entries = !is_calm && plan.archive.is_none() && random.one_in(8);
+        let queue = QueuePlan {
+            rules: Rules {
+                lock: Duration::from_millis([400, 700][random.index(2)]),
+                deliveries_max: if is_calm { 4 } else { [2, 3, 4][random.index(3)] },
+                locks_max: [6, 100][random.index(2)],
+                backoff: Duration::from_millis([0, 0, 40][random.index(3)]),
+                is_ordered: random.one_in(2),
+                has_dead_letters: !random.one_in(3),
+            },
+            workers: 2 + random.index(2),
+            kafka_permille: [0, 300, 700][random.index(3)],
+            has_transactions: !may_lose_entries && random.one_in(2),
+            has_seeks: !may_lose_entries && random.one_in(3),
+            has_poison: is_calm || random.one_in(4),
+            is_calm,
+            may_lose_entries,
+            is_compacted: !may_lose_entries && plan.archive.is_none() && random.one_in(6),
+            has_control_offsets: random.one_in(3),
+        };
+        (plan.groups, plan.plain_groups) = (1 + usize::from(random.one_in(4)), queue.rules.has_dead_letters.into());
+        plan.faulty_for = Duration::from_secs(2 + random.below(2));
+        let has_delays = random.one_in(2);
+        plan.faults.retain(|fault| *fault != Fault::LoseMajority && !(has_delays && *fault == Fault::ClockJump));
+        // Only a transfer is quick enough for a lock to outlive its leader.
+        plan.faults.extend(vec![Fault::Transfer; 1 + plan.faults.len() / 3]);
+        if may_lose_entries {
+            plan.faults = vec![Fault::LoseRecords, Fault::LoseRecords, Fault::KillMany, Fault::Transfer, Fault::Trim];
+            (plan.relaxed, plan.fault_gap) = (random.one_in(2), Duration::from_millis(400));
+        }
+        if is_calm {
+            (plan.faults, plan.weather) = (Vec::new(), Weather::CALM);
+        }
+        plan.queue = Some(queue);
+        plan
+    }
+}
+
+impl World {
+    fn queue_plan(&self) -> &QueuePlan {
+        self.plan.queue.as_ref().expect("the run has a queue")
+    }
+
+    pub(crate) fn start_queue_clients(&mut self) {
+        if self.plan.queue.is_some() {
+            self.start_job_producers();
+            self.start_workers();
+        }
+    }
+
+    /// Cuts a replica of the queue's first partition off, and a little later destroys all others.
+    pub(crate) fn lose_queue_entries(&mut self) {
+        let Some(survivor) = self.groups[0].wanted.last().map(|place| place.broker) else { return };
+        self.sever(&[survivor], true);
+        let after = self.random.millis(100, 800);
+        self.later(after, move |world| {
+            world.lose_majority(0);
+            world.sever(&[survivor], false);
+        });
+    }
+
+    /// Waits until the workers have finished every record. The producers must have ended.
+    pub(crate) fn finish_queue(&mut self) {
+        let until = self.now + DRAINED_WITHIN;
+        while let Some(unfinished) = self.unfinished_jobs().filter(|_| self.broken().is_none()) {
+            if self.now >= until {
+                return self.fail(&format!("queue: stuck: {unfinished}"));
+            }
+            self.run_for(Duration::from_millis(50));
+        }
+    }
+
+    /// Ends the run if a guarantee of the queue does not hold.
+    fn require(&mut self, held: Held) {
+        if let Err(what) = held {
+            self.fail(&format!("queue: {what}"));
+        }
+    }
+}
