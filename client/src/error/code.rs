@@ -244,7 +244,7 @@ error_codes! {
     SchemaReferenced = 132,
     /// There is no such queue.
     UnknownQueue = 140,
-    /// A queue or a consumer group has this name already.
+    /// A queue has this name already.
     QueueAlreadyExists = 141,
     /// The job's lock has expired, or the queue was moved. Another worker may have the job.
     LockLost = 142,

@@ -53,7 +53,7 @@ impl Job {
         self.delivered.deliveries
     }
 
-    /// Returns whether the record may have crashed an earlier worker. No other job of this worker runs beside it.
+    /// Returns whether the record may have crashed an earlier worker. The worker starts no other job while it runs.
     pub fn is_alone(&self) -> bool {
         self.delivered.is_alone
     }

@@ -84,11 +84,11 @@ enum Phase {
 /// A record that must be the worker's only one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Alone {
-    /// It is the only prefetched record, and waits until the worker has no other lock.
+    /// It is the only prefetched record, and waits until the worker has no other lock, or only those of long jobs.
     Waiting,
     /// It has been free to start since this time.
     Ready(Duration),
-    Running,
+    Running(Receipt),
 }
 
 #[derive(Debug)]
@@ -113,6 +113,8 @@ pub(super) struct Machine {
     /// When the last job started, if the program has found no job since.
     started_at: Option<Duration>,
     alone: Option<Alone>,
+    /// From this time on, all running jobs count as long ones.
+    long_from: Duration,
     /// When the worker stops waiting for brokers that do not answer, before it ends or starts a job alone.
     patient_until: Duration,
     linger_until: Option<Duration>,
@@ -157,6 +159,7 @@ impl Machine {
             is_asking: false,
             started_at: None,
             alone: None,
+            long_from: Duration::ZERO,
             patient_until: Duration::ZERO,
             linger_until: None,
             revokes: false,
@@ -216,7 +219,7 @@ impl Machine {
     pub(super) fn finish(&mut self, receipt: Receipt, outcome: Outcome, reply: Reply, now: Duration) {
         self.running -= 1;
         self.locks.remove(&receipt);
-        self.alone.take_if(|alone| *alone == Alone::Running);
+        self.alone.take_if(|alone| *alone == Alone::Running(receipt));
         self.patient_until = now + self.settings.patience;
         self.send(receipt, outcome, reply, now);
         if self.running == 0 && self.prefetched.is_empty() {
@@ -283,7 +286,8 @@ impl Machine {
             let waits = self.phase == Phase::Stopped || self.alone == Some(Alone::Waiting);
             let patient_until = (waits && self.patient_until > now).then_some(self.patient_until);
             let times = [self.credits.wake_at(), self.locks.wake_at(), self.outbox.wake_at(), self.give_back_at()];
-            times.into_iter().chain([patient_until]).flatten().min()
+            let long_from = (self.alone == Some(Alone::Waiting) && self.long_from > now).then_some(self.long_from);
+            times.into_iter().chain([patient_until, long_from]).flatten().min()
         });
         self.needs_poll = false;
         effects

@@ -21,8 +21,8 @@ const LEADERS_WAIT: Duration = Duration::from_secs(1);
 /// second, and then prefetches less.
 ///
 /// A record that may have crashed an earlier worker [runs alone](Job::is_alone): it comes only after all earlier jobs
-/// are settled, and no job comes until it is. So do not keep a job unsettled while waiting for further ones without a
-/// time limit.
+/// are settled or have run for 10 s, and no job comes until it is settled. So do not keep a job unsettled while waiting
+/// for further ones without a time limit.
 ///
 /// Dropping the worker [stops](Self::stop) it.
 pub struct Worker {

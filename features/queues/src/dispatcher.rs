@@ -15,6 +15,9 @@ use crate::settlement::Settlement;
 use crate::status::PartitionStatus;
 use crate::workers::{Departure, Reach, Worker, WorkerId, WorkerKind, Workers};
 
+/// Maximum number of waiting workers for which a delivery leaves records.
+const SHARERS_MAX: usize = 64;
+
 /// Decides which worker of one queue gets which record, in all partitions that a broker leads.
 ///
 /// Methods only change the state. After any number of them, [`Self::poll`] returns what to do. So all that happens
@@ -33,6 +36,8 @@ pub struct Dispatcher {
     served: Option<TopicPartition>,
     /// A worker that gets no further records, so that it becomes free for one that must come alone.
     reserved: Option<WorkerId>,
+    /// When that worker is free at the latest.
+    reserved_until: Option<Duration>,
     /// Workers whose revocation is not confirmed yet.
     revoking: Vec<WorkerId>,
     sheds: bool,
@@ -51,6 +56,7 @@ impl Dispatcher {
             loads: 0,
             served: None,
             reserved: None,
+            reserved_until: None,
             revoking: Vec::new(),
             sheds: false,
         }
@@ -187,7 +193,7 @@ impl Dispatcher {
 
     /// Returns the monotonic time of the next poll, if nothing happens before.
     pub fn wake_at(&self) -> Option<Duration> {
-        self.partitions.values().filter_map(Partition::wake_at).min()
+        self.partitions.values().filter_map(Partition::wake_at).chain(self.reserved_until).min()
     }
 
     /// Returns the state of a loaded partition, with up to `jobs_max` of its oldest open records.
@@ -200,7 +206,7 @@ impl Dispatcher {
         self.workers.get(worker).map_or(0, |worker| worker.locks)
     }
 
-    /// Gives the records that must come alone to workers without locks. If some remain, reserves a worker for them.
+    /// Gives the records that must come alone to free workers. If some remain, reserves a worker for them.
     fn deal_suspects(&mut self, now: Now) {
         let reserved = self.reserved.take();
         let (partitions, mut context) = self.split(now);
@@ -208,20 +214,22 @@ impl Dispatcher {
         for partition in partitions.values_mut() {
             let tp = partition.slot().tp;
             while partition.has_suspects(context.rules) {
-                let least_busy = context.workers.waiting_for(tp).min_by_key(|(_, worker)| worker.locks);
-                let least_busy = least_busy.map(|(id, worker)| (id, worker.locks));
-                if !least_busy.is_some_and(|(id, locks)| locks == 0 && partition.lock_suspect(id, &mut context)) {
-                    candidates.push((tp, least_busy.map(|(id, _)| id)));
+                let first = context.workers.waiting_for(tp).min_by_key(|(_, worker)| (worker.free_at(), worker.locks));
+                let first = first.map(|(id, worker)| (id, worker.free_at() <= now.monotonic));
+                if !first.is_some_and(|(id, is_free)| is_free && partition.lock_suspect(id, &mut context)) {
+                    candidates.push((tp, first.map(|(id, _)| id)));
                     break;
                 }
             }
         }
-        // A busy worker stays reserved even without credit. An idle one without credit may never ask again.
+        // A busy worker stays reserved even without credit. A free one without credit may never ask again.
         let stays = |id: &WorkerId| {
-            let is_useful = |it: &Worker| !it.is_alone && (it.locks > 0 || it.wants_records());
+            let is_useful = |it: &Worker| it.alone == 0 && (it.free_at() > now.monotonic || it.wants_records());
             self.workers.get(*id).is_some_and(|it| is_useful(it) && candidates.iter().any(|(tp, _)| it.reaches(*tp)))
         };
         self.reserved = reserved.filter(stays).or_else(|| candidates.iter().find_map(|(_, worker)| *worker));
+        let reserved = self.reserved.and_then(|id| self.workers.get(id));
+        self.reserved_until = reserved.map(Worker::free_at).filter(|at| *at > now.monotonic);
     }
 
     /// Gives records to the workers that want some. Partitions and workers take turns.
@@ -232,8 +240,14 @@ impl Dispatcher {
         for is_later in [true, false] {
             for (tp, partition) in partitions.iter_mut().filter(|(tp, _)| (Some(**tp) > began_after) == is_later) {
                 loop {
-                    let next = context.workers.waiting_for(*tp).map(|(id, _)| id).find(|id| Some(*id) != reserved);
-                    if !next.is_some_and(|worker| partition.lock_for(worker, &mut context)) {
+                    let mut line =
+                        context.workers.waiting_for(*tp).map(|(id, _)| id).filter(|id| Some(*id) != reserved);
+                    let Some(worker) = line.next() else { break };
+                    // A worker with much credit must not take a whole burst while others wait.
+                    let at_hand = partition.at_hand();
+                    let others = line.take(at_hand.min(SHARERS_MAX)).count();
+                    let share = if others == 0 { usize::MAX } else { at_hand.div_ceil(1 + others) };
+                    if !partition.lock_for(worker, share, &mut context) {
                         break;
                     }
                     served = Some(*tp);

@@ -125,6 +125,8 @@ pub struct Counts {
     pub dropped: u64,
     /// Deleted from the log before they were finished. Of records that were never read, the offsets are counted.
     pub removed: u64,
+    /// Locks that have expired.
+    pub expired: u64,
     /// Offset of one of the dropped records.
     pub dropped_at: Option<Offset>,
     /// Offset of one of the removed records.

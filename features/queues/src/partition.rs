@@ -184,7 +184,7 @@ impl Partition {
             if jobs.len() < jobs_max {
                 let remaining = open.deadline.map(|it| it.saturating_sub(now.monotonic));
                 let (deliveries, has_expired) = (open.record.deliveries, open.record.has_expired);
-                jobs.push(OpenJob { offset, state, deliveries, remaining, worker: open.holder, has_expired });
+                jobs.push(OpenJob { offset, state, deliveries, remaining, worker: open.worker(), has_expired });
             }
         }
         let are_locks_stuck = now.monotonic >= self.locks_changed_at + LOCKS_STALL;

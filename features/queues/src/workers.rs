@@ -1,8 +1,13 @@
 //! The workers of a queue at one broker: their credit, their locks, and whose turn it is.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use flowstone_protocol::{TopicId, TopicPartition};
+
+/// Time after which a worker's jobs no longer keep a record from it that must come alone. They have not crashed the
+/// worker so far, and waiting for them could leave it without new jobs for an hour.
+const LONG_JOB: Duration = Duration::from_secs(10);
 
 /// Identifies a worker's stream or session. The dispatcher's caller chooses it, and never reuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,6 +42,14 @@ pub enum Departure {
     Lost,
 }
 
+/// The worker that has a lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holder {
+    pub(crate) worker: WorkerId,
+    /// Whether the worker gets no other record until this lock ends.
+    pub(crate) is_alone: bool,
+}
+
 #[derive(Debug)]
 pub(crate) struct Worker {
     pub(crate) kind: WorkerKind,
@@ -50,8 +63,10 @@ pub(crate) struct Worker {
     pub(crate) locks: u32,
     /// Number of its deliveries that wait for a commit.
     pub(crate) pending: u32,
-    /// Whether it has a record that must be its only one.
-    pub(crate) is_alone: bool,
+    /// Number of its locks beside which it gets no record.
+    pub(crate) alone: u32,
+    /// When it has last got records that did not come alone.
+    pub(crate) served_at: Duration,
     /// Whether its credit ends once `pending` is 0.
     pub(crate) revokes: bool,
     is_in_line: bool,
@@ -59,13 +74,17 @@ pub(crate) struct Worker {
 
 impl Worker {
     pub(crate) fn new(kind: WorkerKind, reach: Reach, bytes_max: usize) -> Self {
-        let (credit, unsent_bytes, locks, pending) = (0, 0, 0, 0);
-        let (is_alone, revokes, is_in_line) = (false, false, false);
-        Self { kind, reach, credit, bytes_max, unsent_bytes, locks, pending, is_alone, revokes, is_in_line }
+        let (credit, unsent_bytes, locks, pending, alone, served_at, revokes, is_in_line) = Default::default();
+        Self { kind, reach, credit, bytes_max, unsent_bytes, locks, pending, alone, served_at, revokes, is_in_line }
+    }
+
+    /// Returns the time from which it may get a record that must come alone, unless it gets other ones before.
+    pub(crate) fn free_at(&self) -> Duration {
+        if self.locks == 0 { Duration::ZERO } else { self.served_at + LONG_JOB }
     }
 
     pub(crate) fn wants_records(&self) -> bool {
-        self.credit > 0 && self.unsent_bytes < self.bytes_max && !self.is_alone && !self.revokes
+        self.credit > 0 && self.unsent_bytes < self.bytes_max && self.alone == 0 && !self.revokes
     }
 
     pub(crate) fn reaches(&self, tp: TopicPartition) -> bool {
@@ -108,11 +127,11 @@ impl Workers {
     }
 
     /// Notes that a lock of `holder` has ended.
-    pub(crate) fn unlocked(&mut self, holder: Option<WorkerId>) {
-        if let Some(id) = holder {
-            self.change(id, |worker| {
+    pub(crate) fn unlocked(&mut self, holder: Option<Holder>) {
+        if let Some(Holder { worker, is_alone }) = holder {
+            self.change(worker, |worker| {
                 worker.locks -= 1;
-                worker.is_alone &= worker.locks > 0;
+                worker.alone -= u32::from(is_alone);
             });
         }
     }

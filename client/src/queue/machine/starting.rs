@@ -12,6 +12,8 @@ const UNSTARTED_MAX: Duration = Duration::from_secs(1);
 const SURPLUS_MAX: Duration = Duration::from_millis(100);
 /// A program that asks again within this time after a start gets more records ahead.
 const QUICK: Duration = Duration::from_millis(100);
+/// Time after which a job no longer keeps a record waiting that must run alone. Brokers have the same rule.
+const LONG_JOB: Duration = Duration::from_secs(10);
 
 impl Machine {
     /// Starts the next job, if there is one and it may run.
@@ -40,7 +42,10 @@ impl Machine {
             self.prefetched_bytes -= bytes;
             if self.locks.start(&job.receipt, self.settings.renew_for, now) {
                 self.credits.started(broker);
-                self.alone = job.is_alone.then_some(Alone::Running);
+                self.alone = job.is_alone.then_some(Alone::Running(job.receipt));
+                if !job.is_alone {
+                    self.long_from = now + LONG_JOB;
+                }
                 return Some(job);
             }
             self.give_back(&job, now);
@@ -122,10 +127,11 @@ impl Machine {
         }
     }
 
-    /// Lets a record that must be alone start, once a crash would cost no other record a delivery.
+    /// Lets a record that must be alone start, once a crash would cost only long jobs a delivery.
     pub(super) fn clear_way_for_alone(&mut self, now: Duration) {
         let is_clear = (self.is_quiet() && self.is_confirmed()) || self.patient_until <= now;
-        if self.alone == Some(Alone::Waiting) && self.running == 0 && is_clear {
+        let is_free = self.running == 0 || (self.long_from <= now && self.running < self.settings.jobs_max);
+        if self.alone == Some(Alone::Waiting) && is_free && is_clear {
             self.alone = Some(Alone::Ready(now));
         }
     }

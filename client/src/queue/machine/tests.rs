@@ -116,7 +116,7 @@ fn suspect_waits_with_its_lock_until_the_worker_has_no_other() {
     world.run(SECOND);
     world.logs[1].push(Stored { is_suspect: true, ..Stored::default() });
     world.logs[0].extend([Stored::default(); 2]);
-    world.run(3 * LOCK);
+    world.run(2 * LOCK);
     assert_eq!((world.start(), world.locked(), world.expired), (None, 2, 0));
     drop(world.finish(first, Outcome::Accept));
     let suspect = world.next();
@@ -126,6 +126,24 @@ fn suspect_waits_with_its_lock_until_the_worker_has_no_other() {
     drop(world.finish(suspect, Outcome::Accept));
     let next = world.next();
     assert_eq!((next.offset, world.stored(next).deliveries), (1, 1));
+}
+
+#[test]
+fn suspect_starts_beside_a_job_that_has_run_for_ten_seconds() {
+    let mut world = worker(8, &[2, 0]);
+    let (long, _longer) = (world.next(), world.next());
+    world.run(SECOND);
+    world.logs[1].push(Stored { is_suspect: true, ..Stored::default() });
+    world.run(8 * SECOND);
+    assert_eq!(world.start(), None);
+    world.run(SECOND);
+    let suspect = world.start().unwrap();
+    world.logs[0].push(Stored::default());
+    drop(world.finish(long, Outcome::Accept));
+    world.run(SECOND);
+    assert_eq!(world.start(), None);
+    drop(world.finish(suspect, Outcome::Accept));
+    assert_eq!(world.next().offset, 2);
 }
 
 #[test]

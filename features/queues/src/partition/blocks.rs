@@ -124,7 +124,7 @@ impl Blocks {
         self.error.as_ref()
     }
 
-    fn cached(&self, offset: Offset) -> Option<&Arc<Block>> {
+    pub(super) fn cached(&self, offset: Offset) -> Option<&Arc<Block>> {
         let (_, block) = self.cached.range(..=offset).next_back()?;
         (offset < block.offsets.end).then_some(block)
     }

@@ -13,11 +13,11 @@ use super::{Context, Partition};
 use crate::block::{Due, Entry};
 use crate::delivery::{Delivery, Job, Place};
 use crate::rules::{DELAY_MAX, Rules};
-use crate::workers::{WorkerId, WorkerKind};
+use crate::workers::{Holder, WorkerId, WorkerKind};
 
 /// A delivery that is being filled.
 struct Basket {
-    worker: WorkerId,
+    holder: Holder,
     is_kafka: bool,
     lock: LockId,
     jobs_max: usize,
@@ -36,7 +36,7 @@ impl Basket {
         open.record.deliveries += 1;
         let deliveries = open.record.deliveries;
         let lock = if is_injected(Bug::CountAsLockId) { LockId(deliveries.into()) } else { self.lock };
-        (open.record.phase, open.holder) = (Phase::Locked { id: lock, is_kafka: self.is_kafka }, Some(self.worker));
+        (open.record.phase, open.holder) = (Phase::Locked { id: lock, is_kafka: self.is_kafka }, Some(self.holder));
         self.bytes += place.entry().bytes as usize;
         self.jobs.push(Job { place, lock, deliveries });
     }
@@ -48,19 +48,26 @@ impl Partition {
         self.open.first_suspect().is_some() && self.open.locked() < rules.locks_max && self.blocks.error().is_none()
     }
 
-    /// Locks a record that must come alone for a worker without locks. Returns false if its block is being read.
+    /// Locks a record that must come alone for a free worker. Returns false if its block is being read.
     pub(crate) fn lock_suspect(&mut self, worker: WorkerId, context: &mut Context<'_>) -> bool {
-        let (Some(offset), Some(mut basket)) = (self.open.first_suspect(), self.basket(worker, context)) else {
+        let (Some(offset), Some(mut basket)) = (self.open.first_suspect(), self.basket(worker, true, context)) else {
             return false;
         };
         let is_found = self.lock_open(offset, &mut basket, context);
-        self.hand_over(basket, true, context);
+        self.hand_over(basket, context);
         is_found
     }
 
-    /// Locks as many records as a worker may get. Returns whether there were any.
-    pub(crate) fn lock_for(&mut self, worker: WorkerId, context: &mut Context<'_>) -> bool {
-        let Some(mut basket) = self.basket(worker, context) else { return false };
+    /// Returns about how many records could be locked without a read.
+    pub(crate) fn at_hand(&self) -> usize {
+        let unread = self.blocks.cached(self.next).map(|block| block.records.len() - block.index_from(self.next));
+        self.open.ready() + unread.unwrap_or(0)
+    }
+
+    /// Locks as many records as a worker may get, up to `share`. Returns whether there were any.
+    pub(crate) fn lock_for(&mut self, worker: WorkerId, share: usize, context: &mut Context<'_>) -> bool {
+        let Some(mut basket) = self.basket(worker, false, context) else { return false };
+        basket.jobs_max = basket.jobs_max.min(share);
         while !basket.is_full() {
             let goes_on = match self.open.first_ready() {
                 Some(offset) => self.lock_open(offset, &mut basket, context),
@@ -71,13 +78,13 @@ impl Partition {
             }
         }
         self.blocks.read_ahead(self.next, context.now);
-        self.hand_over(basket, false, context)
+        self.hand_over(basket, context)
     }
 
-    fn basket(&self, id: WorkerId, context: &mut Context<'_>) -> Option<Basket> {
+    fn basket(&self, id: WorkerId, is_alone: bool, context: &mut Context<'_>) -> Option<Basket> {
         let worker = context.workers.get(id)?;
         Some(Basket {
-            worker: id,
+            holder: Holder { worker: id, is_alone },
             is_kafka: worker.kind == WorkerKind::Kafka,
             lock: LockId(context.random.bits()),
             jobs_max: context.rules.locks_max.saturating_sub(self.open.locked()).min(worker.credit as usize),
@@ -141,8 +148,8 @@ impl Partition {
     }
 
     /// Holds the basket's records until their locks are committed. Returns false if it has none.
-    fn hand_over(&mut self, basket: Basket, is_alone: bool, context: &mut Context<'_>) -> bool {
-        let Basket { worker, jobs, bytes, .. } = basket;
+    fn hand_over(&mut self, basket: Basket, context: &mut Context<'_>) -> bool {
+        let Basket { holder: Holder { worker, is_alone }, jobs, bytes, .. } = basket;
         if jobs.is_empty() {
             return false;
         }
@@ -152,7 +159,10 @@ impl Partition {
             worker.locks += jobs.len() as u32;
             worker.unsent_bytes += bytes;
             worker.pending += 1;
-            worker.is_alone = is_alone;
+            worker.alone += u32::from(is_alone);
+            if !is_alone {
+                worker.served_at = context.now.monotonic;
+            }
         });
         self.locks_changed_at = context.now.monotonic;
         self.rounds.deliver(worker, Delivery { tp: self.slot.tp, is_alone, jobs, bytes });

@@ -10,7 +10,7 @@ use flowstone_protocol::{Offset, Timestamp};
 use crate::effects::Now;
 use crate::rules::Rules;
 use crate::status::JobState;
-use crate::workers::WorkerId;
+use crate::workers::{Holder, WorkerId};
 
 /// An open record, with what only the leader knows of it.
 #[derive(Debug)]
@@ -19,12 +19,16 @@ pub(super) struct Open {
     /// When its wait or its lock ends. A lock has no deadline until its record is delivered.
     pub(super) deadline: Option<Duration>,
     /// The worker whose [`locks`](crate::workers::Worker::locks) count this lock. It may have left.
-    pub(super) holder: Option<WorkerId>,
+    pub(super) holder: Option<Holder>,
     /// Whether a Kafka client got the lock from an earlier leader. Its expiry is then no failure of the record.
     pub(super) is_abandoned: bool,
 }
 
 impl Open {
+    pub(super) fn worker(&self) -> Option<WorkerId> {
+        self.holder.map(|holder| holder.worker)
+    }
+
     pub(super) fn wait(&mut self, length: Duration, now: Now) {
         let length_ms = length.as_millis() as u64;
         let until = Timestamp::new(now.wall.get().saturating_add_unsigned(length_ms));
@@ -74,6 +78,10 @@ impl OpenRecords {
     /// Returns records with consecutive offsets, to change the deadlines and holders of their locks.
     pub(super) fn locks_mut(&mut self, offsets: Range<Offset>) -> impl Iterator<Item = &mut Open> {
         self.by_offset.range_mut(offsets).map(|(_, open)| open)
+    }
+
+    pub(super) fn ready(&self) -> usize {
+        self.index.ready.len()
     }
 
     pub(super) fn first_ready(&self) -> Option<Offset> {

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_deliveries::{OPEN_MAX, Phase};
+use flowstone_deliveries::{OPEN_MAX, OpenRecord, Phase};
 use flowstone_protocol::Offset;
 
 use super::open::Open;
@@ -12,7 +12,7 @@ use super::{Context, Partition};
 use crate::effects::Effect;
 use crate::rules::DELAY_MAX;
 use crate::settlement::{Outcome, REASON_BYTES_MAX, Refusal, Settlement};
-use crate::workers::{Departure, WorkerId, WorkerKind};
+use crate::workers::{Departure, Holder, WorkerId, WorkerKind};
 
 /// Shortest time between two searches for expired locks.
 const EXPIRY_STEP: Duration = Duration::from_millis(20);
@@ -82,7 +82,7 @@ impl Partition {
         *allowance -= count;
         let has_lock = |open: &Open| match open.record.phase {
             Phase::Locked { id, .. } if open.deadline.is_some() => {
-                lock.map_or(open.holder == Some(worker), |lock| lock == id)
+                lock.map_or(open.worker() == Some(worker), |lock| lock == id)
             }
             _ => false,
         };
@@ -130,9 +130,17 @@ impl Partition {
         let deadline = self.lock_deadline(context);
         for open in self.open.locks_mut(offsets) {
             open.deadline = Some(deadline);
-            if let Some(stream) = stream.filter(|stream| open.holder != Some(*stream)) {
-                context.workers.unlocked(open.holder.replace(stream));
-                context.workers.change(stream, |worker| worker.locks += 1);
+            if let Some(stream) = stream.filter(|stream| open.worker() != Some(*stream)) {
+                // A new leader finds this out as the one before it did.
+                let is_alone = context.rules.is_suspect(&OpenRecord {
+                    deliveries: open.record.deliveries.saturating_sub(1),
+                    ..open.record.clone()
+                });
+                context.workers.unlocked(open.holder.replace(Holder { worker: stream, is_alone }));
+                context.workers.change(stream, |worker| {
+                    worker.locks += 1;
+                    worker.alone += u32::from(is_alone);
+                });
             }
         }
     }
@@ -153,6 +161,7 @@ impl Partition {
             if self.open.get(offset).is_some_and(|open| open.is_abandoned) {
                 self.give_back(offset, context);
             } else {
+                self.rounds.counts().expired += 1;
                 self.fail(offset, None, true, context);
             }
         }
@@ -163,7 +172,7 @@ impl Partition {
     /// Ends the locks of a Kafka session. Its client may have started the jobs, so their deliveries count.
     pub(crate) fn unlock_all_of(&mut self, worker: WorkerId, departure: Departure, context: &mut Context<'_>) {
         let is_lost = departure == Departure::Lost;
-        for offset in self.delivered(|open| open.holder == Some(worker)) {
+        for offset in self.delivered(|open| open.worker() == Some(worker)) {
             self.fail(offset, (!is_lost).then_some(Duration::ZERO), is_lost, context);
         }
     }

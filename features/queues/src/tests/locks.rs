@@ -56,7 +56,7 @@ fn late_settlement_never_touches_a_newer_lock() {
     assert_eq!((rig.pass(LOCK - MILLI), rig.status().counts.locked), (vec![], 1));
     rig.pass(MILLI * 21);
     let new = rig.ask(1, 1)[0];
-    assert_eq!((new.offset, new.deliveries), (0, 2));
+    assert_eq!((new.offset, new.deliveries, rig.total(|it| it.expired)), (0, 2, 1));
     let request = rig.send(old, Outcome::Accept);
     rig.run();
     assert_eq!((&rig.answers[&request], rig.status().counts.locked), (&Ok(vec![refusal(0, 1, false)]), 1));

@@ -1,10 +1,13 @@
 //! Credit, turns, and records that come alone.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::locks::three;
 use super::rig::*;
 use crate::*;
+
+const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn partitions_and_workers_take_turns() {
@@ -24,6 +27,18 @@ fn partitions_and_workers_take_turns() {
         rig.run()[0].worker
     };
     assert_eq!([next(), next(), next(), next()], [1, 2, 3, 1]);
+}
+
+#[test]
+fn burst_reaches_all_waiting_workers_although_one_could_take_it_whole() {
+    let mut rig = Rig::new(RULES, 1);
+    for (worker, credit) in [(1, 500), (2, 1), (3, 500)] {
+        rig.join(worker, WorkerKind::Stream);
+        rig.ask(worker, credit);
+    }
+    rig.produce(0, ["-"; 12]);
+    let jobs = rig.run();
+    assert_eq!([1, 2, 3].map(|worker| jobs.iter().filter(|job| job.worker == worker).count()), [6, 1, 5]);
 }
 
 #[test]
@@ -88,13 +103,28 @@ fn record_that_must_come_alone_is_not_starved_by_a_backlog() {
     rig.produce(0, ["-"; 100]);
     rig.join(2, WorkerKind::Stream);
     rig.ask(1, 1);
-    rig.pass(LOCK / 2);
+    rig.pass(LOCK - SECOND);
     let (busy, less_busy) = (rig.ask(1, 3), rig.ask(2, 2));
-    rig.pass(LOCK / 2);
+    rig.pass(SECOND);
     rig.dispatcher.credit(WorkerId(2), 5);
     assert!(rig.ask(1, 1).iter().all(|job| job.worker == 1 && job.offset > busy[2].offset));
     assert_eq!(rig.settle(less_busy[0], Outcome::Accept), []);
     let alone = rig.settle(less_busy[1], Outcome::Accept);
     assert_eq!((offsets(&alone), alone[0].is_alone), (vec![0], true));
     assert_eq!(rig.settle(alone[0], Outcome::Accept).len(), 4);
+}
+
+#[test]
+fn long_job_holds_up_records_that_must_come_alone_for_ten_seconds() {
+    let mut rig = three(Rules { deliveries_max: 2, ..RULES });
+    rig.ask(1, 2);
+    rig.pass(LOCK - SECOND);
+    rig.ask(1, 1);
+    rig.pass(SECOND);
+    rig.produce(0, ["d"]);
+    assert_eq!((rig.ask(1, 5), rig.pass(SECOND * 8)), (vec![], vec![]));
+    let first = rig.pass(SECOND);
+    let second = rig.settle(first[0], Outcome::Accept);
+    assert_eq!((offsets(&first), offsets(&second)), (vec![0], vec![1]));
+    assert_eq!(offsets(&rig.settle(second[0], Outcome::Accept)), [3]);
 }
