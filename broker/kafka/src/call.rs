@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytestring::ByteString;
 use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::groups::calls::members::NAME_BYTES_MAX;
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::transactions::commands::is_other_producer;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::errors::code;
 use super::fetch_sessions::FetchSessions;
+use super::share::{ShareConnection, Shares};
 use super::throttle::Throttle;
 
 /// The errors with which requests are refused at a limit. Their messages name the limit, and Kafka's codes do not.
@@ -47,11 +49,22 @@ pub(super) struct Call {
     /// that are advertised for that listener name.
     pub(super) listener: Arc<str>,
     pub(super) fetch_sessions: Arc<FetchSessions>,
+    pub(super) share_connection: Arc<ShareConnection>,
     /// How long the client must be throttled because this request exceeded its quotas.
     pub(super) throttle: Throttle,
 }
 
 impl Call {
+    pub(super) fn shares(&self) -> &Shares {
+        &self.share_connection.shares
+    }
+
+    /// Returns the request's `client.id`, truncated and with control characters replaced. An unsuitable id is cleaned
+    /// up instead of being rejected, because Kafka accepts any id.
+    pub(super) fn shown_client_id(&self) -> String {
+        self.client_id[..self.client_id.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "_")
+    }
+
     /// Converts a Flowstone error to the Kafka error code that clients expect for this API and version. Logs the
     /// message of a refusal at a limit.
     pub(super) fn code(&self, error: &Error) -> ErrorCode {

@@ -41,6 +41,7 @@ use super::records::produce::Producing;
 use super::sasl::{Outcome, Reply, Sasl, Turn};
 use super::server::Server;
 use super::session::Session;
+use super::share::ShareConnection;
 use super::throttle::Throttle;
 
 /// Maximum number of `Produce` requests of a connection that are handled at the same time.
@@ -74,6 +75,7 @@ struct Connection {
     server: Arc<Server>,
     session: Session,
     calls: ConnectionCalls,
+    share_connection: Arc<ShareConnection>,
     /// The `client.id` in the client's last request.
     client_id: ByteString,
     software: Software,
@@ -121,6 +123,7 @@ impl Connection {
         Self {
             software: server.metrics.software(""),
             busy_poll: BusyPoll::new(server.node.poller.clone()),
+            share_connection: Arc::new(ShareConnection::new(Arc::clone(&server.shares))),
             server,
             session,
             calls,
@@ -302,10 +305,11 @@ impl Connection {
             client_id: self.client_id.clone(),
             listener: Arc::clone(&self.server.name),
             fetch_sessions: Arc::clone(&self.server.fetch_sessions),
+            share_connection: Arc::clone(&self.share_connection),
             throttle: self.throttle,
         };
         let handled = match (api, body) {
-            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version())?).into())).boxed(),
+            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version(&call))?).into())).boxed(),
             (ApiKey::ApiVersions, Some(body)) => {
                 let request: ApiVersionsRequest = body.decode()?;
                 self.software = self.server.metrics.software(&request.client_software_name);

@@ -5,7 +5,7 @@ use flowstone_kafka::{ApiKey, Frame, RequestBody};
 use super::call::Call;
 use super::closed::Closed;
 use super::throttle::Throttle;
-use super::{admin, cluster, groups, membership, records, transactions};
+use super::{admin, cluster, groups, membership, records, share_groups, transactions};
 
 /// Result of handling a Kafka request: the encoded response, if any, and the quota throttling.
 pub(super) struct Answer {
@@ -80,6 +80,7 @@ pub(super) async fn handle(call: Call, correlation_id: i32, body: RequestBody) -
         api if cluster::serves(api) => cluster::handle(call, correlation_id, body).await,
         api if groups::serves(api) => groups::handle(call, correlation_id, body).await,
         api if membership::serves(api) => membership::handle(call, correlation_id, body).await,
+        api if share_groups::serves(api) => share_groups::handle(call, correlation_id, body).await,
         api if transactions::serves(api) => transactions::handle(call, correlation_id, body).await,
         _ => admin::handle(call, correlation_id, body).await,
     }
@@ -92,6 +93,7 @@ pub(super) fn is_served(api: ApiKey) -> bool {
         || cluster::serves(api)
         || groups::serves(api)
         || membership::serves(api)
+        || share_groups::serves(api)
         || transactions::serves(api)
         || admin::serves(api)
 }

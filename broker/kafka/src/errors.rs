@@ -17,6 +17,15 @@ const FETCH_CODES: [Code; 7] = [
     Code::UNKNOWN_TOPIC_ID,
 ];
 
+/// The same for a partition of a `ShareFetch` response.
+const SHARE_FETCH_CODES: [Code; 5] = [
+    Code::UNKNOWN_TOPIC_OR_PARTITION,
+    Code::NOT_LEADER_OR_FOLLOWER,
+    Code::TOPIC_AUTHORIZATION_FAILED,
+    Code::KAFKA_STORAGE_ERROR,
+    Code::UNKNOWN_TOPIC_ID,
+];
+
 /// A group of Kafka APIs for which clients handle the same set of error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Family {
@@ -34,7 +43,11 @@ enum Family {
 const fn family(api: ApiKey) -> Family {
     match api {
         ApiKey::Produce => Family::Produce,
-        ApiKey::Fetch | ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch => Family::Read,
+        ApiKey::Fetch
+        | ApiKey::ListOffsets
+        | ApiKey::OffsetForLeaderEpoch
+        | ApiKey::ShareFetch
+        | ApiKey::ShareAcknowledge => Family::Read,
         ApiKey::OffsetCommit
         | ApiKey::OffsetFetch
         | ApiKey::FindCoordinator
@@ -54,7 +67,12 @@ const fn family(api: ApiKey) -> Family {
         | ApiKey::DescribeTransactions
         | ApiKey::ListTransactions
         | ApiKey::ConsumerGroupHeartbeat
-        | ApiKey::ConsumerGroupDescribe => Family::Coordinator,
+        | ApiKey::ConsumerGroupDescribe
+        | ApiKey::ShareGroupHeartbeat
+        | ApiKey::ShareGroupDescribe
+        | ApiKey::DescribeShareGroupOffsets
+        | ApiKey::AlterShareGroupOffsets
+        | ApiKey::DeleteShareGroupOffsets => Family::Coordinator,
         ApiKey::DeleteRecords | ApiKey::DescribeProducers | ApiKey::ElectLeaders => Family::Partitions,
         _ => Family::Cluster,
     }
@@ -63,7 +81,12 @@ const fn family(api: ApiKey) -> Family {
 /// Returns Kafka's code for `error` in a response of this API and version.
 pub(super) fn code(api: ApiKey, version: i16, error: &Error) -> Code {
     let code = closest_code(api, version, error);
-    if api == ApiKey::Fetch && !FETCH_CODES.contains(&code) { Code::UNKNOWN_SERVER_ERROR } else { code }
+    let is_expected = match api {
+        ApiKey::Fetch => FETCH_CODES.contains(&code),
+        ApiKey::ShareFetch => SHARE_FETCH_CODES.contains(&code),
+        _ => true,
+    };
+    if is_expected { code } else { Code::UNKNOWN_SERVER_ERROR }
 }
 
 fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
@@ -102,6 +125,8 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         },
         // From this version on, clients send ids in place of names, and look the name up again after this code.
         E::UnknownTopic if matches!(api, ApiKey::Produce | ApiKey::Fetch) && version >= 13 => Code::UNKNOWN_TOPIC_ID,
+        E::UnknownTopic if matches!(api, ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => Code::UNKNOWN_TOPIC_ID,
+        E::UnknownQueue if family == Read => Code::UNKNOWN_TOPIC_OR_PARTITION,
         E::UnknownTopic | E::UnknownPartition => Code::UNKNOWN_TOPIC_OR_PARTITION,
         E::CorruptBatch | E::CorruptLog => Code::CORRUPT_MESSAGE,
         E::InvalidRecord => Code::INVALID_RECORD,
@@ -144,13 +169,16 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::FencedInstance => Code::FENCED_INSTANCE_ID,
         E::GroupFull => Code::GROUP_MAX_SIZE_REACHED,
         E::StaleMemberEpoch | E::NotAssigned => match api {
-            ApiKey::ConsumerGroupHeartbeat => Code::FENCED_MEMBER_EPOCH,
+            ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat => Code::FENCED_MEMBER_EPOCH,
             ApiKey::OffsetCommit | ApiKey::OffsetFetch if version >= 9 => Code::STALE_MEMBER_EPOCH,
             _ => Code::ILLEGAL_GENERATION,
         },
         E::InvalidGroup => Code::INVALID_GROUP_ID,
         E::GroupNotEmpty => Code::NON_EMPTY_GROUP,
-        E::UnknownGroup => Code::GROUP_ID_NOT_FOUND,
+        E::QueueAlreadyExists if api == ApiKey::JoinGroup => Code::INCONSISTENT_GROUP_PROTOCOL,
+        // Kafka has this code also for a name that belongs to a group of another type.
+        E::UnknownGroup | E::UnknownQueue | E::QueueAlreadyExists => Code::GROUP_ID_NOT_FOUND,
+        E::LockLost => Code::INVALID_RECORD_STATE,
         E::UnstableOffsets => Code::UNSTABLE_OFFSET_COMMIT,
         E::InvalidPattern => Code::INVALID_REGULAR_EXPRESSION,
         E::InternalTopic | E::InvalidTopicName => Code::INVALID_TOPIC_EXCEPTION,
@@ -219,6 +247,15 @@ mod tests {
     }
 
     #[test]
+    fn java_share_consumer_handles_every_code_of_a_partition() {
+        let known = [3, 6, 9, 29, 56, 74, 75, 78, 100, 103, -1];
+        for code in all_codes() {
+            let Code(given) = super::code(ApiKey::ShareFetch, 2, &Error::new(code, ""));
+            assert!(known.contains(&given), "{code} becomes {given}");
+        }
+    }
+
+    #[test]
     fn temporary_errors_become_codes_after_which_clients_of_that_api_retry() {
         use ApiKey::*;
         use ErrorCode as E;
@@ -228,9 +265,9 @@ mod tests {
         let find_leader = [Code::NOT_LEADER_OR_FOLLOWER, Code::KAFKA_STORAGE_ERROR];
         let retried: [(&[ApiKey], Vec<Code>); 7] = [
             (&[Produce], [&find_leader[..], &[Code::NOT_ENOUGH_REPLICAS, Code::REQUEST_TIMED_OUT]].concat()),
-            (&[Fetch, ListOffsets, OffsetForLeaderEpoch], find_leader.to_vec()),
+            (&[Fetch, ListOffsets, OffsetForLeaderEpoch, ShareFetch, ShareAcknowledge], find_leader.to_vec()),
             (&[OffsetCommit], or_wait(&[Code::REQUEST_TIMED_OUT])),
-            (&[OffsetFetch, JoinGroup, ConsumerGroupHeartbeat], or_wait(&[])),
+            (&[OffsetFetch, JoinGroup, ConsumerGroupHeartbeat, ShareGroupHeartbeat], or_wait(&[])),
             (&[SyncGroup, Heartbeat], find_coordinator.to_vec()),
             (&[InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn], or_wait(&[])),
             (&[CreateTopics, DeleteTopics, CreatePartitions], vec![Code::NOT_CONTROLLER, Code::REQUEST_TIMED_OUT]),

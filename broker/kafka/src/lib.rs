@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!   listener --socket--> connection --frames--> dispatch --request--> records, cluster, admin, groups, membership,
-//!                             |                                        transactions: one handler for each API
+//!                             |                                        share_groups, transactions: a handler per API
 //!                             +-- Produce --> records/produce: appends in the order of arrival
 //!                             +-- SaslHandshake --> sasl: replaces the connection's caller
 //! ```
@@ -29,6 +29,7 @@ mod call;
 mod closed;
 mod cluster;
 pub mod connection;
+mod each_group;
 mod errors;
 pub mod fetch_sessions;
 mod frames;
@@ -41,6 +42,8 @@ mod records;
 mod sasl;
 pub mod server;
 mod session;
+pub mod share;
+mod share_groups;
 mod throttle;
 mod topic_names;
 mod transactions;

@@ -13,6 +13,7 @@ use super::closed::Closed;
 use super::fetch_sessions::FetchSessions;
 use super::frames::FrameError;
 use super::metrics::KafkaMetrics;
+use super::share::Shares;
 
 /// Minimum time between two warnings about closed connections. The limit is needed because a refused client keeps
 /// reconnecting.
@@ -27,6 +28,7 @@ pub struct Server {
     pub space: BufferSpace,
     pub metrics: Arc<KafkaMetrics>,
     pub fetch_sessions: Arc<FetchSessions>,
+    pub shares: Arc<Shares>,
     /// When the last warning about a closed connection was logged.
     pub warned: Mutex<Option<Instant>>,
 }

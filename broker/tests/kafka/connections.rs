@@ -35,7 +35,10 @@ async fn api_versions_lists_every_api_and_no_feature_at_level_0() {
         if version >= 3 {
             assert!(response.supported_features.iter().all(|feature| feature.min_version > 0));
             let levels = response.finalized_features.iter().map(|feature| (&*feature.name, feature.max_version_level));
-            assert_eq!(levels.collect::<Vec<_>>(), [("group.version", 1), ("transaction.version", 2)]);
+            assert_eq!(
+                levels.collect::<Vec<_>>(),
+                [("group.version", 1), ("share.version", 2), ("transaction.version", 2)]
+            );
             assert!(response.finalized_features_epoch > 0);
         }
     }

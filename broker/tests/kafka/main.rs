@@ -18,6 +18,7 @@ mod quotas;
 mod replicas;
 mod schemas;
 mod secured_client;
+mod shares;
 mod topics;
 mod transactions;
 

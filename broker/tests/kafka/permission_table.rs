@@ -75,6 +75,7 @@ impl Case {
             (ApiKey::Produce | ApiKey::Fetch, 13..)
                 | (ApiKey::OffsetCommit | ApiKey::OffsetFetch, 10..)
                 | (ApiKey::DeleteTopics, 6..)
+                | (ApiKey::ShareFetch, _)
         )
     }
 
@@ -110,7 +111,7 @@ fn commit_request(name: &str, topic_id: Uuid) -> OffsetCommitRequest {
 /// Returns all test cases, each a request with the permissions that it needs. `id` is the id of the topic [`TOPIC`].
 /// The order matters, because some requests delete the consumer group or the topic.
 fn cases(id: Uuid) -> Vec<Case> {
-    [record_cases(id), group_cases(id), transaction_cases(), cluster_cases(), topic_cases(id)]
+    [record_cases(id), group_cases(id), share_cases(id), transaction_cases(), cluster_cases(), topic_cases(id)]
         .into_iter()
         .flatten()
         .collect()
@@ -163,6 +164,38 @@ fn group_cases(id: Uuid) -> Vec<Case> {
         case(&[(Delete, Group), (Read, Topic)], OffsetDeleteRequest { group_id: group(), topics: vec![deleted] }),
         case(&[(Delete, Group)], DeleteGroupsRequest { groups_names: vec![group()] }),
     ]
+}
+
+/// Returns the test cases of share groups. Their name is free, because the cases before delete the consumer group.
+fn share_cases(id: Uuid) -> Vec<Case> {
+    let (group, member) = (|| GROUP.into(), || "stranger".into());
+    let beat = new!(ShareGroupHeartbeatRequest {
+        group_id: group(),
+        member_id: member(),
+        member_epoch: 1,
+        subscribed_topic_names: Some(vec![TOPIC.into()]),
+    });
+    let fetched = vec![ShareTopic { topic_id: id, partitions: vec![Default::default()] }];
+    let fetch =
+        new!(ShareFetchRequest { group_id: Some(group()), member_id: Some(member()), max_records: 1, topics: fetched });
+    let described = vec![DescribeShareGroupOffsetsRequestTopic { topic_name: TOPIC.into(), partitions: vec![0] }];
+    let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: group(), topics: Some(described) }];
+    let altered =
+        vec![AlterShareGroupOffsetsRequestTopic { topic_name: TOPIC.into(), partitions: vec![Default::default()] }];
+    let deleted = vec![DeleteShareGroupOffsetsRequestTopic { topic_name: TOPIC.into() }];
+    let mut cases = vec![
+        case(&[(Read, Group), (Read, Topic)], AlterShareGroupOffsetsRequest { group_id: group(), topics: altered }),
+        case(&[(Read, Group), (Describe, Topic)], beat),
+        case(&[(Describe, Group)], new!(ShareGroupDescribeRequest { group_ids: vec![group()] })),
+        case(&[(Read, Group), (Read, Topic)], fetch),
+        // Without a session, no topic is looked at.
+        case(&[(Read, Group)], new!(ShareAcknowledgeRequest { group_id: Some(group()), member_id: Some(member()) })),
+        case(&[(Describe, Group), (Describe, Topic)], DescribeShareGroupOffsetsRequest { groups }),
+        case(&[(Delete, Group), (Read, Topic)], DeleteShareGroupOffsetsRequest { group_id: group(), topics: deleted }),
+        case(&[(Delete, Group)], DeleteGroupsRequest { groups_names: vec![group()] }),
+    ];
+    cases.extend(settings_cases(Group, 32, GROUP));
+    cases
 }
 
 fn transaction_cases() -> Vec<Case> {

@@ -3,7 +3,8 @@
 use bytestring::ByteString;
 use flowstone_broker_config::split_address;
 use flowstone_coordination::metadata::table::BrokerEntry;
-use flowstone_protocol::BrokerId;
+use flowstone_kafka::messages::{LeaderIdAndEpoch, NodeEndpoint};
+use flowstone_protocol::{BrokerId, TopicPartition};
 
 use crate::call::Call;
 
@@ -20,6 +21,21 @@ pub(crate) struct Endpoint {
 /// unknown or has no listener of that name.
 pub(crate) fn endpoint(call: &Call, broker: BrokerId) -> Option<Endpoint> {
     call.node.table.with(|table| table.broker(broker).and_then(|broker| endpoint_of(broker, &call.listener)))
+}
+
+/// Returns the leader of a partition for a refusal that names it (KIP-951), and adds its address to `endpoints`.
+pub(crate) fn current_leader(
+    call: &Call,
+    tp: TopicPartition,
+    endpoints: &mut Vec<NodeEndpoint>,
+) -> Option<LeaderIdAndEpoch> {
+    let led = call.node.leader(tp);
+    let leader = led.by?;
+    if endpoints.iter().all(|known| known.node_id != leader.get()) {
+        let Endpoint { broker, host, port, rack } = endpoint(call, leader)?;
+        endpoints.push(NodeEndpoint { node_id: broker, host, port, rack });
+    }
+    Some(LeaderIdAndEpoch { leader_id: leader.get(), leader_epoch: led.epoch.get() })
 }
 
 /// Returns the address of the Kafka listener named `listener` on `broker`.

@@ -10,7 +10,7 @@ mod topic_partitions;
 mod view;
 
 pub(super) use allowed_operations::allowed_operations;
-pub(super) use endpoints::{Endpoint, endpoint};
+pub(super) use endpoints::{Endpoint, current_leader, endpoint};
 
 handlers! {
     DescribeCluster => describe_cluster::describe_cluster,

@@ -1,44 +1,17 @@
-//! Helpers for requests that name several groups or topics.
+//! Helpers for requests that name several topics.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
-use bytestring::ByteString;
 use flowstone_broker_node::access::Operation;
 use flowstone_broker_node::node::Node;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_protocol::TopicId;
-use futures::StreamExt;
-use futures::stream::FuturesOrdered;
 
 use crate::call::Call;
 use crate::topic_names::{TopicName, topic_id};
 
-/// Maximum number of groups of one request that are handled at the same time.
-const AT_ONCE: usize = 16;
 /// Maximum time to wait for this broker's cluster metadata to catch up when a request names an unknown topic.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
-
-/// Calls `handle` for each consumer group that a request lists, and returns the results in the request's order. `name`
-/// returns a group's id. A repeated group is handled once and gets only one result, so that a small request cannot
-/// cause a huge response.
-pub(super) async fn each_group<T, F: Future>(
-    mut groups: Vec<T>,
-    name: fn(&T) -> ByteString,
-    handle: impl Fn(T) -> F,
-) -> Vec<F::Output> {
-    let mut seen = HashSet::new();
-    groups.retain(|group| seen.insert(name(group)));
-    let (mut running, mut results) = (FuturesOrdered::new(), Vec::with_capacity(groups.len()));
-    for group in groups {
-        if running.len() == AT_ONCE {
-            results.extend(running.next().await);
-        }
-        running.push_back(handle(group));
-    }
-    results.extend(running.collect::<Vec<_>>().await);
-    results
-}
 
 /// Refreshes this broker's metadata if any of `topics` is unknown. Returns `false` if the refresh failed, in which case
 /// a topic may exist although this broker does not know it.

@@ -13,10 +13,10 @@ use flowstone_kafka::messages::{
 use flowstone_protocol::TopicPartition;
 use uuid::Uuid;
 
-use super::batches::each_group;
 use super::names::{assignor, client_host, consumer_state, message, optional};
 use crate::call::Call;
 use crate::cluster::allowed_operations;
+use crate::each_group::each_group;
 
 /// Value of `member_type` for a member that uses the consumer protocol of KIP-848.
 const CONSUMER_MEMBER: i8 = 1;
@@ -54,7 +54,7 @@ async fn described(call: &Call, group_id: ByteString, with_operations: bool) -> 
         }
         // Clients send `DescribeGroups` after this code.
         Ok(_) => (Code::GROUP_ID_NOT_FOUND, format!("Group {} is not a consumer group.", base.group_id)),
-        Err(error) => (call.code(&error), message(&base.group_id, error)),
+        Err(error) => (call.code(&error), message(&call.node, &base.group_id, "consumer", error)),
     };
     DescribedConsumerGroup { error_code, error_message: Some(why.into()), ..base }
 }

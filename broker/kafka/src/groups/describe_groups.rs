@@ -13,10 +13,10 @@ use flowstone_kafka::messages::{
 };
 use flowstone_protocol::ErrorCode;
 
-use super::batches::each_group;
 use super::names::{assignor, classic_state, client_host, message, optional, protocol_type};
 use crate::call::Call;
 use crate::cluster::allowed_operations;
+use crate::each_group::each_group;
 
 /// First `DescribeGroups` version that returns an error for an unknown group. Earlier versions describe such a group as
 /// dead.
@@ -37,7 +37,7 @@ async fn described(call: &Call, group_id: ByteString, with_operations: bool) -> 
             let base = if error.code == ErrorCode::UnknownGroup { dead() } else { DescribedGroup::default() };
             return DescribedGroup {
                 error_code: call.code(&error),
-                error_message: Some(message(&group_id, error).into()),
+                error_message: Some(message(&call.node, &group_id, "classic", error).into()),
                 group_id,
                 ..base
             };

@@ -7,6 +7,10 @@ use flowstone_kafka::messages::{ListGroupsRequest, ListGroupsResponse, ListedGro
 
 use super::names::{classic_state, consumer_state, protocol_type};
 use crate::call::Call;
+use crate::share_groups::coordinator::listed;
+
+/// Both the type and the protocol type of share groups.
+const SHARE: &str = "share";
 
 pub(super) async fn list_groups(call: &Call, request: ListGroupsRequest) -> ListGroupsResponse {
     if let Err(error) = check_loaded(&call.node) {
@@ -14,6 +18,10 @@ pub(super) async fn list_groups(call: &Call, request: ListGroupsRequest) -> List
     }
     let wants_state = filter(request.states_filter.iter().map(|state| state.trim()));
     let wants_type = filter(request.types_filter.iter().map(|group_type| &**group_type));
+    if wants_type(SHARE) {
+        // A queue may have just been created through another broker.
+        call.node.control.caught_up_soon().await;
+    }
     let groups = list(&call.node, &call.caller).into_iter().filter_map(|(name, group)| {
         let (group_type, state) = match group.kind {
             GroupKind::Broker => ("consumer", consumer_state(group.activity)),
@@ -26,7 +34,14 @@ pub(super) async fn list_groups(call: &Call, request: ListGroupsRequest) -> List
             group_type: group_type.into(),
         })
     });
-    ListGroupsResponse { groups: groups.collect(), ..ListGroupsResponse::default() }
+    let queues = listed(call).into_iter().filter(|(_, state)| wants_state(state) && wants_type(SHARE));
+    let share_groups = queues.map(|(queue, state)| ListedGroup {
+        group_id: queue.name.as_str().into(),
+        protocol_type: SHARE.into(),
+        group_state: state.into(),
+        group_type: SHARE.into(),
+    });
+    ListGroupsResponse { groups: groups.chain(share_groups).collect(), ..ListGroupsResponse::default() }
 }
 
 /// Returns a predicate that matches any of `names`, ignoring case. An empty list matches everything.

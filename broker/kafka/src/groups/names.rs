@@ -2,6 +2,7 @@
 
 use bytestring::ByteString;
 use flowstone_broker_node::groups::calls::describe::{GroupActivity, GroupKind};
+use flowstone_broker_node::node::Node;
 use flowstone_coordination::groups::assignment::Assignor;
 use flowstone_kafka::messages::CONSUMER_PROTOCOL_TYPE;
 use flowstone_protocol::{Error, ErrorCode};
@@ -45,8 +46,15 @@ pub(super) fn client_host(host: &str) -> ByteString {
 }
 
 /// Returns the message of an error about `group`. For an unknown group it has Kafka's words, which scripts look for.
-pub(super) fn message(group: &str, error: Error) -> String {
-    if error.code == ErrorCode::UnknownGroup { format!("Group {group} not found.") } else { error.message }
+/// `kind` is the type of group that the request describes.
+pub(super) fn message(node: &Node, group: &str, kind: &str, error: Error) -> String {
+    match error.code {
+        ErrorCode::UnknownGroup if node.table.with(|table| table.queue(group).is_some()) => {
+            format!("Group {group} is not a {kind} group.")
+        }
+        ErrorCode::UnknownGroup => format!("Group {group} not found."),
+        _ => error.message,
+    }
 }
 
 /// Converts a string to a nullable field of a Kafka response. An empty string becomes `None`.

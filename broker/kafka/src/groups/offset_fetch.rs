@@ -15,8 +15,9 @@ use flowstone_kafka::messages::{
 use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
 use uuid::Uuid;
 
-use super::batches::{each_group, learn_topics, topic_ids};
+use super::batches::{learn_topics, topic_ids};
 use crate::call::Call;
+use crate::each_group::each_group;
 use crate::topic_names::TopicName;
 
 /// First `OffsetFetch` version whose response has an error code for the whole group.

@@ -18,7 +18,6 @@ use flowstone_kafka::messages::{
 use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicName, TopicPartition};
 use uuid::Uuid;
 
-use super::join_group::client_id;
 use crate::call::Call;
 use crate::permissions::denied_code;
 
@@ -148,7 +147,7 @@ fn parse_join(call: &Call, request: ConsumerGroupHeartbeatRequest, member: Arc<s
         member,
         epoch: 0,
         instance: request.instance_id.unwrap_or_default().to_string(),
-        client_id: client_id(call),
+        client_id: call.shown_client_id(),
         host: String::new(),
         identity: None,
         rack: request.rack_id.unwrap_or_default().to_string(),

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_broker_node::groups::calls::classic::join;
-use flowstone_broker_node::groups::calls::members::NAME_BYTES_MAX;
 use flowstone_coordination::groups::classic::{JoinRequest, Joined, Protocol, Refusal};
 use flowstone_kafka::messages::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use uuid::Uuid;
@@ -39,14 +38,8 @@ pub(super) async fn join_group(call: &Call, request: JoinGroupRequest) -> JoinGr
     }
 }
 
-/// Returns the request's `client.id`, truncated and with control characters replaced. An unsuitable id is cleaned up
-/// instead of being rejected, because Kafka accepts any id.
-pub(super) fn client_id(call: &Call) -> String {
-    call.client_id[..call.client_id.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "_")
-}
-
 fn parse(call: &Call, request: &JoinGroupRequest) -> JoinRequest {
-    let client_id = client_id(call);
+    let client_id = call.shown_client_id();
     let instance = request.group_instance_id.as_deref().unwrap_or_default().to_owned();
     let name = if instance.is_empty() { &client_id } else { &instance };
     let ms = |ms: i32| Duration::from_millis(u64::try_from(ms).unwrap_or_default());

@@ -27,7 +27,7 @@ use super::aborted::listed;
 use super::batches::records;
 use super::reading::{READ_COMMITTED, code, exceeds, known_epoch, partition_of};
 use crate::call::Call;
-use crate::cluster::{Endpoint, endpoint};
+use crate::cluster::current_leader;
 use crate::fetch_sessions::{Fetcher, partition_count};
 use crate::throttle::Throttle;
 use crate::topic_names::TopicName;
@@ -229,15 +229,9 @@ fn leader_hint(
     code: ErrorCode,
     endpoints: &mut Vec<NodeEndpoint>,
 ) -> Option<LeaderIdAndEpoch> {
-    let led = call.node.leader(tp);
-    let leader = led.by?;
-    let is_elsewhere = code == ErrorCode::NOT_LEADER_OR_FOLLOWER && leader != call.node.id;
+    let is_elsewhere = code == ErrorCode::NOT_LEADER_OR_FOLLOWER && call.node.leader(tp).by != Some(call.node.id);
     if call.version < HINTS_SINCE || !(is_elsewhere || code == ErrorCode::FENCED_LEADER_EPOCH) {
         return None;
     }
-    if endpoints.iter().all(|known| known.node_id != leader.get()) {
-        let Endpoint { broker, host, port, rack } = endpoint(call, leader)?;
-        endpoints.push(NodeEndpoint { node_id: broker, host, port, rack });
-    }
-    Some(LeaderIdAndEpoch { leader_id: leader.get(), leader_epoch: led.epoch.get() })
+    current_leader(call, tp, endpoints)
 }

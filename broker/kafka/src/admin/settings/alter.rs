@@ -13,6 +13,7 @@ use flowstone_kafka::messages::{
 };
 
 use super::changes::{Edit, Translator, set};
+use super::groups;
 use super::key::Place;
 use super::resources::Owner;
 use super::stored::Stored;
@@ -108,8 +109,10 @@ async fn alter(
             let changes = translate(&Stored::new(place, cluster, node.id), false)?;
             Ok(alter_cluster(node, caller, changes, validate_only).await?)
         }
+        Owner::Group => groups::alter(call, &name, &edits, replaces, validate_only).await,
         Owner::Other => Err(Refusal::invalid_config(
-            "only topics and brokers have configs; for log levels, use `flowstone cluster config set log.level=LEVEL`",
+            "only topics, brokers and groups have configs; for log levels, use \
+             `flowstone cluster config set log.level=LEVEL`",
         )),
     }
 }

@@ -20,8 +20,8 @@ use super::{broker_keys, topic_keys};
 use crate::admin::refusal::Refusal;
 
 // Operations in Kafka's protocol.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const SET: i8 = 0;
+pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
@@ -153,7 +153,7 @@ impl<'a> Translator<'a> {
 }
 
 /// Checks what does not depend on the settings themselves.
-fn check_form(edits: &[Edit]) -> Result<(), Refusal> {
+pub(super) fn check_form(edits: &[Edit]) -> Result<(), Refusal> {
     if edits.len() > EDITS_MAX {
         return Err(Refusal::invalid_request(format!("more than {EDITS_MAX} configs for one resource")));
     }

@@ -1,4 +1,4 @@
-//! `DescribeConfigs`: lists the settings of topics and brokers.
+//! `DescribeConfigs`: lists the settings of topics, brokers and groups.
 
 use std::collections::HashSet;
 
@@ -10,6 +10,7 @@ use flowstone_kafka::messages::{
 
 use super::broker_keys;
 use super::entry::{Entry, Form, entries};
+use super::groups;
 use super::key::Place;
 use super::lineage;
 use super::resources::{Owner, check_type};
@@ -69,6 +70,7 @@ fn settings(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Entry
                 _ => entries(node, &stored, Form::Printed).into_iter().chain(broker_keys::entries(node)).collect(),
             }
         }
+        Owner::Group => groups::entries(node, &resource.resource_name),
         Owner::Other => Vec::new(),
     })
 }

@@ -22,6 +22,7 @@ pub(super) enum Source {
     Cluster = 3,
     BrokerFile = 4,
     Default = 5,
+    Group = 8,
 }
 
 /// How a response shows values. Kafka uses both forms, depending on the request and the resource.

@@ -10,9 +10,11 @@ pub(super) const LONG_MAX: &str = "9223372036854775807";
 const ANY: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
 const CODEC: &str = "No effect: the broker compresses at a fixed level.";
+const EXPANDED: &str = "No effect: see `limits.decompressed_bytes`.";
 const FILES: &str = "No effect: the broker manages its files and indexes by itself.";
 const FLUSH: &str = "No effect: see `flowstone.flush`.";
 const FORMAT: &str = "No effect: records always have format 2.";
+const LETTERS: &str = "No effect: a queue needs only the permission to write to its dead-letter topic.";
 const PAST: &str = "No effect: only `message.timestamp.after.max.ms` limits timestamps.";
 const RAFT: &str = "No effect: only a replica with all committed records can be elected.";
 const THROTTLE: &str = "No effect: `limits.pull_bytes_per_second` limits the copying of replicas.";
@@ -39,10 +41,11 @@ const fn from(min: i64) -> RangeInclusive<i64> {
     min..=i64::MAX
 }
 
-pub(super) static IGNORED_KEYS: [Key; 22] = [
+pub(super) static IGNORED_KEYS: [Key; 26] = [
     key(("compression.gzip.level", "compression.gzip.level"), (Int, 1..=9), Some("-1"), CODEC),
     key(("compression.lz4.level", "compression.lz4.level"), (Int, 1..=17), Some("9"), CODEC),
     key(("compression.zstd.level", "compression.zstd.level"), (Int, -131_072..=22), Some("3"), CODEC),
+    key(("errors.deadletterqueue.group.enable", ""), (Boolean, ANY), Some("false"), LETTERS),
     key(("file.delete.delay.ms", "log.segment.delete.delay.ms"), (Long, from(0)), Some("60000"), FILES),
     key(("flush.messages", "log.flush.interval.messages"), (Long, from(1)), Some(LONG_MAX), FLUSH),
     key(("flush.ms", "log.flush.interval.ms"), (Long, from(0)), Some(LONG_MAX), FLUSH),
@@ -50,12 +53,20 @@ pub(super) static IGNORED_KEYS: [Key; 22] = [
     key(("index.interval.bytes", "log.index.interval.bytes"), (Int, from(0)), Some("4096"), FILES),
     key(("leader.replication.throttled.replicas", ""), (List, ANY), Some(""), THROTTLE),
     key(
+        ("max.decompressed.message.bytes", "max.decompressed.message.bytes"),
+        (Int, 1..=2_147_483_639),
+        Some("2147483639"),
+        EXPANDED,
+    ),
+    key(
         ("message.timestamp.before.max.ms", "log.message.timestamp.before.max.ms"),
         (Long, from(0)),
         Some(LONG_MAX),
         PAST,
     ),
     key(("preallocate", "log.preallocate"), (Boolean, ANY), Some("false"), FILES),
+    key(("remote.copy.lag.bytes", "log.remote.copy.lag.bytes"), (Long, from(-1)), Some("-1"), TIERS),
+    key(("remote.copy.lag.ms", "log.remote.copy.lag.ms"), (Long, from(-1)), Some("0"), TIERS),
     key(("remote.log.copy.disable", ""), (Boolean, ANY), Some("false"), TIERS),
     key(("remote.log.delete.on.disable", ""), (Boolean, ANY), Some("false"), TIERS),
     key(("segment.index.bytes", "log.index.size.max.bytes"), (Int, from(4)), Some("10485760"), FILES),

@@ -1,10 +1,11 @@
-//! Lets Kafka clients read and change the settings of topics and brokers, with Kafka's names and value formats.
+//! Lets Kafka clients read and change the settings of topics, brokers and groups, with Kafka's names and value formats.
 //!
 //! | Kafka | Flowstone |
 //! |---|---|
 //! | topic settings | topic settings with the same names |
 //! | defaults of all brokers, such as `log.retention.ms` | the cluster's topic defaults, such as `topic.retention.ms` |
 //! | `num.partitions`, `default.replication.factor` | the cluster's settings with the same names |
+//! | settings of share groups | the settings of queues |
 //! | other broker settings | the broker's own configuration; read-only |
 //! | settings that do not apply to Flowstone | stored, but without effect |
 //!
@@ -16,6 +17,7 @@ mod broker_keys;
 mod changes;
 pub(super) mod describe;
 mod entry;
+mod groups;
 mod ignored_keys;
 mod key;
 mod lineage;

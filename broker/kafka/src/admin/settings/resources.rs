@@ -5,6 +5,7 @@ use flowstone_broker_node::names::repeated;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse};
 
+use super::groups;
 use super::key::Place;
 use crate::admin::lookup;
 use crate::admin::refusal::{Refusal, permitted};
@@ -21,7 +22,8 @@ const GROUP: i8 = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
     Known(Place),
-    /// The resource is a group, a logger or a client metrics subscription. Flowstone has no settings for these.
+    Group,
+    /// The resource is a logger or a client metrics subscription. Flowstone has no settings for these.
     Other,
 }
 
@@ -46,6 +48,7 @@ impl Owner {
             ))),
             BROKER => Ok(Self::Known(Place::Broker(me))),
             _ if name.is_empty() => Err(Refusal::invalid_request("the resource's name must not be empty; give one")),
+            GROUP => Ok(Self::Group),
             _ => Ok(Self::Other),
         }
     }
@@ -72,6 +75,11 @@ pub(in crate::admin) async fn list(call: &Call, request: ListConfigResourcesRequ
     let mut listed = Vec::new();
     if is_wanted(TOPIC) {
         listed.extend(lookup::all_topics(call).iter().map(|topic| resource(TOPIC, &topic.name)));
+    }
+    if is_wanted(GROUP) {
+        let visible = groups::names(&call.node).into_iter();
+        let visible = visible.filter(|name| call.caller.may(Operation::Describe, Resource::Group(name)));
+        listed.extend(visible.map(|name| resource(GROUP, &name)));
     }
     for kind in [BROKER, LOGGER].into_iter().filter(|kind| is_wanted(*kind)) {
         call.node

@@ -1,0 +1,80 @@
+//! The settings of share groups, which are those of queues. As in Kafka, a name without a group can have settings.
+
+use std::collections::BTreeMap;
+
+use flowstone_broker_node::names::repeated;
+use flowstone_broker_node::node::Node;
+use flowstone_broker_queues::admin::share::configure;
+use flowstone_coordination::config::queue::{QUEUE_KEYS, QueueConfigs, QueueKey, effective};
+
+use super::changes::{DELETE, Edit, SET, check_form};
+use super::entry::{Entry, Source, entry, synonym};
+use super::value::ValueType;
+use crate::admin::refusal::Refusal;
+use crate::call::Call;
+
+/// Returns the entries of all settings of a group; none until the cluster has queues.
+pub(super) fn entries(node: &Node, name: &str) -> Vec<Entry> {
+    if !node.table.with(|table| table.allows_queues()) {
+        return Vec::new();
+    }
+    let configs = stored(node, name);
+    QUEUE_KEYS.iter().map(|key| describe(key, &configs)).collect()
+}
+
+/// Changes the settings of a group. If the request `replaces` them, those that it omits return to their defaults.
+pub(super) async fn alter(
+    call: &Call,
+    name: &str,
+    edits: &[Edit],
+    replaces: bool,
+    validate_only: bool,
+) -> Result<(), Refusal> {
+    check_form(edits)?;
+    let mut set = BTreeMap::new();
+    for Edit { name: key, config_operation, value } in edits.iter().filter(|edit| edit.config_operation != DELETE) {
+        if *config_operation != SET {
+            let text =
+                format!("cannot append to or subtract from `{}`, because its type is not LIST; set it", repeated(key));
+            return Err(Refusal::invalid_config(text));
+        }
+        set.insert(key.to_string(), value.as_deref().unwrap_or_default().to_owned());
+    }
+    // As in Kafka, any name can be deleted.
+    let is_reset = |key: &String| !set.contains_key(key) && (replaces || edits.iter().any(|edit| edit.name == **key));
+    let unset: Vec<_> = stored(&call.node, name).into_keys().filter(is_reset).collect();
+    if set.is_empty() && unset.is_empty() {
+        return Ok(());
+    }
+    Ok(configure(&call.shares().queues, &call.caller, name, set, unset, validate_only).await?)
+}
+
+/// Returns the names that have a queue or settings.
+pub(super) fn names(node: &Node) -> Vec<String> {
+    node.table.with(|table| {
+        let presets = table.queue_table().presets().map(|(name, _)| name.to_owned());
+        table.queues().map(|queue| queue.name.clone()).chain(presets).collect()
+    })
+}
+
+fn stored(node: &Node, name: &str) -> QueueConfigs {
+    node.table.with(|table| table.queue_table().configs(name).cloned()).unwrap_or_default()
+}
+
+fn describe(key: &'static QueueKey, configs: &QueueConfigs) -> Entry {
+    let value_type = match key.default {
+        "true" | "false" => ValueType::Boolean,
+        number if number.parse::<i32>().is_ok() => ValueType::Int,
+        _ => ValueType::Text,
+    };
+    let own = configs.get(key.name).map(|value| synonym(Source::Group, key.name, value));
+    // Kafka's brokers have the defaults of these keys among their own settings.
+    let is_inherited =
+        key.name.starts_with("share.") && (value_type == ValueType::Int || key.name.contains("assignor"));
+    let mut default = synonym(Source::Default, key.name, key.default);
+    if is_inherited {
+        default.name = format!("group.{}", key.name).into();
+    }
+    let (value, synonyms) = (effective(configs, key.name).to_owned(), own.into_iter().chain([default]).collect());
+    Entry { read_only: false, ..entry(key.name, value_type, key.doc, Some(value), synonyms) }
+}
