@@ -52,6 +52,8 @@ export default function queues(page) {
 }
 
 /** @param {Schemas['QueueSummary']} queue */
-function topicsOf({ topics: [first, ...others] }) {
-  return first && [shown(first.name), others.length > 0 && h('span.dim', ` and ${count(others.length)} more`)];
+function topicsOf({ topics: [first, ...others], hidden_topics: hidden = 0 }) {
+  if (!first) return hidden > 0 && h('span.dim', `${count(hidden)} that you may not see`);
+  const more = others.length + hidden;
+  return [shown(first.name), more > 0 && h('span.dim', ` and ${count(more)} more`)];
 }

@@ -63,13 +63,14 @@ function changeMenu(described) {
 
 /** @param {Queue} described */
 function overview({ queue, figures }) {
-  const dead = queue.dead_letter_topic;
+  const { dead_letter_topic: dead, hidden_topics: hidden } = queue;
+  const topics = [...queue.topics.map(({ name }) => topicLink(name)), ...(hidden ? [`${plural(hidden, 'topic')} that you may not see`] : [])];
   return card(null, h('div.pad', facts([
     ['State', stateOf(figures)],
     ['Unfinished records', lagOf(figures)],
     ['Oldest', ageOf(figures)],
     ['Open', figures.open ? openText(figures.open) || h('span.dim', 'None') : '–'],
-    ['Topics', queue.topics.map(({ name }, index) => [index > 0 && ', ', topicLink(name)])],
+    ['Topics', topics.map((topic, index) => [index > 0 && ', ', topic])],
     ['Dead letters', dead === null ? 'None: records that are given up are dropped' : h('a', { href: href(['topics', dead]) }, shown(dead))],
   ])));
 }

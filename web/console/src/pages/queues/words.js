@@ -48,6 +48,7 @@ export function ageOf({ lag, oldest_timestamp: oldest }) {
 export function stateOf({ lag, open, workers, partitions, stalled_partitions: stalled, unknown_partitions: unknown }) {
   if (stalled > 0) return flag('warn', `${plural(stalled, 'partition')} stalled`);
   if (unknown > 0) return flag('warn', `${plural(unknown, 'partition')} unknown`);
+  if (lag === null) return h('span.dim', 'Not known');
   if (partitions === 0) return h('span.dim', 'No partitions');
   if (lag === 0) return h('span.dim', 'Empty');
   // A worker over HTTP shows only by its locks while it works.
