@@ -51,7 +51,7 @@ export function openResend({ topic, query }) {
     intro: h('p.dim', 'Sends all records of the range and the filter, not only those in the list. Keys, values and headers keep their bytes.',
       given('isolation') === 'read_uncommitted' && ' Records of open and aborted transactions are not sent.'),
     fields: () => h('div.row',
-      field('To topic', 'to', { placeholder: 'The original topic', hint: 'Dead letters of Spring and Kafka Connect name it.' }),
+      field('To topic', 'to', { placeholder: 'The original topic', hint: 'Dead letters of queues, Spring and Kafka Connect name it.' }),
       choice('Partition', 'placement', PLACEMENTS)),
     command: (values, /** @type {Schemas['ResendPlan'] | undefined} */ plan) => command(topic, { ...selection(values), to: plan?.to ?? selection(values).to }),
     plan: (values, signal) => api.post('/topics/{topic}/resend/preview', { path, body: selection(values), signal }),
