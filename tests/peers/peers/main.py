@@ -12,7 +12,7 @@ from pathlib import Path
 from harness import Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import comparisons, keys, small_writers, streams, table
+from . import comparisons, keys, queues, small_writers, streams, table
 from .fleet import Load
 from .memory import ready_memory
 from .servers import NAMES, Servers
@@ -28,6 +28,8 @@ SMALL_WRITERS = "small-writers"
 STREAMS = "streams"
 # The same for the table of records by key.
 KEYS = "keys"
+# The same for the table of queues.
+QUEUES = "queues"
 # Counted seconds of `--load`.
 ONE_LOAD_SECONDS = 4
 
@@ -40,6 +42,8 @@ def main():
         return streams.main(sys.argv[2:])
     if sys.argv[1:2] == [KEYS]:
         return keys.main(sys.argv[2:])
+    if sys.argv[1:2] == [QUEUES]:
+        return queues.main(sys.argv[2:])
     options = _options()
     selected = _select(options)
     rows, status = [], 0
@@ -127,7 +131,8 @@ def _parser():
         "docs/performance.md explains it, and docs/testing.md the comparisons with small writers.",
         epilog=f"comparisons:\n{usual}\n\nonly if named; `{SMALL_WRITERS}` names them all:\n{small}\n\n"
         f"`run {STREAMS}` measures stream processing beside Kafka Streams; see `run {STREAMS} --help`.\n"
-        f"`run {KEYS}` measures records by key beside NATS and PostgreSQL; see `run {KEYS} --help`.\n\n"
+        f"`run {KEYS}` measures records by key beside NATS and PostgreSQL; see `run {KEYS} --help`.\n"
+        f"`run {QUEUES}` measures queues beside four other systems; see `run {QUEUES} --help`.\n\n"
         "$FLOWSTONE is the program (default: target/dist/flowstone).\n"
         "$IGGY is the directory of iggy-server and iggy-bench (default: $PATH).",
         formatter_class=argparse.RawDescriptionHelpFormatter,
