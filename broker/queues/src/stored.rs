@@ -57,13 +57,13 @@ pub(crate) async fn open(partition: &OpenPartition, queue: QueueId, start: Queue
     Ok(Opened { loaded, start: Start { generation: start.generation, offset }, trim })
 }
 
-/// Waits until the log begins above `known`.
-pub(crate) async fn trimmed(partition: &OpenPartition, known: Offset) -> Result<Trim, Error> {
+/// Waits until the log begins above `known`, and returns its start.
+pub(crate) async fn trimmed(partition: &OpenPartition, known: Offset) -> Offset {
     let replica = &partition.replica;
     loop {
         let status = replica.status();
         if status.log_start > known {
-            return trim(partition).await;
+            return status.log_start;
         }
         replica.progressed(status).await;
         if replica.status().log_start <= known {
@@ -93,7 +93,7 @@ pub(crate) fn command(
     }
 }
 
-async fn trim(partition: &OpenPartition) -> Result<Trim, Error> {
+pub(crate) async fn trim(partition: &OpenPartition) -> Result<Trim, Error> {
     let log_start = partition.replica.status().log_start;
     if log_start == Offset::ZERO {
         return Ok(Trim { log_start, records_end: log_start });

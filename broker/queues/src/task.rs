@@ -41,7 +41,7 @@ use crate::inbox::{Event, Events, Joining};
 use crate::letters::Written;
 use crate::messages::{LocalState, Notice, Request};
 use crate::reads::ARCHIVE_TURNS;
-use crate::stored::{Opened, Trim};
+use crate::stored::Opened;
 
 /// Maximum number of events, and of finished jobs, between two polls.
 const STEP_MAX: usize = 1024;
@@ -72,7 +72,8 @@ enum Done {
     Read(Slot, Offset, Result<Block, Error>),
     Written(Slot, Result<(), Error>),
     Letters(Slot, Written),
-    Trimmed(Slot, Result<Trim, Error>),
+    /// The log begins at this offset now.
+    Trimmed(Slot, Offset),
 }
 
 impl Task {
@@ -118,6 +119,7 @@ impl Task {
                 let Ok(event) = events.try_recv() else { break };
                 self.handle(event);
             }
+            self.report_trims().await;
             self.poll();
         }
         queues.inboxes.lock().remove(&self.queue.id);

@@ -1,4 +1,4 @@
-//! Logs what one queue has lost or cannot do. The metrics count every record, so each cause gets one line a minute.
+//! Logs what one queue has lost or cannot do. Each cause gets at most one line a minute.
 
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 enum Cause {
+    Expired,
     Dropped,
     Removed,
     BadDelay,
@@ -26,7 +27,14 @@ pub(super) struct LossLog([Option<Instant>; Cause::Trouble as usize + 1]);
 
 impl LossLog {
     pub(super) fn counted(&mut self, queue: &Queue, source: &OpenPartition, counts: &Counts) {
-        let Counts { dropped, removed, .. } = counts;
+        let Counts { expired, dropped, removed, .. } = counts;
+        if *expired > 0 {
+            let what = format_args!(
+                "{expired} locks have expired, because a worker has died or needs more time; raise the time with \
+                 `flowstone queue alter --lock`, or lower `max.poll.records` of Kafka clients"
+            );
+            self.log(Cause::Expired, queue, source, None, what);
+        }
         if counts.dropped_at.is_some() {
             let what = format_args!(
                 "dropped {dropped} records that were rejected or have had their last delivery; set \

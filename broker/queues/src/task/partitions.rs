@@ -13,9 +13,9 @@ use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition};
 use flowstone_queues::Slot;
 use flowstone_replication::Role;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::assignment::Wanted;
 use super::{Done, Task};
@@ -28,12 +28,16 @@ const RETRIES: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::
 /// Time for which the description shows an error although the partition was loaded again. With a full disk, each load
 /// succeeds, and the write after it fails.
 const FAILURE_SHOWN: Duration = Duration::from_secs(3);
+/// Longest time for which a trimmed partition holds the others up. It is then loaded again.
+const TRIM_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// A partition that this broker leads.
 pub(super) struct Led {
     wanted: Wanted,
     /// Dropping it cancels the jobs of the present load.
     load: watch::Sender<()>,
+    /// The log start that the dispatcher knows.
+    log_start: Offset,
     backoff: Backoff,
     /// The last error of a load or a write, and its time. `None` after a write has succeeded.
     failure: Option<(Error, Instant)>,
@@ -64,7 +68,10 @@ impl Task {
         wanted.retain(|tp, _| !self.partitions.contains_key(tp));
         for (tp, wanted) in wanted {
             let (load, backoff) = (watch::Sender::new(()), Backoff::default());
-            self.partitions.insert(tp, Led { wanted, load, backoff, failure: None, copied: BTreeSet::new() });
+            self.partitions.insert(
+                tp,
+                Led { wanted, load, log_start: Offset::ZERO, backoff, failure: None, copied: BTreeSet::new() },
+            );
             self.open(tp, Duration::ZERO);
         }
     }
@@ -88,21 +95,20 @@ impl Task {
             Done::Opened(tp, Ok(Opened { loaded, start, trim })) => {
                 let slot = self.dispatcher.load(tp, loaded, start, now);
                 self.trimmed(slot, trim);
+                self.wake_at_trim(slot, trim.log_start);
             }
-            Done::Trimmed(slot, Ok(trim)) => self.trimmed(slot, trim),
+            Done::Trimmed(slot, log_start) => self.wake_at_trim(slot, log_start),
             Done::Written(slot, Ok(())) => {
                 let led = self.led(slot.tp);
                 led.backoff.succeeded();
                 led.failure = None;
                 self.dispatcher.written(slot, now);
             }
-            Done::Opened(tp, Err(error))
-            | Done::Trimmed(Slot { tp, .. }, Err(error))
-            | Done::Written(Slot { tp, .. }, Err(error)) => self.fail(tp, error),
+            Done::Opened(tp, Err(error)) | Done::Written(Slot { tp, .. }, Err(error)) => self.fail(tp, error),
             Done::Read(slot, from, result) => {
                 match &result {
                     Ok(_) => self.has_blocks = true,
-                    // A trim is reported in a moment.
+                    // The trim is reported before the next poll.
                     Err(error) if error.code == ErrorCode::OffsetOutOfRange => {}
                     Err(error) => self.report(slot.tp, error),
                 }
@@ -116,6 +122,24 @@ impl Task {
                     None => self.led(slot.tp).copied.clear(),
                 }
                 self.dispatcher.letters_written(slot, error.map_or(Ok(()), Err), now);
+            }
+        }
+    }
+
+    /// Tells the dispatcher of all trims, so that its next poll locks no deleted record from a block. After a trim, this
+    /// waits for one commit.
+    pub(super) async fn report_trims(&mut self) {
+        let is_trimmed = |led: &Led| led.partition().replica.status().log_start > led.log_start;
+        let trimmed = self.partitions.iter().filter(|(_, led)| is_trimmed(led));
+        let ask = |(tp, led): (&TopicPartition, &Led)| {
+            let (slot, partition) = (self.dispatcher.slot(*tp)?, Arc::clone(led.partition()));
+            Some(async move { (slot, timeout(TRIM_WAIT_MAX, stored::trim(&partition)).await) }.boxed())
+        };
+        let asked: Vec<_> = trimmed.filter_map(ask).collect();
+        for (slot, trim) in join_all(asked).await {
+            match trim.unwrap_or_else(|_| Err(loading())) {
+                Ok(trim) => self.trimmed(slot, trim),
+                Err(error) => self.fail(slot.tp, error),
             }
         }
     }
@@ -142,7 +166,7 @@ impl Task {
         let error = match self.partitions.get(&tp).and_then(|led| led.failure.as_ref()) {
             _ if !leads => Error::new(ErrorCode::NotLeader, "this broker does not lead the partition; ask its leader"),
             Some((error, _)) => error.clone(),
-            None => Error::new(ErrorCode::LeaderNotReady, "the queue's state is being loaded; try again in a moment"),
+            None => loading(),
         };
         node.explain(error, &partition)
     }
@@ -178,9 +202,13 @@ impl Task {
         self.begin(tp, open.map(move |opened| Done::Opened(tp, opened)).boxed());
     }
 
-    /// Reports where the log begins, and waits for its next trim.
     fn trimmed(&mut self, slot: Slot, Trim { log_start, records_end }: Trim) {
+        self.led(slot.tp).log_start = log_start;
         self.dispatcher.trimmed(slot, log_start, records_end, self.now());
+    }
+
+    /// Makes the task run after the next trim, even if it has no workers.
+    fn wake_at_trim(&mut self, slot: Slot, log_start: Offset) {
         let partition = Arc::clone(self.partitions[&slot.tp].partition());
         self.begin(slot.tp, Box::pin(async move { Done::Trimmed(slot, stored::trimmed(&partition, log_start).await) }));
     }
@@ -207,6 +235,10 @@ impl Task {
     fn led(&mut self, tp: TopicPartition) -> &mut Led {
         self.partitions.get_mut(&tp).expect("the jobs of a partition end with it")
     }
+}
+
+fn loading() -> Error {
+    Error::new(ErrorCode::LeaderNotReady, "the queue's state is being loaded; try again in a moment")
 }
 
 /// Returns whether an error is more than a change of leader, a stop, or the deletion of the topic.
