@@ -1,0 +1,71 @@
+//! Permissions and quotas of a running stream. The permissions of all calls are tested in the program `broker`.
+
+use flowstone_protocol::pb::AclOperation::Read;
+use flowstone_protocol::pb::ResourceType::{Group, Topic};
+use flowstone_protocol::pb::admin_client::AdminClient;
+use flowstone_protocol::pb::log_client::LogClient;
+use flowstone_protocol::pb::queues_client::QueuesClient;
+use flowstone_protocol::{ErrorCode, pb};
+use flowstone_test_worlds::secured::{Secured, allow};
+
+use crate::support::*;
+use crate::world::{self, Client, batch, until};
+
+/// Starts a broker with the queue `mail`, on which all users may work. Returns it with a way to its topic.
+async fn secured_mail() -> (Secured, Client, world::Topic) {
+    let secured = Secured::start(&[]).await;
+    let jobs = world::Topic { name: "jobs".into(), id: secured.create_topic("jobs").await };
+    let request = pb::CreateQueueRequest { name: "mail".into(), topics: vec!["jobs".into()], ..Default::default() };
+    QueuesClient::new(secured.local.clone()).create_queue(request).await.expect("created");
+    secured.add_acls(vec![allow("*", Read, Group, "mail"), allow("*", Read, Topic, "jobs")]).await;
+    let root = Client { log: LogClient::new(secured.local.clone()), admin: AdminClient::new(secured.local.clone()) };
+    (secured, root, jobs)
+}
+
+/// Joins once the broker applies the newest ACLs.
+async fn join(secured: &Secured, user: &str) -> Worker {
+    let channel = secured.channel(Some(user)).await;
+    until("a stream", async || Worker::join_on(channel.clone(), "mail").await.map_err(|error| error.to_string())).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_acl_or_an_added_topic_without_one_ends_the_stream() {
+    let (secured, mut root, _) = secured_mail().await;
+    for (resource, name) in [(Group, "mail"), (Topic, "jobs")] {
+        let mut worker = join(&secured, "ann").await;
+        secured.remove_acls(vec![allow("*", Read, resource, name)]).await;
+        assert_refused(worker.ended().await, ErrorCode::PermissionDenied, name);
+        let again = Worker::join_on(secured.channel(Some("ann")).await, "mail").await;
+        assert_refused(again, ErrorCode::PermissionDenied, name);
+        secured.add_acls(vec![allow("*", Read, resource, name)]).await;
+    }
+
+    let mut worker = join(&secured, "ann").await;
+    worker.credit(1);
+    let salaries = world::Topic { name: "salaries".into(), id: secured.create_topic("salaries").await };
+    root.produce(&salaries, 0, batch(&["secret"])).await.expect("stored");
+    let add = pb::AlterQueueRequest { name: "mail".into(), add_topics: vec!["salaries".into()], ..Default::default() };
+    QueuesClient::new(secured.local.clone()).alter_queue(add).await.expect("added");
+    assert_refused(worker.ended().await, ErrorCode::PermissionDenied, "salaries");
+    assert!(worker.jobs.is_empty());
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consumer_quota_stops_the_deliveries_of_its_user_but_not_the_settlements() {
+    let (secured, mut root, jobs) = secured_mail().await;
+    let quota = pb::Quota { entity: "User:slow".into(), key: "consumer_byte_rate".into(), value: Some(20_000) };
+    let request = pb::AlterQuotasRequest { quotas: vec![quota], validate_only: false };
+    secured.security().alter_quotas(request).await.expect("set");
+    let (mut slow, mut other) = (join(&secured, "slow").await, join(&secured, "other").await);
+    slow.credit(10);
+    root.produce(&jobs, 0, batch(&[&"x".repeat(80_000)])).await.expect("stored");
+    let large = slow.delivered(1).await;
+    assert!(slow.throttled_ms >= 2_000, "{}", slow.throttled_ms);
+    slow.accept(&large).await;
+
+    root.produce(&jobs, 0, batch(&["during the pause", "after it"])).await.expect("stored");
+    assert_eq!((values(&other.take(1).await), other.throttled_ms), (vec!["during the pause"], 0));
+    assert_eq!(values(&slow.delivered(1).await), ["after it"]);
+    secured.stop().await;
+}

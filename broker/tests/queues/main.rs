@@ -1,0 +1,17 @@
+//! Tests of queues, with brokers in one process. The workers are plain `Work` streams.
+
+mod access;
+mod admin;
+mod backups;
+mod bad_input;
+mod changes;
+mod dead_letters;
+mod failures;
+mod limits;
+mod monitoring;
+mod other_features;
+mod removed_records;
+mod support;
+mod working;
+
+use flowstone_test_worlds::cluster as world;
