@@ -99,7 +99,7 @@ impl Resend {
         }
     }
 
-    /// Sets the target, which may be the same topic. By default it is the original topic that Spring or Kafka Connect
+    /// Sets the target, which may be the same topic. By default it is the original topic that a queue, Spring or Kafka Connect
     /// has written into the headers of every selected record.
     pub fn to(mut self, topic: impl Into<String>) -> Self {
         self.to = Some(topic.into());

@@ -17,7 +17,7 @@ Examples:
   flowstone export --only topics > topics.toml
 
 The file has no records, positions of queues, schemas, passwords, mirror topics, pins or settings of the cluster, such as the autopilot's. The
-users and topics that it leaves out are named on stderr.")]
+users, topics and queues that it leaves out are named on stderr.")]
 pub(crate) struct ExportArgs {
     /// Only these sections
     #[arg(long, value_name = "SECTION,...", value_delimiter = ',', ignore_case = true)]
@@ -30,11 +30,11 @@ pub(crate) async fn run(args: ExportArgs, common: &Common) -> Outcome {
     }
     let sections = if args.only.is_empty() { Section::ALL.into() } else { args.only.iter().copied().collect() };
     let (mut state, _) = state::fetch(&connect(common).await?, &sections, |_| true).await?;
-    if args.only.is_empty() {
-        state.leave_out_empty_sections();
-    }
     for left_out in state.leave_out() {
         say(format_args!("warning: {left_out}"));
+    }
+    if args.only.is_empty() {
+        state.leave_out_empty_sections();
     }
     output::print_line(&write(&state))
 }

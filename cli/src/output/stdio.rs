@@ -2,7 +2,7 @@
 
 use crate::failure::{Failure, Outcome};
 use crate::output::status::{self, PATIENCE};
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::sync::oneshot;
@@ -21,6 +21,13 @@ pub(crate) async fn stdout_closed() {
         let _ = closed.send(());
     });
     let _ = is_closed.await;
+}
+
+/// Returns whether the program that reads stdout has closed it.
+pub(crate) fn is_stdout_closed() -> bool {
+    let stdout = io::stdout();
+    let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
+    poll(&mut fds, Some(&Timespec::default())) == Ok(1)
 }
 
 /// Prints a message on stderr. Ignores errors, such as a closed stderr.

@@ -38,9 +38,11 @@ const ALLOWED: [(&str, &str); 5] = [
         "archive archive::archiver archive::losses archive::needed archive::operator archive::plan archive::scenario
          archive::store archive::writers autopilot autopilot::judge autopilot::pilot autopilot::plan autopilot::state
          broker broker::host broker::outbox broker::process clients
-         clients::callers clients::keyed
+         clients::appending clients::callers clients::keyed
          clients::members clients::transactors controller faults group_coordinators groups index index::batches
-         index::indexes mirror mirror::destination plan transactions transcript world world::queue world::transfers",
+         index::indexes mirror mirror::destination plan queues queues::connections queues::judge
+         queues::ledger queues::producers queues::server queues::workers
+         transactions transcript world world::queue world::transfers",
     ),
 ];
 

@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 /// environment variables.
 const NO_CODES: [&str; 5] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY", "READONLY_OVERRIDE"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 20] = [
+const KAFKA_KEYS: [&str; 22] = [
     "__connect.errors.topic",
+    "__dlq.errors.topic",
     "advertised.listeners",
     "auto.register.schemas",
     "client.rack",
@@ -21,6 +22,7 @@ const KAFKA_KEYS: [&str; 20] = [
     "delivery.count",
     "errors.deadletterqueue.group.enable",
     "flush.messages",
+    "group.id",
     "group.protocol",
     "group.version",
     "log.retention.ms",

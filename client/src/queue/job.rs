@@ -53,6 +53,12 @@ impl Job {
         self.delivered.deliveries
     }
 
+    /// Returns whether this is the record's last delivery, so that a release gives it up. A [reject](Self::reject) then
+    /// does the same, and puts a reason into the dead letter.
+    pub fn is_last_attempt(&self) -> bool {
+        self.shared.with(|state, _| (1..=self.delivered.deliveries).contains(&state.deliveries_max))
+    }
+
     /// Returns whether the record may have crashed an earlier worker. The worker starts no other job while it runs.
     pub fn is_alone(&self) -> bool {
         self.delivered.is_alone

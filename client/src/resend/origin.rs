@@ -7,13 +7,15 @@ use crate::consumer::ConsumerRecord;
 use crate::error::Result;
 
 /// The headers with the original topic and partition, and the form of the partition's number.
-const HEADERS: [(&str, &str, Number); 4] = [
+const HEADERS: [(&str, &str, Number); 5] = [
     // Spring for Apache Kafka: dead-letter topics, and retry topics.
     ("kafka_dlt-original-topic", "kafka_dlt-original-partition", Number::BigEndian),
     ("kafka_original-topic", "kafka_original-partition", Number::BigEndian),
     // Spring Cloud Stream.
     ("x-original-topic", "x-original-partition", Number::BigEndian),
     ("__connect.errors.topic", "__connect.errors.partition", Number::Decimal),
+    // Queues, and the share groups of Kafka.
+    ("__dlq.errors.topic", "__dlq.errors.partition", Number::Decimal),
 ];
 /// Number of topics that an error names.
 const NAMED_MAX: usize = 5;

@@ -197,6 +197,7 @@ impl Diff {
         for (name, queue) in wanted {
             let (before, mut after) = (cluster.queues.get(name).cloned(), queue.clone());
             if let Some(present) = &before {
+                let prune = if present.has_hidden_topics { &[] } else { prune };
                 let removed = self.pruned(Prune::Queues, prune, present.topics.difference(&queue.topics));
                 after.topics.extend(present.topics.iter().filter(|topic| !removed.contains(topic)).cloned());
                 let unnamed = present.settings.iter().filter(|(key, _)| !queue.settings.contains_key(*key));
@@ -221,7 +222,12 @@ impl Diff {
             }
             self.queues.push(change);
         }
-        let unnamed = cluster.queues.keys().filter(|name| !wanted.contains_key(*name));
+        let (hidden, known): (Vec<_>, Vec<_>) = cluster.queues.iter().partition(|(_, queue)| queue.has_hidden_topics);
+        if prune.contains(&Prune::Queues) || prune.contains(&Prune::Settings) {
+            let warning = |(name, _)| format!("queue {name} has topics that are hidden from you, so it is not pruned");
+            self.warnings.extend(hidden.into_iter().map(warning));
+        }
+        let unnamed = known.into_iter().map(|(name, _)| name).filter(|name| !wanted.contains_key(*name));
         self.deleted_queues = self.pruned(Prune::Queues, prune, unnamed.cloned());
     }
 

@@ -13,6 +13,8 @@ pub(super) struct Queue {
     pub(super) topics: BTreeSet<String>,
     /// A cluster's queue has those in which it differs from a new one. So an export creates an equal queue.
     pub(super) settings: BTreeMap<String, String>,
+    /// Whether the queue has further topics, which the user may not describe. Such a queue is not exported or pruned.
+    pub(super) has_hidden_topics: bool,
 }
 
 impl Queue {
@@ -108,7 +110,8 @@ pub(super) async fn fetch(admin: &Admin) -> Outcome<BTreeMap<String, Queue>> {
         listed => listed?,
     };
     let mut queues = BTreeMap::new();
-    for QueueDefinition { name, topics, configs, .. } in listed.into_iter().map(|listing| listing.queue) {
+    for QueueDefinition { name, topics, hidden_topics, configs, .. } in listed.into_iter().map(|listing| listing.queue)
+    {
         if configs.is_empty() {
             let message =
                 format!("you may not read the settings of queue {name}; ask for `describe-configs` on its group");
@@ -119,7 +122,14 @@ pub(super) async fn fetch(admin: &Admin) -> Outcome<BTreeMap<String, Queue>> {
             None => config.source == flowstone_client::ConfigSource::Topic,
         };
         let settings = configs.into_iter().filter(differs).map(|config| (config.key, config.value)).collect();
-        queues.insert(name, Queue { topics: topics.into_iter().map(|topic| topic.name).collect(), settings });
+        queues.insert(
+            name,
+            Queue {
+                topics: topics.into_iter().map(|topic| topic.name).collect(),
+                settings,
+                has_hidden_topics: hidden_topics > 0,
+            },
+        );
     }
     Ok(queues)
 }

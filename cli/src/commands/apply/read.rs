@@ -97,7 +97,7 @@ impl File {
         let topics =
             topics.elements().iter().map(|it| it.parse(|name| Ok(name.to_owned()))).collect::<Result<_, _>>()?;
         let settings = self.settings(config, |key| Named::QueueKey(name.to_owned(), key))?;
-        self.state.queues.insert(name.to_owned(), Queue { topics, settings });
+        self.state.queues.insert(name.to_owned(), Queue { topics, settings, has_hidden_topics: false });
         Ok(())
     }
 

@@ -94,7 +94,8 @@ impl Topic {
 }
 
 impl State {
-    /// Takes the mirror topics out of an export, since only a copier can create them. Returns what the file lacks.
+    /// Takes the mirror topics out of an export, since only a copier can create them, and the queues that are not
+    /// known in full. Returns what the file lacks.
     pub(crate) fn leave_out(&mut self) -> Vec<String> {
         self.topics.retain(|name, _| !self.mirrored.contains(name));
         let (topics, users) = (Vec::from_iter(self.mirrored.iter().cloned()).join(", "), self.users.join(", "));
@@ -107,7 +108,10 @@ impl State {
                  them, or `access` in a copier's file: {users}"
             )
         });
-        topics.into_iter().chain(users).collect()
+        let hidden = self.queues.extract_if(.., |_, queue| queue.has_hidden_topics);
+        let queues = hidden
+            .map(|(name, _)| format!("the file leaves out queue {name}, which has topics that are hidden from you"));
+        topics.into_iter().chain(users).chain(queues).collect()
     }
 
     /// Takes `queues` and `compatibility` out of an export if they are empty, so that earlier releases can read the file.

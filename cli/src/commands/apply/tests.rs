@@ -174,3 +174,13 @@ fn mirror_topics_are_neither_pruned_nor_exported_and_keep_what_follows_their_sou
     assert!(cluster.leave_out()[0].ends_with(": a, b"));
     assert_eq!(Vec::from_iter(state(write(&cluster)).topics.into_keys()), ["own"]);
 }
+
+#[test]
+fn queue_with_hidden_topics_is_neither_pruned_nor_exported() {
+    let mut cluster = state("[queues.a]\ntopics = 't'\nconfig.flowstone.order = 'key'\n[queues.b]\ntopics = []");
+    cluster.queues.values_mut().for_each(|queue| queue.has_hidden_topics = true);
+    let found =
+        diff(&read(b"[queues.a]\ntopics = []").expect("a valid file"), &cluster, &[Prune::Queues, Prune::Settings]);
+    assert_eq!((found.queues.len(), found.deleted_queues.len(), found.warnings.len()), (0, 0, 2));
+    assert_eq!((cluster.leave_out().len(), cluster.queues.len()), (2, 0));
+}

@@ -22,7 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Time from SIGTERM to SIGKILL.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 /// Length of the end of stderr that is kept. A dead letter has no longer reason.
-const TAIL_BYTES: usize = 256;
+pub(super) const TAIL_BYTES: usize = 256;
 /// The most that a pipe can hold.
 const PIPE_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 16 << 10;
@@ -104,8 +104,8 @@ impl Running {
         let _ = tokio::time::timeout(GRACE, self.wait()).await;
     }
 
-    /// Kills what still runs, and returns the last lines of stderr.
-    pub(super) fn finish(mut self) -> String {
+    /// Kills what still runs, and returns the end of stderr.
+    pub(super) fn finish(mut self) -> Vec<u8> {
         self.signal(Signal::KILL);
         // A process that has left the group may keep the pipe open, so this reads only what is there.
         if let Some(stderr) = self.stderr.take() {
@@ -115,7 +115,7 @@ impl Running {
                 left = left.saturating_sub(count);
             }
         }
-        last_lines(&self.tail)
+        std::mem::take(&mut self.tail)
     }
 
     fn pass_on(&mut self, bytes: &[u8]) {
@@ -158,11 +158,11 @@ fn start_guard() -> io::Result<Option<Child>> {
     }
 }
 
-/// Returns the end of `output` as a text of at most [`TAIL_BYTES`]. It begins with a whole line if it has one.
-fn last_lines(output: &[u8]) -> String {
+/// Returns the end of `output` as a text of at most `bytes_max`. It begins with a whole line if it has one.
+pub(super) fn last_lines(output: &[u8], bytes_max: usize) -> String {
     let text = String::from_utf8_lossy(output);
     let text = text.trim();
-    let (cut, tail) = text.split_at(text.ceil_char_boundary(text.len().saturating_sub(TAIL_BYTES)));
+    let (cut, tail) = text.split_at(text.ceil_char_boundary(text.len().saturating_sub(bytes_max)));
     match tail.split_once('\n') {
         Some((_, lines)) if !cut.is_empty() && !cut.ends_with('\n') => lines.to_owned(),
         _ => tail.to_owned(),
@@ -175,6 +175,7 @@ mod tests {
 
     #[test]
     fn reason_is_the_end_of_stderr_in_whole_lines_and_characters() {
+        let last_lines = |output: &[u8]| last_lines(output, TAIL_BYTES);
         assert_eq!(last_lines(b"\nfirst\nsecond\n"), "first\nsecond");
         assert_eq!(last_lines(format!("{}\nlast\n", "x".repeat(300)).as_bytes()), "last");
         assert_eq!(last_lines("€".repeat(100).as_bytes()), "€".repeat(85));

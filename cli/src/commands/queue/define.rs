@@ -1,6 +1,8 @@
 //! `flowstone queue create` and `alter`: define a queue, and create its dead-letter topic.
 
+use super::losses::unfinished;
 use super::settings::{DEAD_LETTERS, SettingFlags};
+use super::view::warn_of_topics;
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
@@ -55,6 +57,9 @@ pub(crate) struct AlterArgs {
     /// Stop delivering this topic, and forget which of its records are finished; may be given several times
     #[arg(long = "remove-topic", value_name = "TOPIC")]
     removed_topics: Vec<String>,
+    /// Remove a topic although the queue has workers; they lose the records that they have of it
+    #[arg(long, requires = "removed_topics")]
+    force: bool,
     /// Only check the change
     #[arg(long)]
     dry_run: bool,
@@ -112,6 +117,9 @@ pub(super) async fn alter(args: &AlterArgs, common: &Common) -> Outcome {
     };
     let missing = missing_topic(&client, &args.settings).await?;
     let mut queue = admin.alter_queue(request(missing.map(|_| DEAD_LETTERS)).validate_only(true)).await?;
+    if !args.removed_topics.is_empty() {
+        check_removal(&client, args).await?;
+    }
     if !args.dry_run && !args.removed_topics.is_empty() {
         let topics = args.removed_topics.join(", ");
         confirm(&format!("Let queue {name} forget which records of {topics} are finished?"), args.yes)?;
@@ -124,10 +132,27 @@ pub(super) async fn alter(args: &AlterArgs, common: &Common) -> Outcome {
         queue = admin.alter_queue(request(None)).await?;
     }
     say(format_args!("queue {name} {}", if args.dry_run { "would be changed" } else { "changed" }));
+    warn_of_topics(&queue);
     if args.unset.iter().chain(settings.iter().map(|(key, _)| key)).any(|key| key == DEAD_LETTERS) {
         warn_of_dropping(&queue, common);
     }
     output::print_done(common.output, &queue)
+}
+
+/// Prints what the queue forgets with the topics of `--remove-topic`, so that `queue seek` can restore its position.
+/// Fails if the queue has workers, unless `--force` is given.
+async fn check_removal(client: &Client, args: &AlterArgs) -> Outcome {
+    let (name, described) = (&args.queue, client.admin().describe_queue(&args.queue, 0).await?);
+    for partition in described.partitions.iter().filter(|it| args.removed_topics.contains(&it.topic)) {
+        let at =
+            partition.progress.as_ref().map_or_else(|| "unknown".to_owned(), |it| it.lowest_unfinished.to_string());
+        let (topic, number, records) = (&partition.topic, partition.partition, unfinished([partition].into_iter()));
+        say(format_args!("to forget: {topic}/{number} with {records}; lowest unfinished offset: {at}"));
+    }
+    if described.figures.workers > 0 && !args.force {
+        return Err(Failure::failed(format!("queue {name} has workers; stop them first, or use --force")));
+    }
+    Ok(())
 }
 
 /// Returns the topic of `--dead-letters` if it does not exist.

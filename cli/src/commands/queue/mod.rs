@@ -2,6 +2,7 @@
 
 mod command;
 mod define;
+pub(crate) mod losses;
 mod remove;
 mod seek;
 pub(crate) mod settings;

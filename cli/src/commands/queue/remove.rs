@@ -1,5 +1,6 @@
 //! `flowstone queue delete`: deletes queues.
 
+use super::view::warn_of_topics;
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
@@ -7,6 +8,7 @@ use crate::output::stdio::{confirm, say};
 use crate::output::{self, Done, List, counted};
 use clap::Args;
 use flowstone_client::ErrorCode;
+use flowstone_client::admin::QueueDescription;
 
 /// Delete queues. Their topics and dead letters stay
 #[derive(Args, Debug)]
@@ -40,10 +42,13 @@ pub(super) async fn run(args: &DeleteArgs, common: &Common) -> Outcome {
         if names.contains(&name) {
             continue;
         }
-        let figures = match admin.describe_queue(name, 0).await {
+        let QueueDescription { queue, figures, .. } = match admin.describe_queue(name, 0).await {
             Err(error) if args.if_exists && error.code() == ErrorCode::UnknownQueue => continue,
-            described => described?.figures,
+            described => described?,
         };
+        if queue.hidden_topics > 0 {
+            warn_of_topics(&queue);
+        }
         if figures.workers > 0 && !args.force {
             let workers = counted(figures.workers.into(), "worker");
             return Err(Failure::failed(format!("queue {name} has {workers}; stop them first, or use --force")));

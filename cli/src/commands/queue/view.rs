@@ -60,6 +60,7 @@ pub(super) async fn list(args: &ListArgs, common: &Common) -> Outcome {
     }
     let queues = List(queues);
     output::print(common.output, &queues)?;
+    queues.0.iter().for_each(|it| warn_of_topics(&it.queue));
     let has_trouble = |figures: &QueueFigures| figures.stalled_partitions + figures.unknown_partitions > 0;
     if let Some(first) = queues.0.iter().find(|it| it.figures.as_ref().is_some_and(has_trouble)) {
         say(format_args!(
@@ -81,7 +82,7 @@ pub(super) async fn describe(args: &DescribeArgs, common: &Common) -> Outcome {
 }
 
 /// Escapes the control characters in a text that another client has chosen.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }
 
@@ -99,7 +100,31 @@ fn or_unknown(number: Option<impl ToString>) -> String {
 }
 
 fn topics(queue: &QueueDefinition) -> String {
-    output::words(&Vec::from_iter(queue.topics.iter().map(|topic| topic.name.clone())))
+    let hidden = (queue.hidden_topics > 0).then(|| format!("({}-hidden)", queue.hidden_topics));
+    output::words(&Vec::from_iter(queue.topics.iter().map(|topic| topic.name.clone()).chain(hidden)))
+}
+
+/// Returns a sentence for each reason why the queue's figures may not mean what they seem to.
+fn topic_problems(queue: &QueueDefinition) -> Vec<String> {
+    let missing = queue.topics.iter().filter(|topic| topic.topic_id.is_none());
+    let mut problems: Vec<_> = missing
+        .map(|it| format!("topic {} does not exist; create it, or use `flowstone queue alter --remove-topic`", it.name))
+        .collect();
+    match queue.hidden_topics {
+        0 if queue.topics.is_empty() => {
+            problems.push("it has no topic; use `flowstone queue alter --add-topic`".to_owned())
+        }
+        0 => {}
+        1 => problems.push("1 topic is hidden from you; ask for `describe` on it".to_owned()),
+        hidden => problems.push(format!("{hidden} topics are hidden from you; ask for `describe` on them")),
+    }
+    problems
+}
+
+pub(super) fn warn_of_topics(queue: &QueueDefinition) {
+    topic_problems(queue)
+        .iter()
+        .for_each(|problem| say(format_args!("warning: queue {}: {problem}", printable(&queue.name))));
 }
 
 fn order(queue: &QueueDefinition) -> String {
@@ -209,10 +234,7 @@ impl Shown for Described {
 /// Returns a sentence for each thing that keeps the queue from going on, or hides whether it does.
 fn problems(described: &QueueDescription) -> Vec<String> {
     let QueueDescription { queue, figures, partitions, .. } = described;
-    let missing = queue.topics.iter().filter(|topic| topic.topic_id.is_none());
-    let mut problems: Vec<_> = missing
-        .map(|it| format!("topic {} does not exist; create it, or use `flowstone queue alter --remove-topic`", it.name))
-        .collect();
+    let mut problems = topic_problems(queue);
     for partition in partitions {
         let place = partition.name();
         problems.extend(match (&partition.progress, &partition.error) {
@@ -223,7 +245,8 @@ fn problems(described: &QueueDescription) -> Vec<String> {
             )),
         });
     }
-    if let (Some(0), Some(lag @ 1..)) = (workers(figures), figures.lag) {
+    // A worker that uses HTTP has locks, but no connection.
+    if let (Some(0), Some(0), Some(lag @ 1..)) = (workers(figures), figures.open.map(|it| it.locked), figures.lag) {
         let records = counted(lag, "unfinished record");
         problems.push(format!("no worker is connected for the {records}; start one, as with `flowstone queue work`"));
     }

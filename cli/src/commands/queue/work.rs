@@ -1,11 +1,11 @@
 //! `flowstone queue work`: runs a command for each record of a queue, and settles the record by the exit code.
 
-use super::command::{self, GRACE, Running};
+use super::command::{self, GRACE, Running, TAIL_BYTES, last_lines};
 use super::until::{Until, explain_idleness};
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
-use crate::output::stdio::{remark, say};
+use crate::output::stdio::{is_stdout_closed, remark, say};
 use crate::output::{Format, counted};
 use crate::signals::StopSignals;
 use crate::values::moment;
@@ -43,7 +43,7 @@ The command gets these variables:
 /// Run a command for each record of a queue
 ///
 /// The command gets the record's value on stdin. Exit code 0 accepts the record. 65 rejects it, with the end of stderr
-/// as the reason in its dead letter. Any other end releases it for a later attempt. The lock is renewed while the
+/// as the reason in its dead letter. Any other end releases it for a later attempt, or rejects it after the last. The lock is renewed while the
 /// command runs; if it is lost, the command is stopped. Processes that the command leaves behind are killed.
 ///
 /// Ctrl-C or SIGTERM lets the running commands finish, and takes no more records. A second signal kills them.
@@ -74,28 +74,34 @@ fn job_timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// How a job has ended.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Accepted,
     Rejected,
     Released,
     /// The lock was lost, or the settlement got no answer.
     Unsettled,
+    /// The command has failed while stdout was closed, which may be the cause.
+    GivenBack,
 }
 
 /// Number of jobs for each [`Fate`].
 #[derive(Default)]
-struct Tally([u64; 4]);
+struct Tally([u64; 5]);
 
 impl Tally {
     fn add(&mut self, fate: Fate) {
         self.0[fate as usize] += 1;
     }
+
+    fn has(&self, fate: Fate) -> bool {
+        self.0[fate as usize] > 0
+    }
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [accepted, rejected, released, unsettled] = self.0;
+        let [accepted, rejected, released, unsettled, _] = self.0;
         write!(f, "{accepted} accepted, {rejected} rejected, {released} released")?;
         if unsettled > 0 { write!(f, ", {unsettled} not settled") } else { Ok(()) }
     }
@@ -106,6 +112,7 @@ enum End {
     Count,
     Idle,
     Signal,
+    OutputClosed,
     Failed(Failure),
 }
 
@@ -126,7 +133,10 @@ pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
     let mut signals = StopSignals::new()?;
     // Users may take the common flag `--timeout` for the limit of a job.
     let (records, limit) = (counted(args.parallel.into(), "record"), moment::span(args.job_timeout.as_millis() as i64));
-    remark(format_args!("working on queue {}: {records} at a time, each for at most {limit} (--job-timeout)", args.queue));
+    remark(format_args!(
+        "working on queue {}: {records} at a time, each for at most {limit} (--job-timeout)",
+        args.queue
+    ));
 
     let (mut running, mut tally, mut idle_since) = (FuturesUnordered::new(), Tally::default(), Instant::now());
     let end = loop {
@@ -149,6 +159,9 @@ pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
             Some(fate) = running.next() => {
                 tally.add(fate);
                 idle_since = Instant::now();
+                if fate == Fate::GivenBack {
+                    break End::OutputClosed;
+                }
             }
             () = args.until.idle(idle_since), if running.is_empty() => break End::Idle,
         }
@@ -179,15 +192,18 @@ pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
     drop(running);
     let closed = worker.close(if killed > 0 { CLOSE_AFTER_KILL } else { common.timeout }).await;
     say(format_args!("{tally}"));
-    match end {
+    let trouble = match end {
         End::Failed(failure) => return Err(failure),
-        _ if killed > 0 => {
-            return Err(Failure::failed(format!("killed {}; such records come again", counted(killed, "job"))));
+        _ if killed > 0 => format!("killed {}; that counts as a failed attempt", counted(killed, "job")),
+        _ if tally.has(Fate::GivenBack) => {
+            "stdout is closed, and a command has failed; its record keeps its attempts. Redirect stdout to a file"
+                .to_owned()
         }
-        End::Idle => explain_idleness(&client, &args.queue).await?,
-        End::Count | End::Signal => {}
-    }
-    Ok(closed?)
+        _ if tally.has(Fate::Unsettled) => "not all results were stored, so those records may come again".to_owned(),
+        End::Idle => return explain_idleness(&client, &args.queue).await.and(closed.map_err(Failure::from)),
+        End::Count | End::Signal | End::OutputClosed => return Ok(closed?),
+    };
+    Err(Failure::failed(trouble))
 }
 
 fn place(job: &Job) -> String {
@@ -253,20 +269,33 @@ async fn see_through(job: Job, mut command: Running, timeout: Duration) -> Fate 
     if !matches!(ended, Some(Ok(_))) {
         command.stop().await;
     }
-    let last_lines = command.finish();
+    let stderr = command.finish();
     let attempt = job.deliveries();
     let (fate, confirmation, told) = match ended {
         None => return Fate::Unsettled,
         Some(Ok(status)) if status.success() => (Fate::Accepted, job.accept(), None),
         Some(Ok(status)) if status.code() == Some(REJECT) => {
-            let reason = if last_lines.is_empty() { format!("exit code {REJECT}") } else { last_lines };
+            let said = last_lines(&stderr, TAIL_BYTES);
+            let reason = if said.is_empty() { format!("exit code {REJECT}") } else { said };
             (Fate::Rejected, job.reject(reason), Some(format!("rejected: exit code {REJECT}")))
+        }
+        Some(Ok(_)) if is_stdout_closed() => {
+            drop(job.give_back());
+            return Fate::GivenBack;
         }
         Some(ended) => {
             let why =
                 ended.map(|status| status.code().map_or_else(|| status.to_string(), |it| format!("exit code {it}")));
             let (Ok(why) | Err(why)) = why;
-            (Fate::Released, job.release(), Some(format!("released after attempt {attempt}: {why}")))
+            if job.is_last_attempt() {
+                // A release would give the record up too, but without a reason.
+                let why = format!("attempt {attempt}, the last: {why}");
+                let said = last_lines(&stderr, TAIL_BYTES.saturating_sub(why.len() + ": ".len()));
+                let reason = if said.is_empty() { why.clone() } else { format!("{why}: {said}") };
+                (Fate::Rejected, job.reject(reason), Some(format!("rejected after {why}")))
+            } else {
+                (Fate::Released, job.release(), Some(format!("released after attempt {attempt}: {why}")))
+            }
         }
     };
     if let Err(error) = confirmation.await {

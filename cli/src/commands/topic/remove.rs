@@ -1,6 +1,7 @@
 //! Deletes topics and trims partitions. Neither can be undone, so the commands first show what will be lost.
 
 use super::{DeleteArgs, TrimArgs};
+use crate::commands::queue::losses;
 use crate::failure::{Failure, Outcome};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Format, List, Row};
@@ -87,6 +88,9 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, format: Format) -
             Err(error) if error.is_not_found() && args.if_exists => say(format_args!("there is no topic {name}")),
             Err(error) => return Err(error.into()),
         }
+    }
+    if !deleted.is_empty() {
+        losses::warn_of_deletion(&admin, &Vec::from_iter(deleted.iter().map(|topic| topic.name.as_str()))).await;
     }
     if args.dry_run {
         deleted.iter().for_each(|topic| say(format_args!("{} would be deleted", topic.describe())));
@@ -207,6 +211,7 @@ pub(super) async fn trim(client: &Client, args: &TrimArgs, format: Format) -> Ou
             args.name, origin.mirror
         ));
     }
+    losses::warn_of_trim(&admin, &args.name, &Vec::from_iter(trimmed.iter().map(|it| (it.partition, it.to)))).await;
     if args.dry_run {
         for Trimmed { topic, partition, from, to, .. } in &trimmed {
             say(format_args!("the records of {topic}/{partition} at offsets {from} to below {to} would be removed"));

@@ -32,7 +32,7 @@ pub(crate) struct ResendArgs {
     /// Name of the topic that has the records
     #[arg(value_name = "TOPIC")]
     name: String,
-    /// The topic that gets them [default: the original topic in the headers of Spring or Kafka Connect]
+    /// The topic that gets them [default: the original topic in the headers of a queue, Spring or Kafka Connect]
     #[arg(long, value_name = "TOPIC")]
     to: Option<String>,
     /// Where to begin: start, end, an offset, -N (the last N records of each partition), @TIME or group:NAME

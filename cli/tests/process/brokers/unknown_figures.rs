@@ -48,7 +48,8 @@ fn partition_of_a_dead_broker_is_unknown_and_counts_as_leaderless() {
         let text = String::from_utf8_lossy(&cluster.run(&["queue", command, "mail"]).stdout).into_owned();
         Vec::from_iter(text.split_whitespace()).join(" ")
     };
-    let described = until("the queue's other partitions", || Some(words("describe")).filter(|it| it.contains("at least 4")));
+    let described =
+        until("the queue's other partitions", || Some(words("describe")).filter(|it| it.contains("at least 4")));
     for part in ["lag: unknown, at least 4 workers: unknown", "solo 1 unknown ? ?", "the state of solo/1 is unknown"] {
         assert!(described.contains(part), "{part}: {described}");
     }

@@ -56,7 +56,9 @@ fn describe_says_why_nothing_goes_on() {
     let described = || squeezed(&site.run("queue describe mail --open").text());
     assert!(described().contains("no worker is connected for the 1 unfinished record"), "{}", described());
 
-    site.run("topic delete jobs.dead").ok();
+    site.run("topic trim jobs all end --dry-run").fails(0, &["queue mail has 1 unfinished record in these partitions"]);
+    site.run("topic delete jobs --dry-run").fails(0, &["queue mail reads jobs, and has 1 unfinished record in it"]);
+    site.run("topic delete jobs.dead").fails(0, &["queue mail writes its dead letters to jobs.dead"]);
     site.work("-n 1", "exit 65").end().ok();
     site.progress_when(|progress| progress["stall"].is_string());
     let shown = described();
@@ -70,6 +72,8 @@ fn describe_says_why_nothing_goes_on() {
 
     site.run("topic delete jobs").ok();
     assert!(described().contains("topic jobs does not exist; create it"), "{}", described());
+    site.run("queue list").fails(0, &["queue mail: topic jobs does not exist"]);
+    site.run("queue alter mail --remove-topic jobs --force").fails(0, &["queue mail: it has no topic"]);
 }
 
 #[test]
@@ -83,6 +87,8 @@ fn seek_and_delete_need_force_while_there_are_workers() {
     assert!(squeezed(&String::from_utf8_lossy(&planned.stdout)).ends_with("\njobs 0 3 0"));
     planned.fails(1, &["has workers", "--force"]);
     site.run("queue seek mail --to start").fails(1, &["has workers", "--force"]);
+    site.run("queue alter mail --remove-topic jobs")
+        .fails(1, &["jobs/0 with 0 unfinished records", "offset: 3", "--force"]);
     site.run("queue seek mail --to +1").fails(2, &["an offset or @TIME"]);
     site.run("queue seek mail --to 99 --force").fails(1, &["99"]);
     site.run("queue seek mail --to start --force --dry-run").fails(0, &["would continue"]);

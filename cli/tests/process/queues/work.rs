@@ -22,17 +22,20 @@ fn exit_code_accepts_rejects_or_releases() {
     let script = "case $(cat)-$FLOWSTONE_JOB_DELIVERIES in
         bad-*) seq 100000 >&2; echo 'no such address' >&2; exit 65;;
         flaky-1) exit 1;;
-        crashing-*) kill -s KILL $$;;
+        crashing-*) echo boom >&2; kill -s KILL $$;;
         *) echo $FLOWSTONE_JOB_QUEUE $FLOWSTONE_JOB_TOPIC $FLOWSTONE_JOB_PARTITION $FLOWSTONE_JOB_OFFSET;;
     esac";
     let ended = site.work("-n 6", script).end();
     assert_eq!(String::from_utf8_lossy(&ended.stdout), "mail jobs 0 0\nmail jobs 0 2\n");
     let released = "jobs/0 at offset 2 released after attempt 1: exit code 1";
-    ended.fails(0, &["\n99999\n", released, "SIGKILL", "2 accepted, 1 rejected, 3 released\n"]);
+    ended.fails(0, &["\n99999\n", released, "SIGKILL", "2 accepted, 2 rejected, 2 released\n"]);
     site.progress_when(|progress| progress["lag"] == 0);
     assert_eq!(site.run("consume dead -e").text(), "bad\ncrashing\n");
     let letter = site.run("consume dead -n 1 -o json").text();
     assert!(letter.contains(r#"\n100000\nno such address""#), "{letter}");
+    let letters = site.run("consume dead -e -o json").text();
+    assert!(letters.contains("attempt 2, the last: signal: 9 (SIGKILL): boom"), "{letters}");
+    site.run("topic resend dead").fails(0, &["2 records sent to jobs"]);
 }
 
 #[test]
@@ -134,6 +137,26 @@ fn command_is_stopped_after_its_timeout_and_when_its_lock_is_lost() {
     paused.signal(Signal::STOP).expect("it runs");
     assert_eq!(site.run("queue take mail -n 1").text(), "a\n");
     paused.signal(Signal::CONT).expect("it runs");
-    paused.end().fails(0, &["the lock is lost", "1 not settled"]);
+    paused.end().fails(1, &["the lock is lost", "1 not settled", "not all results were stored"]);
     wait_for_end(&pid);
+}
+
+#[test]
+fn closed_stdout_ends_the_worker_and_uses_no_attempt() {
+    let site = Site::with_queue("--attempts 1", "");
+    let mut worker = site.work("", "echo sent");
+    drop(worker.child.stdout.take());
+    site.produce("", "a\nb\n");
+    worker.end().fails(1, &["stdout is closed"]);
+    assert_eq!(site.work("-n 2", "echo $(cat) $FLOWSTONE_JOB_DELIVERIES").end().text(), "a 1\nb 1\n");
+}
+
+#[test]
+fn running_worker_follows_a_change_of_the_attempts() {
+    let site = Site::with_queue("--attempts 1 --backoff 0", "a\n");
+    let worker = site.work("-n 3", "case $(cat)-$FLOWSTONE_JOB_DELIVERIES in a-1) echo > began;; b-1) exit 1;; esac");
+    site.line_of("began");
+    site.run("queue alter mail --attempts 2").ok();
+    site.produce("", "b\n");
+    worker.end().fails(0, &["2 accepted, 0 rejected, 1 released"]);
 }

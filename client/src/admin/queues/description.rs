@@ -17,6 +17,9 @@ pub struct QueueDefinition {
     pub queue_id: String,
     /// The topics whose records the queue delivers.
     pub topics: Vec<QueueTopic>,
+    /// Number of further topics, which the caller may not describe. JSON has it only if it is not 0.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub hidden_topics: u32,
     /// All configuration keys with their effective values, sorted by key. A key that the queue sets has the source
     /// [`Topic`](crate::ConfigSource::Topic). Empty without the permission `describe-configs`.
     pub configs: Vec<ConfigValue>,
@@ -240,7 +243,8 @@ impl QueueDefinition {
         Ok(Self {
             name: queue.name,
             queue_id: format!("{:016x}", queue.queue_id),
-            topics: queue.topics.into_iter().map(topic).collect(),
+            hidden_topics: queue.topics.iter().filter(|it| it.name.is_empty()).count() as u32,
+            topics: queue.topics.into_iter().filter(|it| !it.name.is_empty()).map(topic).collect(),
             configs: queue.configs.into_iter().map(ConfigValue::from_pb).collect(),
             created_at: queue.created_at,
             dead_letter_topic: if_not_empty(queue.dead_letter_topic),
@@ -332,6 +336,10 @@ impl QueueMove {
     pub(super) fn from_pb(pb::QueueMove { topic, partition, from, to }: pb::QueueMove) -> Self {
         Self { topic, partition, from, to }
     }
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 fn missing(what: &str) -> Error {

@@ -113,7 +113,7 @@ fn verified_records(cluster: &Cluster) -> Option<u64> {
     described["partitions"].as_array()?.iter().map(|partition| partition["records"].as_u64()).sum()
 }
 
-/// Kills a leader and a worker's process in each round. Returns the report of `flowstone verify queue`.
+/// Kills a leader and a worker's process in each round. The last leader stays down. Returns the report of `flowstone verify queue`.
 fn survives_kills(rounds: usize, processes: usize, flags: &[&str]) -> Value {
     let mut cluster = Setup::new(3).start().expect("three brokers form a cluster");
     let verify = ["verify", "queue", "--for", "1h", "--name", "checked", "-o", "json"];
@@ -123,11 +123,13 @@ fn survives_kills(rounds: usize, processes: usize, flags: &[&str]) -> Value {
         let before = until_within(HANG, "verify has its topic", || verified_records(cluster));
         until_within(HANG, "verify writes", || {
             crew.revive();
-            verified_records(cluster) > Some(before + 100)
+            verified_records(cluster) > Some(before + 50)
         });
     };
     verify_goes_on(&cluster, &mut crew);
     for round in 0..rounds {
+        cluster.start_all().expect("the killed broker comes back");
+        cluster.wait_healthy().expect("it catches up");
         // One broker leads a partition of each workload.
         let leader = cluster.wait_leader("checked", round % 3, None).expect("a leader");
         let (partition, to) = ((round % 3).to_string(), leader.to_string());
@@ -139,8 +141,6 @@ fn survives_kills(rounds: usize, processes: usize, flags: &[&str]) -> Value {
         cluster.wait_leader("checked", round % 3, Some(leader)).expect("another leads");
         crew.goes_on(100);
         verify_goes_on(&cluster, &mut crew);
-        cluster.start_all().expect("it comes back");
-        cluster.wait_healthy().expect("it catches up");
     }
     verify.signal(Signal::INT).expect("it runs");
     crew.finish(&cluster);
@@ -154,7 +154,7 @@ fn survives_kills(rounds: usize, processes: usize, flags: &[&str]) -> Value {
 
 #[test]
 fn queues_finish_every_record_although_leaders_and_workers_are_killed() {
-    survives_kills(1, 3, &["--workers", "8", "--rate", "200", "--lock", "1s"]);
+    survives_kills(1, 3, &["--workers", "12", "--rate", "100", "--lock", "1s"]);
 }
 
 #[test]

@@ -1,0 +1,72 @@
+//! Warns of what queues lose when a command removes records or topics.
+
+use super::view::printable;
+use crate::failure::{Exit, exit_of};
+use crate::output::counted;
+use crate::output::stdio::say;
+use flowstone_client::admin::{QueueDescription, QueuePartition};
+use flowstone_client::{Admin, ErrorCode};
+
+/// Names the queues that write dead letters to these topics or read them, before the topics are deleted.
+pub(crate) async fn warn_of_deletion(admin: &Admin, topics: &[&str]) {
+    for described in queues_of(admin, topics).await {
+        let (queue, name) = (&described.queue, printable(&described.queue.name));
+        for topic in queue.topics.iter().map(|topic| topic.name.as_str()).filter(|topic| topics.contains(topic)) {
+            let records = unfinished(described.partitions.iter().filter(|it| it.topic == topic));
+            say(format_args!("warning: queue {name} reads {topic}, and has {records} in it"));
+        }
+        if let Some(topic) = queue.dead_letter_topic.as_deref().filter(|topic| topics.contains(topic)) {
+            say(format_args!(
+                "warning: queue {name} writes its dead letters to {topic}, and stalls without that topic"
+            ));
+        }
+    }
+}
+
+/// Names the queues that lose records if partitions of `topic` are trimmed. `starts` has each partition with its new
+/// first offset.
+pub(crate) async fn warn_of_trim(admin: &Admin, topic: &str, starts: &[(i32, i64)]) {
+    for described in queues_of(admin, &[topic]).await {
+        let name = printable(&described.queue.name);
+        let loses = |it: &&QueuePartition| {
+            let is_below = |start| it.progress.as_ref().is_none_or(|at| at.lag > 0 && at.lowest_unfinished < start);
+            it.topic == topic && starts.iter().any(|(number, start)| *number == it.partition && is_below(*start))
+        };
+        if described.partitions.iter().any(|it| loses(&it)) {
+            let records = unfinished(described.partitions.iter().filter(loses));
+            say(format_args!(
+                "warning: queue {name} has {records} in these partitions, and loses those that are removed"
+            ));
+        }
+        if described.queue.dead_letter_topic.as_deref() == Some(topic) {
+            say(format_args!("warning: {topic} has the dead letters of queue {name}"));
+        }
+    }
+}
+
+/// Formats the number of unfinished records in these partitions.
+pub(super) fn unfinished<'a>(partitions: impl Iterator<Item = &'a QueuePartition>) -> String {
+    let lag: Option<u64> = partitions.map(|it| Some(it.progress.as_ref()?.lag)).sum();
+    lag.map_or_else(|| "an unknown number of unfinished records".to_owned(), |lag| counted(lag, "unfinished record"))
+}
+
+/// Returns the queues that use one of the topics, as far as the user may see them.
+async fn queues_of(admin: &Admin, topics: &[&str]) -> Vec<QueueDescription> {
+    let mut found = Vec::new();
+    let looked = async {
+        for queue in admin.list_queues(false).await?.into_iter().map(|listing| listing.queue) {
+            let mut used = queue.topics.iter().map(|topic| &topic.name).chain(&queue.dead_letter_topic);
+            if used.any(|topic| topics.contains(&topic.as_str())) {
+                found.push(admin.describe_queue(&queue.name, 0).await?);
+            }
+        }
+        Ok::<(), flowstone_client::Error>(())
+    };
+    if let Err(error) = looked.await
+        && error.code() != ErrorCode::Unsupported
+        && exit_of(&error) != Exit::Denied
+    {
+        say(format_args!("warning: it is unknown whether queues lose records: {error}"));
+    }
+    found
+}
