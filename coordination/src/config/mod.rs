@@ -1,10 +1,11 @@
-//! Settings of topics and of the whole cluster, and parsers for their values, such as `7d` or `1 GiB`.
+//! Settings of topics, of queues and of the whole cluster, and parsers for their values, such as `7d` or `1 GiB`.
 
 pub mod archive;
 pub mod autopilot;
 pub mod cluster;
 pub mod given;
 pub mod log_level;
+pub mod queue;
 pub mod topic;
 pub mod units;
 pub mod validation;

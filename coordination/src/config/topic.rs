@@ -579,7 +579,7 @@ fn unlimited_duration(key: &str, value: &str) -> Result<Option<Duration>, Error>
     Ok(unlimited_number(key, value)?.map(Duration::from_millis))
 }
 
-fn milliseconds(value: &str) -> Result<String, String> {
+pub(super) fn milliseconds(value: &str) -> Result<String, String> {
     let ms = match value.parse::<u64>() {
         Ok(ms) => ms,
         Err(_) => u64::try_from(units::parse_duration(value)?.as_millis()).map_err(|_| "too long".to_owned())?,
@@ -610,7 +610,7 @@ fn local_bytes(value: &str) -> Result<String, String> {
     if value == AS_RETENTION { Ok(value.to_owned()) } else { bytes_or_unlimited(value) }
 }
 
-fn boolean(value: &str) -> Result<String, String> {
+pub(super) fn boolean(value: &str) -> Result<String, String> {
     one_of(value, &["true", "false"])
 }
 
@@ -646,7 +646,7 @@ fn positive_count(value: &str) -> Result<String, String> {
     }
 }
 
-fn one_of(value: &str, known: &[&str]) -> Result<String, String> {
+pub(super) fn one_of(value: &str, known: &[&str]) -> Result<String, String> {
     known
         .iter()
         .find(|name| name.eq_ignore_ascii_case(value))

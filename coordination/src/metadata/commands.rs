@@ -10,6 +10,7 @@ mod config;
 mod copied_access;
 mod mirrors;
 mod partitions;
+mod queues;
 mod replica_count;
 mod restore;
 mod schemas;
@@ -18,6 +19,7 @@ mod upgrade;
 
 use std::sync::Arc;
 
+use flowstone_protocol::internal::QueueRequest;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::{
     BrokerId, ClusterId, DirectoryId, Error, ErrorCode, LeaderEpoch, PartitionId, ReplicaId, Timestamp, TopicId,
@@ -41,6 +43,7 @@ pub use brokers::maybe_copy;
 pub use copied_access::{check_access_copy, may_copy_access};
 pub use mirrors::{MirrorCommand, check_mirror_level, copy_target, has_repairs_level};
 pub use partitions::{can_replace, waits_for_archive};
+pub use queues::{check_queue_level, planned_queue, unknown_queue};
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, automatic_replicas, default_replicas};
 pub use restore::{LostMajority, RestoreCommand, RestorePartition, RestoreTopic, RestoredWriters};
 pub use schemas::{RestoreSchemas, RestoredRegistry, check_registry};
@@ -116,6 +119,8 @@ pub enum MetadataCommand {
     Restore(RestoreCommand),
     /// Changes mirror topics or frozen topics.
     Mirror(MirrorCommand),
+    /// Creates, changes or deletes a queue. The reply is [`MetadataReply::Done`].
+    Queue(Box<QueueRequest>),
     /// Moves a partition for the autopilot, or changes its pause, a pin or a broker's maintenance.
     Autopilot(AutopilotCommand),
     /// Carries out `command`, which places replicas, with the brokers' disks and loads in mind.
@@ -336,6 +341,7 @@ fn decide_knowing(
         | MetadataCommand::DeleteTopic { .. }
         | MetadataCommand::DeleteTopicById(_)
         | MetadataCommand::Mirror(_)
+        | MetadataCommand::Queue(_)
         | MetadataCommand::AlterClusterConfig(_)
             if table.archive().is_restoring() =>
         {
@@ -394,6 +400,7 @@ fn decide_knowing(
         MetadataCommand::Archive(command) => archive::decide(table, command),
         MetadataCommand::Restore(command) => restore::decide(table, usage, command, now),
         MetadataCommand::Mirror(command) => mirrors::decide(table, usage, command, now),
+        MetadataCommand::Queue(request) => Ok((queues::decide(table, &request, now)?, MetadataReply::Done)),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - [`commands`]: the changes that can be requested.
 //! - [`table`]: the state. [`archive`] is its part about backups and restores, [`mirror`] that about mirror topics.
+//! - [`queues`]: the queues, with their settings and where they begin in their topics.
 //! - [`placement`] and [`balance`]: which brokers get new replicas, given the [`usage`] of their disks.
 //! - [`autopilot`]: the autopilot's pause, and the brokers in maintenance.
 //! - [`change`]: the steps in which a partition's replicas change.
@@ -26,6 +27,7 @@ pub mod losses;
 pub mod lost;
 pub mod mirror;
 pub mod placement;
+pub mod queues;
 pub mod racks;
 mod records;
 pub mod table;
@@ -43,6 +45,8 @@ mod autopilot_tests;
 mod command_tests;
 #[cfg(test)]
 mod mirror_tests;
+#[cfg(test)]
+mod queue_tests;
 #[cfg(test)]
 mod refusal_tests;
 #[cfg(test)]

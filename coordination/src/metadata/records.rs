@@ -58,6 +58,7 @@ impl MetadataTable {
             .chain(topics)
             .chain(self.access().checkpoint_records())
             .chain(self.archive().checkpoint_records())
+            .chain(self.queue_table().checkpoint_records())
             .chain((self.schema_losses() > 0).then(|| show_schema_losses(self.schema_losses())))
             .map(|record| MetadataRecord { record: Some(record) })
             .collect()

@@ -6,6 +6,7 @@ mod machine;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
+use flowstone_deliveries::Generation;
 use flowstone_protocol::{
     BrokerId, ClusterId, ControlFormat, DirectoryId, Error, ErrorCode, Offset, PartitionId, ReplicaId, Timestamp,
     TopicId, TopicPartition, Writers,
@@ -16,6 +17,7 @@ use super::autopilot::AutopilotState;
 use super::change::PartitionEntry;
 use super::chunked::Chunked;
 use super::mirror::Mirror;
+use super::queues::{Queue, QueueTable};
 use crate::access::AccessRules;
 use crate::config::autopilot::{Mode, Settings};
 use crate::config::cluster::ClusterConfig;
@@ -232,6 +234,7 @@ pub struct MetadataTable {
     access: Arc<AccessRules>,
     archive: Arc<ArchiveState>,
     autopilot: Arc<AutopilotState>,
+    queues: Arc<QueueTable>,
     brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
     /// Data directories of decommissioned brokers. No broker may register with one of these directories again.
     removed: BTreeMap<DirectoryId, BrokerId>,
@@ -279,6 +282,7 @@ impl MetadataTable {
             access: Arc::default(),
             archive: Arc::default(),
             autopilot: Arc::default(),
+            queues: Arc::default(),
             brokers: BTreeMap::new(),
             removed: BTreeMap::new(),
             topics: HashMap::new(),
@@ -488,6 +492,31 @@ impl MetadataTable {
     /// each. A forced recovery of the metadata may lose some of this count.
     pub fn schema_losses(&self) -> u64 {
         self.schema_losses
+    }
+
+    /// Returns whether the feature level allows queues.
+    pub fn allows_queues(&self) -> bool {
+        self.feature_level() >= flowstone_storage::feature_level::QUEUES.cast_signed()
+    }
+
+    /// Returns all that is stored about queues. Only a change of a queue replaces the `Arc` while a clone is kept.
+    pub fn queue_table(&self) -> &Arc<QueueTable> {
+        &self.queues
+    }
+
+    /// Returns the queue with this name. Each change of it replaces the `Arc`.
+    pub fn queue(&self, name: &str) -> Option<&Arc<Queue>> {
+        self.queues.named(name)
+    }
+
+    /// Returns all queues, sorted by name.
+    pub fn queues(&self) -> impl Iterator<Item = &Arc<Queue>> {
+        self.queues.all()
+    }
+
+    /// Returns the highest generation that any queue has had.
+    pub fn queue_generation(&self) -> Generation {
+        self.queues.generation()
     }
 
     /// Returns the number of topics, without the cluster's internal ones.

@@ -24,6 +24,7 @@ const STEP: Duration = Duration::from_secs(60);
 const FEATURES: &[(i32, &str)] = &[
     (4, "the autopilot, maintenance of brokers, pinned partitions"),
     (4, "erasing keys"),
+    (4, "queues"),
     (4, "the settings `flowstone.key.partitioner` and `cluster.name`"),
     (4, "remembering what the archive has lost, and starting it afresh"),
     (4, "restores by time, with groups, with a check of checksums or past lost files"),

@@ -9,6 +9,7 @@ use flowstone_storage::feature_level;
 use super::super::records::show_configs;
 use super::super::table::{MetadataTable, Topic};
 use super::super::upgrade::level_refusal;
+use super::queues::dead_letters::check_dead_letter_defaults;
 use super::replica_count::{default_replicas, fewest_replicas, replicas_under};
 use super::{AlterClusterConfig, Decided, MetadataReply};
 use crate::access;
@@ -32,6 +33,7 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
     if after.topic_defaults() != before.topic_defaults() || after.replication_factor() != before.replication_factor() {
         table.topics().try_for_each(|topic| check_stays_archived(topic, after.topic_defaults(), &topic.overrides))?;
         check_heirs(table, &after)?;
+        check_dead_letter_defaults(table, after.topic_defaults())?;
     }
     let mut records = Vec::new();
     if after != *before && !alter.validate_only {

@@ -14,6 +14,7 @@ use super::super::archive::{CutSource, Hold, HoldId, Origin};
 use super::super::change::{Assignment, PartitionEntry};
 use super::super::mirror::{Mirror, MirrorEnd};
 use super::super::placement::{Placement, SeededRandom};
+use super::super::queues::QueueTable;
 use super::super::records::{show_configs, show_created, show_recovered};
 use super::super::table::{MetadataTable, Recovery, Topic};
 use super::super::upgrade::stored;
@@ -21,7 +22,7 @@ use super::super::usage::Usage;
 use super::archive::check_enabled;
 use super::partitions::{check_majority_lost, companions};
 use super::schemas::{self, RestoreSchemas};
-use super::{CreateTopic, Decided, MetadataReply, being_restored, topics, unknown_partition, unknown_topic_id};
+use super::{CreateTopic, Decided, MetadataReply, being_restored, queues, topics, unknown_partition, unknown_topic_id};
 use crate::access::{AccessRules, Mode};
 use crate::config::cluster::SECURITY_ACCESS;
 
@@ -37,6 +38,9 @@ pub enum RestoreCommand {
     Settings(BTreeMap<String, String>),
     /// Adds the users, ACLs and quotas of the backup. If the reply is [`MetadataReply::More`], the caller must repeat it.
     Access(Arc<AccessRules>),
+    /// Adds the queues of the backup. If the reply is [`MetadataReply::More`], the caller must repeat it. The topics must
+    /// come later: a leader removes the stored state of a queue that the metadata lacks.
+    Queues(Arc<QueueTable>),
     /// Prepares the schema registry for the backup's schemas.
     Schemas(RestoreSchemas),
     /// Creates a topic that continues one in a backup. The reply is [`MetadataReply::Topic`].
@@ -115,6 +119,11 @@ pub(super) fn decide(
         RestoreCommand::Schemas(wanted) if is_restoring => done(schemas::restore(table, usage, wanted)?),
         RestoreCommand::Access(old) if is_restoring => {
             let records = table.access().missing_from(&old, table.applied());
+            let reply = if records.is_empty() { MetadataReply::Done } else { MetadataReply::More };
+            Ok((records, reply))
+        }
+        RestoreCommand::Queues(old) if is_restoring => {
+            let records = queues::restore(table, &old)?;
             let reply = if records.is_empty() { MetadataReply::Done } else { MetadataReply::More };
             Ok((records, reply))
         }

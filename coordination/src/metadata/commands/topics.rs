@@ -15,6 +15,7 @@ use super::super::table::{MetadataTable, Topic};
 use super::super::usage::Usage;
 use super::assigned::place_assigned;
 use super::config::{canonical, changed, check_config, check_stays_archived};
+use super::queues::dead_letters::check_stays_dead_letter_topic;
 use super::replica_count::{automatic_replicas, check_replicas, fewest_replicas};
 use super::{
     AddPartitions, AlterTopic, CreateTopic, Decided, MetadataReply, internal_topic, unknown_topic, unknown_topic_id,
@@ -83,6 +84,7 @@ pub(super) fn planned(
     }
     let overrides = canonical(table, &create.configs, canonical_value).map_err(in_topic)?;
     check_config(table, table.config().topic_defaults(), &overrides, replicas).map_err(in_topic)?;
+    check_stays_dead_letter_topic(table, name.as_str(), table.config().topic_defaults(), &overrides)?;
 
     let (mut placement, mut draws) =
         (Placement::of_new(table).knowing(table, usage), SeededRandom::from_seed(create.seed));
@@ -220,6 +222,7 @@ pub(super) fn alter(table: &MetadataTable, usage: &Usage, alter: AlterTopic) -> 
     if altered.overrides != topic.overrides {
         check_stays_archived(topic, &table.inherited(topic), &altered.overrides)?;
         check_config(table, &table.inherited(topic), &altered.overrides, fewest_replicas(topic)).map_err(in_topic)?;
+        check_stays_dead_letter_topic(table, &topic.name, &table.inherited(topic), &altered.overrides)?;
         records.push(Kind::TopicConfigChanged(TopicConfigChanged {
             topic_id: show_topic(topic.id),
             set: show_configs(&set),

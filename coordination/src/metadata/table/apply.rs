@@ -396,6 +396,13 @@ impl MetadataTable {
                 self.schema_losses = record.losses;
                 Ok(())
             }
+            Kind::QueueChanged(record) => {
+                Arc::make_mut(&mut self.queues).change(record).map_err(|field| malformed(at, field))
+            }
+            Kind::QueueRemoved(record) => {
+                Arc::make_mut(&mut self.queues).remove(&record.name);
+                Ok(())
+            }
             Kind::ClusterConfigChanged(record) => self.configure(record, at),
             Kind::TopicCreated(record) => self.create(record, at),
             Kind::PartitionsAdded(record) => {

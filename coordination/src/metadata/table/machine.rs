@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_deliveries::Generation;
 use flowstone_protocol::internal::{MetadataCheckpoint, MetadataRecord};
 use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp};
 use prost::Message;
@@ -67,6 +68,7 @@ impl StateMachine for MetadataTable {
             records: self.checkpoint_records(),
             recoveries: self.recoveries.iter().map(records::show_recovery).collect(),
             recovery: self.recovery,
+            queue_generation: self.queue_generation().0,
         };
         checkpoint.encode_to_vec().into()
     }
@@ -87,6 +89,7 @@ impl StateMachine for MetadataTable {
                 fresh.remember(recovery);
             }
             fresh.recovery = checkpoint.recovery;
+            Arc::make_mut(&mut fresh.queues).raise(Generation(checkpoint.queue_generation));
             fresh.applied = (applied.get() >= 0).then_some(applied);
             // A checkpoint does not contain deletions.
             fresh.deletions_forgotten = fresh.applied;

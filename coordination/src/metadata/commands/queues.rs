@@ -1,0 +1,134 @@
+//! Commands about queues. Each of them may be repeated.
+
+pub(super) mod dead_letters;
+mod draft;
+
+use flowstone_deliveries::QueueId;
+use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{QueueAction, QueueRemoved, QueueRequest};
+use flowstone_protocol::{Error, ErrorCode, Timestamp};
+use flowstone_storage::feature_level::QUEUES;
+use prost::Message;
+
+use self::draft::Draft;
+use super::super::queues::{Queue, QueueTable};
+use super::super::table::MetadataTable;
+use super::super::upgrade::check_level;
+use crate::config::queue::QueueConfigs;
+use crate::coordinator::PIECE_BYTES;
+
+/// Checks that all brokers know queues.
+///
+/// # Errors
+/// `UNSUPPORTED` if the cluster's feature level is too low.
+pub fn check_queue_level(table: &MetadataTable) -> Result<(), Error> {
+    check_level(table, QUEUES, "a queue")
+}
+
+/// Returns the error for a queue that does not exist.
+pub fn unknown_queue(name: &str) -> Error {
+    let name: String = name.chars().take(255).flat_map(char::escape_debug).collect();
+    let text = format!("there is no queue `{name}`; `flowstone queue list` shows the queues");
+    Error::new(ErrorCode::UnknownQueue, text)
+}
+
+/// Returns the queue as `request` would leave it. Its id is 0 if only settings would be stored for the name.
+///
+/// # Errors
+/// Why the controller would refuse the request. It must not be a deletion.
+pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timestamp) -> Result<Queue, Error> {
+    check_queue_level(table)?;
+    let (name, id) = (request.name.as_str(), QueueId(request.id));
+    let existing = table.queue(name).map(|queue| &**queue);
+    let mut draft = match (request.action(), existing) {
+        (QueueAction::Create, Some(queue)) if queue.id == id => return Ok(queue.clone()),
+        (QueueAction::Create, Some(_)) => {
+            let text = format!("queue `{}` exists already; choose another name, or alter it", name.escape_debug());
+            return Err(Error::new(ErrorCode::QueueAlreadyExists, text));
+        }
+        (QueueAction::Create | QueueAction::Subscribe, None) => Draft::create(table, name, id, now)?,
+        (QueueAction::Configure, None) => Draft::preset(table, name, now)?,
+        (QueueAction::Seek, Some(queue)) if queue.id != id => return Err(unknown_queue(name)),
+        (QueueAction::Alter | QueueAction::Seek, None) => return Err(unknown_queue(name)),
+        (QueueAction::Subscribe, Some(queue)) => Draft::of(table, queue, now),
+        (QueueAction::Alter | QueueAction::Configure | QueueAction::Seek, Some(queue)) => {
+            check_not_copied(table, queue)?;
+            Draft::of(table, queue, now)
+        }
+        (QueueAction::Copy, _) => return draft::copied(table, request, now),
+        (QueueAction::Delete | QueueAction::Unspecified, _) => {
+            return Err(Error::new(
+                ErrorCode::Unsupported,
+                "unknown change of a queue; run one release on all brokers",
+            ));
+        }
+    };
+    if request.action() == QueueAction::Create {
+        draft.forget_settings();
+    }
+    draft.configure(&request.set, &request.unset)?;
+    draft.remove_topics(&request.remove_topics, &request.topics)?;
+    for topic in &request.topics {
+        match request.action() {
+            QueueAction::Seek => draft.seek(topic, request.known_generation)?,
+            _ => draft.add(topic)?,
+        }
+    }
+    draft.finish()
+}
+
+pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timestamp) -> Result<Vec<Kind>, Error> {
+    check_queue_level(table)?;
+    let name = request.name.as_str();
+    let before = table.queue(name).map(|queue| &**queue);
+    if request.action() == QueueAction::Delete {
+        let is_meant = before.map_or(0, |queue| queue.id.0) == request.id;
+        let (configs, none) = (table.queue_table().configs(name).filter(|_| is_meant), QueueConfigs::new());
+        let kept = configs.map(|configs| if request.keeps_settings { configs } else { &none });
+        return Ok(Vec::from_iter(kept.map(|configs| only_settings(name, configs))));
+    }
+    let queue = planned_queue(table, request, now)?;
+    let record = if queue.id.0 == 0 {
+        let is_same = table.queue_table().configs(name).map_or(queue.configs.is_empty(), |old| *old == queue.configs);
+        (!is_same).then(|| only_settings(name, &queue.configs))
+    } else {
+        (before != Some(&queue)).then(|| Kind::QueueChanged(queue.show(before.filter(|old| old.id == queue.id))))
+    };
+    Ok(Vec::from_iter(record))
+}
+
+/// Returns records that add some of the queues of a backup, which replace those with their names; none if all are there.
+pub(super) fn restore(table: &MetadataTable, old: &QueueTable) -> Result<Vec<Kind>, Error> {
+    let own = table.queue_table();
+    let queues = old.all().filter(|queue| own.with_id(queue.id).is_none()).map(|queue| queue.show(None));
+    let presets = old.presets().filter(|(name, _)| own.configs(name).is_none());
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    for record in queues.chain(presets.map(|(name, configs)| QueueTable::show_preset(name, configs))) {
+        check_level(table, QUEUES, "restoring a backup with queues")?;
+        bytes += record.encoded_len();
+        if bytes > PIECE_BYTES && !records.is_empty() {
+            break;
+        }
+        records.push(Kind::QueueChanged(record));
+    }
+    Ok(records)
+}
+
+/// Returns the record that leaves `name` with these settings and without a queue.
+fn only_settings(name: &str, configs: &QueueConfigs) -> Kind {
+    if configs.is_empty() {
+        Kind::QueueRemoved(QueueRemoved { name: name.to_owned() })
+    } else {
+        Kind::QueueChanged(QueueTable::show_preset(name, configs))
+    }
+}
+
+fn check_not_copied(table: &MetadataTable, queue: &Queue) -> Result<(), Error> {
+    let Some(mirror) = queue.live_mirror(table) else { return Ok(()) };
+    let text = format!(
+        "queue `{}` follows mirror `{mirror}`, whose copier would undo the change; change it at the source, or promote \
+         the mirror first",
+        queue.name.escape_debug()
+    );
+    Err(Error::new(ErrorCode::InvalidRequest, text))
+}

@@ -1,0 +1,49 @@
+//! Relates a queue to the topics that have its topics' names now. They may be restored ones, or new ones.
+
+use std::sync::Arc;
+
+use flowstone_protocol::PartitionId;
+
+use super::{Queue, QueueStart, QueueTopic};
+use crate::metadata::table::{MetadataTable, Topic};
+
+impl Queue {
+    /// Returns where the queue begins in a partition of `topic`; `None` if it does not read the topic.
+    pub fn start_in(&self, topic: &Topic, partition: PartitionId) -> Option<QueueStart> {
+        self.topics.get(&topic.name).filter(|_| !topic.internal).map(|own| own.start_in(topic, partition))
+    }
+
+    /// Returns the queue's topics that exist, sorted by name.
+    pub fn topics_in<'a>(&'a self, table: &'a MetadataTable) -> impl Iterator<Item = &'a Arc<Topic>> {
+        self.topics.keys().filter_map(|name| table.topic_named(name)).filter(|topic| !topic.internal)
+    }
+
+    /// Returns the mirror whose copier moves the queue, until all its topics are promoted.
+    pub fn live_mirror(&self, table: &MetadataTable) -> Option<&str> {
+        let is_live = |name: &&str| self.topics_in(table).any(|it| it.live_mirror().is_some_and(|it| it.name == *name));
+        self.mirror.as_deref().filter(is_live)
+    }
+}
+
+impl QueueTopic {
+    fn start_in(&self, topic: &Topic, partition: PartitionId) -> QueueStart {
+        let at_log_start = QueueStart { generation: self.generation, offset: None, leader_epoch: None };
+        let Some(&start) = self.starts.get(&partition) else { return at_log_start };
+        if topic.id == self.topic {
+            return start;
+        }
+        // A restored topic shares the offsets below each cut with its origins. Any other topic shares none.
+        let Some(last) = topic.origins.iter().position(|origin| origin.topic == self.topic) else {
+            return at_log_start;
+        };
+        let ends = topic.origins[..=last].iter().map(|origin| origin.ends.get(partition.get() as usize).copied());
+        QueueStart { generation: start.generation, offset: start.offset.min(ends.min().flatten()), leader_epoch: None }
+    }
+
+    /// Returns the same starts as those of `topic`, which may have replaced the topic that they belong to.
+    pub(in crate::metadata) fn carried_to(&self, topic: &Topic) -> Self {
+        let starts = self.starts.keys().map(|&partition| (partition, self.start_in(topic, partition)));
+        let starts = starts.filter(|(_, start)| start.offset.is_some() || start.generation != self.generation);
+        Self { topic: topic.id, generation: self.generation, starts: starts.collect() }
+    }
+}
