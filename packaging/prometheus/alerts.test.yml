@@ -172,3 +172,47 @@ tests:
               description: They stay missing until you act, usually by starting that broker or adding one.
               command: flowstone autopilot
       - { eval_time: 18m, alertname: FlowstoneCannotHeal }
+
+  - name: a stalled queue raises one alert across a change of the leader, and lost jobs another, but dead letters none
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_queue_stalled_partitions{instance="a", queue="mail", topic="jobs"}', values: 0 1 0x2 2x2 stale }
+      - { series: 'flowstone_queue_stalled_partitions{instance="b", queue="mail", topic="jobs"}', values: 0x7 2x4 0x20 }
+      - { series: 'flowstone_queue_finished_total{instance="a", queue="mail", topic="jobs", outcome="dead_letter"}', values: 0+1x30 }
+      - { series: 'flowstone_queue_finished_total{instance="a", queue="mail", topic="jobs", outcome="removed"}', values: 0x9 7x20 }
+    alert_rule_test:
+      - { eval_time: 7m, alertname: FlowstoneQueueStalled }
+      - eval_time: 11m
+        alertname: FlowstoneQueueStalled
+        exp_alerts:
+          - exp_labels: { severity: warning, queue: mail, topic: jobs }
+            exp_annotations:
+              summary: Queue mail is stalled in 2 partitions of jobs
+              description: Records cannot be read, dead letters cannot be written, or too many records are open or locked.
+              command: flowstone queue describe NAME
+      - { eval_time: 14m, alertname: FlowstoneQueueStalled }
+      - { eval_time: 9m, alertname: FlowstoneQueueLosesJobs }
+      - eval_time: 10m
+        alertname: FlowstoneQueueLosesJobs
+        exp_alerts:
+          - exp_labels: { severity: warning, queue: mail, topic: jobs, outcome: removed }
+            exp_annotations:
+              summary: "Queue mail has lost jobs of jobs: removed"
+              description: Dropped jobs have failed in a queue without a dead-letter topic. Removed ones were deleted from the topic before they were done. The log of the partition's leader says "records that were rejected" or "before the queue had finished them", with an offset.
+              command: journalctl -u flowstone
+      - { eval_time: 28m, alertname: FlowstoneQueueLosesJobs }
+
+  - name: a deleted topic of a queue raises an alert, one that is created again at once does not
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_queue_topic_missing{instance="a", queue="mail", topic="jobs"}', values: 0 1 0x2 1x10 }
+    alert_rule_test:
+      - { eval_time: 7m, alertname: FlowstoneQueueTopicMissing }
+      - eval_time: 11m
+        alertname: FlowstoneQueueTopicMissing
+        exp_alerts:
+          - exp_labels: { severity: warning, queue: mail, topic: jobs }
+            exp_annotations:
+              summary: Topic jobs of queue mail was deleted
+              description: Its unfinished jobs are gone, and the queue gets no new ones from it.
+              command: flowstone queue describe NAME

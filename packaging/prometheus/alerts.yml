@@ -275,6 +275,29 @@ groups:
           summary: "Group {{ $labels.group }} falls behind in {{ $labels.topic }}"
           description: Its lag has been high for 30 minutes and grows. Its consumers are stopped, stuck or too few.
           command: flowstone group list
+      - alert: FlowstoneQueueStalled
+        expr: sum by (queue, topic) (flowstone_queue_stalled_partitions) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Queue {{ $labels.queue }} is stalled in {{ $value }} partitions of {{ $labels.topic }}"
+          description: Records cannot be read, dead letters cannot be written, or too many records are open or locked.
+          command: flowstone queue describe NAME
+      - alert: FlowstoneQueueLosesJobs
+        expr: sum by (queue, topic, outcome) (increase(flowstone_queue_finished_total{outcome=~"dropped|removed"}[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Queue {{ $labels.queue }} has lost jobs of {{ $labels.topic }}: {{ $labels.outcome }}"
+          description: Dropped jobs have failed in a queue without a dead-letter topic. Removed ones were deleted from the topic before they were done. The log of the partition's leader says "records that were rejected" or "before the queue had finished them", with an offset.
+          command: journalctl -u flowstone
+      - alert: FlowstoneQueueTopicMissing
+        expr: max by (queue, topic) (flowstone_queue_topic_missing) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Topic {{ $labels.topic }} of queue {{ $labels.queue }} was deleted"
+          description: Its unfinished jobs are gone, and the queue gets no new ones from it.
+          command: flowstone queue describe NAME
       - alert: FlowstoneProduceSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(flowstone_request_latency_seconds_bucket{api="Produce"}[5m]))) > 1
         for: 5m

@@ -36,7 +36,7 @@ pub fn note(kind: &str, what: impl Into<String>, remedy: impl Into<String>) -> p
 
 /// The partitions that a note is about.
 #[derive(Debug, Default)]
-pub(crate) struct Concerned {
+pub struct Concerned {
     count: usize,
     topics: Vec<pb::NotedTopic>,
     has_metadata: bool,
@@ -44,7 +44,7 @@ pub(crate) struct Concerned {
 
 impl Concerned {
     /// Adds a partition. Those of one topic must follow each other.
-    pub(crate) fn add(&mut self, topic: &str, partition: PartitionId) {
+    pub fn add(&mut self, topic: &str, partition: PartitionId) {
         self.count += 1;
         self.has_metadata |= topic == METADATA_TOPIC;
         if let Some(last) = self.topics.last_mut().filter(|last| last.topic == topic) {
@@ -55,7 +55,7 @@ impl Concerned {
     }
 
     /// Returns a note about these partitions. `what` gets their description: "the metadata and 2 partitions (t/0,3)".
-    pub(crate) fn note(self, kind: &str, what: impl FnOnce(&str) -> String, remedy: &str) -> pb::HealthNote {
+    pub fn note(self, kind: &str, what: impl FnOnce(&str) -> String, remedy: &str) -> pb::HealthNote {
         let note = note(kind, what(&self.described()), remedy);
         pb::HealthNote { partitions: self.count as i32, topics: self.topics, ..note }
     }

@@ -80,6 +80,8 @@ async fn metrics_and_their_documentation_agree() {
     documented.retain(|name| !name.starts_with("flowstone_kafka_"));
     // These have values only with a mirror, or in a copier. The tests of mirroring check them.
     documented.retain(|name| !name.starts_with("flowstone_mirror_"));
+    // These have values only with a queue. The tests of queues check them.
+    documented.retain(|name| !name.starts_with("flowstone_queue_"));
     // These need a registry or a refused record. The tests of validation check them.
     for name in ["records_refused_total", "subjects", "versions", "bytes"] {
         assert!(documented.remove(format!("flowstone_schema_{name}").as_str()), "{name}");

@@ -22,7 +22,7 @@ use flowstone_coordination::groups::state::GroupTable;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
-use flowstone_protocol::{Error, ErrorCode, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, Term, TopicPartition};
 use flowstone_storage::feature_level;
 
 use super::led::LedGroups;
@@ -104,6 +104,29 @@ fn check_no_classic_members(node: &Node, partition: &OpenPartition, group: &str)
         return Err(Error::new(ErrorCode::GroupNotEmpty, format!("group `{group}` has members: stop them first")));
     }
     Ok(())
+}
+
+/// Fails with `QUEUE_ALREADY_EXISTS` if a call would create a consumer group with the name of a queue.
+async fn check_no_queue(node: &Node, partition: &OpenPartition, group: &str) -> Result<(), Error> {
+    let is_queue = || node.table.with(|table| table.queue(group).is_some());
+    if !is_queue() || read(partition, |table| table.group(group).is_some())? {
+        return Ok(());
+    }
+    // The client may have deleted the queue a moment ago. Boxed, so that the futures of all other calls stay small.
+    Box::pin(node.control.caught_up_soon()).await;
+    if !is_queue() {
+        return Ok(());
+    }
+    let what = format!("`{group}` is a queue, so no consumer group can have this name; choose another one");
+    Err(Error::new(ErrorCode::QueueAlreadyExists, what))
+}
+
+/// Returns the term in which this broker coordinates the group or queue `name`. Checks no permission.
+///
+/// # Errors
+/// `NOT_COORDINATOR` if another broker coordinates it.
+pub fn coordinator_term(node: &Node, name: &str) -> Result<Term, Error> {
+    Ok(coordinator(node, InternalTopic::Groups, name)?.replica.status().term)
 }
 
 pub fn well_named(group: &str) -> Result<Arc<str>, Error> {

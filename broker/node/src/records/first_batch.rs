@@ -17,7 +17,7 @@ const BATCHES_MAX: usize = 32;
 /// The segment's index would need no read, but has only the newest timestamp up to each batch. One record from the
 /// future would then hide the lag in the rest of the segment. Only for an offloaded batch is the
 /// result an estimate: the newest timestamp in its object. Measuring lag sends no request to the archive.
-pub(crate) async fn first_timestamp(node: &Node, partition: &OpenPartition, mut from: Offset) -> Option<Timestamp> {
+pub async fn first_timestamp(node: &Node, partition: &OpenPartition, mut from: Offset) -> Option<Timestamp> {
     let _turn = node.groups.batch_reads.0.acquire().await;
     let mut found = None;
     for _ in 0..BATCHES_MAX {

@@ -4,7 +4,7 @@ pub mod archived;
 pub mod batch_rules;
 pub mod conditional;
 pub mod copied;
-pub(crate) mod first_batch;
+pub mod first_batch;
 pub mod leader_epoch;
 pub mod list_offsets;
 mod lookup;

@@ -7,6 +7,7 @@ use bytes::{Buf, BufMut, Bytes};
 use flowstone_protocol::pb::AclOperation::{self, *};
 use flowstone_protocol::pb::ResourceType::{self, Cluster, Group, Subject, Topic, TransactionalId};
 use flowstone_protocol::pb::mirrors_client::MirrorsClient;
+use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::{
     Compression, Error, ErrorCode, FILE_DESCRIPTOR_SET, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, pb,
 };
@@ -197,6 +198,40 @@ fn mirror_cases(id: &Bytes) -> Vec<Case> {
     ]
 }
 
+/// Returns the test cases for queues. The queue `mail` reads the test's topic. `copy` is the id of the mirror topic.
+fn queue_cases(copy: &Bytes) -> Vec<Case> {
+    let topics = [NAME.to_owned()];
+    let dead_letters = [message!(ConfigEntry, key: "errors.deadletterqueue.topic.name", value: "dead")];
+    let create = message!(CreateQueueRequest, name: "new", topics: topics, validate_only: true);
+    let create_copying = pb::CreateQueueRequest { configs: dead_letters.to_vec(), ..create.clone() };
+    let alter = message!(AlterQueueRequest, name: "mail", validate_only: true);
+    let alter_copying = pb::AlterQueueRequest { set: dead_letters.to_vec(), ..alter.clone() };
+    let seeks = [message!(QueueSeek, to: pb::queue_seek::To::Offset(0))];
+    let seek = message!(SeekQueueRequest, name: "mail", seeks: seeks, force: true, dry_run: true);
+    let copied = message!(CopyQueueRequest, name: "moved", offsets: [message!(CopiedOffset, topic_id: copy.clone())]);
+    let described = || message!(DescribeQueueRequest, name: "mail");
+    let (reading, describing) = ([(Read, Group), (Read, Topic)], [(Describe, Group), (Describe, Topic)]);
+    let changing = [(AlterConfigs, Group), (Read, Topic), (Write, Topic)];
+    vec![
+        case("Queues/Work", message!(WorkRequest, join: message!(JoinQueue, queue: "mail")), &reading),
+        case("Queues/CreateQueue", create, &changing[..2]),
+        case("Queues/CreateQueue", create_copying, &changing),
+        case("Queues/AlterQueue", alter, &changing[..2]),
+        case("Queues/AlterQueue", alter_copying, &changing),
+        case("Queues/DeleteQueue", message!(DeleteQueueRequest, name: "missing"), &[(Delete, Group)]),
+        case("Queues/SeekQueue", seek, &reading),
+        Case { hides: Some("mail"), ..case("Queues/ListQueues", (), &[(Describe, Group)]) },
+        filtered("Queues/ListQueues", (), &describing),
+        case("Queues/DescribeQueue", described(), &[(Describe, Group)]),
+        filtered("Queues/DescribeQueue", described(), &describing),
+        Case {
+            hides: Some("flowstone.order"),
+            ..case("Queues/DescribeQueue", described(), &[(Describe, Group), (DescribeConfigs, Group)])
+        },
+        case("Mirrors/CopyQueue", copied, &[(Read, Group), (Read, Topic), (Write, Topic), (Alter, Topic)]),
+    ]
+}
+
 /// Returns the test cases for the schema registry. The test's subject has the schema `"int"`, with the id 1.
 fn schema_cases() -> Vec<Case> {
     let (known, new) = (avro(r#""int""#), avro(r#""long""#));
@@ -360,7 +395,8 @@ enum Outcome {
 async fn call(channel: &Channel, token: Option<&str>, case: &Case) -> Outcome {
     let requests = stream::iter([case.request.clone()]);
     // A session would end before its first answer if the client closed its half of the stream.
-    let requests = requests.chain(stream::pending().take(usize::from(case.path == "Groups/Session")));
+    let requests =
+        requests.chain(stream::pending().take(usize::from(["Groups/Session", "Queues/Work"].contains(&case.path))));
     let request = match token {
         Some(token) => with_token(token, requests),
         None => Request::new(requests),
@@ -399,6 +435,7 @@ fn every_call_of_the_api_has_a_case() {
         .chain(mirror_cases(&Bytes::new()))
         .chain(admin_cases())
         .chain(schema_cases())
+        .chain(queue_cases(&Bytes::new()))
         .map(|case| case.path);
     // `Login` needs no permission; `logins.rs` tests it.
     let tested: BTreeSet<String> = cases.chain(["Auth/Login"]).map(str::to_owned).collect();
@@ -420,8 +457,10 @@ async fn every_call_needs_exactly_its_permissions() {
     let id = secured.create_topic(NAME).await;
     let created = MirrorsClient::new(secured.local.clone()).create_mirror_topic(mirror_creation()).await;
     let copy = created.expect("created").into_inner().topic.expect("described").topic_id;
-    let cases: Vec<Case> =
-        data_cases(&id).into_iter().chain(mirror_cases(&copy)).chain(admin_cases()).chain(schema_cases()).collect();
+    let queue = message!(CreateQueueRequest, name: "mail", topics: [NAME.to_owned()]);
+    QueuesClient::new(secured.local.clone()).create_queue(queue).await.expect("created");
+    let cases = [data_cases(&id), mirror_cases(&copy), admin_cases(), schema_cases(), queue_cases(&copy)];
+    let cases: Vec<Case> = cases.into_iter().flatten().collect();
     Registry::at(secured.local.clone()).await.add(NAME, r#""int""#).await.expect("registered");
     // The first calls create the record, the group and the transactional id that the lists have to show.
     until("coordinators with a group and a transactional id", async || {
@@ -489,6 +528,31 @@ async fn mirror_shows_only_what_concerns_the_topics_that_a_user_may_describe() {
     for (mut client, expected) in [(root, (2, 11, 1)), (ann, (1, 1, 0))] {
         let mirror = client.list_mirrors(pb::ListMirrorsRequest::default()).await.expect("listed").into_inner().mirrors;
         assert_eq!((mirror[0].topics.len(), mirror[0].lag_offsets, mirror[0].problems.len()), expected);
+    }
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hidden_topic_of_a_queue_has_no_name_and_counts_as_unknown() {
+    let secured = Secured::start(&[]).await;
+    secured.create_topic("open").await;
+    secured.create_topic("secret").await;
+    let queue = message!(CreateQueueRequest, name: "mail", topics: ["open".to_owned(), "secret".to_owned()]);
+    QueuesClient::new(secured.local.clone()).create_queue(queue).await.expect("created");
+    secured.add_acls(vec![allow("ann", Describe, Group, "mail"), allow("ann", Describe, Topic, "open")]).await;
+    let ann = QueuesClient::new(secured.channel(Some("ann")).await);
+    let described = until("the open topic's partition", async || {
+        let described = ann.clone().describe_queue(message!(DescribeQueueRequest, name: "mail")).await;
+        Some(described.expect("allowed").into_inner()).filter(|it| it.partitions[0].error.is_none())
+    })
+    .await;
+    let listed = ann.clone().list_queues(message!(ListQueuesRequest, with_figures: true)).await;
+    let listed = listed.expect("allowed").into_inner().queues.remove(0);
+    assert_eq!(described.partitions.len(), 1);
+    for (queue, figures) in [(described.queue, described.figures), (listed.queue, listed.figures)] {
+        let topics = queue.expect("described").topics;
+        assert_eq!((topics[0].name.as_str(), &topics[1..]), ("open", &[pb::QueueTopicName::default()][..]));
+        assert_eq!(figures.map(|it| (it.partitions, it.unknown_partitions)), Some((2, 1)));
     }
     secured.stop().await;
 }

@@ -11,7 +11,7 @@ use flowstone_protocol::{Error, ErrorCode};
 use tokio::sync::oneshot;
 
 use super::members::{NAME_BYTES_MAX, REBALANCE_TIMEOUT_MAX};
-use super::{coordinated, decided, led_groups};
+use super::{check_no_queue, coordinated, decided, led_groups};
 use crate::access::{Caller, Operation};
 use crate::groups::led::LedGroups;
 use crate::groups::sessions::not_coordinator;
@@ -56,6 +56,7 @@ async fn answered<T>(node: &Node, answer: oneshot::Receiver<Result<T, Refusal>>)
 pub async fn join(node: &Arc<Node>, caller: &Caller, group: &str, request: JoinRequest) -> Result<Joined, Refusal> {
     let (group, led) = led(node, caller, group)?;
     check_sizes(&request)?;
+    check_no_queue(node, &led.partition, &group).await?;
     let rules = &node.config.group;
     if !(rules.session_timeout_min..=rules.session_timeout_max).contains(&request.session_timeout) {
         return Err(Refusal::InvalidSessionTimeout);

@@ -5,7 +5,7 @@ use flowstone_coordination::metadata::commands::copy_target;
 use flowstone_protocol::{Error, Timestamp, TopicPartition};
 
 use super::offsets::{Refused, with_topics};
-use super::{check_no_classic_members, coordinated, decided, odd_answer};
+use super::{check_no_classic_members, check_no_queue, coordinated, decided, odd_answer};
 use crate::access::{Caller, Operation};
 use crate::node::Node;
 
@@ -35,6 +35,7 @@ pub async fn copy(
     if offsets.is_empty() {
         return Ok((refused, 0));
     }
+    check_no_queue(node, &partition, &group).await?;
     check_no_classic_members(node, &partition, &group)?;
     let reply = decided(node, &partition, GroupCommand::Copy { group, offsets, read_at, reversed }).await?;
     let GroupReply::Copied { refused: not_taken, kept } = reply else { return Err(odd_answer()) };

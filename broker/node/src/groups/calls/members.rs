@@ -26,7 +26,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::offsets::{Checked, Refused, checked, with_topics};
-use super::{coordinated, decided, led_groups, odd_answer, stores_kafka_values, well_named};
+use super::{check_no_queue, coordinated, decided, led_groups, odd_answer, stores_kafka_values, well_named};
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::submit_owned;
 use crate::groups::led::LedGroups;
@@ -96,6 +96,7 @@ pub(super) async fn join_with(node: &Arc<Node>, caller: &Caller, join: Join, pol
     let join = checked_join(node, caller, join, polls)?;
     let (_, partition) = coordinated(node, caller, Operation::Read, &join.group)?;
     check_subscription(caller, &join.subscription)?;
+    check_no_queue(node, &partition, &join.group).await?;
     let led = led_groups(node, partition.tp)?;
     if led.has_classic_members(&join.group) {
         return Err(is_classic(&join.group));

@@ -17,8 +17,8 @@ use flowstone_protocol::{Error, ErrorCode, PartitionId, ProducerId, TopicPartiti
 pub use super::earliest::Fetched;
 use super::earliest::replace_earliest;
 use super::{
-    caught_up, check_no_classic_members, coordinated, coordinated_or_unnamed, decided, led_groups, odd_answer, read,
-    stores_kafka_values, well_named,
+    caught_up, check_no_classic_members, check_no_queue, coordinated, coordinated_or_unnamed, decided, led_groups,
+    odd_answer, read, stores_kafka_values, well_named,
 };
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::{known, submit};
@@ -192,6 +192,7 @@ async fn prepared(
 ) -> Result<(Arc<OpenPartition>, Commit, Refused), Error> {
     let OffsetCommit { group, member, offsets, transaction } = wanted;
     let (group, partition) = coordinated_or_unnamed(node, caller, Operation::Read, &group)?;
+    check_no_queue(node, &partition, &group).await?;
     let Checked { offsets, refused } = checked(node, caller, offsets).await;
     let mut owner = None;
     if let Some(OpenTransaction { id, producer, epoch, version }) = transaction {
@@ -372,6 +373,7 @@ pub struct OffsetReset {
 pub async fn reset(node: &Node, caller: &Caller, wanted: OffsetReset) -> Result<Refused, Error> {
     let (group, partition) = coordinated(node, caller, Operation::Read, &wanted.group)?;
     caller.check_change(Operation::Read, Resource::Group(&group), &wanted)?;
+    check_no_queue(node, &partition, &group).await?;
     let OffsetReset { set, mut removed, dry_run, .. } = wanted;
     let Checked { offsets, mut refused } = checked(node, caller, set).await;
     let set = offsets.into_iter().map(|(tp, offset)| (tp, Some(offset)));

@@ -1,0 +1,75 @@
+//! Creates, changes, describes and deletes queues.
+//!
+//! | module | job |
+//! |---|---|
+//! | `changes`, `seek`, `copy`, `describe` | the calls of the gRPC services |
+//! | [`share`] | the same for Kafka's share groups |
+//! | `controller` | checks a change, and has the controller commit it |
+//! | `offsets` | asks the leaders for start offsets |
+//! | `gather`, `measure` | asks the leaders for a queue's state; a leader's answer |
+//! | `watch`, `stalls` | keep the gauges and the notes in the cluster's health current |
+//! | `calls` | the messages between brokers |
+//!
+//! The broker that receives a call checks the permissions. The brokers to which it passes the call check none.
+
+mod calls;
+mod changes;
+mod controller;
+mod copy;
+mod describe;
+mod gather;
+mod measure;
+mod offsets;
+mod seek;
+pub mod share;
+mod stalls;
+mod watch;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_broker_node::cluster::feature_calls::FeatureCalls;
+use flowstone_protocol::Error;
+use futures::future::BoxFuture;
+use prost::Message;
+
+pub use self::changes::{alter, create, delete};
+pub use self::copy::copy;
+pub use self::describe::{describe, list};
+pub use self::seek::seek;
+use crate::Queues;
+use crate::metrics::Collected;
+
+/// What the administration keeps in a broker's memory.
+#[derive(Debug, Default)]
+pub(crate) struct Admin {
+    timestamps: measure::Timestamps,
+    stalls: stalls::Reports,
+}
+
+/// Connects the administration to the broker. Returns its task, which never ends.
+pub(crate) fn start(queues: &Arc<Queues>) -> BoxFuture<'static, ()> {
+    let (node, weak) = (&queues.node, Arc::downgrade(queues));
+    node.feature_calls.add(weak.clone());
+    node.metrics.watch(Collected(weak.clone()));
+    node.health_notes.add(move |table| weak.upgrade().map(|it| it.admin.stalls.notes(table)).unwrap_or_default());
+    Box::pin(watch::run(Arc::clone(queues)))
+}
+
+impl FeatureCalls for Queues {
+    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
+        macro_rules! run {
+            ($function:path) => {
+                Box::pin(async move { Ok($function(&self, calls::decode(request)?).await?.encode_to_vec().into()) })
+            };
+        }
+        Some(match method {
+            calls::CHANGE => run!(controller::run_change),
+            calls::CHECK_NAME => run!(controller::run_check_name),
+            calls::OFFSETS => run!(offsets::run_look_up),
+            calls::STATES => run!(measure::run_states),
+            calls::STALLS => run!(stalls::run_report),
+            _ => return None,
+        })
+    }
+}

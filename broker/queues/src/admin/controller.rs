@@ -1,0 +1,147 @@
+//! Checks a change of a queue against this broker's metadata, and has the controller commit it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::clock::now;
+use flowstone_broker_node::cluster::feature_calls::call_controller;
+use flowstone_broker_node::coordinator_routing::locate;
+use flowstone_broker_node::groups::calls::{describe, well_named};
+use flowstone_broker_node::names::repeated;
+use flowstone_broker_node::node::Node;
+use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::metadata::commands::{
+    MetadataCommand, being_restored, check_queue_level, planned_queue, unknown_queue, unknown_topic,
+};
+use flowstone_coordination::metadata::queues::Queue;
+use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
+use flowstone_protocol::{Error, ErrorCode};
+use futures::future::BoxFuture;
+use prost::Message;
+
+use super::calls::{CHANGE, CHECK_NAME, ask, show_id};
+use super::{gather, offsets};
+use crate::Queues;
+
+/// Maximum time to wait for the coordinator that knows whether a consumer group has a name.
+const COORDINATOR_MAX: Duration = Duration::from_secs(5);
+const AGAIN: Duration = Duration::from_millis(50);
+
+/// Returns a request that changes nothing yet, with a random id for a new queue.
+///
+/// # Errors
+/// `INVALID_GROUP` if no queue can have this name.
+pub(super) fn request(action: QueueAction, name: &str) -> Result<QueueRequest, Error> {
+    well_named(name).map_err(|error| Error::new(error.code, error.message.replace("group's", "queue's")))?;
+    let id = rand::random::<u64>().max(1);
+    Ok(QueueRequest { action: action.into(), name: name.to_owned(), id, ..QueueRequest::default() })
+}
+
+/// Waits for the newest metadata, and checks that it allows changes of queues.
+pub(super) async fn prepare(node: &Node) -> Result<(), Error> {
+    node.control.caught_up().await?;
+    node.table
+        .with(|table| if table.archive().is_restoring() { Err(being_restored()) } else { check_queue_level(table) })
+}
+
+pub(super) fn find(node: &Node, name: &str) -> Result<Arc<Queue>, Error> {
+    node.table.with(|table| table.queue(name).cloned()).ok_or_else(|| unknown_queue(name))
+}
+
+/// Returns the topics with these names, each once and without starts.
+pub(super) fn named_topics(node: &Node, names: &[String]) -> Result<Vec<QueueTopic>, Error> {
+    let named = |name: &String| {
+        let id = node.table.with(|table| table.topic_named(name).map(|topic| topic.id));
+        let topic_id = show_id(id.ok_or_else(|| unknown_topic(repeated(name)))?);
+        Ok(QueueTopic { name: name.clone(), topic_id, ..QueueTopic::default() })
+    };
+    BTreeSet::from_iter(names).into_iter().map(named).collect()
+}
+
+/// Returns the queue as `request` would leave it.
+pub(super) fn plan(node: &Node, request: &QueueRequest) -> Result<Queue, Error> {
+    node.table.with(|table| planned_queue(table, request, now()))
+}
+
+pub(super) fn check_reads<'a>(caller: &Caller, topics: impl IntoIterator<Item = &'a String>) -> Result<(), Error> {
+    topics.into_iter().try_for_each(|topic| caller.check(Operation::Read, Resource::Topic(repeated(topic))))
+}
+
+/// Checks that the caller could copy the queue's records into its dead-letter topic itself.
+pub(super) fn check_topics(caller: &Caller, queue: &Queue) -> Result<(), Error> {
+    check_reads(caller, queue.topics.keys())?;
+    let target = queue.settings.dead_letter_topic.as_deref();
+    target.map_or(Ok(()), |topic| caller.check(Operation::Write, Resource::Topic(topic)))
+}
+
+/// Commits a request that may create the queue or add topics. `planned` is its [`plan`].
+pub(super) fn apply<'a>(
+    node: &'a Node,
+    mut request: QueueRequest,
+    planned: &'a Queue,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        match find(node, &request.name) {
+            Ok(before) => request.topics.retain(|topic| !before.reads(&topic.name)),
+            Err(_) => check_name(node, &request.name).await?,
+        }
+        offsets::add_starts(node, &mut request.topics, &planned.settings).await?;
+        commit(node, &request).await?;
+        gather::spread(node, planned.id).await;
+        Ok(())
+    })
+}
+
+/// Has the controller commit `request`, and waits until this broker's metadata has the change.
+pub(super) fn commit<'a>(node: &'a Node, request: &'a QueueRequest) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        call_controller(node, CHANGE, request.encode_to_vec().into()).await?;
+        node.control.caught_up().await
+    })
+}
+
+/// Checks that no consumer group has the name of a new queue.
+///
+/// # Errors
+/// `INVALID_GROUP` if one has. A retriable error if its coordinator does not answer.
+pub(super) fn check_name<'a>(node: &'a Node, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let kind = InternalTopic::Groups;
+        let known = node.table.with(|table| table.internal_topic(kind).map(|it| (it.id, it.partitions.len())));
+        let (Some(known), began) = (known, Instant::now()) else { return Ok(()) };
+        loop {
+            let checked = match locate(node, &Caller::broker(node.id), kind, known, name).1 {
+                Ok((to, _)) => ask(node, to, CHECK_NAME, name.to_owned().encode_to_vec(), COORDINATOR_MAX).await,
+                Err(error) => Err(error),
+            };
+            match checked {
+                Err(error) if error.is_retriable() && began.elapsed() > COORDINATOR_MAX => {
+                    let text = format!("cannot check that no consumer group has the name `{name}`: {}", error.message);
+                    return Err(Error::new(ErrorCode::NoLeader, text));
+                }
+                Err(error) if error.is_retriable() => tokio::time::sleep(AGAIN).await,
+                checked => return checked,
+            }
+        }
+    })
+}
+
+pub(super) async fn run_check_name(queues: &Queues, name: String) -> Result<(), Error> {
+    let node = &queues.node;
+    match describe::describe(node, &Caller::broker(node.id), &name).await {
+        Err(error) if error.code == ErrorCode::UnknownGroup => Ok(()),
+        Err(error) => Err(error),
+        Ok(_) => Err(Error::new(
+            ErrorCode::InvalidGroup,
+            format!(
+                "`{name}` is a consumer group, so no queue can have this name; choose another, or delete the group"
+            ),
+        )),
+    }
+}
+
+pub(super) async fn run_change(queues: &Queues, request: QueueRequest) -> Result<(), Error> {
+    queues.node.control.command(MetadataCommand::Queue(Box::new(request))).await.map(drop)
+}

@@ -1,0 +1,68 @@
+//! Measures the queues in the partitions that this broker leads, for the gauges and for the cluster's health.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_broker_node::cluster::feature_calls::call_controller;
+use flowstone_protocol::pb;
+use flowstone_queues::QueueId;
+use futures::future::join_all;
+use prost::Message;
+use tokio::time::{Instant, timeout};
+
+use super::calls::{LedState, STALLS, StallReport, StalledTopic, Wanted};
+use super::describe::summed;
+use super::measure::{self, AT_ONCE, MEASURE_MAX};
+use crate::Queues;
+
+/// Minimum pause between two measurements. After a long one the pause is longer, up to [`PAUSE_MAX`], so that the broker
+/// spends about a tenth of its time on them.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Maximum number of pairs of a queue and a topic in one report of stalls.
+const STALLS_MAX: usize = 1_000;
+
+pub(super) async fn run(queues: Arc<Queues>) {
+    // Whether the controller may have stalls of this broker.
+    let mut has_reported = false;
+    loop {
+        let began = Instant::now();
+        let stalls = look(&queues).await;
+        let pause = (began.elapsed() * 9).clamp(PAUSE_MIN, PAUSE_MAX);
+        if has_reported || !stalls.is_empty() {
+            let report = StallReport { broker: queues.node.id.get(), stalls };
+            let sent = call_controller(&queues.node, STALLS, report.encode_to_vec().into());
+            let is_sent = matches!(timeout(MEASURE_MAX, sent).await, Ok(Ok(_)));
+            has_reported = !(is_sent && report.stalls.is_empty());
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Updates the gauges, and returns the stalls.
+async fn look(queues: &Queues) -> Vec<StalledTopic> {
+    let ids: Vec<QueueId> = queues.node.table.with(|table| table.queues().map(|queue| queue.id).collect());
+    let (mut figures, mut stalls) = (Vec::new(), Vec::new());
+    for ids in ids.chunks(AT_ONCE) {
+        let (wanted, until) = (Wanted { jobs_max: 0, with_lag: true }, Instant::now() + MEASURE_MAX);
+        let states: Vec<_> = ids.iter().map(|id| measure::state(queues, *id, wanted, until)).collect();
+        for LedState { queue, partitions, .. } in join_all(states).await.into_iter().flatten() {
+            for rows in partitions.chunk_by(|a, b| a.topic == b.topic) {
+                figures.push((QueueId(queue), rows[0].topic.clone(), summed(rows)));
+                stalls.extend(stalled(queue, rows));
+            }
+        }
+    }
+    queues.node.table.with(|table| queues.metrics.show(table, figures));
+    queues.admin.timestamps.sweep();
+    stalls.truncate(STALLS_MAX);
+    stalls
+}
+
+/// Returns the stalled partitions among `rows`, which belong to one topic.
+fn stalled(queue: u64, rows: &[pb::QueuePartition]) -> Option<StalledTopic> {
+    let stalled = || rows.iter().filter(|row| !row.stall.is_empty());
+    let first = stalled().next()?;
+    let partitions = stalled().map(|row| row.partition).collect();
+    Some(StalledTopic { queue, topic: first.topic.clone(), partitions, why: first.stall.clone() })
+}
