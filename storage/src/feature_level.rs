@@ -107,6 +107,6 @@ pub const COPY_LIMIT: u32 = 4;
 /// validate records. Older brokers would treat the topic as an ordinary one, and let every record pass.
 pub const SCHEMAS: u32 = 4;
 
-/// Minimum feature level for queues: their records in the metadata, `Deliveries` entries, checkpoints with their state,
-/// and ACLs on the settings of groups. Older brokers cannot read them.
+/// Minimum feature level for queues: their records in the metadata, `Deliveries` entries, and checkpoints with their
+/// state. Older brokers cannot read them.
 pub const QUEUES: u32 = 4;

@@ -94,7 +94,9 @@ impl Block {
             match added {
                 Ok(next) => parsed_to = parsed_to.max(next),
                 Err(_) if has_progress => {
-                    block.records.retain(|entry| entry.offset < parsed_to && (entry.batch as usize) < block.batches.len());
+                    block
+                        .records
+                        .retain(|entry| entry.offset < parsed_to && (entry.batch as usize) < block.batches.len());
                     block.offsets.end = parsed_to;
                     break;
                 }

@@ -100,11 +100,16 @@ impl fmt::Display for Stall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Read(error) => write!(f, "its records cannot be read: {error}"),
-            Self::DeadLetters(error) => write!(f, "dead letters cannot be written, so their records stay open: {error}"),
+            Self::DeadLetters(error) => {
+                write!(f, "dead letters cannot be written, so their records stay open: {error}")
+            }
             Self::OpenLimit(counts @ OpenCounts { blocked, waiting, .. }) => {
                 write!(f, "{OPEN_MAX} records are open, which is the limit, so later ones are not read: ")?;
                 if *blocked * 2 >= counts.total() {
-                    write!(f, "{blocked} are behind an earlier record with their key; finish that one, or use more keys")
+                    write!(
+                        f,
+                        "{blocked} are behind an earlier record with their key; finish that one, or use more keys"
+                    )
                 } else if *waiting * 2 >= counts.total() {
                     write!(f, "{waiting} wait for a delay or a back-off; give long delays a topic of their own")
                 } else {

@@ -82,8 +82,13 @@ impl QueueStates {
     pub fn removal(&self, queue: QueueId, known: Generation) -> Option<Deliveries> {
         let state = self.committed.get(&queue).filter(|state| state.generation <= known)?;
         let (generation, number) = (state.generation.0, state.number + 1);
-        (!self.uncommitted.contains_key(&queue))
-            .then(|| Deliveries { queue: queue.0, generation, number, removed: true, ..Deliveries::default() })
+        (!self.uncommitted.contains_key(&queue)).then(|| Deliveries {
+            queue: queue.0,
+            generation,
+            number,
+            removed: true,
+            ..Deliveries::default()
+        })
     }
 
     /// Leader only: notes an entry that was appended.

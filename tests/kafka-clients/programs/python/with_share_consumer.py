@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import time
 
-from cli import main, options, report, stopped
 from confluent_kafka import AcknowledgeType, KafkaException, Message, ShareConsumer
+
+from cli import main, options, report, stopped
 
 
 def subscribed(settings: dict[str, str]) -> ShareConsumer:
