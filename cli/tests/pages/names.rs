@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// environment variables.
 const NO_CODES: [&str; 5] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY", "READONLY_OVERRIDE"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 22] = [
+const KAFKA_KEYS: [&str; 23] = [
     "__connect.errors.topic",
     "__dlq.errors.topic",
     "advertised.listeners",
@@ -26,6 +26,7 @@ const KAFKA_KEYS: [&str; 22] = [
     "group.protocol",
     "group.version",
     "log.retention.ms",
+    "max.poll.records",
     "message.format.version",
     "metadata.recovery.strategy",
     "schema.registry.url",
