@@ -142,6 +142,9 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         RegisterSchemaRequest, LookUpSchemaRequest, CheckSchemaRequest, GetSchemaRequest, GetSchemaVersionRequest,
         ListSubjectsRequest, DescribeSubjectRequest, DeleteSchemaVersionsRequest, DescribeSchemaSettingsRequest,
         AlterSchemaSettingsRequest,
+        // Queues
+        WorkRequest, CreateQueueRequest, AlterQueueRequest, DeleteQueueRequest, SeekQueueRequest, ListQueuesRequest,
+        DescribeQueueRequest, CopyQueueRequest,
         // Coordinators
         FindCoordinatorsRequest,
         // Groups
