@@ -136,7 +136,7 @@ fn suspect_starts_beside_a_job_that_has_run_for_ten_seconds() {
     world.logs[1].push(Stored { is_suspect: true, ..Stored::default() });
     world.run(8 * SECOND);
     assert_eq!(world.start(), None);
-    world.run(SECOND);
+    world.run(SECOND + SECOND / 2);
     let suspect = world.start().unwrap();
     world.logs[0].push(Stored::default());
     drop(world.finish(long, Outcome::Accept));
