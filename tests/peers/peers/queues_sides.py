@@ -40,7 +40,7 @@ def bench(context: Context, cluster: Cluster, *options: object) -> Figures:
 
 
 def start_kafka(context: Context) -> str:
-    return str(apache_kafka.start(context, for_speed=True, settings=KAFKA_SETTINGS))
+    return str(apache_kafka.start(context, for_speed=True, settings=KAFKA_SETTINGS, class_path=tools.class_path()))
 
 
 class ShareConsumers:
@@ -60,7 +60,7 @@ class ShareConsumers:
         options = ["--entity-type", "groups", "--entity-name", group, "--add-config"]
         self._tool("configs", "--alter", *options, "share.auto.offset.reset=earliest")
         options = ["--topic", "jobs", "--group", group, "--num-records", str(self._records), "--show-detailed-stats"]
-        output = self._tool("share-consumer-perf-test", *options, "--reporting-interval", 100)
+        output = self._tool("share-consumer-perf-test", *options, "--reporting-interval", 100, "--timeout", 120_000)
         rows = [line.split(", ") for line in output.splitlines() if " for share consumer " in line]
         points = [(datetime.strptime(row[1], "%Y-%m-%d %H:%M:%S:%f"), int(row[5])) for row in rows]
         points = [point for point in points if point[1] >= self._records // 3]

@@ -18,16 +18,16 @@ SMALL = {
 }
 
 
-def start(context, for_speed=False, size=1, settings=None):
+def start(context, for_speed=False, size=1, settings=None, class_path=None):
     """Starts `size` brokers, waits until they are ready, and returns their addresses, separated by commas.
 
     With `for_speed`, the JVM runs as in production, and a deleted topic frees its disk space at once.
-    `settings` are further settings of the brokers.
+    `settings` are further settings of the brokers. `class_path` selects another version of Kafka.
     """
     addresses = [f"127.0.0.1:{context.free_port()}" for _ in range(size)]
     controller = f"127.0.0.1:{context.free_port()}"
     numbered = enumerate(addresses, 1)
-    brokers = [_start_one(context, id, address, controller, for_speed, None, settings) for id, address in numbered]
+    brokers = [_start_one(context, id, at, controller, for_speed, class_path, settings) for id, at in numbered]
     for broker in brokers:
         broker.wait_for_text("Kafka Server started", jvm.START_TIMEOUT)
     return ",".join(addresses)
