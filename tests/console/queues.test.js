@@ -109,7 +109,7 @@ test('queues with hostile names are created, changed, moved and deleted, by butt
   await page.close();
 });
 
-test('an unknown partition is not shown as empty, and an old cluster is told to upgrade', async ({ cluster, open }) => {
+test('an unknown partition is not shown as empty, and an old cluster shows a hint to upgrade', async ({ cluster, open }) => {
   const [name, topic] = [unique('unknown'), await topicWith(cluster)];
   await cluster.api('POST', 'queues', { name, topics: [topic] });
   const described = await cluster.api('GET', `queues/${name}`);

@@ -91,8 +91,8 @@ pub(super) fn take(queue: &Queue, count: usize, wait: Duration) -> BoxFuture<'_,
 
 /// Waits for a job until `deadline`, but only while the queue may have one. Returns whether one has arrived.
 ///
-/// A leader reads the log only when it has credit, and never says that it has found nothing. So after all leaders have
-/// had credit for a moment, the queue's description must tell a slow read from an empty queue.
+/// A leader reads the log only when it has credit, and sends no answer if it finds no record. Only the queue's
+/// description distinguishes a slow read from an empty queue.
 async fn look(queue: &Queue, shared: &Shared, deadline: Instant) -> Result<bool> {
     shared.until(deadline, |machine| machine.has_prefetched() || machine.has_all()).await?;
     let admin = Admin::new(queue.cluster.clone());

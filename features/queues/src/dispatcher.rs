@@ -206,7 +206,8 @@ impl Dispatcher {
         self.workers.get(worker).map_or(0, |worker| worker.locks)
     }
 
-    /// Gives the records that must come alone to free workers. If some remain, reserves a worker for them.
+    /// Gives the records that must come alone to workers with no locks, or only old ones.
+    /// If some remain, reserves a worker for them.
     fn deal_suspects(&mut self, now: Now) {
         let reserved = self.reserved.take();
         let (partitions, mut context) = self.split(now);
