@@ -1,7 +1,7 @@
 //! `flowstone verify --with COMMAND`: another program writes and reads the records, for example with a Kafka client.
 //!
 //! Instructions go to the program's standard input and results come from its standard output, one per line.
-//! `docs/testing.md` describes the lines.
+//! `tests/README.md` describes the lines.
 
 use super::ending::{stuck, told};
 use super::reading::observe;

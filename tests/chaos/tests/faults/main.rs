@@ -1,5 +1,5 @@
 //! Fault tests in which real broker processes are killed, paused, cut off, wiped, damaged or misconfigured.
-//! `docs/faults.md` lists the test for each fault. Each test has its own cluster.
+//! `tests/faults.md` lists the test for each fault. Each test has its own cluster.
 
 mod disks;
 mod joining;

@@ -1,4 +1,4 @@
-//! Tests that every test named in `docs/faults.md` exists.
+//! Tests that every test named in `tests/faults.md` exists.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 #[test]
 fn every_test_in_faults_page_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace");
-    let page = std::fs::read_to_string(root.join("docs/faults.md")).expect("the page");
+    let page = std::fs::read_to_string(root.join("tests/faults.md")).expect("the page");
     let named: BTreeSet<(&str, &str)> = page.split('`').filter_map(|word| word.split_once(".rs::")).collect();
     assert!(named.len() > 110, "{}", named.len());
     for (file, test) in named {
