@@ -1,5 +1,5 @@
 // Fleet loads a Kafka endpoint as a company's services do: many producers, keyed records over many partitions, a steady
-// rate, and a consumer group that follows.
+// rate, and a consumer group that follows. With -load, it runs one of the everyday loads instead.
 //
 // It prints {"ready": UNIX_SECONDS} once every partition has stored a record and the group has formed. It then reads
 // orders, one JSON object per line, and answers each with one line of figures. Its clients stay connected in between.
@@ -15,9 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 var (
@@ -29,10 +27,15 @@ var (
 	config     = flag.String("config", "", "one topic setting, KEY=VALUE")
 	producers  = flag.Int("producers", 10, "producers, each with its own connections")
 	consumers  = flag.Int("consumers", 2, "members of the group")
+	everyday   = flag.String("load", "", "an everyday load, which has its own partitions and clients")
 )
 
 // Time between two attempts while waiting. It limits how exactly a broker's start is timed.
 const pause = 20 * time.Millisecond
+
+// retrySoon has the options of a client that waits for a new topic or coordinator, or for a broker's start.
+var retrySoon = []kgo.Opt{kgo.MetadataMinAge(pause), kgo.RetryBackoffFn(func(int) time.Duration { return pause }),
+	kgo.UnknownTopicRetries(-1), kgo.RequestRetries(10_000)}
 
 // order asks for one run. Its first LeadIn seconds do not count, and the next Seconds do.
 type order struct {
@@ -53,8 +56,7 @@ type figures map[string]float64
 func main() {
 	flag.Parse()
 	answers, orders := json.NewEncoder(os.Stdout), json.NewDecoder(os.Stdin)
-	writeToEachPartition()
-	load := newSteadyLoad()
+	run := prepare()
 	check(answers.Encode(figures{"ready": float64(time.Now().UnixMicro()) / 1e6}))
 	for {
 		var next order
@@ -66,46 +68,46 @@ func main() {
 		if next.Transactions {
 			check(answers.Encode(runTransactions(next)))
 		} else {
-			check(answers.Encode(load.run(next)))
+			check(answers.Encode(run(next)))
 		}
 	}
 }
 
+// prepare connects the clients of the chosen load, and returns the function that runs it.
+func prepare() func(order) figures {
+	if *everyday == "" {
+		writeToEachPartition()
+		return newSteadyLoad().run
+	}
+	newLoad, known := everydayLoads[*everyday]
+	if !known {
+		check(fmt.Errorf("no load is named %q; everyday.go has them", *everyday))
+	}
+	return newLoad().run
+}
+
 // writeToEachPartition returns when all partitions serve. Without -create, the brokers need not be running yet.
 func writeToEachPartition() {
-	client := connect(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableIdempotentWrite(), kgo.ProducerLinger(0),
-		kgo.MetadataMinAge(pause), kgo.RetryBackoffFn(func(int) time.Duration { return pause }),
-		kgo.UnknownTopicRetries(-1), kgo.RequestRetries(10_000))
+	client := connect(append(retrySoon, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableIdempotentWrite(),
+		kgo.ProducerLinger(0))...)
 	defer client.Close()
 	if *create {
-		createTopic(client)
+		createTopic(client, *topic, *partitions)
 	}
-	check(client.ProduceSync(context.Background(), oneForEachPartition(make([]byte, 8))...).FirstErr())
+	check(client.ProduceSync(context.Background(), oneForEachPartition(*partitions, make([]byte, 8))...).FirstErr())
 }
 
-func createTopic(client *kgo.Client) {
-	wanted := kmsg.NewCreateTopicsRequestTopic()
-	wanted.Topic, wanted.NumPartitions, wanted.ReplicationFactor = *topic, int32(*partitions), int16(*replicas)
-	if key, value, given := strings.Cut(*config, "="); given {
-		wanted.Configs = append(wanted.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: &value})
-	}
-	request := kmsg.NewPtrCreateTopicsRequest()
-	request.Topics = append(request.Topics, wanted)
-	answer, err := request.RequestWith(context.Background(), client)
-	check(err)
-	check(kerr.ErrorForCode(answer.Topics[0].ErrorCode))
-}
-
-func oneForEachPartition(value []byte) (records []*kgo.Record) {
-	for partition := range int32(*partitions) {
+func oneForEachPartition(partitions int, value []byte) (records []*kgo.Record) {
+	for partition := range int32(partitions) {
 		records = append(records, &kgo.Record{Partition: partition, Value: value})
 	}
 	return records
 }
 
 func connect(options ...kgo.Opt) *kgo.Client {
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(*servers, ",")...),
-		kgo.DefaultProduceTopic(*topic), kgo.ProducerBatchCompression(kgo.NoCompression()))...)
+	usual := []kgo.Opt{kgo.SeedBrokers(strings.Split(*servers, ",")...), kgo.DefaultProduceTopic(*topic),
+		kgo.ProducerBatchCompression(kgo.NoCompression())}
+	client, err := kgo.NewClient(append(usual, options...)...)
 	check(err)
 	return client
 }

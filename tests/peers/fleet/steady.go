@@ -113,11 +113,14 @@ func (a *arrivals) begin(from, until time.Time) {
 }
 
 func (a *arrivals) add(record *kgo.Record) {
-	// Only the records of a steady load have keys.
-	if record.Key == nil {
-		return
+	// Only the records with keys begin with the time at which they were due.
+	if record.Key != nil {
+		a.addDue(time.Unix(0, int64(binary.BigEndian.Uint64(record.Value))))
 	}
-	now, due := time.Now(), time.Unix(0, int64(binary.BigEndian.Uint64(record.Value)))
+}
+
+func (a *arrivals) addDue(due time.Time) {
+	now := time.Now()
 	a.Lock()
 	defer a.Unlock()
 	a.tally.all++

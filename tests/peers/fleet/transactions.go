@@ -22,7 +22,7 @@ func runTransactions(o order) figures {
 	rand.Read(value)
 	transact := func() {
 		check(client.BeginTransaction())
-		for _, record := range oneForEachPartition(value) {
+		for _, record := range oneForEachPartition(*partitions, value) {
 			client.Produce(ctx, record, func(_ *kgo.Record, err error) { check(err) })
 		}
 		check(client.Flush(ctx))

@@ -7,11 +7,11 @@ would nearly always hit the same measurement.
 import contextlib
 
 from harness import Skipped
-from systems.support import apache_kafka
 
 from . import flowstone, iggy, kafka, nats
 from .cores import READ
 from .flowstone import RELAXED, load
+from .servers import start_kafka
 from .table import CoresRow, Row, at_least, at_most
 from .turns import say
 
@@ -227,7 +227,7 @@ def protocols(turns):
 def _apache_kafka(servers, size):
     """Starts Kafka for all turns, because a JVM is slow at first. Returns `None` if it cannot be installed."""
     try:
-        return kafka.Brokers(apache_kafka.start(servers, for_speed=True, size=size), replicas=size)
+        return kafka.Brokers(start_kafka(servers, size), replicas=size)
     except Skipped as reason:
         say(f"SKIPPED kafka: {reason}")
         return None

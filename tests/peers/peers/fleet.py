@@ -12,6 +12,7 @@ from pathlib import Path
 from harness import Context, packages
 
 from .cores import ticks
+from .flowstone import resident_kib
 from .servers import Server
 from .turns import finish_writing
 
@@ -48,18 +49,70 @@ def program() -> Path:
     return packages.go_build(Path(__file__).resolve().parent.parent / "fleet", ".")
 
 
-class Fleet:
+def time_start(context: Context, server: Server, topic: str, partitions: int) -> float:
+    """Starts killed brokers, and returns the milliseconds until each partition of the topic has stored a record."""
+    command = [program(), "-servers", server.bootstrap, "-topic", topic, "-partitions", partitions]
+    probe = context.start([*command, "-create=false", "-producers", 0, "-consumers", 0], name="fleet")
+    began = time.time()
+    server.start_again()
+    return 1000 * (json.loads(probe.finish())["ready"] - began)
+
+
+class _Clients:
+    """A running program that takes orders. It is ready when this object exists."""
+
+    def __init__(self, context: Context, server: Server, topic: str, options: list[object]) -> None:
+        self._server, self._topic = server, topic
+        command = [program(), "-servers", server.bootstrap, "-topic", topic, "-replicas", server.size]
+        self._process = context.start([*command, "-config", server.topic_setting, *options], name="fleet")
+        self.pid = str(self._process.pid)
+        self._answers = 0
+        self._answer()
+
+    def _order(self, **fields: float) -> None:
+        self._process.send(json.dumps(fields) + "\n")
+
+    def _answer(self) -> Figures:
+        [line] = self._process.wait_until("its answer", lambda: self._process.lines()[self._answers :])
+        self._answers += 1
+        return json.loads(line)
+
+    def _processor_seconds(self) -> float:
+        return sum(ticks(self._server.pids)) / os.sysconf("SC_CLK_TCK")
+
+
+class Application(_Clients):
+    """The clients of one everyday load, on a new topic. They are idle between the calls."""
+
+    def __init__(self, context: Context, server: Server, load: str) -> None:
+        super().__init__(context, server, load, ["-load", load])
+
+    def warm_up(self, seconds: float) -> None:
+        if seconds:
+            self._order(Seconds=seconds)
+            time.sleep(seconds)
+            self._answer()
+
+    def measure(self, seconds: float) -> Figures:
+        """Runs the load. Latencies are in milliseconds."""
+        finish_writing()
+        self._order(LeadIn=LEAD_IN_SECONDS, Seconds=seconds)
+        time.sleep(LEAD_IN_SECONDS)
+        before, began = self._processor_seconds(), time.monotonic()
+        time.sleep(seconds)
+        cores = (self._processor_seconds() - before) / (time.monotonic() - began)
+        figures = self._answer()
+        figures["processor, us each"] = 1e6 * cores / figures["per second"]
+        return figures | {"MiB": sum(map(resident_kib, self._server.pids)) / 1024}
+
+
+class Fleet(_Clients):
     """The producers and the group of one load, on a new topic. They are idle between the calls."""
 
     def __init__(self, context: Context, server: Server, load: Load, consumers: int = 2) -> None:
-        self._context, self._server, self._load = context, server, load
-        self._command = [program(), "-servers", server.bootstrap, "-partitions", load.partitions]
-        self._command += ["-topic", f"fleet-{load.partitions}-{load.rate}"]
-        options = ["-replicas", server.size, "-config", server.topic_setting]
-        options += ["-producers", load.producers, "-consumers", consumers]
-        self._process = context.start([*self._command, *options], name="fleet")
-        self._answers = 0
-        self._answer()
+        self._context, self._load = context, load
+        options = ["-partitions", load.partitions, "-producers", load.producers, "-consumers", consumers]
+        super().__init__(context, server, f"fleet-{load.partitions}-{load.rate}", options)
 
     def warm_up(self, seconds: float) -> None:
         """Runs the load, with larger records if it needs them to write `WARM_UP_BYTES`."""
@@ -106,22 +159,14 @@ class Fleet:
         self._server.kill()
         self._process.kill()
         journal_bytes = self._server.journal_bytes()
-        probe = self._context.start([*self._command, "-create=false", "-producers", 0, "-consumers", 0], name="fleet")
-        began = time.time()
-        self._server.start_again()
-        return {"ms": 1000 * (json.loads(probe.finish())["ready"] - began), "journal MB": journal_bytes / 1e6}
+        ms = time_start(self._context, self._server, self._topic, self._load.partitions)
+        return {"ms": ms, "journal MB": journal_bytes / 1e6}
 
     def _order(self, **fields: float) -> None:
-        self._process.send(json.dumps({"Rate": self._load.rate, "Size": RECORD_BYTES} | fields) + "\n")
-
-    def _answer(self) -> Figures:
-        [line] = self._process.wait_until("its answer", lambda: self._process.lines()[self._answers :])
-        self._answers += 1
-        return json.loads(line)
+        super()._order(**{"Rate": self._load.rate, "Size": RECORD_BYTES} | fields)
 
     def _counters(self) -> Figures:
-        processor = sum(ticks(self._server.pids)) / os.sysconf("SC_CLK_TCK")
-        return {"clock": time.monotonic(), "processor": processor} | self._disk()
+        return {"clock": time.monotonic(), "processor": self._processor_seconds()} | self._disk()
 
     def _disk(self) -> Figures:
         """Returns the writes so far to the device that has the data. Some file systems, like overlays, name none."""

@@ -100,6 +100,18 @@ def metric(metrics, name):
     return sum(map(float, re.findall(rf"^{re.escape(name)} (\S+)", metrics, re.MULTILINE)))
 
 
+def metric_of_all_labels(metrics, name):
+    return sum(map(float, re.findall(rf"^{name}{{.*}} (\S+)", metrics, re.MULTILINE)))
+
+
+def evict(broker):
+    """Removes a broker's segments from the page cache."""
+    finish_writing()
+    for segment in broker.data.glob("topics/*/*/*.log"):
+        with open(segment, "rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def _beside_flowstone(name):
     if (program := FLOWSTONE.with_name(name)).exists():
         return program
@@ -133,7 +145,7 @@ def _preloaded(name, *flags):
 def many_partitions(context, topics, partitions):
     """Creates topics on three brokers. Returns the seconds for each topic, and the KiB per replica of each broker."""
     cluster = context.cluster(3)
-    before = [resident_kib(broker) for broker in cluster.brokers]
+    before = [resident_kib(broker.process.pid) for broker in cluster.brokers]
     seconds = []
     for number in range(topics):
         began = time.monotonic()
@@ -141,9 +153,9 @@ def many_partitions(context, topics, partitions):
         seconds.append(time.monotonic() - began)
     cluster.wait_until_healthy()
     time.sleep(IDLE_SECONDS)
-    grown = [resident_kib(broker) - kib for broker, kib in zip(cluster.brokers, before)]
+    grown = [resident_kib(broker.process.pid) - kib for broker, kib in zip(cluster.brokers, before)]
     return seconds, [kib / (topics * partitions) for kib in grown]
 
 
-def resident_kib(broker):
-    return int(re.search(r"VmRSS:\s*(\d+)", Path(f"/proc/{broker.process.pid}/status").read_text())[1])
+def resident_kib(pid):
+    return int(re.search(r"VmRSS:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1])

@@ -12,7 +12,7 @@ from pathlib import Path
 from harness import Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import comparisons, keys, queues, small_writers, streams, table
+from . import comparisons, everyday, keys, queues, small_writers, streams, table
 from .fleet import Load
 from .memory import ready_memory
 from .servers import NAMES, Servers
@@ -30,6 +30,8 @@ STREAMS = "streams"
 KEYS = "keys"
 # The same for the table of queues.
 QUEUES = "queues"
+# The same for the table of everyday loads.
+EVERYDAY = "everyday"
 # Counted seconds of `--load`.
 ONE_LOAD_SECONDS = 4
 
@@ -44,6 +46,8 @@ def main():
         return keys.main(sys.argv[2:])
     if sys.argv[1:2] == [QUEUES]:
         return queues.main(sys.argv[2:])
+    if sys.argv[1:2] == [EVERYDAY]:
+        return everyday.main(sys.argv[2:])
     options = _options()
     selected = _select(options)
     rows, status = [], 0
@@ -128,11 +132,12 @@ def _parser():
     small = "\n".join(f"  {name:16}{it.compare.__doc__}" for name, it in small_writers.ALL.items())
     parser = argparse.ArgumentParser(
         description="Measures Flowstone beside Iggy, NATS JetStream and Kafka, and prints a Markdown table.\n"
-        "docs/performance.md explains it, and docs/testing.md the comparisons with small writers.",
+        "docs/performance.md explains it, and tests/peers/README.md the comparisons with small writers.",
         epilog=f"comparisons:\n{usual}\n\nonly if named; `{SMALL_WRITERS}` names them all:\n{small}\n\n"
         f"`run {STREAMS}` measures stream processing beside Kafka Streams; see `run {STREAMS} --help`.\n"
         f"`run {KEYS}` measures records by key beside NATS and PostgreSQL; see `run {KEYS} --help`.\n"
-        f"`run {QUEUES}` measures queues beside four other systems; see `run {QUEUES} --help`.\n\n"
+        f"`run {QUEUES}` measures queues beside four other systems; see `run {QUEUES} --help`.\n"
+        f"`run {EVERYDAY}` measures what applications do all day beside Kafka; see `run {EVERYDAY} --help`.\n\n"
         "$FLOWSTONE is the program (default: target/dist/flowstone).\n"
         "$IGGY is the directory of iggy-server and iggy-bench (default: $PATH).",
         formatter_class=argparse.RawDescriptionHelpFormatter,

@@ -11,9 +11,8 @@ from pathlib import Path
 from harness import Context, expect, packages, tools
 from harness.cluster import Cluster
 from streams.postgres import Postgres
-from systems.support import apache_kafka
 
-from . import nats
+from . import nats, servers
 
 Figures = dict[str, float]
 
@@ -40,7 +39,7 @@ def bench(context: Context, cluster: Cluster, *options: object) -> Figures:
 
 
 def start_kafka(context: Context) -> str:
-    return str(apache_kafka.start(context, for_speed=True, settings=KAFKA_SETTINGS, class_path=tools.class_path()))
+    return servers.start_kafka(context, settings=KAFKA_SETTINGS)
 
 
 class ShareConsumers:

@@ -1,19 +1,22 @@
-"""Starts the servers that the comparisons with small writers set side by side, on the machine's disk or a volume."""
+"""Starts the servers that are compared through Kafka's protocol, on the machine's disk or on a volume."""
 
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from unittest import mock
 
-from harness import Context, Skipped, wait_for
+from harness import Context, Skipped, tools, wait_for
 from harness.cluster import Broker, Cluster
-from harness.paths import FLOWSTONE
 from systems.support import apache_kafka
 
 from . import flowstone
 from .cores import children
+
+Settings = Mapping[str, object]
 
 # Each server's name in options, and in the table.
 NAMES = {"flowstone": "Flowstone", "earlier": "earlier", "relaxed": "`relaxed`", "kafka": "Kafka"}
@@ -29,8 +32,12 @@ class Server:
     size: int
     pids: list[str]
     topic_setting: str = ""
-    program: Path = FLOWSTONE
     brokers: list[Broker] = field(default_factory=list)
+
+    @staticmethod
+    def of(cluster: Cluster, topic_setting: str = "") -> Server:
+        pids = [str(broker.process.pid) for broker in cluster.brokers]
+        return Server(cluster.bootstrap, len(pids), pids, topic_setting, cluster.brokers)
 
     def journal_bytes(self) -> int:
         """Returns the size of the largest journal."""
@@ -48,9 +55,8 @@ class Server:
 
     def start_again(self) -> None:
         """Starts the brokers on the machine's disk, and does not wait for them."""
-        with _running(self.program):
-            for broker in self.brokers:
-                broker.start()
+        for broker in self.brokers:
+            broker.start()
 
 
 @dataclass
@@ -61,43 +67,63 @@ class Servers:
     earlier: Path | None
     settings: dict[str, str]
 
-    def start(self, context: Context, name: str, size: int = 1, on_volume: bool = False) -> Server:
-        """Raises `Skipped` if the server is not chosen or not available."""
-        program, others = self._program(name), set(children())
+    def start(
+        self, context: Context, name: str, size: int = 1, on_volume: bool = False, settings: Settings | None = None
+    ) -> Server:
+        """Raises `Skipped` if the server is not chosen or not available. `settings` are further ones of this server."""
+        self._expect_chosen(name)
+        others = set(children())
         with flowstone.volume() if on_volume else contextlib.nullcontext():
             if name == "kafka":
-                bootstrap = apache_kafka.start(context, for_speed=True, size=size)
+                bootstrap = start_kafka(context, size, settings)
                 return Server(bootstrap, size, sorted(set(children()) - others))
-            cluster = self.cluster(context, name, size)
-        pids = [str(broker.process.pid) for broker in cluster.brokers]
-        topic_setting = flowstone.RELAXED[1] if name == "relaxed" else ""
-        return Server(cluster.bootstrap, size, pids, topic_setting, program, cluster.brokers)
+            cluster = self.cluster(context, name, size, settings)
+        return Server.of(cluster, flowstone.RELAXED[1] if name == "relaxed" else "")
 
-    def cluster(self, context: Context, name: str, size: int) -> Cluster:
-        """Starts brokers of Flowstone. Those of $FLOWSTONE are ready to use their journals."""
+    def cluster(self, context: Context, name: str, size: int, settings: Settings | None = None) -> Cluster:
+        """Starts brokers of Flowstone, whose program also runs the cluster's commands.
+
+        Those of $FLOWSTONE are ready to use their journals.
+        """
+        self._expect_chosen(name)
         if name == "earlier":
-            with self.running(name):
-                return context.cluster(size)
-        cluster = context.cluster(size, self.settings)
+            return Cluster(context, size, dict(settings or {}), relayed=False, program=self.earlier)
+        cluster = context.cluster(size, {**(settings or {}), **self.settings})
         wait_for("the journal's level", lambda: cluster.json("cluster", "info")["feature_level"] >= JOURNAL_LEVEL)
         return cluster
 
-    def running(self, name: str) -> contextlib.AbstractContextManager[object]:
-        """Within the result, new brokers and `flowstone` commands are the program of this server."""
-        return _running(self._program(name))
-
-    def _program(self, name: str) -> Path:
+    def _expect_chosen(self, name: str) -> None:
         if name not in self.chosen:
             raise Skipped("it is not among --servers")
-        if name != "earlier":
-            return FLOWSTONE
-        if not self.earlier:
+        if name == "earlier" and not self.earlier:
             raise Skipped("name its program with --earlier")
-        return self.earlier
 
 
-def _running(program: Path) -> contextlib.AbstractContextManager[object]:
-    return mock.patch("harness.cluster.FLOWSTONE", program)
+def start_kafka(context: Context, size: int = 1, settings: Settings | None = None) -> str:
+    """Starts brokers of the Kafka whose tools the checks use, and returns their addresses."""
+    class_path = tools.class_path()
+    return str(apache_kafka.start(context, for_speed=True, size=size, settings=settings, class_path=class_path))
+
+
+def suspend(pids: list[str]) -> None:
+    _signal(pids, signal.SIGSTOP)
+
+
+@contextlib.contextmanager
+def while_resumed(pids: list[str]) -> Iterator[None]:
+    """Lets processes run within the context, and suspends them when it is left."""
+    _signal(pids, signal.SIGCONT)
+    try:
+        yield
+    finally:
+        suspend(pids)
+
+
+def _signal(pids: list[str], number: int) -> None:
+    for pid in pids:
+        # The measurement reports a process that has ended.
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(pid), number)
 
 
 def _folder_bytes(folder: Path) -> int:

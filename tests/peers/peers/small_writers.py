@@ -1,4 +1,4 @@
-"""The comparisons and goals for many small writers. docs/testing.md explains them.
+"""The comparisons and goals for many small writers. tests/peers/README.md explains them.
 
 Each function takes `Turns` and a `Plan`, and yields rows of the table.
 """
@@ -71,14 +71,14 @@ def processor_time(turns: Turns, plan: Plan) -> Iterator[Row]:
     """Processor time per record at 100x10@2000 on one broker and on three, beside the earlier program."""
     load, name = Load(100, 10, 2000), "us per record"
     for size, brokers, bound in ((1, "one broker", 0.5), (3, "three brokers", 0.6)):
-        ours, theirs = _compare(turns, plan, load, "flowstone", "earlier", size=size)
+        ours, theirs = take_load(turns, plan, load, "flowstone", "earlier", size=size)
         yield Row("13", f"{load}, {brokers}: processor, {name}", ours[name], "earlier", theirs[name], at_most(bound))
 
 
 def volume_three(turns: Turns, plan: Plan) -> Iterator[Row]:
     """1000x50@2000 on three brokers with a volume each, beside `relaxed`."""
     load = Load(1000, 50, 2000)
-    ours, theirs = _compare(turns, plan, load, "flowstone", "relaxed", size=3, on_volume=True)
+    ours, theirs = take_load(turns, plan, load, "flowstone", "relaxed", size=3, on_volume=True)
     for name in ("acknowledged p50", "read p50"):
         what = f"{load}, three brokers, volume: {name}, ms"
         yield Row("14", what, ours[name], NAMES["relaxed"], theirs[name], at_most(1.5))
@@ -110,23 +110,27 @@ def tls(turns: Turns, plan: Plan) -> Iterator[Row]:
 
 def no_slower(turns: Turns, plan: Plan) -> Iterator[Row]:
     """Large batches and one by one with `flowstone bench`, beside the earlier program."""
+    # First and in turns of its own, because flushes can be slow for a while after large files are removed.
+    yield from one_by_one(turns, plan, ROUND_TRIPS)
+    yield from large_batches(turns, plan, min(turns.megabytes, BATCHES_MEGABYTES))
 
-    def one_by_one(name: str, context: Context) -> Figures:
-        with plan.servers.running(name):
-            options = ["--size", 1000, "--records", ROUND_TRIPS, "--in-flight", 1]
-            return {"p50": 1000 * flowstone.bench(plan.servers.cluster(context, name, 1), "produce", *options)["p50"]}
 
-    def batches(name: str, context: Context) -> Figures:
-        with plan.servers.running(name):
-            cluster = plan.servers.cluster(context, name, 1)
-            work = flowstone.load(min(turns.megabytes, BATCHES_MEGABYTES))
-            written, read = (flowstone.bench(cluster, what, *work) for what in ("produce", "consume"))
+def one_by_one(turns: Turns, plan: Plan, records: int) -> Iterator[Row]:
+    def measure(name: str, context: Context) -> Figures:
+        options = ["--size", 1000, "--records", records, "--in-flight", 1]
+        return {"p50": 1000 * flowstone.bench(plan.servers.cluster(context, name, 1), "produce", *options)["p50"]}
+
+    ours, theirs = turns.take(is_close_call=True, **_each(measure, "flowstone", "earlier")).values()
+    yield Row("17", "one by one, p50, us", ours["p50"], "earlier", theirs["p50"], at_most(1 + NOISE))
+
+
+def large_batches(turns: Turns, plan: Plan, megabytes: int) -> Iterator[Row]:
+    def measure(name: str, context: Context) -> Figures:
+        cluster = plan.servers.cluster(context, name, 1)
+        written, read = (flowstone.bench(cluster, what, *flowstone.load(megabytes)) for what in ("produce", "consume"))
         return {"in": written["MB/s"], "out": read["MB/s"]}
 
-    # First and in turns of its own, because flushes can be slow for a while after large files are removed.
-    ours, theirs = turns.take(is_close_call=True, **_each(one_by_one, "flowstone", "earlier")).values()
-    yield Row("17", "one by one, p50, us", ours["p50"], "earlier", theirs["p50"], at_most(1 + NOISE))
-    ours, theirs = turns.take(is_close_call=True, **_each(batches, "flowstone", "earlier")).values()
+    ours, theirs = turns.take(is_close_call=True, **_each(measure, "flowstone", "earlier")).values()
     for way in ("in", "out"):
         yield Row("17", f"large batches: {way}, MB/s", ours[way], "earlier", theirs[way], at_least(1 - NOISE))
 
@@ -148,7 +152,7 @@ def restart(turns: Turns, plan: Plan) -> Iterator[Row]:
 def one_load(turns: Turns, plan: Plan, load: Load, size: int, on_volume: bool) -> Iterator[Row]:
     """All figures of one load, without goals, beside each of the other chosen servers."""
     others = [name for name in plan.servers.chosen if name != "flowstone"]
-    ours, *rest = _compare(turns, plan, load, "flowstone", *others, size=size, on_volume=on_volume)
+    ours, *rest = take_load(turns, plan, load, "flowstone", *others, size=size, on_volume=on_volume)
     for name in dict.fromkeys(name for series in (ours, *rest) for name in series):
         what = f"{load}: {name}{', ms' if name in LATENCIES else ''}"
         if not others:
@@ -157,7 +161,8 @@ def one_load(turns: Turns, plan: Plan, load: Load, size: int, on_volume: bool) -
             yield Row("", what, ours[name], NAMES[other], theirs[name] if all(theirs[name]) else [])
 
 
-def _compare(turns: Turns, plan: Plan, load: Load, *names: str, size: int, on_volume: bool = False) -> list[Series]:
+def take_load(turns: Turns, plan: Plan, load: Load, *names: str, size: int, on_volume: bool = False) -> list[Series]:
+    """Runs a load on new servers, and returns the figures of each of `names`."""
     with turns.context() as context:
         servers = _start(context, plan, list(names), size, on_volume)
         return _take(turns, plan, _warm_fleets(context, servers, load, plan.warm_up), *names)

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from harness import Context, Failed
+from harness.clients import KAFKA
 from harness.paths import FLOWSTONE, REPOSITORY
-from systems.support.jvm import KAFKA_VERSION
 
 from . import streams_sides as sides
 from .memory import ready_memory
@@ -49,7 +49,7 @@ COLUMNS = ("what", *(column for column, _ in SIDES.values()), "ratio", "wanted",
 MEGABYTES, SPARE_MEGABYTES = 4000, 500
 
 DESCRIPTION = f"""\
-Measures flowstone-streams beside Kafka Streams {KAFKA_VERSION}, both exactly once, and prints a Markdown table.
+Measures flowstone-streams beside Kafka Streams {KAFKA}, both exactly once, and prints a Markdown table.
 It takes about 20 minutes on two cores. It needs Go, and for Kafka Streams `mvn` and JDK 17.
 
 rows, with their sizes at scale 1:

@@ -10,10 +10,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from harness import Context, packages, wait_for
+from harness.clients import KAFKA
 from harness.process import Process
-from systems.support import apache_kafka, jvm
+from systems.support import jvm
 
 from .cores import ticks
+from .servers import start_kafka
 from .turns import finish_writing, say
 
 Figures = dict[str, float]
@@ -82,11 +84,8 @@ def flowstone(plan: Plan, workload: str, context: Context) -> Figures:
 
 def java_on_kafka(plan: Plan, workload: str, context: Context) -> Figures:
     """Measures Kafka Streams on Apache Kafka."""
-    address, controller = (f"127.0.0.1:{context.free_port()}" for _ in range(2))
     # With the delay both threads join the first rebalance, and no task moves while the clock runs.
-    settings = {"group.initial.rebalance.delay.ms": 1000}
-    broker = apache_kafka._start_one(context, 1, address, controller, for_speed=True, further_settings=settings)
-    broker.wait_for_text("Kafka Server started", jvm.START_TIMEOUT)
+    address = start_kafka(context, settings={"group.initial.rebalance.delay.ms": 1000})
     return _java(plan, workload, context, address)
 
 
@@ -96,7 +95,8 @@ def java_on_flowstone(plan: Plan, workload: str, context: Context) -> Figures:
 
 
 def _java(plan: Plan, workload: str, context: Context, bootstrap: str) -> Figures:
-    class_path = packages.javac(jvm.kafka("kafka-streams"), SOURCES / "Workloads.java")
+    library = packages.maven(f"org.apache.kafka:kafka-streams:{KAFKA}", jvm.LOGGER)
+    class_path = packages.javac(library, SOURCES / "Workloads.java")
     settings = KAFKA_STREAMS_SETTINGS | plan.settings | {"bootstrap.servers": bootstrap}
     file = jvm.properties(context, "streams", settings | {"state.dir": context.path("state")})
     timed = _App(context, bootstrap, "timed", plan.scale)
