@@ -37,11 +37,30 @@ start() {
     (
         set +m
         trap '(($? == 0)) || announce_failure "$1"' EXIT
-        low_priority=(nice -n 19)
+        low_priority=(at_lowest_priority)
         ("$1") >"$records/$1.log" 2>&1
     ) </dev/null &
     job_ids[$1]=$!
     set +m
+}
+
+# at_lowest_priority COMMAND...: runs a program that gives way to all others, in whatever session they run.
+#
+# Linux divides processor time among sessions first ("autogroup"), and `nice` counts only within one. So the program
+# gets a session of its own, with the lowest priority among sessions. Linux refuses two such changes within 0.1 s.
+at_lowest_priority() {
+    local status=0
+    # shellcheck disable=SC2016
+    setsid bash -c 'for _ in {1..10}; do
+        [[ -e /proc/self/autogroup ]] && ! echo 19 2>/dev/null >/proc/self/autogroup || break
+        sleep 0.2
+    done
+    exec nice -n 19 "$@"' - "$@" &
+    # The new session is outside the job's process group, so `finish` stops it by this file.
+    echo "$!" >"$records/$!.session"
+    wait "$!" || status=$?
+    rm "$records/$!.session"
+    return "$status"
 }
 
 announce_failure() {
@@ -62,7 +81,7 @@ collect() {
 
 finish() {
     local id log
-    for id in $(jobs -pr); do
+    for id in $(jobs -pr) $(cat "$records"/*.session 2>/dev/null); do
         kill -- "-$id" 2>/dev/null || true
     done
     # Shows the failures that were not collected. The output of other jobs would only bury the reason for the end.
