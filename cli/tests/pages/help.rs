@@ -7,14 +7,14 @@ use std::process::Command;
 const OTHER_PROGRAMS: [&str; 10] = [
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
-    "docs/from-kafka.md",
     "docs/install.md",
     "docs/kafka.md",
     "docs/kafka-clients.md",
-    "docs/kafka-systems.md",
     "docs/performance.md",
     "docs/releasing.md",
     "docs/testing.md",
+    "tests/README.md",
+    "tests/simulator/README.md",
 ];
 
 /// Appends the help of a command and of all its subcommands to `all`.

@@ -104,13 +104,14 @@ pub(crate) fn is_setting(settings: &BTreeSet<String>, key: &str) -> bool {
     is_listed || settings.contains(key) || settings.contains(&format!("topic.{key}"))
 }
 
-/// Returns a page's inline code spans. Skips the first table column of `docs/from-kafka.md`, because the names in that
-/// column belong to Kafka, not to Flowstone.
+/// Returns a page's inline code spans. Skips the first column of a table with the head "Kafka's name", because the
+/// names in that column belong to Kafka, not to Flowstone.
 fn own_names(page: &Page) -> Vec<&str> {
     let (prose, _) = page.parts();
-    let own = prose.into_iter().map(|line| match line.strip_prefix("| ") {
-        Some(row) if page.name == "docs/from-kafka.md" => row.split_once(" | ").map_or("", |(_, own)| own),
-        _ => line,
+    let mut is_kafkas = false;
+    let own = prose.into_iter().map(move |line| {
+        is_kafkas = line.starts_with("| Kafka's name |") || (is_kafkas && line.starts_with('|'));
+        if is_kafkas { line.split_once(" | ").map_or("", |(_, own)| own) } else { line }
     });
     own.flat_map(|line| line.split('`').skip(1).step_by(2)).collect()
 }
