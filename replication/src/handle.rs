@@ -22,7 +22,7 @@ use crate::request::{
     Reconfigure, ReplicaStatus, TrimTo,
 };
 use crate::state_machine::Machine;
-use crate::status_cell::StatusCell;
+use crate::status_cell::{LeaderOffsets, StatusCell};
 use crate::writers::{Copied, WritersAnswer, WritersRequest};
 
 /// Handle for sending requests to a replica from any thread. Cheap to clone. Methods that take a [`Reply`] return
@@ -50,6 +50,12 @@ impl<M: Machine> ReplicaHandle<M> {
     /// Returns the replica's last published status. Reads shared atomic variables, and sends no request to the replica.
     pub fn status(&self) -> ReplicaStatus {
         self.status.read()
+    }
+
+    /// Returns the replica's last published offsets if it is a leader that serves requests. Sends no request to the
+    /// replica.
+    pub fn leader_offsets(&self) -> Option<LeaderOffsets> {
+        self.status.leader_offsets()
     }
 
     /// Returns the lowest and the highest offset at which a read or the scrubber has found damage that is not repaired.

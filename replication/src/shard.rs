@@ -24,6 +24,7 @@
 
 mod compaction;
 pub(crate) mod config;
+mod confirmations;
 mod disk_reads;
 mod flushes;
 mod hard_states;
@@ -247,6 +248,9 @@ impl<M: Machine> Shard<M> {
         self.taken = taken;
         self.on_time(now);
         self.settle(now);
+        if self.settle_confirmations() {
+            self.settle(now);
+        }
         self.submit_flushes();
         self.stopping.is_some() && self.try_finish()
     }
@@ -320,6 +324,9 @@ impl<M: Machine> Shard<M> {
                 Some(slot) if slot.closing.is_some() => gone(),
                 Some(slot) => match &slot.state {
                     State::Running(_) => {
+                        if let Event::ReadIndex { reply } = event {
+                            return self.on_read_index(key, reply);
+                        }
                         slot.events.push(event);
                         self.touch(key.index);
                         return;

@@ -1,5 +1,7 @@
 //! [`StatusCell`]: a replica's status, readable without sending a message to the shard thread that runs the replica.
 
+mod leader_offsets;
+
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,6 +11,7 @@ use flowstone_storage::Erasures;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
+pub use self::leader_offsets::LeaderOffsets;
 use crate::archive::ArchiveStatus;
 use crate::request::{Health, ReplicaStatus, Role};
 
@@ -30,8 +33,8 @@ pub(crate) struct StatusCell {
     is_voter: AtomicBool,
     // 0 if the Raft group is not quiesced.
     quiesced_since: AtomicU64,
-    // Locked only for a clone.
-    locked: Mutex<(Health, Option<ArchiveStatus>)>,
+    // Locked for a clone, and while the atomics above are stored. So its offsets never differ from theirs.
+    locked: Mutex<Locked>,
     // Notified at every change of role, term, leader or health.
     changed: Notify,
     // Number of such changes in all replicas of the broker.
@@ -45,6 +48,15 @@ pub(crate) struct StatusCell {
     // Lowest and highest offset at which damage was found and not repaired. Locked only for a copy.
     damage: Mutex<Option<(Offset, Offset)>>,
     lacks_first_segments: AtomicBool,
+}
+
+/// The parts of a replica's status that do not fit into atomics.
+#[derive(Debug)]
+struct Locked {
+    health: Health,
+    archive: Option<ArchiveStatus>,
+    /// `None` unless the replica is a leader that serves requests.
+    offsets: Option<LeaderOffsets>,
 }
 
 impl StatusCell {
@@ -62,7 +74,7 @@ impl StatusCell {
             leader_broker: AtomicI64::new(-1),
             is_voter: AtomicBool::new(false),
             quiesced_since: AtomicU64::new(0),
-            locked: Mutex::new((Health::Ok, None)),
+            locked: Mutex::new(Locked { health: Health::Ok, archive: None, offsets: None }),
             changed: Notify::new(),
             all,
             progressed: Notify::new(),
@@ -81,7 +93,10 @@ impl StatusCell {
         let last_stable_offset = Offset::new(self.last_stable_offset.load(Ordering::Acquire));
         let high_watermark = Offset::new(self.high_watermark.load(Ordering::Acquire));
         let end_offset = Offset::new(self.end_offset.load(Ordering::Acquire));
-        let (health, archive) = self.locked.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (health, archive) = {
+            let locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
+            (locked.health.clone(), locked.archive)
+        };
         ReplicaStatus {
             role,
             term: Term::new(self.term.load(Ordering::Relaxed)),
@@ -100,6 +115,10 @@ impl StatusCell {
             is_voter: self.is_voter.load(Ordering::Relaxed),
             archive,
         }
+    }
+
+    pub(crate) fn leader_offsets(&self) -> Option<LeaderOffsets> {
+        self.locked.lock().unwrap_or_else(PoisonError::into_inner).offsets
     }
 
     /// Returns a future that completes at the next change of role, term, leader or health after this call.
@@ -183,7 +202,8 @@ impl StatusCell {
     }
 
     /// Publishes the status. Called only by the shard thread.
-    pub(crate) fn publish(&self, now: &ReplicaStatus) {
+    pub(crate) fn publish(&self, now: &ReplicaStatus, offsets: Option<LeaderOffsets>) {
+        let mut locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
         let moved = self.high_watermark.load(Ordering::Relaxed) != now.high_watermark.get()
             || self.last_stable_offset.load(Ordering::Relaxed) != now.last_stable_offset.get()
             || self.log_start.load(Ordering::Relaxed) != now.log_start.get();
@@ -201,15 +221,12 @@ impl StatusCell {
         let broker = now.leader_broker.map_or(-1, |broker| i64::from(broker.get()));
         changed |= self.leader_broker.swap(broker, Ordering::Relaxed) != broker;
         self.is_voter.store(now.is_voter, Ordering::Relaxed);
-        {
-            let mut locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
-            let (health, archive) = &mut *locked;
-            *archive = now.archive;
-            if *health != now.health {
-                health.clone_from(&now.health);
-                changed = true;
-            }
+        (locked.archive, locked.offsets) = (now.archive, offsets);
+        if locked.health != now.health {
+            locked.health.clone_from(&now.health);
+            changed = true;
         }
+        drop(locked);
         if changed || moved {
             self.progressed.notify_waiters();
         }
@@ -255,7 +272,7 @@ mod tests {
         cell.note_damage(Offset::new(7));
         cell.note_damage(Offset::new(3));
         for (log_start, expected) in [(0, Some((3, 7))), (4, Some((7, 7))), (8, None)] {
-            cell.publish(&ReplicaStatus { log_start: Offset::new(log_start), ..cell.read() });
+            cell.publish(&ReplicaStatus { log_start: Offset::new(log_start), ..cell.read() }, None);
             assert_eq!(known(), expected, "log start {log_start}");
         }
         cell.note_damage(Offset::new(9));

@@ -62,11 +62,15 @@ impl Node {
     ///
     /// A broker whose disk hangs never names itself. It can acknowledge nothing, and may not notice that it was replaced.
     pub fn led(&self, tp: TopicPartition, told: Option<Leader>) -> Led {
-        let mut led = Led::told(told);
-        if let Some(LocalReplica::Open(partition)) = self.replicas.get(tp) {
-            let status = partition.replica.status();
-            led = Led::seen(self.id, status.role, status.leader_epoch(), status.leader_broker, led);
-        }
+        let told = Led::told(told);
+        let seen = self.replicas.with_open(tp, |partition| match partition.replica.leader_offsets() {
+            Some(offsets) => Led::seen(self.id, Role::Leader, offsets.leader_epoch, None, told),
+            None => {
+                let status = partition.replica.status();
+                Led::seen(self.id, status.role, status.leader_epoch(), status.leader_broker, told)
+            }
+        });
+        let led = seen.unwrap_or(told);
         if led.by == Some(self.id) && self.control.disk.hangs() {
             Led { by: None, is_heard: false, ..led }
         } else {

@@ -82,6 +82,10 @@ impl<M: Machine> Shard<M> {
                 }),
             );
         }
+        // Before a pool can answer a read: a reader must not get records beyond the published end.
+        if ended.is_none() {
+            self.show(index);
+        }
         for order in fetches {
             self.fetch_from_disk(index, order);
         }
@@ -98,7 +102,6 @@ impl<M: Machine> Shard<M> {
             self.on_ended(index, &ended);
             return;
         }
-        self.show(index);
         self.arm(index);
         self.wake(index);
         let slot = &self.slots[index as usize];

@@ -30,8 +30,8 @@
 //! The clock of each replica then continues from the last group heartbeat. Followers start elections one after the
 //! other as usual, and a leader that does not hear from a majority steps down.
 //!
-//! Quiescing weakens no guarantee: a group heartbeat has the same meaning as the heartbeats that it replaces. Votes,
-//! appends and confirmations of linearizable reads are always sent.
+//! Quiescing weakens no guarantee: a group heartbeat has the same meaning as the heartbeats that it replaces. Votes and
+//! appends are always sent. [Linearizable reads](super::confirmations) wait for a new group heartbeat.
 
 use std::sync::atomic::Ordering;
 
@@ -238,6 +238,7 @@ impl<M: Machine> Shard<M> {
                 number: 0,
                 answered: 0,
                 answered_at: self.ticks,
+                is_awaited: false,
                 groups: 0,
                 sum: 0,
                 joins: Vec::new(),
@@ -262,7 +263,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    fn send_group_heartbeat(&mut self, lane: Lane) {
+    pub(super) fn send_group_heartbeat(&mut self, lane: Lane) {
         let Some(mut told) = self.sessions.told.remove(&lane) else { return };
         if told.leaves.len() > ROWS_MAX {
             self.sessions.told.insert(lane, told);
@@ -301,6 +302,7 @@ impl<M: Machine> Shard<M> {
             return;
         };
         told.number += 1;
+        told.is_awaited = false;
         let heartbeat = GroupHeartbeat {
             session: told.session,
             number: told.number,

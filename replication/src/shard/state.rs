@@ -2,6 +2,7 @@
 //! modules of `shard`.
 
 pub(crate) mod compaction;
+pub(crate) mod confirmations;
 pub(crate) mod flushes;
 pub(crate) mod outbox;
 pub(crate) mod places;

@@ -2,11 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
+use flowstone_protocol::LeaderEpoch;
+
 use super::Shard;
 use super::state::slot::State;
 use crate::opening::Lost;
 use crate::request::{Health, ReplicaStatus, Role};
 use crate::state_machine::Machine;
+use crate::status_cell::LeaderOffsets;
 
 impl<M: Machine> Shard<M> {
     /// Publishes the status of a replica in its [`StatusCell`](crate::status_cell::StatusCell).
@@ -75,7 +78,18 @@ impl<M: Machine> Shard<M> {
         if leads(now.role) && !(leads(slot.shown.role) && now.term == slot.shown.term) {
             counters.leader_changes.fetch_add(1, Ordering::Relaxed);
         }
-        slot.status.publish(&now);
+        let offsets = match &slot.state {
+            State::Running(replica) if now.is_ready() => Some(LeaderOffsets {
+                leader_epoch: now.leader_epoch(),
+                log_start: now.log_start,
+                log_start_epoch: replica.log().epoch_of_offset(now.log_start).unwrap_or(LeaderEpoch::NONE),
+                last_stable_offset: now.last_stable_offset,
+                high_watermark: now.high_watermark,
+                is_only_voter: replica.is_only_voter(),
+            }),
+            _ => None,
+        };
+        slot.status.publish(&now, offsets);
         slot.shown = now;
     }
 }

@@ -301,6 +301,12 @@ impl World {
         receiver
     }
 
+    fn read_index(&self, group: usize, at: usize) -> oneshot::Receiver<Result<Offset, Error>> {
+        let (sender, receiver) = oneshot::channel();
+        self.brokers[at].as_ref().unwrap().handles[group].read_index(Reply::from(sender));
+        receiver
+    }
+
     fn ends(&self, group: usize) -> Vec<Offset> {
         self.brokers.iter().flatten().map(|running| running.handles[group].status().high_watermark).collect()
     }
@@ -546,6 +552,76 @@ fn leader_of_quiesced_group_confirms_reads() {
         world.tick();
     }
     assert!(receiver.blocking_recv().unwrap().is_err());
+}
+
+#[test]
+fn reads_of_quiesced_groups_share_a_group_heartbeat_and_wake_none() {
+    let mut world = World::at_rest(1);
+    let groups = world.groups_of(0);
+    // One follower is enough for a majority.
+    world.paused.insert(2);
+    world.sent = Sent::default();
+    let reads: Vec<_> = groups.iter().map(|&group| world.read_index(group, 0)).collect();
+    world.deliver();
+    for (&group, mut read) in groups.iter().zip(reads) {
+        assert_eq!(read.try_recv().unwrap().unwrap(), world.ends(group)[0]);
+        assert!(world.brokers[0].as_ref().unwrap().handles[group].quiesced_since().is_some());
+    }
+    assert_eq!(world.sent, Sent { heartbeats: 0, group_heartbeats: 2, all: 3 });
+}
+
+#[test]
+fn answer_to_an_earlier_group_heartbeat_confirms_no_read() {
+    let mut world = World::at_rest(1);
+    let group = world.groups_of(0)[0];
+    world.paused.extend([1, 2]);
+    let mut first = world.read_index(group, 0);
+    world.deliver();
+    let mut second = world.read_index(group, 0);
+    world.deliver();
+    world.cut.extend([(0, 1), (0, 2)]);
+    world.paused.clear();
+    world.deliver();
+    assert!(first.try_recv().unwrap().is_ok());
+    world.until("the leader steps down", |world| world.leader(group) != Some(0));
+    assert!(second.try_recv().unwrap().is_err());
+}
+
+#[test]
+fn followers_that_elected_another_leader_confirm_no_read() {
+    let mut world = World::at_rest(1);
+    let groups = world.groups_of(0);
+    // The clock of broker 0 does not tick meanwhile, and it learns nothing of the elections.
+    world.paused.insert(0);
+    world.cut.extend([(1, 0), (2, 0)]);
+    let paused_at = world.now;
+    world.until("others lead", |world| groups.iter().all(|&group| world.leader(group).is_some_and(|at| at != 0)));
+    let mut reads: Vec<_> = groups.iter().map(|&group| world.read_index(group, 0)).collect();
+    let now = std::mem::replace(&mut world.now, paused_at);
+    world.paused.clear();
+    world.cut.clear();
+    world.deliver();
+    world.now = now;
+    world.until_quiesced();
+    for read in &mut reads {
+        assert!(read.try_recv().unwrap().is_err(), "answered by a deposed leader");
+    }
+}
+
+#[test]
+fn only_a_leader_publishes_offsets_and_they_cover_its_acknowledgements() {
+    let mut world = World::at_rest(1);
+    let group = world.groups_of(0)[0];
+    let offsets = |world: &World, at: usize| world.brokers[at].as_ref().unwrap().handles[group].leader_offsets();
+    let mut answer = world.produce(group, 0);
+    world.deliver();
+    let produced = answer.try_recv().unwrap().unwrap();
+    let published = offsets(&world, 0).unwrap();
+    assert_eq!((published.high_watermark, published.is_only_voter), (produced.base_offset.next(), false));
+    assert_eq!(offsets(&world, 1), None);
+    world.cut.extend([(1, 0), (2, 0)]);
+    world.until("the leader steps down", |world| world.roles(group)[0].unwrap().0 != Role::Leader);
+    assert_eq!(offsets(&world, 0), None);
 }
 
 #[test]

@@ -2,19 +2,20 @@
 //! by leader epoch.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::time::Duration;
 
 use bytestring::ByteString;
 use flowstone_broker_node::access::Operation;
-use flowstone_broker_node::records::offsets::{QUERIES_AT_ONCE, look_up_at_leader};
+use flowstone_broker_node::records::offsets::{ENDS_AT_ONCE, QUERIES_AT_ONCE, look_up_at_leader};
+use flowstone_broker_node::records::published::PublishedOffsets;
 use flowstone_broker_node::routing::is_known;
+use flowstone_coordination::metadata::table::METADATA_TOPIC_ID;
 use flowstone_kafka::messages::{
     EpochEndOffset, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopicResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
 use flowstone_kafka::{ApiKey, ErrorCode};
-use flowstone_protocol::{LeaderEpoch, Timestamp};
+use flowstone_protocol::{LeaderEpoch, PartitionId, Timestamp, TopicPartition};
 use flowstone_replication::{FoundOffset, OffsetQuery};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
@@ -47,42 +48,68 @@ struct Lookup<'a> {
     query: Result<Option<OffsetQuery>, ErrorCode>,
 }
 
-pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    // The response has one entry for each partition, in the order of the request. A repeated partition is refused.
-    let (mut lookups, mut asked, mut places) = (Vec::<Lookup<'_>>::new(), Vec::new(), HashMap::<_, usize>::new());
-    for topic in &request.topics {
-        for partition in &topic.partitions {
-            match places.entry((&topic.name, partition.partition_index)) {
-                Entry::Occupied(place) => lookups[*place.get()].query = Err(ErrorCode::INVALID_REQUEST),
-                Entry::Vacant(place) => {
-                    place.insert(lookups.len());
-                    asked.push((&topic.name, partition));
-                    lookups.push(Lookup {
-                        topic: &topic.name,
-                        partition: partition.partition_index,
-                        current_leader_epoch: partition.current_leader_epoch,
-                        query: query(partition.timestamp, call.version),
-                    });
-                }
-            }
-        }
+impl Lookup<'_> {
+    fn topic(&self) -> TopicName {
+        TopicName { name: self.topic.clone(), id: Uuid::nil() }
     }
-    let committed = request.isolation_level == READ_COMMITTED && request.replica_id == CONSUMER;
-    let (mut topics, mut places) = (Vec::<ListOffsetsTopicResponse>::new(), HashMap::new());
-    for ((name, partition), result) in asked.into_iter().zip(look_up_all(call, lookups, committed).await) {
-        let place = *places.entry(name).or_insert_with(|| {
-            topics.push(ListOffsetsTopicResponse { name: name.clone(), partitions: Vec::new() });
-            topics.len() - 1
-        });
-        topics[place].partitions.push(listed(partition, result));
+
+    fn leader_epoch(&self) -> Option<LeaderEpoch> {
+        Some(LeaderEpoch::new(self.current_leader_epoch)).filter(|epoch| *epoch != LeaderEpoch::NONE)
     }
-    ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
 }
 
-fn listed(
-    asked: &ListOffsetsPartition,
-    result: Result<Option<FoundOffset>, ErrorCode>,
-) -> ListOffsetsPartitionResponse {
+/// Result of a [`Lookup`]. `Ok(None)` if no offset matches.
+type Found = Result<Option<FoundOffset>, ErrorCode>;
+
+/// A partition that a request names, and whether it names it more than once.
+type Asked<'a> = (&'a ListOffsetsPartition, bool);
+
+pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let asked = distinct(&request);
+    let mut lookups = Vec::with_capacity(asked.iter().map(|(_, partitions)| partitions.len()).sum());
+    for (topic, partitions) in &asked {
+        lookups.extend(partitions.iter().map(|&(partition, is_repeated)| Lookup {
+            topic,
+            partition: partition.partition_index,
+            current_leader_epoch: partition.current_leader_epoch,
+            query: if is_repeated { Err(ErrorCode::INVALID_REQUEST) } else { query(partition.timestamp, call.version) },
+        }));
+    }
+    let committed = request.isolation_level == READ_COMMITTED && request.replica_id == CONSUMER;
+    let mut results = look_up_all(call, lookups, committed).await.into_iter();
+    let topics = asked.into_iter().map(|(name, partitions)| {
+        let partitions = partitions.into_iter().zip(&mut results).map(|((asked, _), result)| listed(asked, result));
+        ListOffsetsTopicResponse { name: name.clone(), partitions: partitions.collect() }
+    });
+    ListOffsetsResponse { topics: topics.collect(), ..ListOffsetsResponse::default() }
+}
+
+/// Returns each topic and each of its partitions once, in the order of the request.
+fn distinct(request: &ListOffsetsRequest) -> Vec<(&ByteString, Vec<Asked<'_>>)> {
+    let (mut topics, mut places) = (Vec::new(), HashMap::new());
+    for topic in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
+        let place = *places.entry(&topic.name).or_insert_with(|| {
+            topics.push((&topic.name, Vec::new()));
+            topics.len() - 1
+        });
+        topics[place].1.extend(topic.partitions.iter().map(|partition| (partition, false)));
+    }
+    for (_, partitions) in &mut topics {
+        // Sorting is much faster than a hash set.
+        let mut sorted: Vec<(i32, usize)> = partitions.iter().map(|(it, _)| it.partition_index).zip(0..).collect();
+        sorted.sort_unstable();
+        let mut is_kept = vec![false; sorted.len()];
+        for same in sorted.chunk_by(|a, b| a.0 == b.0) {
+            let first = same[0].1;
+            (is_kept[first], partitions[first].1) = (true, same.len() > 1);
+        }
+        let mut is_kept = is_kept.into_iter();
+        partitions.retain(|_| is_kept.next() == Some(true));
+    }
+    topics
+}
+
+fn listed(asked: &ListOffsetsPartition, result: Found) -> ListOffsetsPartitionResponse {
     let none = ListOffsetsPartitionResponse { partition_index: asked.partition_index, ..Default::default() };
     match result {
         Ok(Some(found)) => ListOffsetsPartitionResponse {
@@ -141,49 +168,88 @@ pub(super) async fn offset_for_leader_epoch(
 }
 
 /// Looks up an offset for each entry of `lookups`, and returns the results in the same order.
-async fn look_up_all(
-    call: &Call,
-    lookups: Vec<Lookup<'_>>,
-    committed: bool,
-) -> Vec<Result<Option<FoundOffset>, ErrorCode>> {
+async fn look_up_all(call: &Call, lookups: Vec<Lookup<'_>>, committed: bool) -> Vec<Found> {
     let Call { node, caller, .. } = call;
     if exceeds(call, lookups.len(), node.config.limits.queries_per_request, "limits.queries_per_request") {
         return vec![Err(ErrorCode::INVALID_REQUEST); lookups.len()];
     }
-    let topic = |lookup: &Lookup<'_>| TopicName { name: lookup.topic.clone(), id: Uuid::nil() };
-    let tp = |lookup: &Lookup<'_>| partition_of(&topic_id(node, &topic(lookup)), lookup.partition);
-    if !lookups.iter().all(|lookup| tp(lookup).is_ok_and(|tp| is_known(node, tp))) {
+    let mut published = PublishedOffsets::new(node, caller);
+    // `open` has the lookups that the published offsets do not answer, each with its index in `results`.
+    let (mut results, mut open, mut are_known) = (Vec::with_capacity(lookups.len()), Vec::new(), true);
+    for of_topic in lookups.chunk_by(|a, b| a.topic == b.topic) {
+        let topic = topic_id(node, &of_topic[0].topic()).ok();
+        for lookup in of_topic {
+            let tp = topic.map(|topic| TopicPartition::new(topic, PartitionId::new(lookup.partition)));
+            let found = match (tp, lookup.query) {
+                (Some(tp), Ok(Some(query))) if tp.topic != METADATA_TOPIC_ID => {
+                    published.find(tp, lookup.leader_epoch(), query, committed)
+                }
+                _ => None,
+            };
+            if found.is_none() {
+                are_known = are_known && tp.is_some_and(|tp| is_known(node, tp));
+                open.push((results.len(), lookup));
+            }
+            results.push(Ok(found));
+        }
+    }
+    if !are_known {
         // Another broker may have created the partition a moment ago.
         node.control.caught_up_soon().await;
     }
+    let are_ends =
+        open.iter().all(|(_, lookup)| matches!(lookup.query, Ok(Some(OffsetQuery::Start | OffsetQuery::End))));
     let deadline = Instant::now() + TIMEOUT;
-    let results = stream::iter(0..lookups.len()).map(|at| {
-        let lookup = &lookups[at];
+    let answers = stream::iter(0..open.len()).map(|at| {
+        let (place, lookup) = open[at];
         async move {
-            let topic = call.permitted_topic(Operation::Describe, &topic(lookup));
-            let tp = partition_of(&topic, lookup.partition).map_err(|error| call.code(&error));
-            let (tp, query) = match (tp, lookup.query) {
-                (Err(denied @ ErrorCode::TOPIC_AUTHORIZATION_FAILED), _) => return Err(denied),
-                (_, Err(code)) | (Err(code), _) => return Err(code),
-                (Ok(tp), Ok(query)) => (tp, query),
-            };
-            let epoch = Some(LeaderEpoch::new(lookup.current_leader_epoch)).filter(|epoch| *epoch != LeaderEpoch::NONE);
-            let look_up = |query| look_up_at_leader(node, caller, tp, epoch, query, committed);
-            let found = async {
-                match look_up(query).await? {
-                    // Version 0 cannot say that no record is as late as the timestamp.
-                    None if (call.api, call.version) == (ApiKey::ListOffsets, 0) => {
-                        look_up(Some(OffsetQuery::End)).await
-                    }
-                    found => Ok(found),
-                }
-            };
-            match timeout_at(deadline, found).await {
-                Ok(found) => found.map_err(|refusal| code(call, &refusal)),
-                // All clients try again after this code.
-                Err(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
-            }
+            // All clients try again after this code.
+            let too_late = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            (place, timeout_at(deadline, look_up(call, lookup, committed)).await.unwrap_or(too_late))
         }
     });
-    results.buffered(QUERIES_AT_ONCE).collect().await
+    let mut answers = answers.buffer_unordered(if are_ends { ENDS_AT_ONCE } else { QUERIES_AT_ONCE });
+    while let Some((place, found)) = answers.next().await {
+        results[place] = found;
+    }
+    results
+}
+
+async fn look_up(call: &Call, lookup: &Lookup<'_>, committed: bool) -> Found {
+    let topic = call.permitted_topic(Operation::Describe, &lookup.topic());
+    let tp = partition_of(&topic, lookup.partition).map_err(|error| call.code(&error));
+    let (tp, query) = match (tp, lookup.query) {
+        (Err(denied @ ErrorCode::TOPIC_AUTHORIZATION_FAILED), _) => return Err(denied),
+        (_, Err(code)) | (Err(code), _) => return Err(code),
+        (Ok(tp), Ok(query)) => (tp, query),
+    };
+    let ask = |query| look_up_at_leader(&call.node, &call.caller, tp, lookup.leader_epoch(), query, committed);
+    let mut found = ask(query).await;
+    // Version 0 cannot say that no record is as late as the timestamp.
+    if matches!(found, Ok(None)) && (call.api, call.version) == (ApiKey::ListOffsets, 0) {
+        found = ask(Some(OffsetQuery::End)).await;
+    }
+    found.map_err(|refusal| code(call, &refusal))
+}
+
+#[cfg(test)]
+mod tests {
+    use flowstone_kafka::messages::ListOffsetsTopic;
+
+    use super::*;
+
+    #[test]
+    fn repeated_topics_and_partitions_are_listed_once_in_order() {
+        let topic = |name: &'static str, numbers: &[i32]| {
+            let partition = |&partition_index| ListOffsetsPartition { partition_index, ..Default::default() };
+            ListOffsetsTopic { name: name.into(), partitions: numbers.iter().map(partition).collect() }
+        };
+        let topics = vec![topic("a", &[]), topic("b", &[5, 1, 5, 3]), topic("a", &[1]), topic("b", &[0, 3, 5])];
+        let request = ListOffsetsRequest { topics, ..Default::default() };
+        let mut listed = Vec::new();
+        for (name, partitions) in distinct(&request) {
+            listed.extend(partitions.iter().map(|(it, is_repeated)| (&**name, it.partition_index, *is_repeated)));
+        }
+        assert_eq!(listed, [("b", 5, true), ("b", 1, false), ("b", 3, true), ("b", 0, false), ("a", 1, false)]);
+    }
 }

@@ -144,6 +144,15 @@ impl LocalReplicas {
         self.slots.read().get(&tp).cloned()
     }
 
+    /// Calls `read` with the replica of `tp`, if it is open. Cheaper than [`Self::get`], but `read` runs under the lock,
+    /// so it must be brief and must not look up another replica.
+    pub(crate) fn with_open<R>(&self, tp: TopicPartition, read: impl FnOnce(&OpenPartition) -> R) -> Option<R> {
+        match self.slots.read().get(&tp)? {
+            LocalReplica::Open(partition) => Some(read(partition)),
+            _ => None,
+        }
+    }
+
     pub fn set(&self, tp: TopicPartition, slot: LocalReplica) {
         self.slots.write().insert(tp, slot);
         self.changes.send_modify(|count| *count += 1);

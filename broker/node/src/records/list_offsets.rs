@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
 use super::first_batch::first_timestamp;
-use super::offsets::{QUERIES_AT_ONCE, ends_once_new, look_up, partition};
+use super::offsets::{ENDS_AT_ONCE, QUERIES_AT_ONCE, ends_once_new, look_up, partition};
 use crate::access::Caller;
 use crate::cluster::broker_calls::{ListOffsets, ListOffsetsOnceNew, Runs};
 use crate::node::Node;
@@ -87,10 +87,9 @@ async fn answer(
         // that this broker has is used.
         node.control.caught_up_soon().await;
     }
-    // Runs only a few queries at a time: finding a timestamp may read from the disk, and other calls need the disk,
-    // too.
-    let lookups: Vec<_> = request.queries.iter().map(|query| one(node, caller, query, &request)).collect();
-    let answers: Vec<_> = stream::iter(lookups).buffered(QUERIES_AT_ONCE).collect().await;
+    let are_ends = request.queries.iter().all(|query| matches!(query.at, Some(At::Start(_) | At::End(_))));
+    let lookups = stream::iter(0..request.queries.len()).map(|at| one(node, caller, &request.queries[at], &request));
+    let answers: Vec<_> = lookups.buffered(if are_ends { ENDS_AT_ONCE } else { QUERIES_AT_ONCE }).collect().await;
     let answers = answers.into_iter().map(|answer: Result<pb::OffsetAnswer, Error>| {
         answer.unwrap_or_else(|error| pb::OffsetAnswer {
             offset: -1,

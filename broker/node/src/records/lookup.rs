@@ -39,7 +39,11 @@ pub(super) async fn find_offset(
     found.map_err(|error| node.explain(error, partition))
 }
 
+/// Looks up an offset in the replica's files. Asks its shard only if the published offsets do not have the answer.
 async fn ask_replica(partition: &OpenPartition, query: OffsetQuery) -> Result<Option<FoundOffset>, Error> {
+    if let Some(found) = partition.replica.leader_offsets().and_then(|offsets| offsets.find(query)) {
+        return Ok(Some(found));
+    }
     let (sender, receiver) = oneshot::channel();
     partition.replica.list_offset(query, Reply::from(sender));
     receiver.await.map_err(|_| Error::shutting_down())?

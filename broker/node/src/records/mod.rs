@@ -11,6 +11,7 @@ mod lookup;
 pub mod offsets;
 pub mod poll;
 pub mod preferred_replica;
+pub mod published;
 pub mod read;
 pub mod refusals;
 pub mod resent;

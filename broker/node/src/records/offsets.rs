@@ -16,8 +16,11 @@ use crate::node::Node;
 use crate::partitions::open::{LocalReplica, OpenPartition};
 use crate::routing::find;
 
-/// Maximum number of queries of one request that run at the same time.
+/// Maximum number of queries of one request that run at the same time. They may read from the disk, which other calls
+/// need, too.
 pub const QUERIES_AT_ONCE: usize = 32;
+/// The same for a request that asks only for starts and ends. Its confirmations of leadership then share their messages.
+pub const ENDS_AT_ONCE: usize = 512;
 /// Maximum time that a long-polling request waits for an end offset to change. After that, the request returns the
 /// unchanged end offsets.
 const NEWS_MAX: Duration = Duration::from_secs(300);
@@ -119,6 +122,9 @@ pub async fn look_up_at_leader(
 
 /// Waits until a majority has confirmed that this broker still leads the partition.
 pub(crate) async fn confirm_leadership(node: &Node, partition: &OpenPartition) -> Result<(), Error> {
+    if partition.replica.leader_offsets().is_some_and(|offsets| offsets.is_only_voter) {
+        return Ok(());
+    }
     let (sender, receiver) = oneshot::channel();
     partition.replica.read_index(Reply::from(sender));
     let answer = receiver.await.map_err(|_| Error::shutting_down()).and_then(|answer| answer);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 
+use super::confirmations::Confirmation;
 use crate::peer::HeartbeatEntry;
 use crate::raft_adapter::{QUIESCED_FOLLOWERS_MAX, QuiescedGroup, mix};
 
@@ -78,6 +79,8 @@ pub(crate) struct HeartbeatSessions {
     /// State of the combined heartbeats that this shard receives, keyed by the sending shard. A combined heartbeat is
     /// one message for many idle Raft groups.
     pub(crate) heard: BTreeMap<Lane, Heard>,
+    /// Linearizable reads that wait for answers to the group heartbeats of `told`.
+    pub(crate) confirmations: Vec<Confirmation>,
 }
 
 impl HeartbeatSessions {
@@ -88,7 +91,13 @@ impl HeartbeatSessions {
     /// with every broker restart.
     pub(crate) fn new(shard: usize, start: u64) -> Self {
         let own = u32::try_from(shard + 1).unwrap_or(u32::MAX);
-        Self { own, next_session: start << 20, told: BTreeMap::new(), heard: BTreeMap::new() }
+        Self {
+            own,
+            next_session: start << 20,
+            told: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            confirmations: Vec::new(),
+        }
     }
 
     /// Returns whether the shard neither sends nor receives combined heartbeats for idle Raft groups. If so, the shard
@@ -127,6 +136,8 @@ pub(crate) struct HeartbeatSender {
     /// answered. The tick of that answer is in the field `answered_at`.
     pub(crate) answered: u64,
     pub(crate) answered_at: u64,
+    /// Whether a linearizable read waits for the next group heartbeat.
+    pub(crate) is_awaited: bool,
     pub(crate) groups: usize,
     /// Checksum of the set of idle Raft groups that share one heartbeat to the remote shard. It is computed from each
     /// group's partition, leader, follower and term.
