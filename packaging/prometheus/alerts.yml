@@ -336,8 +336,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses client connections"
-          description: limits.connections or limits.connections_per_address is reached.
-          command: ss -tn sport = :7070
+          description: A limit on connections is reached. The log and the cluster's health name it, and the last address refused.
+          command: flowstone cluster health
       - alert: FlowstoneCertificateExpires
         expr: flowstone_tls_certificate_expiry_days < 14
         for: 1h

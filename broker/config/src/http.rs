@@ -35,7 +35,7 @@ pub struct HttpConfig {
     pub registry_token_file: PathBuf,
     /// File with the CAs that are trusted for that registry; empty for the system's.
     pub registry_ca: PathBuf,
-    /// Maximum number of connections.
+    /// Maximum number of connections; 0 stands for `auto`.
     pub connections: usize,
     /// Maximum number of open streams of records.
     pub streams: usize,

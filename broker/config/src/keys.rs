@@ -9,11 +9,11 @@ use super::http::{http_addresses, list, origins, registry_url, scopes};
 use super::kafka_addresses::{listened, shown as shown_addresses, told};
 use super::settings::Config;
 use super::values::{
-    address, addresses, advertised, assignor, broker_id, certificate_field, choice, decompressed_size, host_patterns,
-    journal_size, local_socket, log_format, log_level, optional_path, parsed, path, positive, positive_duration,
-    positive32, shown, shown_choice, shown_duration, shown_format, shown_list, shown_path, shown_socket,
-    shown_tls_mode, size, size_or_zero, size_u32, size_u64, size_usize, size32, size64, text, tls_mode, url_or_path,
-    window,
+    address, addresses, advertised, assignor, broker_id, certificate_field, choice, connections, decompressed_size,
+    host_patterns, journal_size, local_socket, log_format, log_level, optional_path, parsed, path, positive,
+    positive_duration, positive32, shown, shown_choice, shown_connections, shown_duration, shown_format, shown_list,
+    shown_path, shown_socket, shown_tls_mode, size, size_or_zero, size_u32, size_u64, size_usize, size32, size64, text,
+    tls_mode, url_or_path, window,
 };
 
 /// A configuration key of the broker, with its default and description. The reference in `docs/configuration.md` is
@@ -67,6 +67,8 @@ pub const NEW_KEYS: &[&str] = &[
     "listen.local",
     "storage.busy_poll",
     "storage.journal_bytes",
+    "storage.journal_dir",
+    "storage.abandon_journal",
     "tls.certificate",
     "tls.key",
     "tls.ca",
@@ -518,6 +520,25 @@ pub const KEYS: &[Key] = &[
          taken in eighths when needed, and at most a 32nd of the disk. 0: no journal."
     ),
     key!(
+        "storage.journal_dir",
+        "",
+        storage.journal_dir,
+        optional_path,
+        shown_path,
+        "Existing folder on another disk for the journal, so that small writes do not wait for the data directory's \
+         disk. After a crash it holds acknowledged records. Needs feature level 4. Empty: the journal is in the data \
+         directory."
+    ),
+    key!(
+        "storage.abandon_journal",
+        "",
+        storage.abandon_journal,
+        text,
+        shown,
+        "Lets the broker start without a journal whose disk is lost for good. The refused start prints the value, \
+         which is valid for that journal only. Replicas that may lack records are then replaced or quarantined."
+    ),
+    key!(
         "storage.flush_threads",
         "16",
         storage.flush_threads,
@@ -549,30 +570,38 @@ pub const KEYS: &[Key] = &[
         size_usize,
         "Maximum total size of received batches that are not answered yet. Above it, producers wait."
     ),
-    key!("limits.connections", "1024", limits.connections, positive, shown, "Maximum number of client connections."),
+    key!(
+        "limits.connections",
+        "auto",
+        limits.connections,
+        connections,
+        shown_connections,
+        "Maximum number of client connections. `auto`: by memory and open files, at least 1024."
+    ),
     key!(
         "limits.connections_per_address",
-        "512",
+        "auto",
         limits.connections_per_address,
-        positive,
-        shown,
-        "Maximum number of client connections from one IP address."
+        connections,
+        shown_connections,
+        "Maximum number of client connections from one IP address. `auto`: 31/32 of `limits.connections`, at least 512."
     ),
     key!(
         "limits.kafka_connections",
-        "8192",
+        "auto",
         kafka.connections,
-        positive,
-        shown,
-        "Maximum number of connections from Kafka clients."
+        connections,
+        shown_connections,
+        "Maximum number of connections from Kafka clients. `auto`: by memory and open files, at least 8192."
     ),
     key!(
         "limits.kafka_connections_per_address",
-        "4096",
+        "auto",
         kafka.connections_per_address,
-        positive,
-        shown,
-        "Connections of Kafka clients from one IP address. Each client has several."
+        connections,
+        shown_connections,
+        "Connections of Kafka clients from one IP address. Each client has several. `auto`: 31/32 of \
+         `limits.kafka_connections`, at least 4096."
     ),
     key!(
         "limits.kafka_fetch_sessions",
@@ -593,11 +622,11 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.http_connections",
-        "4096",
+        "auto",
         http.connections,
-        positive,
-        shown,
-        "Maximum number of connections to `listen.http`."
+        connections,
+        shown_connections,
+        "Maximum number of connections to `listen.http`. `auto`: by memory and open files, at least 4096."
     ),
     key!(
         "limits.http_streams",

@@ -8,6 +8,7 @@ use flowstone_coordination::config::topic::TopicOverrides;
 use flowstone_protocol::BrokerId;
 
 use super::archive::ArchiveConfig;
+use super::connections::Machine;
 use super::http::HttpConfig;
 use super::origin::Origin;
 
@@ -63,6 +64,8 @@ pub struct Config {
     pub log: LogConfig,
     /// Keys whose value is not the default, with the source of the value.
     pub(super) origins: Vec<(String, Origin)>,
+    /// The machine that the limits on connections follow if they are `auto`.
+    pub(super) machine: Machine,
 }
 
 /// Section `[node]` of the configuration: identity and data directory of a broker.
@@ -98,9 +101,9 @@ pub struct KafkaConfig {
     pub advertise: Vec<KafkaAddress>,
     /// Whether a missing topic is created automatically when a Kafka client requests its metadata.
     pub auto_create_topics: bool,
-    /// Maximum number of connections from Kafka clients.
+    /// Maximum number of connections from Kafka clients; 0 stands for `auto`.
     pub connections: usize,
-    /// Maximum number of connections from one IP address.
+    /// Maximum number of connections from one IP address; 0 stands for `auto`.
     pub connections_per_address: usize,
     /// Maximum number of fetch sessions; 0 turns them off.
     pub fetch_sessions: usize,
@@ -269,6 +272,10 @@ pub struct StorageConfig {
     pub busy_poll: bool,
     /// Maximum size of the journal, through which small flushes of many logs share one; 0 turns it off.
     pub journal_bytes: u64,
+    /// Folder for the journal, on another disk; empty if the journal is in the data directory.
+    pub journal_dir: PathBuf,
+    /// Name of a lost journal without which the broker may start; empty if there is none.
+    pub abandon_journal: String,
     /// Number of threads that flush logs to disk.
     pub flush_threads: usize,
     /// Number of threads that read data which is not in the page cache.
@@ -282,9 +289,9 @@ pub struct StorageConfig {
 /// Section `[limits]` of the configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LimitsConfig {
-    /// Maximum number of client connections.
+    /// Maximum number of client connections; 0 stands for `auto`. [`Config::connection_limits`] has the result.
     pub connections: usize,
-    /// Maximum number of client connections from one IP address.
+    /// Maximum number of client connections from one IP address; 0 stands for `auto`.
     pub connections_per_address: usize,
     /// Maximum number of calls that are open at the same time on one connection.
     pub streams_per_connection: u32,

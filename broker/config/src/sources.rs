@@ -9,6 +9,7 @@ use flowstone_coordination::config::units::did_you_mean;
 use flowstone_protocol::BrokerId;
 
 use super::archive::ArchiveConfig;
+use super::connections::Machine;
 use super::file::read_file;
 use super::http::HttpConfig;
 use super::keys::KEYS;
@@ -176,6 +177,8 @@ impl Config {
                 shards: 0,
                 busy_poll: false,
                 journal_bytes: 0,
+                journal_dir: PathBuf::new(),
+                abandon_journal: String::new(),
                 flush_threads: 0,
                 read_threads: 0,
                 free_bytes_min: 0,
@@ -239,6 +242,7 @@ impl Config {
             topic: TopicOverrides::new(),
             log: LogConfig { level: String::new(), format: LogFormat::Auto },
             origins: Vec::new(),
+            machine: Machine::UNKNOWN,
         };
         for key in KEYS {
             if let Err(reason) = (key.set)(&mut config, key.default) {

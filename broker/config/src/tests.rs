@@ -62,7 +62,7 @@ fn last_source_wins_and_is_explained() {
     check("node.rack", "b", "--set");
     check("node.data_dir", "data/1", "file");
     check("limits.request_bytes", "8 MiB", "file");
-    check("limits.connections", "1024", "default");
+    check("limits.connections", "auto", "default");
     check("topic.retention.ms", "604800000", "file");
     check("topic.retention.bytes", "1073741824", "env");
     check("topic.segment.bytes", "67108864", "file");

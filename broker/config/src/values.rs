@@ -11,6 +11,7 @@ use flowstone_coordination::groups::assignment::Assignor;
 use flowstone_protocol::BrokerId;
 use flowstone_storage::DECOMPRESSED_BYTES_MAX;
 
+use super::connections::AUTO;
 use super::paths::{expand_home, resolve_data_dir};
 use super::settings::{LocalSocket, LogFormat, TlsMode};
 use super::syntax::{EMPTY_LIST, split_address};
@@ -156,6 +157,15 @@ pub(super) fn positive(text: &str) -> Result<usize, String> {
         0 => Err("must be above 0".to_owned()),
         number => Ok(number),
     }
+}
+
+/// Parses a limit on connections.
+pub(super) fn connections(text: &str) -> Result<usize, String> {
+    if text == "auto" { Ok(AUTO) } else { positive(text).map_err(|_| "must be auto or a number above 0".to_owned()) }
+}
+
+pub(super) fn shown_connections(limit: &usize) -> String {
+    if *limit == AUTO { "auto".to_owned() } else { limit.to_string() }
 }
 
 pub(super) fn positive32(text: &str) -> Result<u32, String> {

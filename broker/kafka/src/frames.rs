@@ -3,13 +3,17 @@
 //! [`BufferSpace`] for a whole frame is reserved before the frame is read. Otherwise, many clients with unfinished
 //! frames could exhaust the broker's memory.
 
+use std::future::poll_fn;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use flowstone_broker_net::sockets::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 use flowstone_kafka::{ApiKey, FrameLengthError, frame_length};
 use futures::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum size of a `Produce` request. Some clients fill requests up to this size.
@@ -69,7 +73,8 @@ pub(super) struct Frames<S> {
     socket: S,
     space: BufferSpace,
     message_timeout: Duration,
-    /// Bytes read from the socket but not yet returned as a frame.
+    /// Bytes read from the socket but not yet returned as a frame. Has no memory while it is empty, so that idle
+    /// connections are cheap.
     buffer: BytesMut,
     /// Pending reservation of buffer space for the next frame; set while too little space is free.
     waiting: Option<BoxFuture<'static, Reserved>>,
@@ -88,7 +93,6 @@ impl<S: AsyncRead + Unpin> Frames<S> {
     /// Waits for the client's first bytes, which follow the TLS handshake if there is one. Returns `false` if the
     /// client has closed the connection without sending any.
     pub(super) async fn first_bytes(&mut self) -> Result<bool, FrameError> {
-        self.buffer.reserve(READ_BYTES);
         Ok(self.read().await? > 0)
     }
 
@@ -108,7 +112,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
                     self.buffer.advance(LENGTH_BYTES);
                     self.deadline = None;
                     let frame = self.buffer.split_to(length).freeze();
-                    if length > READ_BYTES {
+                    if length > READ_BYTES || self.buffer.is_empty() {
                         // Otherwise the connection would keep the memory of its largest frame.
                         self.buffer = BytesMut::from(&self.buffer[..]);
                     }
@@ -120,7 +124,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
                 }
                 // Large frames are received into memory of their own size, together with the next frame's length.
                 self.buffer.reserve(LENGTH_BYTES + length + LENGTH_AND_KEY_BYTES - self.buffer.len());
-            } else if self.buffer.capacity() < READ_BYTES / 2 {
+            } else if !self.buffer.is_empty() && self.buffer.capacity() < READ_BYTES / 2 {
                 self.buffer.reserve(READ_BYTES);
             }
             if self.read().await? == 0 {
@@ -187,7 +191,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
 
     async fn read(&mut self) -> Result<usize, FrameError> {
         if self.buffer.is_empty() {
-            return match self.socket.read_buf(&mut self.buffer).await {
+            return match poll_fn(|cx| self.poll_first_read(cx)).await {
                 // Many clients close a TLS connection without saying so. Between two frames, nothing is lost by that.
                 Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(0),
                 read => Ok(read?),
@@ -202,6 +206,15 @@ impl<S: AsyncRead + Unpin> Frames<S> {
             Ok(read) => Ok(read?),
             Err(_) => Err(FrameError::Silent),
         }
+    }
+
+    /// Reads into the empty buffer, which gets memory only once bytes have arrived.
+    fn poll_first_read(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<usize>> {
+        let mut memory = [MaybeUninit::uninit(); READ_BYTES];
+        let mut read = ReadBuf::uninit(&mut memory);
+        ready!(Pin::new(&mut self.socket).poll_read(cx, &mut read))?;
+        self.buffer = BytesMut::from(read.filled());
+        Poll::Ready(Ok(self.buffer.len()))
     }
 }
 
@@ -223,6 +236,16 @@ mod tests {
             assert_eq!(received.frame, expected);
         }
         assert!(frames.next(Accept::All).await.expect("a clean end").is_none());
+    }
+
+    #[tokio::test]
+    async fn connection_has_no_buffer_between_requests() {
+        let (mut client, server) = tokio::io::duplex(64);
+        let mut frames = Frames::new(server, BufferSpace::new(1 << 20), TIMEOUT);
+        tokio::io::AsyncWriteExt::write_all(&mut client, b"\0\0\0\x02ab").await.expect("open");
+        assert_eq!(frames.next(Accept::All).await.expect("valid").expect("a frame").frame, b"ab"[..]);
+        assert!(futures::FutureExt::now_or_never(frames.next(Accept::All)).is_none());
+        assert!(!frames.buffer.try_reclaim(1));
     }
 
     #[test]

@@ -15,9 +15,9 @@ use super::frames::FrameError;
 use super::metrics::KafkaMetrics;
 use super::share::Shares;
 
-/// Minimum time between two warnings about closed connections. The limit is needed because a refused client keeps
-/// reconnecting.
-const WARN_EVERY: Duration = Duration::from_secs(1);
+/// Minimum time between two messages of one level about closed connections. The limit is needed because a refused client
+/// keeps reconnecting, and because the tokens of many clients can expire together.
+const LOG_EVERY: Duration = Duration::from_secs(1);
 
 /// State shared by all connections of one Kafka listener.
 #[derive(Debug)]
@@ -31,6 +31,8 @@ pub struct Server {
     pub shares: Arc<Shares>,
     /// When the last warning about a closed connection was logged.
     pub warned: Mutex<Option<Instant>>,
+    /// When the last message about an ended login was logged.
+    pub informed: Mutex<Option<Instant>>,
 }
 
 impl Server {
@@ -43,17 +45,28 @@ impl Server {
                 return tracing::debug!(%address, %error, "a Kafka client's connection has ended");
             }
             // The client has done nothing wrong. Idle connections end in this way when their tokens expire.
-            Closed::Revoked(_) => {
+            Closed::Revoked(_) if is_due(&self.informed) => {
                 return tracing::info!(%address, ?client, %reason, "closed a Kafka client's connection");
+            }
+            Closed::Revoked(_) => {
+                return tracing::debug!(%address, ?client, %reason, "closed a Kafka client's connection");
             }
             _ => self.metrics.closed.inc(),
         };
-        let mut warned = self.warned.lock();
-        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            *warned = Some(Instant::now());
+        if is_due(&self.warned) {
             tracing::warn!(%address, ?client, %reason, "closed a Kafka client's connection");
         } else {
             tracing::debug!(%address, ?client, %reason, "closed a Kafka client's connection");
         }
     }
+}
+
+/// Returns whether a message may be logged after the one at `last`. If so, sets `last` to now.
+fn is_due(last: &Mutex<Option<Instant>>) -> bool {
+    let mut last = last.lock();
+    let is_due = last.is_none_or(|at| at.elapsed() >= LOG_EVERY);
+    if is_due {
+        *last = Some(Instant::now());
+    }
+    is_due
 }

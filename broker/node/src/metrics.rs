@@ -185,7 +185,7 @@ impl Default for Metrics {
             latency,
             errors,
             produce_waits,
-            connections: ConnectionMetrics { open, refused, timed_out, accept_errors },
+            connections: ConnectionMetrics { open, refused, timed_out, accept_errors, refusals: Default::default() },
             reads_parked,
             group_rebalances,
             group_members_removed,

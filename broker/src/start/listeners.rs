@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flowstone_archive::Store;
 use flowstone_broker_config::{Config, KafkaAddress, KafkaConfig, LocalSocket, split_address};
 use flowstone_broker_http::api::Site;
-use flowstone_broker_net::sockets::listener::LocalListener;
+use flowstone_broker_net::sockets::listener::{LocalListener, bind_tcp};
 use flowstone_protocol::peer::Listener;
 use flowstone_storage::data_dir::LOCAL_SOCKET_NAME;
 use tokio::net::TcpListener;
@@ -93,7 +93,7 @@ impl Listeners {
 }
 
 async fn bind(listener: &'static str, address: &str) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).await.map_err(|source| {
+    bind_tcp(address).await.map_err(|source| {
         let remedy = match source.kind() {
             std::io::ErrorKind::AddrInUse => {
                 format!("another process has this port: stop it, or set listen.{listener} to another one")

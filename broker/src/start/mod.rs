@@ -10,6 +10,7 @@
 //! 6. It serves clients. Probes report it as ready once its replicas are in sync (module `catching_up`).
 
 mod catching_up;
+mod connection_limits;
 mod error;
 mod joining;
 mod listeners;
@@ -105,7 +106,8 @@ fn start_boxed(
     Box::pin(start(config, listeners, feature_level))
 }
 
-async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Result<RunningBroker, StartError> {
+async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> Result<RunningBroker, StartError> {
+    connection_limits::fit(&mut config);
     let mut starting = Starting::new(config.clone(), &listeners)?;
     let Listeners {
         client,
@@ -132,12 +134,13 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         peer: advertised(&config.advertise.peer, &config.listen.peer, peer_addr),
         kafka: kafka_advertised(&config.kafka, &kafka_addrs),
     };
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(config.connection_limits().log_files));
     let has_others = config.has_other_seeds(&addresses.peer);
-    let data_dir = open_data_dir(Arc::clone(&disk), config.node.data_dir.clone(), !has_others).await?;
+    let data_dir = open_data_dir(Arc::clone(&disk), &config, !has_others).await?;
     if let Some(contradiction) = config.contradicting_windows() {
         tracing::warn!("{contradiction}");
     }
+    connection_limits::show(&config, &starting.metrics);
     let local_socket = starting.serve_clients(client)?;
 
     let member = starting.join(data_dir, peer, addresses, feature_level).await?;

@@ -107,8 +107,16 @@ impl Starting {
         for (name, listener) in listeners {
             let (node, space, metrics) = (Arc::clone(node), self.space.clone(), Arc::clone(&metrics));
             let (fetch_sessions, shares) = (Arc::clone(&fetch_sessions), Arc::clone(&shares));
-            let server =
-                Arc::new(Server { node, name, space, metrics, fetch_sessions, shares, warned: Default::default() });
+            let server = Arc::new(Server {
+                node,
+                name,
+                space,
+                metrics,
+                fetch_sessions,
+                shares,
+                warned: Default::default(),
+                informed: Default::default(),
+            });
             let (drains, cuts) = (self.life.drain.subscribe(), self.life.cut.subscribe());
             let serving =
                 flowstone_broker_kafka::listener::serve(server, listener, Arc::clone(&connections), drains, cuts);

@@ -16,7 +16,6 @@ use futures::future::BoxFuture;
 
 use super::error::StartError;
 use super::listeners::{Listeners, warn_of_open_listeners};
-use super::resources::raise_open_files;
 use crate::running::BrokerTasks;
 
 /// A broker that is being started. Dropping it stops everything that was started, if the start fails or is cancelled.
@@ -46,7 +45,6 @@ impl Starting {
         readiness.hold("metadata", "the broker is starting");
         let mut life = BrokerTasks::new(readiness.clone());
         let metrics = Arc::new(Metrics::default());
-        raise_open_files(config.limits.open_files);
         warn_of_open_listeners(&config, listeners);
         let oidc = Oidc::new(&config.oidc).map_err(ConfigError::Conflict)?;
         life.background.extend(oidc.clone().map(|oidc| tokio::spawn(oidc.refresh_forever())));

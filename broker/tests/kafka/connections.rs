@@ -4,7 +4,9 @@ use flowstone_kafka::messages::{
     ApiVersionsRequest, ApiVersionsResponse, MetadataRequest, MetadataResponse, ProduceResponse,
 };
 use flowstone_kafka::{ApiKey, ErrorCode};
+use flowstone_protocol::pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::client::{Client, encoded, produce_request, start};
 use crate::world::{World, batch, get, soon, until};
@@ -173,6 +175,42 @@ async fn ten_thousand_connections_are_limited_and_do_not_disturb_others() {
     drop(clients);
     until("closed connections", async || (world.metric("flowstone_connections").await <= 1).then_some(())).await;
     assert_serves(&mut Client::of(&world).await).await;
+}
+
+#[tokio::test]
+async fn each_reached_limit_is_named_in_the_health() {
+    for key in [
+        "connections",
+        "connections_per_address",
+        "kafka_connections",
+        "kafka_connections_per_address",
+        "http_connections",
+    ] {
+        let name = format!("limits.{key}");
+        let mut world =
+            start(&[(&name, "3"), ("listen.http", "127.0.0.1:0"), ("limits.handshake_timeout", "1h")]).await;
+        let mut notes = async || {
+            let health = soon("health", world.admin.cluster_health(pb::ClusterHealthRequest::default())).await;
+            health.expect("answered").into_inner().notes
+        };
+        assert_eq!(notes().await, []);
+        // The test's own client has one gRPC connection.
+        let (address, refused) = match key.split('_').next() {
+            Some("kafka") => (world.broker.kafka_addrs[0], 2),
+            Some("http") => (world.broker.http_addrs[0], 2),
+            _ => (world.broker.client_addr, 3),
+        };
+        let mut held = Vec::new();
+        for _ in 0..5 {
+            held.push(TcpStream::connect(address).await.expect("the system accepts"));
+        }
+        let what = format!(
+            "broker 1 has refused {refused} connections, the last from 127.0.0.1: `{name}` is reached, which is 3 (set)"
+        );
+        let note = until(&what, async || notes().await.into_iter().find(|note| note.what == what)).await;
+        assert!(note.remedy.contains(&format!("raise `{name}`")), "{note:?}");
+        assert_eq!(world.metric(&format!("flowstone_connections_max{{limit=\"{name}\"}}")).await, 3);
+    }
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, List, Row};
 use clap::{Args, Subcommand};
 use flowstone_broker::Broker;
-use flowstone_broker::config::NEW_KEYS;
+use flowstone_broker::config::{ConnectionLimit, NEW_KEYS, this_machine};
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -52,6 +52,15 @@ struct Explained {
     value: String,
     /// Where the value came from: `default`, `file PATH`, `env NAME` or `--set`.
     origin: String,
+    /// What `auto` means for a broker that is started here, with this command's limits on memory and open files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effective: Option<Effective>,
+}
+
+#[derive(Serialize)]
+struct Effective {
+    value: usize,
+    source: String,
 }
 
 impl Row for Explained {
@@ -59,8 +68,12 @@ impl Row for Explained {
     const NARROW: usize = 3;
 
     fn cells(&self) -> Vec<String> {
-        let value = if self.value.is_empty() { "\"\"" } else { &self.value };
-        vec![self.key.clone(), value.to_owned(), self.origin.clone()]
+        let value = match &self.effective {
+            Some(Effective { value, source }) => format!("{} (here {value}, {source})", self.value),
+            None if self.value.is_empty() => "\"\"".to_owned(),
+            None => self.value.clone(),
+        };
+        vec![self.key.clone(), value, self.origin.clone()]
     }
 
     fn name(&self) -> String {
@@ -77,7 +90,7 @@ pub(crate) fn is_new_key(key: &str) -> bool {
 
 pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
     let (ConfigCommand::Check(source) | ConfigCommand::Explain(source)) = command;
-    let (config, warnings) = load(source.config.as_deref().or(source.file.as_deref()), &source.set)?;
+    let (mut config, warnings) = load(source.config.as_deref().or(source.file.as_deref()), &source.set)?;
     for warning in warnings {
         say(format_args!("warning: {warning}"));
     }
@@ -86,10 +99,22 @@ pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
             .and_then(|()| crate::bucket::open(&config))
             .map_err(|error| Failure::usage(chain(&error)))?;
     }
+    config.fit_to(this_machine(&config));
+    let limits = config.connection_limits().keys();
+    let effective = |row: &flowstone_broker::Explained| {
+        let ConnectionLimit { value, source, .. } =
+            limits.iter().find(|it| it.key == row.key && row.value == "auto")?;
+        Some(Effective { value: *value, source: source.to_string() })
+    };
     let explained: Vec<_> = config
         .explain()
         .into_iter()
-        .map(|row| Explained { key: row.key, value: row.value, origin: row.origin.to_string() })
+        .map(|row| Explained {
+            effective: effective(&row),
+            key: row.key,
+            value: row.value,
+            origin: row.origin.to_string(),
+        })
         .collect();
     match command {
         ConfigCommand::Explain(_) if common.output == Format::Name => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_broker_config::{Config, LimitsConfig};
+use flowstone_broker_config::{Config, LimitsConfig, ListenerLimits};
 
 use super::tls::PeerTls;
 use crate::tls::Certificates;
@@ -56,7 +56,7 @@ pub struct QueueLimits {
 /// Maximum size of a response from another broker. It must be enough for the metadata checkpoint of a huge cluster, a
 /// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// Maximum number of connections from other brokers. If `limits.connections` is higher, that setting applies instead.
+/// Maximum number of connections from other brokers. If `limits.connections` is set higher, that applies instead.
 /// Each other broker opens up to five connections, two of them for Raft streams, and those for relays.
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of concurrent gRPC calls on one connection between brokers.
@@ -79,8 +79,6 @@ impl PeerConfig {
     pub fn new(limits: &LimitsConfig) -> Self {
         let mut limits = limits.clone();
         let message_bytes_max = limits.request_bytes.max(BATCH_BYTES_MAX) + MESSAGE_OVERHEAD_BYTES;
-        limits.connections = limits.connections.max(CONNECTIONS_MAX);
-        limits.connections_per_address = limits.connections_per_address.saturating_add(RELAY_CONNECTIONS_MAX);
         limits.streams_per_connection = STREAMS_PER_CONNECTION;
         limits.admin_request_bytes += CALL_OVERHEAD_BYTES;
         limits.receiving_bytes = limits.receiving_bytes.max(2 * message_bytes_max);
@@ -100,6 +98,11 @@ impl PeerConfig {
             pulls_waiting_max: 4096,
             tls: None,
         }
+    }
+
+    /// Returns the limits on the connections of other brokers.
+    pub(crate) fn connection_limits(&self) -> ListenerLimits {
+        ListenerLimits::of_peers(&self.limits, CONNECTIONS_MAX, RELAY_CONNECTIONS_MAX)
     }
 
     /// Turns mutual TLS on if the broker has `certificates`.

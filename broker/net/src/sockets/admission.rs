@@ -1,10 +1,11 @@
-//! Security settings that all client-facing listeners need to accept a connection: TLS certificates and access rules.
+//! What all client-facing listeners need to accept a connection: TLS certificates, access rules and an open file.
 
 use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use flowstone_broker_config::{Config, ConfigError};
+use flowstone_broker_config::{Config, ConfigError, ConnectionLimit};
 use flowstone_protocol::Error;
 
 use super::acceptor::Acceptor;
@@ -29,10 +30,36 @@ pub trait AdmissionRules: Debug + Send + Sync {
     fn serves_without_login(&self, origin: &Origin) -> bool;
 }
 
-/// Security settings that the client, Kafka and admin listeners share.
+/// Counts the open files of clients' connections on all listeners, so that logs and other brokers keep theirs.
+#[derive(Debug)]
+pub(super) struct SharedFiles {
+    pub(super) limit: ConnectionLimit,
+    /// Number of connections that each protocol gets even at the limit.
+    guaranteed: usize,
+    open: AtomicUsize,
+}
+
+impl SharedFiles {
+    /// Returns whether a listener with `own` connections may open another one. Listeners that ask at the same time can
+    /// each exceed the limit by one.
+    pub(super) fn allows(&self, own: usize) -> bool {
+        own < self.guaranteed || self.open.load(Ordering::Relaxed) < self.limit.value
+    }
+
+    pub(super) fn opened(&self) {
+        self.open.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn closed(&self) {
+        self.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Security settings and open files that the client, Kafka and admin listeners share.
 #[derive(Clone, Debug)]
 pub struct Admission {
     pub(super) rules: Arc<dyn AdmissionRules>,
+    pub(super) files: Arc<SharedFiles>,
     /// Acceptor for TLS connections; `None` if the broker has no certificate.
     tls: Option<Acceptor>,
     /// Whether the broker may skip TLS and permission checks even on listeners that other machines can reach (the
@@ -48,7 +75,9 @@ impl Admission {
     pub fn new(config: &Config, rules: Arc<dyn AdmissionRules>) -> Result<Self, ConfigError> {
         let tls = Certificates::load(config)?;
         let tls = tls.map(|certificates| Acceptor::new(certificates, Service::Grpc, config.tls.clients));
-        Ok(Self { rules, tls, is_insecure: config.security.insecure })
+        let limits = config.connection_limits();
+        let files = SharedFiles { limit: limits.shared, guaranteed: limits.guaranteed, open: AtomicUsize::new(0) };
+        Ok(Self { rules, files: Arc::new(files), tls, is_insecure: config.security.insecure })
     }
 
     /// Returns the broker's certificates; `None` without TLS.

@@ -7,14 +7,14 @@
 use std::fmt::Debug;
 use std::future::Future;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use flowstone_broker_config::{Config, LimitsConfig};
+use flowstone_broker_config::{Config, ConnectionLimit, LimitsConfig, ListenerLimits};
 use flowstone_protocol::peer::ForwardedClient;
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::certificate::Certificate;
@@ -28,26 +28,25 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::acceptor::{Acceptor, Remote};
-use super::admission::{Admission, QuotaGuard};
+use super::admission::{Admission, QuotaGuard, SharedFiles};
 use super::listener::Listener;
 use super::origin::{Channel, Origin};
+use super::refusals::{Reason, Refusals};
 use super::slots::{Admitted, Limit, Slot, Slots};
 use super::stream::ByteStream;
+use crate::peer::PeerConfig;
 use crate::tls::Service;
 
 /// Pause after a connection could not be accepted because file descriptors or memory ran out. The connection stays in
 /// the system's queue, so an immediate retry would only waste processor time.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Minimum interval between two log messages about refused connections.
-const LOG_EVERY_MS: u64 = 1_000;
-
 /// Maximum number of users against whose connection quotas a single connection is counted. A connection has several
 /// users only if it comes from a proxy.
 const USERS_PER_CONNECTION_MAX: usize = 64;
 
 /// Placeholder address (`0.0.0.0:0`) for clients on the Unix socket, which have no IP address.
-const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// Metrics of one listener's connections.
 #[derive(Clone, Debug, Default)]
@@ -61,139 +60,114 @@ pub struct ConnectionMetrics {
     pub timed_out: Counter,
     /// Number of connections that the system could not accept.
     pub accept_errors: Counter,
+    /// Why connections were refused lately.
+    pub refusals: Arc<Refusals>,
 }
 
 /// Counts the open connections of one listener, and decides whether it takes a new one.
 #[derive(Debug)]
 pub struct Connections {
     limits: LimitsConfig,
-    /// Names of the two settings that limit connections, in total and per IP address. Used in log messages.
-    keys: [&'static str; 2],
+    allowed: ListenerLimits,
     metrics: ConnectionMetrics,
     /// Runs the TLS handshakes of new connections; `None` if the listener has no TLS.
     tls: Option<Acceptor>,
-    /// Security settings for clients. `None` on the Unix socket and on the peer listener, where the access rules for
-    /// users do not apply.
+    /// Security settings and open files of clients. `None` on the Unix socket and on the peer listener, where the access
+    /// rules for users do not apply.
     admission: Option<Admission>,
     /// The listener's open connections. Locked only briefly; no `await` while the lock is held.
     slots: Mutex<Slots>,
-    /// Time of the last log message about a refused connection, in milliseconds after `self.since`. Used to rate-limit
-    /// these messages.
-    refusal_logged_ms: AtomicU64,
-    since: Instant,
 }
 
 impl Connections {
     /// Creates the counter of client connections for the gRPC listener.
     pub fn for_clients(config: &Config, metrics: &ConnectionMetrics, admission: &Admission) -> Arc<Self> {
-        let connections = Self::new(config.limits.clone(), metrics.clone());
-        Arc::new(Self { tls: admission.acceptor(Service::Grpc), admission: Some(admission.clone()), ..connections })
+        Self::new(&config.limits, config.connection_limits().grpc, metrics).admitting(admission, Service::Grpc)
     }
 
     /// Creates the connection counter for the Kafka listeners, which have limits of their own.
     pub fn for_kafka(config: &Config, metrics: &ConnectionMetrics, admission: &Admission) -> Arc<Self> {
-        let limits = LimitsConfig {
-            connections: config.kafka.connections,
-            connections_per_address: config.kafka.connections_per_address,
-            ..config.limits.clone()
-        };
-        Arc::new(Self {
-            keys: ["limits.kafka_connections", "limits.kafka_connections_per_address"],
-            tls: admission.acceptor(Service::Kafka),
-            admission: Some(admission.clone()),
-            ..Self::new(limits, metrics.clone())
-        })
+        Self::new(&config.limits, config.connection_limits().kafka, metrics).admitting(admission, Service::Kafka)
     }
 
-    /// Creates the connection counter for the listeners of the HTTP API. One address may have all connections, because
-    /// it may be a proxy's.
+    /// Creates the connection counter for the listeners of the HTTP API.
     pub fn for_http(config: &Config, metrics: &ConnectionMetrics, admission: &Admission) -> Arc<Self> {
-        let connections = config.http.connections;
-        let limits = LimitsConfig { connections, connections_per_address: connections, ..config.limits.clone() };
-        Arc::new(Self {
-            keys: ["limits.http_connections"; 2],
-            tls: admission.acceptor(Service::Http),
-            admission: Some(admission.clone()),
-            ..Self::new(limits, metrics.clone())
-        })
+        Self::new(&config.limits, config.connection_limits().http, metrics).admitting(admission, Service::Http)
     }
 
     /// Creates the connection counter for the Unix socket. It counts separately, so that an administrator gets in even
     /// if the client listener is full.
     pub fn for_local(config: &Config, metrics: &ConnectionMetrics) -> Arc<Self> {
-        Arc::new(Self::new(config.limits.clone(), metrics.clone()))
+        Arc::new(Self::new(&config.limits, config.connection_limits().grpc, metrics))
     }
 
     /// Creates the counter of the connections that brokers open for their HTTP users. It has no limit per address,
     /// because the HTTP port has applied one.
     pub(super) fn for_relayed(config: &Config, metrics: &ConnectionMetrics) -> Arc<Self> {
-        let connections = config.http.connections;
-        let limits = LimitsConfig { connections, connections_per_address: connections, ..config.limits.clone() };
-        Arc::new(Self { keys: ["limits.http_connections"; 2], ..Self::new(limits, metrics.clone()) })
+        Arc::new(Self::new(&config.limits, config.connection_limits().http, metrics))
     }
 
     /// Creates the connection counter for the peer listener.
-    pub(crate) fn for_peers(limits: LimitsConfig, metrics: ConnectionMetrics, tls: Option<Acceptor>) -> Arc<Self> {
-        Arc::new(Self { tls, ..Self::new(limits, metrics) })
+    pub(crate) fn for_peers(config: &PeerConfig, metrics: &ConnectionMetrics, tls: Option<Acceptor>) -> Arc<Self> {
+        Arc::new(Self { tls, ..Self::new(&config.limits, config.connection_limits(), metrics) })
     }
 
-    fn new(limits: LimitsConfig, metrics: ConnectionMetrics) -> Self {
-        Self {
-            slots: Mutex::new(Slots::new(limits.connections, limits.connections_per_address)),
-            limits,
-            keys: ["limits.connections", "limits.connections_per_address"],
-            metrics,
-            tls: None,
-            admission: None,
-            refusal_logged_ms: AtomicU64::new(0),
-            since: Instant::now(),
-        }
+    fn new(limits: &LimitsConfig, allowed: ListenerLimits, metrics: &ConnectionMetrics) -> Self {
+        let slots = Mutex::new(Slots::new(allowed.total.value, allowed.per_address.value, allowed.logins));
+        Self { limits: limits.clone(), allowed, metrics: metrics.clone(), tls: None, admission: None, slots }
+    }
+
+    fn admitting(self, admission: &Admission, service: Service) -> Arc<Self> {
+        Arc::new(Self { tls: admission.acceptor(service), admission: Some(admission.clone()), ..self })
     }
 
     fn requires_tls(&self) -> bool {
         self.tls.as_ref().is_some_and(Acceptor::requires_tls)
     }
 
+    fn files(&self) -> Option<&SharedFiles> {
+        self.admission.as_ref().map(|admission| &*admission.files)
+    }
+
+    fn limit(&self, limit: Limit) -> ConnectionLimit {
+        match (limit, self.files()) {
+            (Limit::PerAddress, _) => self.allowed.per_address,
+            (Limit::Shared, Some(files)) => files.limit,
+            (Limit::Total | Limit::Shared, _) => self.allowed.total,
+        }
+    }
+
     /// Admits and counts a new connection. Returns `None` if a connection limit is reached, or if the client's IP
     /// address has used up its quota.
     fn admit(self: &Arc<Self>, origin: &Origin) -> Option<ConnectionPermit> {
-        let address = origin.address.unwrap_or(NO_ADDRESS);
+        let address = origin.address.unwrap_or(NO_ADDRESS).ip();
+        let refuse = |reason: Reason, address: Option<IpAddr>| {
+            self.metrics.refused.inc();
+            self.metrics.refusals.report(&reason, address);
+        };
         let rules = self.admission.as_ref().map(|admission| &admission.rules);
-        let quota = rules.map(|rules| rules.count_connection(address.ip())).transpose();
-        let quota = quota.inspect_err(|error| self.refused(address, &error.message)).ok()?;
+        let quota = rules.map(|rules| rules.count_connection(address)).transpose();
+        let quota = quota.map_err(|error| refuse(Reason::Quota(error.message), origin.ip())).ok()?;
         let needs_login = rules.map_or_else(|| self.requires_tls(), |rules| rules.enforces_permissions(origin));
-        let admitted = self.slots.lock().admit(address.ip(), needs_login);
-        let key = |limit: &Limit| self.keys[usize::from(*limit == Limit::PerAddress)];
+        let admitted = {
+            let mut slots = self.slots.lock();
+            let may_grow = self.files().is_none_or(|files| files.allows(slots.count()));
+            slots.admit(address, needs_login, may_grow)
+        };
+        let reason = |limit: Limit| match limit {
+            Limit::Shared => Reason::Shared(self.limit(limit)),
+            Limit::Total | Limit::PerAddress => Reason::Limit(self.limit(limit)),
+        };
         let Admitted { slot, evicted, displaced } =
-            admitted.inspect_err(|limit| self.refused(address, key(limit))).ok()?;
-        if displaced > 0 {
-            self.metrics.refused.inc_by(displaced);
-            if self.may_log() {
-                tracing::warn!(
-                    %address, limit = self.keys[0],
-                    "too many connections have not logged in: closing old ones to accept new ones"
-                );
-            }
+            admitted.map_err(|limit| refuse(reason(limit), origin.ip())).ok()?;
+        if let Some((from, limit)) = displaced {
+            refuse(Reason::Displaced { limit: self.limit(limit), logins_max: self.allowed.logins }, Some(from));
         }
         self.metrics.open.inc();
+        if let Some(files) = self.files() {
+            files.opened();
+        }
         Some(ConnectionPermit { connections: Arc::clone(self), slot, evicted: Some(evicted), _quota: quota })
-    }
-
-    fn refused(&self, address: SocketAddr, limit: &str) {
-        self.metrics.refused.inc();
-        if self.may_log() {
-            tracing::warn!(%address, limit, "refusing connections: a connection limit is reached");
-        }
-    }
-
-    fn may_log(&self) -> bool {
-        let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
-        let last = self.refusal_logged_ms.load(Ordering::Relaxed);
-        let is_due = last == 0 || now.saturating_sub(last) >= LOG_EVERY_MS;
-        if is_due {
-            self.refusal_logged_ms.store(now, Ordering::Relaxed);
-        }
-        is_due
     }
 }
 
@@ -225,6 +199,9 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.connections.slots.lock().release(self.slot);
         self.connections.metrics.open.dec();
+        if let Some(files) = self.connections.files() {
+            files.closed();
+        }
     }
 }
 
@@ -296,11 +273,7 @@ impl Stream for Incoming {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     self.connections.metrics.accept_errors.inc();
-                    tracing::error!(
-                        %error,
-                        "cannot accept connections; with too many open files, raise the limit (ulimit -n) or lower \
-                         limits.connections"
-                    );
+                    self.connections.metrics.refusals.report(&Reason::NotAccepted(error.to_string()), None);
                     self.pause = Some(Box::pin(sleep(ACCEPT_PAUSE)));
                 }
             }

@@ -24,27 +24,33 @@ fn cores_for_polling(shards: usize) -> f64 {
 /// Returns the lowest quota, in cores, of this process's control group and of the visible groups above it. Returns
 /// `None` if there is no quota. The closure `read` returns the text of a file.
 fn quota(read: impl Fn(&Path) -> Option<String>) -> Option<f64> {
-    let (groups, mounts) = (read(Path::new("/proc/self/cgroup"))?, read(Path::new("/proc/self/mountinfo"))?);
-    let folders = mounts.lines().filter_map(|mount| visible_groups(mount, &groups)).flatten();
-    folders.filter_map(|folder| quota_in(&folder, &read)).min_by(f64::total_cmp)
+    group_folders("cpu", &read).iter().filter_map(|folder| quota_in(folder, &read)).min_by(f64::total_cmp)
+}
+
+/// Returns the folders that can have limits of `controller` for this process: those of its control group and of the
+/// visible groups above it.
+pub(super) fn group_folders(controller: &str, read: &impl Fn(&Path) -> Option<String>) -> Vec<PathBuf> {
+    let [groups, mounts] =
+        ["/proc/self/cgroup", "/proc/self/mountinfo"].map(|path| read(Path::new(path)).unwrap_or_default());
+    mounts.lines().filter_map(|mount| visible_groups(controller, mount, &groups)).flatten().collect()
 }
 
 /// Returns the folders of this process's group and of those above it. `mount` is a line of `/proc/self/mountinfo`, and
-/// `groups` is the text of `/proc/self/cgroup`. Returns `None` unless the mount can show this process's CPU quota.
-fn visible_groups(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
+/// `groups` is the text of `/proc/self/cgroup`. Returns `None` unless the mount can show the limits of `controller`.
+fn visible_groups(controller: &str, mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
     let (place, system) = mount.split_once(" - ")?;
     let (mut place, mut system) = (place.split(' '), system.split(' '));
     // The root is the group that appears at the mount point. In a container it is usually the container's own.
     let (root, mount_point) = (unescape(place.nth(3)?), unescape(place.next()?));
-    let has_cpu = |list: &str| list.split(',').any(|name| name == "cpu");
+    let has_controller = |list: &str| list.split(',').any(|name| name == controller);
     let is_version_2 = match system.next()? {
         "cgroup2" => true,
-        "cgroup" if has_cpu(system.nth(1)?) => false,
+        "cgroup" if has_controller(system.nth(1)?) => false,
         _ => return None,
     };
     let own = groups.lines().find_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let is_it = if is_version_2 { controllers.is_empty() } else { has_cpu(controllers) };
+        let is_it = if is_version_2 { controllers.is_empty() } else { has_controller(controllers) };
         is_it.then_some(path)
     })?;
     let below = Path::new(own).strip_prefix(root).ok()?;

@@ -8,12 +8,15 @@ use std::path::{Path, PathBuf};
 use std::task::{Context, Poll};
 
 use rustix::fs::{Mode, fchmod};
-use tokio::net::{TcpListener, UnixListener, UnixSocket};
+use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixSocket, lookup_host};
 
 use super::stream::ByteStream;
 
 /// Maximum number of connections that wait at the Unix socket until the broker accepts them.
 const BACKLOG: u32 = 128;
+/// The same for a TCP port. The system lowers it to `net.core.somaxconn`. A client that finds the queue full tries again
+/// only after a second, and all clients of a restarted broker connect at once.
+const TCP_BACKLOG: u32 = 65_535;
 
 /// A socket on which the broker accepts connections.
 #[derive(Debug)]
@@ -57,6 +60,25 @@ impl Listener {
             Self::Local(_) => false,
         }
     }
+}
+
+/// Listens on the first address of `host:port` that can be bound.
+///
+/// # Errors
+/// The name cannot be resolved, or none of its addresses can be bound.
+pub async fn bind_tcp(address: &str) -> io::Result<TcpListener> {
+    let listen = |address: SocketAddr| {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        // Otherwise the closed connections of the previous process would keep the port for a minute.
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(TCP_BACKLOG)
+    };
+    let mut bound = Err(io::Error::new(io::ErrorKind::InvalidInput, "the name has no address"));
+    for address in lookup_host(address).await? {
+        bound = bound.or_else(|_| listen(address));
+    }
+    bound
 }
 
 /// Returns whether other machines can connect to `listener`.
@@ -123,6 +145,18 @@ fn file_id(path: &Path) -> io::Result<(u64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn hundreds_of_clients_connect_before_any_is_accepted() {
+        let allowed = fs::read_to_string("/proc/sys/net/core/somaxconn").expect("readable");
+        let listener = bind_tcp("127.0.0.1:0").await.expect("bound");
+        let address = listener.local_addr().expect("an address");
+        // A closed connection keeps its place in the queue.
+        for _ in 0..allowed.trim().parse().unwrap_or(128).min(300) {
+            std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(20)).expect("queued");
+        }
+    }
 
     #[tokio::test]
     async fn stale_socket_is_replaced_by_a_private_one_that_is_removed_at_the_end() {

@@ -78,7 +78,7 @@ impl Runs<calls::ClusterHealth> for Node {
                 causes: Vec::new(),
                 archive,
                 mirror_problems: mirror_health::problems(&table, now()),
-                notes: notes(self, &table),
+                notes: notes(self, &table, &reports),
                 without: None,
             };
             let mut causes = Causes::default();
@@ -156,11 +156,18 @@ impl Runs<calls::ClusterHealth> for Node {
 }
 
 /// Returns what an operator should know, although it does not make the cluster unhealthy.
-fn notes(node: &Node, table: &MetadataTable) -> Vec<pb::HealthNote> {
+fn notes(node: &Node, table: &MetadataTable, reports: &Reports) -> Vec<pb::HealthNote> {
     let mut notes = racks::notes(table);
     notes.extend(upgrade::summary(table).map(|it| crate::health_notes::note("upgrade", it.what, it.remedy)));
     notes.extend(crate::cluster::unfit::notes(&node.control, table));
     notes.extend(node.health_notes.gather(table));
+    for broker in table.brokers() {
+        let reported = reports.by_broker.get(&broker.id).into_iter().flat_map(|report| &report.notes);
+        notes.extend(reported.map(|it| pb::HealthNote {
+            broker_id: broker.id.get(),
+            ..crate::health_notes::note(&it.kind, &it.what, &it.remedy)
+        }));
+    }
     notes
 }
 

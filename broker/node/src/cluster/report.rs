@@ -2,10 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use flowstone_broker_net::sockets::refusals::Finding;
 use flowstone_coordination::metadata::change::ReplicaLocation;
-use flowstone_protocol::peer::{DiskProbe, MemberReport, ReplicaReport, ReportRequest, ReportResponse};
+use flowstone_protocol::peer::{BrokerNote, DiskProbe, MemberReport, ReplicaReport, ReportRequest, ReportResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::error::names_full_disk;
@@ -100,8 +101,20 @@ pub(crate) fn of_this_broker<'a>(
             is_outdated: node.control.book.generations().is_outdated(),
             diverged_replicas,
             disk: disk.into(),
+            notes: if topics.is_empty() { refused_connections(node) } else { Vec::new() },
         }
     })
+}
+
+/// Returns a note for each reason for which this broker has refused connections of clients lately.
+fn refused_connections(node: &Node) -> Vec<BrokerNote> {
+    let findings = node.metrics.connections.refusals.findings(Instant::now()).into_iter();
+    let note = |Finding { what, remedy }| BrokerNote {
+        kind: "connections".to_owned(),
+        what: format!("broker {} {what}", node.id),
+        remedy,
+    };
+    findings.map(note).collect()
 }
 
 /// Measures whether the disk is full. The periodic measurement may be half a second old.

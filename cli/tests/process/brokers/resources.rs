@@ -2,8 +2,9 @@
 
 use crate::daemon::{Daemon, Setup};
 use crate::running::Running;
+use flowstone_test_support::{PATIENCE, free_address};
 use rustix::process::Signal;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
@@ -308,4 +309,34 @@ fn broker_without_file_descriptors_keeps_running_and_data() {
     // With enough file descriptors, the broker has all data.
     let broker = Daemon::start(&data);
     assert_eq!(broker.run(&["consume", "t", "-e"]).text(), "before\nafter\n");
+}
+
+#[test]
+fn crowd_of_kafka_clients_leaves_files_to_logs_and_operators() {
+    let (folder, kafka) = (folder(), free_address().to_string());
+    let setup = Setup::new(&folder.path().join("data")).set(&format!("listen.kafka={kafka}"));
+    let broker = setup.open_files(256).start();
+    let mut held: Vec<TcpStream> = (0..300).map(|_| TcpStream::connect(&kafka).expect("queued")).collect();
+    // Connections are accepted in order, so the last one is refused after all others were handled.
+    held[299].set_read_timeout(Some(PATIENCE)).expect("set");
+    assert_eq!(held[299].read(&mut [0]).expect("closed by the broker"), 0);
+    broker.run(&["topic", "create", "t", "-p", "40"]).ok();
+    broker.feed(&["produce", "t"], b"one\n").ok();
+    let why = "clients have all 128 connections that the open files allow (`limits.open_files`)";
+    let health = broker.run(&["cluster", "health"]).text();
+    assert!(health.contains(why) && health.contains("LimitNOFILE"), "{health}");
+    let (status, messages) = broker.stop();
+    assert!(status.success() && !messages.contains("Too many open files"), "{status}: {messages}");
+    assert!((1..10).contains(&messages.matches(why).count()), "{messages}");
+    assert!(messages.contains("128 (from the limit on open files)"), "{messages}");
+}
+
+#[test]
+fn explain_shows_what_auto_means_here() {
+    let explain = ["config", "explain", "--set", "limits.kafka_connections=32000", "-o", "json"];
+    let rows = crate::running::flowstone(&explain).json();
+    let row = |key: &str| rows.as_array().into_iter().flatten().find(|row| row["key"] == key).expect(key).clone();
+    let derived = row("limits.kafka_connections_per_address");
+    assert!(derived["value"] == "auto" && derived["effective"]["value"] == 31_000, "{derived}");
+    assert!(row("limits.kafka_connections")["effective"].is_null());
 }

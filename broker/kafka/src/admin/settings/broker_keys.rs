@@ -57,9 +57,11 @@ const BROKER_KEYS: &[BrokerKey] = &[
     fixed("listener.security.protocol.map", Text, listeners::protocols),
     own("listeners", List, "listen.kafka", listeners::listening),
     own("log.dirs", List, "node.data_dir", log_dir),
-    own("max.connections", Int, "limits.kafka_connections", |node| node.config.kafka.connections.to_string()),
+    own("max.connections", Int, "limits.kafka_connections", |node| {
+        node.config.connection_limits().kafka.total.value.to_string()
+    }),
     own("max.connections.per.ip", Int, "limits.kafka_connections_per_address", |node| {
-        node.config.kafka.connections_per_address.to_string()
+        node.config.connection_limits().kafka.per_address.value.to_string()
     }),
     own("node.id", Int, "node.id", |node| node.id.to_string()),
     own("offsets.retention.minutes", Int, "group.offsets_retention", |node| {
