@@ -2,9 +2,10 @@
 //! batch's partition. In transaction protocol version 1 the producer adds the partition itself, and the broker's
 //! request only verifies that it has done so.
 //!
-//! While a call to a coordinator's broker is in progress, further requests for that broker are queued and then sent
-//! together in one call. So even a large burst needs few calls. If a request cannot succeed yet, the coordinator does
-//! not wait, because that would delay the other requests in the call. Such a request is retried later.
+//! Requests for the same coordinating broker that arrive together are sent in one call, and a limited number of calls
+//! run side by side. So even a large burst needs few calls. A request that arrives while the producer's previous
+//! transaction is being ended [waits for it](super::early_additions), unless that would delay other requests of its
+//! call. It is then refused, and retried later.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ use flowstone_protocol::{
 };
 use futures::future::{BoxFuture, join_all};
 
+use super::early_additions::ENDING_SOON;
 use crate::coordinator_routing::{confirmed, coordinator, coordinator_broker, submit};
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
@@ -42,7 +44,6 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 /// transaction are being written. The interval is short, because the producer is blocked and the markers take just a
 /// few flushes. Once the attempts have lasted for [`ENDING_SOON`], longer pauses are used.
 const ENDING_RETRY: Duration = Duration::from_millis(1);
-const ENDING_SOON: Duration = Duration::from_millis(100);
 
 /// Requests to add a partition to a transaction. Each comes with its index in the list that it was taken from, so that
 /// the results can be returned in the same order.
@@ -117,6 +118,9 @@ pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Added
 }
 
 async fn ask(node: &Arc<Node>, broker: BrokerId, addition: Addition) -> Added {
+    if broker == node.id {
+        node.transactions.early.wait(std::slice::from_ref(&addition)).await;
+    }
     let (receiver, begins) = node.transactions.additions.push(broker, addition)?;
     if begins {
         // On a separate task, because this caller may be cancelled while others wait for the same call.
@@ -209,6 +213,7 @@ fn from_message(addition: &TransactionAddition) -> Result<Addition, Error> {
 pub(crate) async fn answer_add(node: &Arc<Node>, request: AddToTransactionRequest) -> AddToTransactionResponse {
     let read: Vec<Result<Addition, Error>> = request.additions.iter().map(from_message).collect();
     let additions: Vec<Addition> = read.iter().filter_map(|addition| addition.as_ref().ok().cloned()).collect();
+    node.transactions.early.wait(&additions).await;
     let mut added = add_here(node, additions).await.into_iter();
     let answers = read.into_iter().map(|addition| match addition.and_then(|_| added.next().unwrap_or(Ok(None))) {
         Ok(number) => (detail(Ok(())), number.map_or(0, TransactionNumber::get)),

@@ -10,6 +10,9 @@ use tokio::sync::oneshot;
 
 /// Maximum number of partitions that one call to a coordinator adds to transactions.
 const CALL_ADDITIONS_MAX: usize = 1_000;
+/// Maximum number of calls to one broker that are in progress. A call lasts for a flush or two, and a request that waits
+/// for an earlier call loses that time.
+const CALLS_MAX: usize = 32;
 /// Maximum number of add-partition requests queued for one broker. Further ones fail with `OVERLOADED`.
 const WAITING_MAX: usize = 20_000;
 
@@ -26,15 +29,16 @@ pub(crate) struct WaitingAdditions {
 #[derive(Debug, Default)]
 struct Queue {
     waiting: Vec<Waiting>,
-    /// Whether a call to the coordinating broker is in progress. Requests that are queued meanwhile go into the next
-    /// call.
-    is_busy: bool,
+    /// Number of tasks that take requests from this queue. Each makes one call at a time.
+    senders: usize,
+    /// Whether the requests in `waiting` have started a task already. They all go into the same call.
+    has_sender: bool,
 }
 
 impl WaitingAdditions {
     /// Queues a request to add a partition to a transaction, for the next call to the coordinator on `broker`. Returns
-    /// a receiver for the request's result, and a flag. The flag is true if no call to that broker is in progress, so
-    /// that the caller must start one.
+    /// a receiver for the request's result, and a flag. The flag is true if the caller must start a task that makes
+    /// calls until [`Self::next`] returns `None`.
     ///
     /// # Errors
     /// `OVERLOADED` if the queue is full.
@@ -47,7 +51,10 @@ impl WaitingAdditions {
         }
         let (sender, receiver) = oneshot::channel();
         queue.waiting.push((addition, sender));
-        Ok((receiver, !std::mem::replace(&mut queue.is_busy, true)))
+        let begins = !queue.has_sender && queue.senders < CALLS_MAX;
+        queue.has_sender |= begins;
+        queue.senders += usize::from(begins);
+        Ok((receiver, begins))
     }
 
     /// Dequeues the add-partition requests for the next call to `broker`. Returns `None` if the queue is empty. The
@@ -56,8 +63,12 @@ impl WaitingAdditions {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&broker)?;
         queue.waiting.retain(|(_, sender)| !sender.is_closed());
+        queue.has_sender = false;
         if queue.waiting.is_empty() {
-            queues.remove(&broker);
+            queue.senders -= 1;
+            if queue.senders == 0 {
+                queues.remove(&broker);
+            }
             return None;
         }
         let count = queue.waiting.len().min(CALL_ADDITIONS_MAX);
@@ -73,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn additions_during_a_call_wait_for_the_next_one() {
+    fn additions_share_a_call_and_wait_only_beyond_the_limit_of_calls() {
         let (waiting, broker) = (WaitingAdditions::default(), BrokerId::new(1));
         let (producer, epoch) = (ProducerId::new(7), ProducerEpoch::new(0));
         let push = || {
@@ -88,14 +99,16 @@ mod tests {
             waiting.push(broker, addition).expect("not full")
         };
         let count = || waiting.next(broker).map(|call| call.len());
-        let (_first, begins) = push();
-        assert!(begins);
-        assert_eq!(count(), Some(1));
-        let (_second, begins) = push();
-        assert!(!begins, "a call is in progress");
+        for _ in 0..CALLS_MAX {
+            let ((_first, begins), (_second, begins_too)) = (push(), push());
+            assert_eq!((begins, begins_too, count()), (true, false, Some(2)));
+        }
+        let (_late, begins) = push();
+        assert!(!begins, "all calls are in progress");
         drop(push());
         assert_eq!(count(), Some(1), "one of the callers was cancelled");
-        assert_eq!(count(), None);
+        (0..CALLS_MAX).for_each(|_| assert_eq!(count(), None));
+        assert!(waiting.queues.lock().is_empty());
         assert!(push().1, "the calls have ended");
     }
 }

@@ -113,6 +113,7 @@ async fn add(
     // A request without partitions still begins the transaction.
     let additions: Vec<_> =
         if tps.is_empty() { vec![addition(None)] } else { tps.iter().copied().map(Some).map(addition).collect() };
+    node.transactions.early.wait(&additions).await;
     let attempt =
         || async { add_here(node, additions.clone()).await.into_iter().try_for_each(|added| added.map(drop)) };
     after_ending(node, &transaction.id, ENDING_MAX, attempt).await

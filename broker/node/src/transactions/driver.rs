@@ -16,6 +16,7 @@ use flowstone_coordination::transactions::commands::TransactionCommand;
 use flowstone_coordination::transactions::endings::{Ending, Endings, Turn};
 use flowstone_coordination::transactions::upkeep::{begin_decided, due_of};
 use flowstone_protocol::{BrokerId, ErrorCode, TopicPartition};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use tokio::task::JoinSet;
@@ -148,15 +149,20 @@ pub fn run(node: Arc<Node>) -> BoxFuture<'static, ()> {
     })
 }
 
-async fn act(node: &Node, partition: &OpenPartition, command: TransactionCommand) -> bool {
+/// Submits a command at once. The returned future tells whether it was committed.
+fn act<'a>(
+    node: &'a Node,
+    partition: &'a OpenPartition,
+    command: TransactionCommand,
+) -> impl Future<Output = bool> + 'a {
     let command = PartitionCommand::Transactions(command);
-    match submit(node, InternalTopic::Transactions, partition, command).await {
+    submit(node, InternalTopic::Transactions, partition, command).map(move |submitted| match submitted {
         Ok(_) => true,
         Err(error) => {
             tracing::debug!(tp = %partition.tp, %error, "transaction coordinator command refused; retrying");
             false
         }
-    }
+    })
 }
 
 /// Tries once to write each missing marker of a committed or aborted transaction. `turn` holds the transaction and the
@@ -213,8 +219,8 @@ async fn end(node: &Arc<Node>, partition: &OpenPartition, mut turn: Turn) -> Don
         }
     }
     if turn.left.is_empty() {
-        let written = TransactionCommand::Written { id: Arc::clone(id), decision: *decision, next: early.finish() };
-        if act(node, partition, written).await {
+        let written = |next| TransactionCommand::Written { id: Arc::clone(id), decision: *decision, next };
+        if early.finish(|next| act(node, partition, written(next))).await {
             match decision.commit {
                 true => node.metrics.transactions_committed.inc(),
                 false => node.metrics.transactions_aborted.inc(),
