@@ -4,8 +4,8 @@
 //! LOCK                                     locked by the process that uses the directory
 //! admin.sock                               the broker's Unix socket, while it runs
 //! tls/                                     certificates, if `flowstone dev --secure` has created them
-//! manifest                                 format version, directory id, cluster id once known, and number of
-//!                                          hard-state files
+//! manifest                                 format version, directory id, cluster id once known, number of hard-state
+//!                                          files, and the journal's folder while that is on another disk
 //! founding                                 cluster identity, encoded by the broker: the cluster's bootstrap record,
 //!                                          and the id of this broker's replica of the metadata log
 //! history                                  figures of the last day for charts, encoded by the broker
@@ -19,26 +19,30 @@
 //! ```
 
 pub(crate) mod layout;
+pub(crate) mod manifest;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use flowstone_protocol::{ClusterId, DirectoryId, PartitionId, ReplicaId, TopicId, TopicPartition};
 
+pub use self::layout::{JOURNAL_LOST_NOTE, LOCK_NAME, RELAXED_NAME};
 use self::layout::{MANIFEST_NAME, TOPICS_NAME};
+pub use self::manifest::DATA_DIR_FORMAT_VERSION;
+use self::manifest::{Entries, HARD_STATE_FILES_MAX, Manifest};
 use crate::checkpoint::ReplicaIdentity;
 use crate::disk::{DirLock, Disk};
 use crate::error::{OpenError, StorageError};
 use crate::hard_state::{HardState, HardStateFile};
+pub use crate::journal::place::finding::{JournalLocation, JournalPlaceError};
+use crate::journal::place::{Place, loss};
 use crate::journal::{Journal, JournalConfig};
 use crate::repair::incoming::{INCOMING_SUFFIX, incoming_dir};
 
-use crate::disk::small_file::{self, Fields, FrameError};
+use crate::disk::small_file::{self, FrameError};
 
-/// Name of the file that is locked while the directory is in use. Its content has no meaning.
-pub const LOCK_NAME: &str = "LOCK";
 const BOOTSTRAP_NAME: &str = "founding";
 const BOOTSTRAP_MAGIC: [u8; 8] = *b"FLOWFOUN";
 const BOOTSTRAP_FORMAT_VERSION: u32 = 1;
@@ -60,22 +64,15 @@ const RUNNING_NAME: &str = "running";
 pub const LOCAL_SOCKET_NAME: &str = "admin.sock";
 /// Name of a directory in which `flowstone dev --secure` keeps certificates.
 const TLS_NAME: &str = "tls";
-const MANIFEST_MAGIC: [u8; 8] = *b"FLOWDATA";
-/// Format version of a new data directory.
-const FIRST_FORMAT_VERSION: u32 = 1;
-/// Newest format version of a data directory. A directory gets it before its first journal file.
-pub const DATA_DIR_FORMAT_VERSION: u32 = 2;
 /// Feature level (a version number for stored formats) that is written to the file `manifest` of a new data directory.
 /// The levels for the cluster as a whole are defined in [`feature_level`](crate::feature_level).
 pub const FEATURE_LEVEL: u32 = 1;
-/// Maximum number of hard-state files in a data directory. If the directory's `manifest` file states a larger count,
-/// that file is treated as damaged.
-const HARD_STATE_FILES_MAX: u32 = 4096;
 
 /// A data directory that this process has locked.
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    /// Its field `entries` is outdated, because the journal changes that in the file.
     manifest: Manifest,
     journal: Arc<Journal>,
     _lock: DirLock,
@@ -84,47 +81,6 @@ pub struct DataDir {
 impl std::fmt::Debug for DataDir {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("DataDir").field("path", &self.path).field("manifest", &self.manifest).finish_non_exhaustive()
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Manifest {
-    version: u32,
-    id: DirectoryId,
-    cluster: Option<ClusterId>,
-    hard_state_files: u32,
-    feature_level: u32,
-}
-
-impl Manifest {
-    fn encode(&self) -> Bytes {
-        let mut body = BytesMut::with_capacity(41);
-        body.put_u128_le(self.id.get());
-        body.put_u8(u8::from(self.cluster.is_some()));
-        body.put_u128_le(self.cluster.map_or(0, ClusterId::get));
-        body.put_u32_le(self.hard_state_files);
-        body.put_u32_le(self.feature_level);
-        small_file::frame(MANIFEST_MAGIC, self.version, &body)
-    }
-
-    fn decode(file: &[u8]) -> Result<Self, FrameError> {
-        let (version, body) = small_file::unframe_version(MANIFEST_MAGIC, DATA_DIR_FORMAT_VERSION, file)?;
-        let mut fields = Fields(body);
-        let id = DirectoryId::new(fields.u128()?);
-        let is_bootstrapped = fields.take(1)? != [0];
-        let cluster = ClusterId::new(fields.u128()?);
-        let manifest = Self {
-            version,
-            id,
-            cluster: is_bootstrapped.then_some(cluster),
-            hard_state_files: fields.u32()?,
-            feature_level: fields.u32()?,
-        };
-        fields.end()?;
-        if manifest.hard_state_files == 0 || manifest.hard_state_files > HARD_STATE_FILES_MAX {
-            return Err(FrameError::Invalid("invalid number of hard-state files"));
-        }
-        Ok(manifest)
     }
 }
 
@@ -141,12 +97,24 @@ impl DataDir {
         new_id: DirectoryId,
         hard_state_files: u32,
     ) -> Result<Self, DataDirError> {
+        Self::open_with_journal(disk, path, new_id, hard_state_files, &JournalLocation::default())
+    }
+
+    /// Does what [`Self::open_or_create`] does, and puts new files of the journal where `location` says. Both fail if
+    /// a journal that may have entries cannot be found.
+    pub fn open_with_journal(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        new_id: DirectoryId,
+        hard_state_files: u32,
+        location: &JournalLocation,
+    ) -> Result<Self, DataDirError> {
         disk.create_dir_all(path).map_err(DataDirError::io(path))?;
         let lock_path = path.join(LOCK_NAME);
         let lock = disk.lock(&lock_path).map_err(DataDirError::io(path))?;
         let Some(lock) = lock else { return Err(DataDirError::Locked { path: path.to_owned() }) };
         let manifest_path = path.join(MANIFEST_NAME);
-        let manifest = match small_file::read_file(&disk, &manifest_path) {
+        let mut manifest = match small_file::read_file(&disk, &manifest_path) {
             Ok(file) => {
                 // An earlier process may have been killed after it renamed the manifest and before it flushed the
                 // directory.
@@ -160,11 +128,11 @@ impl DataDir {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let manifest = Manifest {
-                    version: FIRST_FORMAT_VERSION,
                     id: new_id,
                     cluster: None,
                     hard_state_files: hard_state_files.clamp(1, HARD_STATE_FILES_MAX),
                     feature_level: FEATURE_LEVEL,
+                    entries: Entries::Nowhere,
                 };
                 Self::create(&disk, path, &manifest)?;
                 manifest
@@ -179,8 +147,15 @@ impl DataDir {
                  -R go-rwx` on it"
             );
         }
-        let journal = Arc::new(Journal::open(Arc::clone(&disk), path).map_err(DataDirError::storage(path))?);
-        Ok(Self { disk, path: path.to_owned(), manifest, journal, _lock: lock })
+        let journal = match open_journal(&disk, path, &manifest, location) {
+            Err(DataDirError::Journal(JournalPlaceError::Missing { path: lost, .. })) if location.abandons(&lost) => {
+                abandon_journal(&disk, path, &lost)?;
+                manifest.entries = Entries::Inside;
+                open_journal(&disk, path, &manifest, location)?
+            }
+            opened => opened?,
+        };
+        Ok(Self { disk, path: path.to_owned(), manifest, journal: Arc::new(journal), _lock: lock })
     }
 
     /// Creates the files of a data directory. The manifest is written last, so an interrupted creation starts over the
@@ -228,10 +203,9 @@ impl DataDir {
     }
 
     /// Lets logs use the journal. Before its first file, the journal replaces the manifest with one that older releases
-    /// refuse. That manifest is encoded now, so call this once, and only after [`Self::set_cluster`].
+    /// refuse. So call this only after [`Self::set_cluster`].
     pub fn enable_journal(&self, config: JournalConfig) {
-        let newest = Manifest { version: DATA_DIR_FORMAT_VERSION, ..self.manifest };
-        self.journal.enable(config, (newest != self.manifest).then(|| newest.encode()));
+        self.journal.enable(config);
     }
 
     /// Returns the id of the data directory, which was chosen at random when the directory was created.
@@ -251,10 +225,9 @@ impl DataDir {
             Some(known) if known == cluster => Ok(()),
             Some(known) => Err(DataDirError::OtherCluster { path: self.path.clone(), known, asked: cluster }),
             None => {
-                let manifest = Manifest { cluster: Some(cluster), ..self.manifest };
-                let path = self.path.join(MANIFEST_NAME);
-                small_file::replace_file(&self.disk, &path, &manifest.encode()).map_err(DataDirError::io(&path))?;
-                self.manifest = manifest;
+                Manifest::change(&self.disk, &self.path, |manifest| manifest.cluster = Some(cluster))
+                    .map_err(DataDirError::io(&self.path.join(MANIFEST_NAME)))?;
+                self.manifest.cluster = Some(cluster);
                 Ok(())
             }
         }
@@ -377,20 +350,7 @@ impl DataDir {
     /// Returns the partitions that have a replica directory on disk, sorted. Includes replicas that are partly created
     /// or are still being copied from another broker.
     pub fn replicas(&self) -> Result<Vec<TopicPartition>, DataDirError> {
-        let topics = self.topics_dir();
-        let mut found = Vec::new();
-        for topic_name in self.disk.read_dir(&topics).map_err(DataDirError::io(&topics))? {
-            let Ok(topic) = topic_name.parse::<TopicId>() else { continue };
-            let partitions = topics.join(&topic_name);
-            for name in self.disk.read_dir(&partitions).map_err(DataDirError::io(&partitions))? {
-                if let Ok(partition) = name.strip_suffix(INCOMING_SUFFIX).unwrap_or(&name).parse::<i32>() {
-                    found.push(TopicPartition { topic, partition: PartitionId::new(partition) });
-                }
-            }
-        }
-        found.sort_unstable();
-        found.dedup();
-        Ok(found)
+        replicas_in(&*self.disk, &self.path)
     }
 
     /// Replaces the damaged hard-state file `file_number` with a new file, which new replicas can use. The votes in the
@@ -469,6 +429,58 @@ impl DataDir {
     }
 }
 
+fn replicas_in(disk: &dyn Disk, root: &Path) -> Result<Vec<TopicPartition>, DataDirError> {
+    let topics = root.join(TOPICS_NAME);
+    let mut found = Vec::new();
+    for topic_name in disk.read_dir(&topics).map_err(DataDirError::io(&topics))? {
+        let Ok(topic) = topic_name.parse::<TopicId>() else { continue };
+        let partitions = topics.join(&topic_name);
+        for name in disk.read_dir(&partitions).map_err(DataDirError::io(&partitions))? {
+            if let Ok(partition) = name.strip_suffix(INCOMING_SUFFIX).unwrap_or(&name).parse::<i32>() {
+                found.push(TopicPartition { topic, partition: PartitionId::new(partition) });
+            }
+        }
+    }
+    found.sort_unstable();
+    found.dedup();
+    Ok(found)
+}
+
+/// Finds and replays the journal of the data directory `root`.
+fn open_journal(
+    disk: &Arc<dyn Disk>,
+    root: &Path,
+    manifest: &Manifest,
+    location: &JournalLocation,
+) -> Result<Journal, DataDirError> {
+    let place = Place::find(disk, manifest, location)?;
+    let journal = Journal::open(Arc::clone(disk), root, place).map_err(|error| match &manifest.entries {
+        Entries::Outside(path) => {
+            JournalPlaceError::Missing { path: path.clone(), source: io::Error::other(error) }.into()
+        }
+        _ => DataDirError::storage(root)(error),
+    })?;
+    location.check(&**disk, manifest.id, &journal.dir())?;
+    Ok(journal)
+}
+
+/// Lets the data directory `root` go on without its journal in the folder `lost`. An interrupted call is repeated by
+/// the next start, because the manifest changes last.
+fn abandon_journal(disk: &Arc<dyn Disk>, root: &Path, lost: &Path) -> Result<(), DataDirError> {
+    let mut replicas = 0;
+    for tp in replicas_in(&**disk, root)? {
+        let dir = layout::replica_dir(root, tp);
+        replicas += usize::from(loss::mark_replica(disk, &dir).map_err(DataDirError::io(&dir))?);
+    }
+    Manifest::change(disk, root, |manifest| manifest.entries = Entries::Inside).map_err(DataDirError::io(root))?;
+    tracing::error!(
+        path = %lost.display(), replicas,
+        "abandoned a journal, as `storage.abandon_journal` says: the replicas that have used it may lack acknowledged \
+         records; see `flowstone cluster health`, and remove that setting"
+    );
+    Ok(())
+}
+
 /// Why a data directory cannot be used. The message of each error says what to do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -536,6 +548,9 @@ pub enum DataDirError {
         /// Id of the cluster that the broker should join.
         asked: ClusterId,
     },
+    /// The journal is on another disk, and cannot be used.
+    #[error(transparent)]
+    Journal(#[from] JournalPlaceError),
     /// A file operation failed.
     #[error("the data directory {} cannot be used: {source}", path.display())]
     Io {

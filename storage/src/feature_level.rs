@@ -110,3 +110,6 @@ pub const SCHEMAS: u32 = 4;
 /// Minimum feature level for queues: their records in the metadata, `Deliveries` entries, and checkpoints with their
 /// state. Older brokers cannot read them.
 pub const QUEUES: u32 = 4;
+
+/// Minimum feature level at which the journal may be outside the data directory. An older release would not find it.
+pub const JOURNAL_DIR: u32 = 4;

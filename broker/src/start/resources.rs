@@ -1,6 +1,5 @@
 //! Opens the data directory, starts the shards' threads, and raises the limit on open files.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -11,6 +10,7 @@ use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::{ClusterId, DirectoryId};
 use flowstone_replication::{PeerTransport, Shards, ShardsConfig, StartError as ShardsError};
+use flowstone_storage::data_dir::JournalLocation;
 use flowstone_storage::{DataDir, Disk, JournalConfig};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -31,11 +31,12 @@ const PARKED_READS_MAX: usize = 1 << 16;
 ///
 /// `alone` means that this broker forms a cluster by itself. In that case, also generates a cluster id if the directory
 /// has none. The id is saved at once, so the broker reuses it if this start is interrupted.
-pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, path: PathBuf, alone: bool) -> Result<DataDir, StartError> {
+pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, config: &Config, alone: bool) -> Result<DataDir, StartError> {
+    let (path, location) = (config.node.data_dir.clone(), journal_location(config)?);
     let opening = tokio::task::spawn_blocking(move || {
         let refused = |reason: String| StartError::DataDir { path: path.clone(), reason };
         let new_id = DirectoryId::new(uuid::Uuid::new_v4().as_u128());
-        let mut data_dir = DataDir::open_or_create(disk, &path, new_id, HARD_STATE_FILES)
+        let mut data_dir = DataDir::open_with_journal(disk, &path, new_id, HARD_STATE_FILES, &location)
             .map_err(|error| refused(error.to_string()))?;
         if alone && data_dir.cluster().is_none() {
             let cluster = ClusterId::new(uuid::Uuid::new_v4().as_u128());
@@ -44,6 +45,18 @@ pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, path: PathBuf, alone: boo
         Ok(data_dir)
     });
     opening.await.map_err(|error| StartError::System(error.to_string()))?
+}
+
+fn journal_location(config: &Config) -> Result<JournalLocation, StartError> {
+    let (dir, abandon) = (&config.storage.journal_dir, &config.storage.abandon_journal);
+    let mut location = JournalLocation::default();
+    // The data directory stores the path, and the next start may have another working directory.
+    location.dir = (!dir.as_os_str().is_empty()).then(|| std::path::absolute(dir)).transpose().map_err(|error| {
+        StartError::System(format!("cannot determine the absolute path of `storage.journal_dir`: {error}"))
+    })?;
+    location.random = rand::random();
+    location.abandon = Some(abandon.clone()).filter(|name| !name.is_empty());
+    Ok(location)
 }
 
 /// Returns the number of shard threads.

@@ -4,6 +4,13 @@ use std::path::{Path, PathBuf};
 
 use flowstone_protocol::TopicPartition;
 
+/// Name of the file that is locked while the directory is in use. Its content has no meaning.
+pub const LOCK_NAME: &str = "LOCK";
+/// Name of a marker file in a replica's directory, meaning "this replica may have acknowledged unflushed data". It holds
+/// the boot id under which that happened, or [`JOURNAL_LOST_NOTE`].
+pub const RELAXED_NAME: &str = "relaxed";
+/// Content of [`RELAXED_NAME`] if the data was flushed only in a journal that is lost.
+pub const JOURNAL_LOST_NOTE: &[u8] = b"journal lost";
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 pub(crate) const TOPICS_NAME: &str = "topics";
 pub(crate) const JOURNAL_NAME: &str = "journal";

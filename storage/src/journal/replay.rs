@@ -38,7 +38,7 @@ impl Journal {
     /// Replays all files, and removes those that are no longer needed.
     pub(super) fn replay_after_crash(&self) -> Result<(), StorageError> {
         let names = match self.disk.read_dir(&self.dir()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.is_inside() => return Ok(()),
             names => names.map_err(StorageError::io("read", &self.dir()))?,
         };
         let numbers: BTreeSet<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
@@ -65,6 +65,7 @@ impl Journal {
         }
         let unneeded = self.state().files.take_spoiled();
         unneeded.into_iter().for_each(|number| self.remove_file(number));
+        self.leave_place();
         let (entries, segments) = (self.metrics().replayed, targets.len());
         if entries > 0 {
             tracing::info!(entries, segments, "replayed the journal, as the broker had not stopped cleanly");

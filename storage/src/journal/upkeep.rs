@@ -6,15 +6,13 @@ use std::sync::Arc;
 use super::files::FILES_MAX;
 use super::segment::JournaledSegment;
 use super::{Journal, State, lock};
-use crate::data_dir::layout::MANIFEST_NAME;
-use crate::disk::small_file::replace_file;
 use crate::disk::{DiskFile, OpenMode};
 use crate::log::zeros::write_with_zeros;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
 enum Chore {
     Remove(Vec<u64>),
-    Create { number: u64, bytes: u64 },
+    Create(u64),
     Flush(Arc<JournaledSegment>),
 }
 
@@ -31,7 +29,7 @@ impl State {
             return Some(Chore::Remove(self.files.take_spoiled()));
         }
         if self.is_file_due() {
-            return Some(Chore::Create { number: self.files.take_number(), bytes: self.files.file_bytes() });
+            return Some(Chore::Create(self.files.take_number()));
         }
         if is_early {
             self.admission.note_early_flush();
@@ -67,7 +65,7 @@ impl Journal {
             match chore {
                 None => return,
                 Some(Chore::Remove(numbers)) => numbers.into_iter().for_each(|number| self.remove_file(number)),
-                Some(Chore::Create { number, bytes }) => self.add_file(number, bytes),
+                Some(Chore::Create(number)) => self.add_file(number),
                 Some(Chore::Flush(segment)) => {
                     drop(upkeep);
                     self.flush_segment(&segment);
@@ -87,14 +85,24 @@ impl Journal {
         self.state().files.drop_flushed();
     }
 
-    fn add_file(&self, number: u64, bytes: u64) {
-        match self.create_file(number, bytes) {
+    fn add_file(&self, number: u64) {
+        let created = self.create_file(number);
+        // A disk of its own can stay full or broken while the logs go on, so only the first failure is logged.
+        let is_news = self.note_creation(!matches!(created, Ok(Some(_))));
+        let path = self.file_path(number);
+        match created {
             Ok(Some(file)) => return self.state().files.add_new(number, file),
+            Ok(None) if is_news && !self.is_inside() => {
+                tracing::warn!(path = %path.display(), "too little disk space for a journal file; trying again later");
+            }
             Ok(None) => {}
             Err(error) => {
-                let path = self.file_path(number);
-                tracing::warn!(path = %path.display(), %error, "cannot create a journal file; trying again later");
-                self.remove_file(number);
+                if is_news {
+                    tracing::warn!(path = %path.display(), %error, "cannot create a journal file; trying again later");
+                }
+                self.state().metrics.failures += 1;
+                // An empty or partial file does no harm, and the next start removes it.
+                drop(self.disk.remove_file(&path));
             }
         }
         self.state().admission.note_no_file();
@@ -102,23 +110,24 @@ impl Journal {
 
     /// Creates a durable file of zeros, because overwriting is flushed faster than appending. Returns `None` if the
     /// disk has little space: the journal must not be what fills it.
-    fn create_file(&self, number: u64, bytes: u64) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        let kept_free = self.state().admission.headroom_bytes();
-        if self.disk.available_bytes(&self.root)? < kept_free.saturating_add(bytes * FILES_MAX as u64) {
+    fn create_file(&self, number: u64) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        self.take_place()?;
+        let (bytes, kept_free) = {
+            let state = self.state();
+            (state.files.file_bytes(), state.admission.headroom_bytes())
+        };
+        if self.disk.available_bytes(&self.file_system_dir())? < kept_free.saturating_add(bytes * FILES_MAX as u64) {
             return Ok(None);
         }
-        let manifest = self.state().manifest_due.clone();
-        if let Some(manifest) = manifest.filter(|_| !is_injected(Bug::JournalBeforeManifest)) {
-            replace_file(&self.disk, &self.root.join(MANIFEST_NAME), &manifest)?;
-            self.state().manifest_due = None;
-        }
-        self.disk.create_dir_all(&self.dir())?;
+        self.publish_place()?;
         let file = self.disk.open(&self.file_path(number), OpenMode::CreateNew)?;
         write_with_zeros(&*file, Vec::new(), 0, 0..bytes)?;
         file.sync_data()?;
         if !is_injected(Bug::JournalWithoutName) {
             self.disk.sync_dir(&self.dir())?;
-            self.disk.sync_dir(&self.root)?;
+            if self.is_inside() {
+                self.disk.sync_dir(&self.root)?;
+            }
         }
         Ok(Some(file))
     }

@@ -25,6 +25,8 @@ mod hard_state;
 mod install;
 // The journal that many logs share.
 mod journal;
+// The journal on a disk of its own.
+mod journal_place;
 // The log, compared with a model.
 mod log_model;
 // Logs with the batches of a mirror.

@@ -176,3 +176,39 @@ fn records_that_only_the_journal_had_survive_a_crash() {
     let broker = Daemon::start(&data);
     assert_eq!(broker.run(&["consume", "wide", "-e"]).text().lines().count(), 400 * rounds);
 }
+
+#[test]
+fn broker_without_its_journals_disk_starts_only_when_told_and_reports_the_possible_loss() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [data, fast] = ["data", "fast"].map(|name| folder.path().join(name));
+    let setup = || Setup::new(&data).set(&format!("storage.journal_dir={}", fast.display()));
+    setup().start_fails().fails(1, &["storage.journal_dir", "mount its disk"]);
+    std::fs::create_dir(&fast).expect("a folder");
+    let broker = setup().start();
+    broker.run(&["topic", "create", "wide", "-p", "20"]).ok();
+    let keyed: String = (0..400).map(|key| format!("{{\"key\": \"{key}\", \"value\": \"small\"}}\n")).collect();
+    let inside = |dir: &Path| std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("a name").path());
+    let mut rounds = 0;
+    let journal = loop {
+        broker.feed(&["produce", "wide", "--input", "json"], keyed.as_bytes()).ok();
+        rounds += 1;
+        assert!(rounds < 200, "the partitions do not use the journal");
+        if let Some(journal) = inside(&fast).find(|journal| inside(journal).count() > 1) {
+            break journal;
+        }
+    };
+    broker.kill();
+    assert!(!data.join("journal").exists());
+
+    // The machine restarts, and the journal's disk is empty.
+    std::fs::write(data.join("running"), "an earlier boot").expect("written");
+    std::fs::remove_dir_all(&journal).expect("removed");
+    let name = journal.file_name().expect("a name").to_string_lossy();
+    Setup::new(&data).start_fails().fails(1, &["may have acknowledged records", "storage.abandon_journal", &name]);
+    let mut warnings = 0;
+    let broker = setup().set(&format!("storage.abandon_journal={name}")).start_heard(|line| {
+        warnings += usize::from(line.contains("may be lost: the journal was abandoned"));
+    });
+    assert!(warnings > 0);
+    assert_eq!(broker.run(&["consume", "wide", "-e"]).text().lines().count(), 400 * rounds);
+}
