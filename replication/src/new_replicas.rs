@@ -1,7 +1,10 @@
 //! Creates the replicas of a large topic in groups that share their flushes.
 //!
 //! Each new replica is queued and submits one job. If many are queued by the time a job runs, it takes a whole group,
-//! and later jobs find nothing to do. So no replica waits for a group to fill.
+//! and later jobs find nothing to do. So no replica waits for a group to fill. `stored.rs` shares the flushes of
+//! replicas that are new only to this process.
+
+mod stored;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -9,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flowstone_storage::{DataDir, Disk, FileSystem, Log};
 
+use self::stored::StoredReplicas;
 use crate::opening::OpenJob;
 use crate::port::{Message, Port, SlotKey};
 use crate::state_machine::Machine;
@@ -26,7 +30,7 @@ pub(crate) struct Opening<M: Machine> {
 }
 
 impl<M: Machine> Opening<M> {
-    pub(crate) fn submit(self, workers: &dyn Workers) {
+    fn submit(self, workers: &dyn Workers) {
         workers.submit(JobKind::Work, Box::new(|| self.run()));
     }
 
@@ -36,7 +40,7 @@ impl<M: Machine> Opening<M> {
     }
 }
 
-/// The replicas of one shard that wait to be created.
+/// The replicas of one shard that wait to be created or opened.
 pub(crate) struct NewReplicas<M: Machine> {
     disk: Arc<dyn Disk>,
     topics_dir: PathBuf,
@@ -45,6 +49,7 @@ pub(crate) struct NewReplicas<M: Machine> {
     workers: Weak<dyn Workers>,
     /// Locked only to push and take.
     waiting: Mutex<VecDeque<Opening<M>>>,
+    stored: Arc<StoredReplicas<M>>,
 }
 
 impl<M: Machine> NewReplicas<M> {
@@ -55,11 +60,18 @@ impl<M: Machine> NewReplicas<M> {
             group_min,
             workers: Arc::downgrade(workers),
             waiting: Mutex::default(),
+            stored: StoredReplicas::new(data_dir, group_min, workers),
         })
     }
 
-    /// Queues a new replica, and submits the job that creates it or its group.
+    /// Submits the job that opens a replica. A new one is queued, and the job creates it or its group.
     pub(crate) fn submit(self: &Arc<Self>, opening: Opening<M>, workers: &dyn Workers) {
+        if opening.job.hard_state.is_some() {
+            return self.stored.submit(opening, workers);
+        }
+        if opening.job.first_log().is_none() {
+            return opening.submit(workers);
+        }
         self.lock().push_back(opening);
         let this = Arc::clone(self);
         workers.submit(JobKind::Work, Box::new(move || this.create_next()));

@@ -22,13 +22,15 @@
 mod rebuilding;
 mod restored;
 
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_protocol::{BatchHeader, RaftIndex, ReplicaId, Term, Timestamp};
 use flowstone_storage::checkpoint::{CREATION_INDEX, Checkpoint};
-use flowstone_storage::recovery::Answered;
+use flowstone_storage::data_dir::{JOURNAL_LOST_NOTE, RELAXED_NAME};
+use flowstone_storage::recovery::{Answered, UnflushedLog};
 use flowstone_storage::{
     DataDir, Disk, DiskFile, EntryBody, HardState, Install, KeptLog, Log, NewLog, OpenError, OpenMode, ReplicaIdentity,
     StorageError,
@@ -53,10 +55,6 @@ const STOPPED: &[u8] = b"stopped";
 /// Fixed size of [`RUNNING_FILE`] in bytes; shorter content is padded with spaces. The size is large enough for a boot
 /// id. The file fits into one disk sector, so a crash never leaves it half written.
 const RUNNING_BYTES: usize = 64;
-/// Name of a marker file in a replica's directory, meaning "this replica may have acknowledged unflushed data". The
-/// file holds the host's boot id and is made durable before the first such acknowledgement. It is removed once the
-/// flush mode is no longer relaxed and everything is flushed.
-const RELAXED_FILE: &str = "relaxed";
 
 /// Result of opening a replica.
 #[derive(Debug)]
@@ -167,7 +165,30 @@ enum Begun {
 
 impl OpenJob {
     pub(crate) fn run<M: Machine>(mut self, mut machine: M) -> Opened<M> {
-        let begun = match self.begin(&mut machine) {
+        let begun = self.begin(&mut machine);
+        self.go_on(begun, machine)
+    }
+
+    /// Does what [`Self::run`] does, but stops before the last flushes if the replica has a log of its own. The caller
+    /// then flushes the file system, and calls [`Self::finish`].
+    pub(crate) fn run_unflushed<M: Machine>(
+        mut self,
+        mut machine: M,
+    ) -> ControlFlow<Opened<M>, (Self, M, UnflushedLog)> {
+        let begun = self.begin(&mut machine);
+        if !matches!(begun, Ok(Begun::Open { is_new: false })) {
+            return ControlFlow::Break(self.go_on(begun, machine));
+        }
+        let Self { disk, spec, now, .. } = &self;
+        let open = |answered| Ok(Log::open_unflushed(Arc::clone(disk), &spec.dir, spec.log.clone(), answered, *now)?);
+        match self.settle().and_then(open) {
+            Ok(log) => ControlFlow::Continue((self, machine, log)),
+            Err(unusable) => ControlFlow::Break(self.unusable(unusable, machine)),
+        }
+    }
+
+    fn go_on<M: Machine>(mut self, begun: Result<Begun, Unusable>, machine: M) -> Opened<M> {
+        let begun = match begun {
             Ok(Begun::Created) => {
                 self.is_new = true;
                 let Self { disk, spec, now, .. } = &self;
@@ -193,10 +214,23 @@ impl OpenJob {
             }
             Err(unusable) => Err(unusable),
         };
-        let mut log = match begun {
-            Ok(log) => log,
-            Err(unusable) => return self.unusable(unusable, machine),
-        };
+        match begun {
+            Ok(log) => self.finish(log, machine),
+            Err(unusable) => self.unusable(unusable, machine),
+        }
+    }
+
+    /// Makes a replica of its opened and flushed `log`.
+    pub(crate) fn finish<M: Machine>(mut self, mut log: Log, machine: M) -> Opened<M> {
+        if log.control_format() != self.spec.control_format {
+            return Opened::Quarantined {
+                message: format!(
+                    "the log in {} uses a different control batch format than its topic: its offsets differ from \
+                     those of the other replicas",
+                    self.spec.dir.display()
+                ),
+            };
+        }
         log.set_journal(Arc::clone(self.data_dir.journal()));
         if self.spec.start.survivor().is_some() && self.hard_state.is_none() {
             self.hard_state = Some(self.recovered_state(&log));
@@ -204,11 +238,15 @@ impl OpenJob {
         }
         // The flush mode at the time of the power failure counts, not the current one.
         let mark = self.relaxed_in();
-        if self.lost_memory && !self.is_new && matches!(mark, Relaxed::Before) {
+        if self.lost_memory && !self.is_new && matches!(mark, Relaxed::Before | Relaxed::JournalLost) {
+            let why = match mark {
+                Relaxed::JournalLost => "the journal was abandoned after",
+                _ => "flowstone.flush was relaxed when",
+            };
             if self.has_peers(&log) {
                 return Opened::Lost(Lost {
                     message: format!(
-                        "flowstone.flush was relaxed when the machine was restarted without a clean stop: entries above {} may be lost although they were acknowledged",
+                        "{why} the machine was restarted without a clean stop: entries above {} may be lost although they were acknowledged",
                         log.last_index()
                     ),
                     lost_memory: true,
@@ -219,7 +257,7 @@ impl OpenJob {
             let end_offset = log.end_offset();
             tracing::warn!(
                 tp = %self.spec.tp, %end_offset,
-                "records above this offset may be lost: flowstone.flush was relaxed when the machine was restarted"
+                "records above this offset may be lost: {why} the machine was restarted"
             );
         }
         // Everything that was found in the log is flushed by now.
@@ -394,21 +432,18 @@ impl OpenJob {
     }
 
     fn open_log(&self) -> Result<Log, Unusable> {
-        let answered = Answered {
-            flushed: self.hard_state.map_or(CREATION_INDEX, |state| state.flushed),
-            written: self.relaxed_in() == Relaxed::Now,
-        };
+        let answered = self.settle()?;
+        Ok(Log::open(Arc::clone(&self.disk), &self.spec.dir, self.spec.log.clone(), answered, self.now)?)
+    }
+
+    /// Makes the log independent of the journal, and returns which entries it must have.
+    fn settle(&self) -> Result<Answered, Unusable> {
         // Opening writes again only what lies above the flushed index, and ends the log's key.
         self.data_dir.journal().settle(self.spec.tp)?;
-        let log = Log::open(Arc::clone(&self.disk), &self.spec.dir, self.spec.log.clone(), answered, self.now)?;
-        if log.control_format() != self.spec.control_format {
-            return Err(Unusable::Final(format!(
-                "the log in {} uses a different control batch format than its topic: its offsets differ from those of \
-                 the other replicas",
-                self.spec.dir.display()
-            )));
-        }
-        Ok(log)
+        Ok(Answered {
+            flushed: self.hard_state.map_or(CREATION_INDEX, |state| state.flushed),
+            written: self.relaxed_in() == Relaxed::Now,
+        })
     }
 
     fn has_peers(&self, log: &Log) -> bool {
@@ -489,11 +524,12 @@ impl OpenJob {
     /// Reads the marker file `relaxed` in the replica's directory. Returns whether the replica may have acknowledged
     /// unflushed data: never, since the last reboot, or before the last reboot.
     fn relaxed_in(&self) -> Relaxed {
-        let path = self.spec.dir.join(RELAXED_FILE);
+        let path = self.spec.dir.join(RELAXED_NAME);
         let read = || if self.disk.exists(&path)? { read_note(&*self.disk, &path).map(Some) } else { Ok(None) };
         match read() {
             Ok(None) => Relaxed::Never,
             Ok(Some(note)) if !self.boot_id.is_empty() && note == self.boot_id.as_bytes() => Relaxed::Now,
+            Ok(Some(note)) if note == JOURNAL_LOST_NOTE => Relaxed::JournalLost,
             Ok(Some(_)) => Relaxed::Before,
             Err(error) => {
                 let error: std::io::Error = error;
@@ -525,12 +561,14 @@ enum Relaxed {
     Now,
     /// The replica may have acknowledged unflushed data before the host last booted. That data may be lost.
     Before,
+    /// The replica may have acknowledged data that was flushed only in an abandoned journal.
+    JournalLost,
 }
 
-/// Creates the marker file [`RELAXED_FILE`] in `dir`, to record that the replica may acknowledge unflushed data. The
+/// Creates the marker file [`RELAXED_NAME`] in `dir`, to record that the replica may acknowledge unflushed data. The
 /// file is durable when this returns.
 pub(crate) fn note_relaxed(disk: &Arc<dyn Disk>, dir: &Path, boot_id: &str) -> std::io::Result<()> {
-    let (path, new) = (dir.join(RELAXED_FILE), dir.join(format!("{RELAXED_FILE}.new")));
+    let (path, new) = (dir.join(RELAXED_NAME), dir.join(format!("{RELAXED_NAME}.new")));
     if disk.exists(&new)? {
         disk.remove_file(&new)?;
     }
@@ -542,10 +580,10 @@ pub(crate) fn note_relaxed(disk: &Arc<dyn Disk>, dir: &Path, boot_id: &str) -> s
     disk.sync_dir(dir)
 }
 
-/// Removes the marker file [`RELAXED_FILE`] from `dir`, to record that all data is flushed and that the replica
+/// Removes the marker file [`RELAXED_NAME`] from `dir`, to record that all data is flushed and that the replica
 /// acknowledges only flushed data from now on.
 pub(crate) fn forget_relaxed(disk: &Arc<dyn Disk>, dir: &Path) -> std::io::Result<()> {
-    disk.remove_file(&dir.join(RELAXED_FILE))?;
+    disk.remove_file(&dir.join(RELAXED_NAME))?;
     disk.sync_dir(dir)
 }
 
@@ -652,7 +690,7 @@ fn are_all_checked(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io
         return Ok(true);
     }
     for tp in data_dir.replicas().map_err(std::io::Error::other)? {
-        let note = data_dir.replica_dir(tp).join(RELAXED_FILE);
+        let note = data_dir.replica_dir(tp).join(RELAXED_NAME);
         if disk.exists(&note)? && read_note(disk, &note)? != boot_id.as_bytes() {
             return Ok(false);
         }

@@ -12,9 +12,11 @@
 
 pub(crate) mod open;
 pub(crate) mod rename_replica;
+mod unflushed;
 
 use flowstone_protocol::{Offset, RaftIndex};
 
+pub use self::unflushed::UnflushedLog;
 use crate::checkpoint::Checkpoint;
 use crate::segment::segment_name::SegmentName;
 

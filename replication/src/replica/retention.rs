@@ -8,6 +8,10 @@ use super::disk_jobs::delete_trimmed;
 use crate::effects::Ended;
 use crate::state_machine::Machine;
 
+/// Number of bytes after the checkpoint from which a retention run requests the next one. A start after a crash then
+/// reads little more than the writes of one retention interval, however many partitions have written before.
+const PERIODIC_CHECKPOINT_BYTES: u64 = 4 << 20;
+
 impl<M: Machine> Replica<M> {
     /// Pauses or resumes time-based retention. `is_doubted` means that the wall clock jumped ahead and may be wrong.
     pub fn set_clock_doubted(&mut self, is_doubted: bool) {
@@ -20,10 +24,11 @@ impl<M: Machine> Replica<M> {
         RetentionConfig { time: self.config.retention.time.filter(|_| !self.is_clock_doubted), ..self.config.retention }
     }
 
-    /// Returns whether a retention run may have work to do: records, tombstones or producer state to delete, a failed
-    /// checkpoint to retry, or a catalog to change. This cheap test lets a broker skip most of its idle partitions.
+    /// Returns whether a retention run may have work to do: records, tombstones or producer state to delete, a
+    /// checkpoint to write, or a catalog to change. This cheap test lets a broker skip most of its idle partitions.
     pub fn may_retain(&self, now: Timestamp) -> bool {
         self.checkpoints.has_failed()
+            || self.log().bytes_after_checkpoint() >= PERIODIC_CHECKPOINT_BYTES
             || self.machine.may_expire()
             || self.recent_keys.is_in_use()
             || self.change_for_settings().is_some()
@@ -35,6 +40,9 @@ impl<M: Machine> Replica<M> {
     /// segments that are no longer needed.
     pub(super) fn delete_old(&mut self, now: Timestamp) -> Result<(), Ended> {
         self.checkpoints.retry();
+        if self.log().bytes_after_checkpoint() >= PERIODIC_CHECKPOINT_BYTES {
+            self.checkpoints.want();
+        }
         let mut retention = self.retention();
         let log = self.raft.log_mut();
         log.note_time(now);

@@ -112,7 +112,7 @@ impl Default for ShardsConfig {
             peer_bytes_max: 128 << 20,
             parked_reads_max: 1 << 14,
             disk_reads_max: 1 << 10,
-            checkpoint_bytes: 256 << 20,
+            checkpoint_bytes: 32 << 20,
             checkpoint_entries: 50_000,
             replay_entries_max: 400_000,
             retention_every: Duration::from_secs(30),

@@ -150,10 +150,7 @@ impl<M: Machine> Shard<M> {
             now: (self.shared.clock)(),
         };
         let opening = Opening { port: Arc::clone(&self.port), slot: key, job, machine };
-        match opening.job.first_log() {
-            Some(_) => self.new_replicas.submit(opening, &*self.shared.workers),
-            None => opening.submit(&*self.shared.workers),
-        }
+        self.new_replicas.submit(opening, &*self.shared.workers);
     }
 
     /// Returns the job that surveys the files of a replica. Fails if the replica may be changing its log, unless

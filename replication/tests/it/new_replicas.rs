@@ -79,6 +79,33 @@ fn many_replicas_share_their_flushes_and_survive_a_power_failure() {
 }
 
 #[test]
+fn many_stored_replicas_share_the_flushes_of_their_opening() {
+    let reopened = |count| {
+        let sim = SimDisk::new(1);
+        lead(&sim, count, || {});
+        sim.restart(Crash::Process);
+        let operations = lead(&sim, count, || {});
+        sim.restart(Crash::Power);
+        lead(&sim, count, || {});
+        operations
+    };
+    assert_eq!(reopened(4) - reopened(300), 2, "each replica saves the flushes of its segment and its folder");
+}
+
+#[test]
+fn stored_replicas_are_opened_one_by_one_if_their_shared_flush_fails() {
+    let sim = SimDisk::new(2);
+    lead(&sim, 300, || {});
+    sim.restart(Crash::Process);
+    let shared = lead(&sim, 300, || {});
+    sim.restart(Crash::Process);
+    let alone = lead(&sim, 300, || sim.fail(Operation::SyncDir, 0));
+    assert_eq!((sim.counts().faults, alone - shared), (1, 2));
+    sim.restart(Crash::Power);
+    lead(&sim, 300, || {});
+}
+
+#[test]
 fn replicas_are_created_one_by_one_if_their_group_fails() {
     use Operation::{Create, Rename, SyncDir, Write};
     for (operation, go_well) in [(Create, 7), (Write, 7), (SyncDir, 0), (Rename, 7), (SyncDir, 1)] {

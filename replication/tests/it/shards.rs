@@ -200,6 +200,21 @@ fn replicas_of_a_shard_share_replay_limit() {
 }
 
 #[test]
+fn replica_with_megabytes_after_its_checkpoint_gets_one_without_further_writes() {
+    let temporary = tempfile::tempdir().unwrap();
+    let config = ShardsConfig { shards: 1, retention_every: Duration::from_millis(32), ..ShardsConfig::default() };
+    let broker = start(temporary.path(), config);
+    let handle = broker.lead(1);
+    for sequence in 0..9 {
+        let (batch, header) = batch(1, sequence, 1, 500 << 10);
+        wait(ask(|reply| handle.produce(batch, header, Acks::Quorum, Permit::unbounded(), reply))).unwrap();
+    }
+    let dir = broker.data_dir.replica_dir(tp(1));
+    let names = || broker.data_dir.disk().read_dir(&dir).unwrap();
+    until(|| names().iter().filter_map(|name| Checkpoint::index_of_name(name)).any(|index| index.get() > 9));
+}
+
+#[test]
 fn waiting_read_returns_next_batch() {
     let temporary = tempfile::tempdir().unwrap();
     let broker = start(temporary.path(), two_shards());

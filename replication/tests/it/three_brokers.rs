@@ -1202,6 +1202,20 @@ fn flush_mode_changed_after_power_failure_does_not_hide_loss() {
 }
 
 #[test]
+fn replica_whose_journal_was_abandoned_is_lost_only_after_a_machine_restart() {
+    let mut cluster = Cluster::bootstrapped_in("first", FlushMode::Quorum);
+    let away = (cluster.leader() + 1) % 3;
+    let note = cluster.note_of_relaxed(away);
+    for (boot_id, is_lost) in [("first", false), ("second", true)] {
+        cluster.lose_memory(away, boot_id);
+        std::fs::write(&note, flowstone_storage::data_dir::JOURNAL_LOST_NOTE).unwrap();
+        cluster.open_initial_voter(away);
+        let health = cluster.status(away).health;
+        assert_eq!((matches!(health, Health::Lost { .. }), note.exists()), (is_lost, is_lost), "{health:?}");
+    }
+}
+
+#[test]
 fn clean_stop_before_opening_does_not_hide_loss() {
     let mut cluster = Cluster::bootstrapped_in("first", FlushMode::Relaxed);
     let away = (cluster.leader() + 1) % 3;

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use flowstone_protocol::{Offset, RaftIndex, Term};
+use flowstone_protocol::{BatchHeader, Offset, RaftIndex, Term};
 
 use super::EntryBody;
 
@@ -25,12 +25,30 @@ pub(crate) struct Tail {
     /// Raft index of the first buffered entry. If the buffer is empty, the index after the log's last entry.
     first: RaftIndex,
     entries: VecDeque<TailEntry>,
+    /// `None` once these entries are committed.
+    found: Option<Box<FoundHeaders>>,
+}
+
+/// Headers of the entries that opening has read and checked after the checkpoint. With them, applying these entries
+/// does not read each batch a second time.
+#[derive(Debug)]
+struct FoundHeaders {
+    first: RaftIndex,
+    headers: Vec<BatchHeader>,
 }
 
 impl Tail {
-    /// Creates an empty buffer of uncommitted entries for a log whose next entry has the index `next`.
-    pub(crate) fn new(next: RaftIndex) -> Self {
-        Self { first: next, entries: VecDeque::new() }
+    /// Creates an empty buffer for a log whose next entry has the index `next`. `headers` are those of the stored
+    /// entries from the index `first` on.
+    pub(crate) fn opened(next: RaftIndex, first: RaftIndex, headers: Vec<BatchHeader>) -> Self {
+        let found = (!headers.is_empty()).then(|| Box::new(FoundHeaders { first, headers }));
+        Self { first: next, entries: VecDeque::new(), found }
+    }
+
+    /// Returns the header of an uncommitted entry that was there when the log was opened, if it is still known.
+    pub(crate) fn found_header(&self, index: RaftIndex) -> Option<BatchHeader> {
+        let found = self.found.as_ref()?;
+        found.headers.get(index.get().checked_sub(found.first.get())? as usize).copied()
     }
 
     pub(crate) fn get(&self, index: RaftIndex) -> Option<&TailEntry> {
@@ -44,6 +62,7 @@ impl Tail {
     /// Drops newly committed entries from this buffer, which holds the log's uncommitted entries. `committed` is the
     /// commit index. `next` is the index after the log's last entry.
     pub(super) fn commit(&mut self, committed: RaftIndex, next: RaftIndex) {
+        self.found.take_if(|found| found.first.plus(found.headers.len() as u64) <= committed.next());
         while self.first <= committed && self.entries.pop_front().is_some() {
             self.first = self.first.next();
         }
@@ -57,6 +76,9 @@ impl Tail {
 
     /// Removes the entry `from` and all entries after it.
     pub(super) fn truncate_from(&mut self, from: RaftIndex) {
+        if let Some(found) = &mut self.found {
+            found.headers.truncate(from.get().saturating_sub(found.first.get()) as usize);
+        }
         self.entries.truncate(from.get().saturating_sub(self.first.get()) as usize);
         self.first = self.first.min(from);
     }

@@ -213,6 +213,9 @@ impl Log {
 
     /// Returns the header of an entry's batch as it is stored. If the batch comes from the file, its CRC is checked.
     pub fn header(&mut self, index: RaftIndex) -> Result<BatchHeader, StorageError> {
+        if let Some(header) = self.tail.found_header(index) {
+            return Ok(header);
+        }
         let meta = self.entry_meta(index)?;
         let parsed = match self.tail.get(index).map(|entry| &entry.body) {
             Some(EntryBody::Batch(batch)) => BatchHeader::parse(batch),
@@ -494,6 +497,15 @@ impl Log {
     pub fn bytes_between(&mut self, first: RaftIndex, last: RaftIndex) -> u64 {
         let until = self.bytes_before(last.next());
         until.saturating_sub(self.bytes_before(first))
+    }
+
+    /// Returns how many bytes opening the log would check after a crash. A sealed segment counts as a whole.
+    pub fn bytes_after_checkpoint(&self) -> u64 {
+        let first = self.checkpoint.applied.next();
+        let covered = first.get().saturating_sub(self.active.name.first_index.get()) as usize;
+        let active = self.active.slots.get(covered).map_or(0, |slot| self.active.end - u64::from(slot.position));
+        let sealed = self.sealed.iter().rev().take_while(|segment| segment.end_index > first);
+        active + sealed.map(|segment| segment.bytes).sum::<u64>()
     }
 
     /// Returns the total size of the local batches from `offset` to the end of the log. Never blocks on the disk: if a

@@ -11,13 +11,13 @@
 //! covers, and "flushed" is the last entry that is known to be flushed. Later entries are written again, because they
 //! may exist only in the page cache.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use flowstone_protocol::{Offset, RaftIndex, Timestamp};
+use flowstone_protocol::{BatchHeader, Offset, RaftIndex, Timestamp};
 
 use crate::checkpoint::{self, CREATION_INDEX, Checkpoint, EpochStart, Found, ReplicaIdentity};
 use crate::compaction::{COMPACTED_NAME, CleanedSegment, Cleaning, LogCompaction};
@@ -28,6 +28,7 @@ use crate::journal::key::Key;
 use crate::log::epochs::Epochs;
 use crate::log::journaled::Journaled;
 use crate::log::{Flushes, Log, LogConfig, OpenLog, Tail};
+use crate::recovery::unflushed::UnflushedLog;
 use crate::recovery::{
     Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd,
     decide_checkpoint, decide_log_start, decide_no_segments, decide_segment, first_needed, keeps_spare, trusted_slots,
@@ -44,6 +45,8 @@ use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// Chunk size in bytes for rewriting possibly unflushed batches when a log is opened.
 const REWRITE_BYTES: u64 = 1 << 20;
+/// Maximum number of batch headers that opening keeps for the state machine. Checkpoints come more often than that.
+const HEADERS_KEPT_MAX: usize = 1 << 16;
 /// Maximum time by which a segment's first timestamp may be ahead of the clock when the log is opened. A timestamp that
 /// is further ahead is not used to compute the segment's age. The value equals a topic's default limit on future
 /// timestamps.
@@ -70,10 +73,31 @@ impl Log {
         answered: impl Into<Answered>,
         now: Timestamp,
     ) -> Result<Self, OpenError> {
-        let Answered { flushed, written } = answered.into();
+        Self::open_stored(disk, dir, config, answered.into(), now, false).map(UnflushedLog::flushed)
+    }
+
+    /// Does what [`Log::open`] does, but leaves its last flushes to one flush of the whole file system.
+    pub fn open_unflushed(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        config: LogConfig,
+        answered: Answered,
+        now: Timestamp,
+    ) -> Result<UnflushedLog, OpenError> {
+        Self::open_stored(disk, dir, config, answered, now, true)
+    }
+
+    fn open_stored(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        config: LogConfig,
+        Answered { flushed, written }: Answered,
+        now: Timestamp,
+        caller_flushes: bool,
+    ) -> Result<UnflushedLog, OpenError> {
         incoming::swap_in(&disk, dir).map_err(OpenError::of_storage)?;
         let identity = ReplicaIdentity::read(&disk, dir)?;
-        let mut found = FoundFiles::list(&disk, dir)?;
+        let mut found = FoundFiles { caller_flushes, ..FoundFiles::list(&disk, dir)? };
         if found.was_installed {
             found.temporary.push(PROGRESS_NAME.to_owned());
         }
@@ -85,18 +109,14 @@ impl Log {
         let answered = Answered { flushed: durable, written };
         let mut log = Self::open_from(disk, dir, config, identity, found, checkpoint, answered, now)?;
         log.spare_checkpoint = spare;
-        for applied in useless {
-            // Ignore failures: nothing depends on the removal.
-            let _ = log.disk.remove_file(&dir.join(Checkpoint::file_name(applied)));
-        }
-        Ok(log)
+        Ok(UnflushedLog { log, useless })
     }
 
     /// Opens the log that [`Log::create`] or [`Log::create_many`] has just created in `dir`. That call has flushed all
     /// its files, so this one flushes nothing.
     pub fn open_created(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, now: Timestamp) -> Result<Self, OpenError> {
         let identity = ReplicaIdentity::read(&disk, dir)?;
-        let found = FoundFiles { are_flushed: true, ..FoundFiles::list(&disk, dir)? };
+        let found = FoundFiles { caller_flushes: true, ..FoundFiles::list(&disk, dir)? };
         let checkpoint = found.checkpoint(&disk, dir, CREATION_INDEX)?;
         Self::open_from(disk, dir, config, identity, found, checkpoint, CREATION_INDEX.into(), now)
     }
@@ -128,12 +148,13 @@ impl Log {
             epochs: Epochs::new(checkpoint.epochs.clone()),
             segments: Vec::with_capacity(found.segments.len()),
             dropped: Vec::new(),
+            headers: Vec::new(),
         };
         let (unneeded, needed) =
             found.segments.split_at(first_needed(&found.segments, checkpoint.log_start, checkpoint.applied));
         walk.dropped.extend_from_slice(unneeded);
         let garbage = walk.walk(needed)?;
-        let LogWalk { epochs, segments, mut dropped, has_offloaded, .. } = walk;
+        let LogWalk { epochs, segments, mut dropped, has_offloaded, headers, .. } = walk;
         if has_offloaded {
             cleaned.clear();
         }
@@ -173,10 +194,11 @@ impl Log {
             false => key.end(key.next_at(now), &*disk, dir).map_err(OpenError::io("rename", &key.path(dir))),
         };
         let key = found.key.map(advance).transpose()?;
-        let orphans = found.index_files.iter().filter(|name| !found.segments.contains(name));
+        let listed: BTreeSet<_> = found.segments.iter().collect();
+        let orphans = found.index_files.iter().filter(|name| !listed.contains(name));
         let superseded = found.superseded.iter().copied();
-        let gone = found.cleaning.segments.iter().filter(|segment| !cleaned.contains(segment));
-        let gone = gone.map(|segment| segment.name);
+        let kept: BTreeSet<_> = cleaned.iter().map(|segment| segment.name).collect();
+        let gone = found.cleaning.segments.iter().map(|segment| segment.name).filter(|name| !kept.contains(name));
         dropped.extend(superseded.chain(gone));
         let leftovers =
             found.temporary.iter().map(|name| dir.join(name)).chain(orphans.map(|name| name.index_path(dir)));
@@ -198,13 +220,14 @@ impl Log {
         let last_index = RaftIndex::new(last.end_index.get() - 1);
         for segment in segments.iter().chain([&last]).filter(|segment| segment.end_index > durable.next()) {
             if !is_injected(Bug::TrustThePageCache) {
-                segment.write_again(dir, durable)?;
+                // The last segment is flushed below.
+                segment.write_again(dir, durable, segment.name != last.name)?;
             }
         }
-        let active = last.into_active(&disk, dir, garbage, now)?;
+        let active = last.into_active(&disk, dir, garbage, now, found.caller_flushes)?;
         // Flush even if nothing changed now. An earlier process may have truncated or removed something and been killed
         // before it flushed that. What this opening sees must be what a power failure leaves.
-        if !found.are_flushed {
+        if !found.caller_flushes {
             if !is_injected(Bug::TrustThePageCache) {
                 active.log.sync_data().map_err(OpenError::io("flush", &active.name.log_path(dir)))?;
             }
@@ -223,7 +246,7 @@ impl Log {
             high_watermark: checkpoint.end_offset_at_applied,
             committed: checkpoint.applied,
             end_offset,
-            tail: Tail::new(last_index.next()),
+            tail: Tail::opened(last_index.next(), checkpoint.applied.next(), headers),
             flushes: Flushes::new(last_index),
             journaled: Journaled::with_key(key),
             index_blocks: VecDeque::new(),
@@ -275,28 +298,26 @@ pub(crate) struct FoundFiles {
     temporary: Vec<String>,
     /// Whether the directory contains the file that records the progress of installing a snapshot from another replica.
     was_installed: bool,
-    /// Whether this process has just created and flushed all these files.
-    are_flushed: bool,
+    /// Whether the caller makes the files durable: it has just created them, or flushes their file system next.
+    caller_flushes: bool,
 }
 
 impl FoundFiles {
     pub(crate) fn list(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let mut found = Self { cleaning: Cleaning::read(disk, dir)?, ..Self::default() };
         let cleaned_to = found.cleaning.end().map_or(CREATION_INDEX, |(_, index)| index);
+        let cleaned: BTreeSet<_> = found.cleaning.segments.iter().map(|segment| segment.name).collect();
         for name in disk.read_dir(dir).map_err(OpenError::io("read", dir))? {
             if let Some(segment) = SegmentName::of_log_file(&name) {
-                let counts = if segment.is_cleaned() {
-                    found.cleaning.segments.iter().any(|it| it.name == segment)
-                } else {
-                    segment.first_index >= cleaned_to
-                };
+                let counts =
+                    if segment.is_cleaned() { cleaned.contains(&segment) } else { segment.first_index >= cleaned_to };
                 match (counts, segment.is_cleaned()) {
                     (true, true) => {}
                     (true, false) => found.segments.push(segment),
                     (false, _) => found.superseded.push(segment),
                 }
             } else if let Some(segment) = SegmentName::of_index_file(&name) {
-                if !found.cleaning.segments.iter().any(|it| it.name == segment) {
+                if !cleaned.contains(&segment) {
                     found.index_files.push(segment);
                 }
             } else if let Some(applied) = Checkpoint::index_of_name(&name) {
@@ -550,7 +571,14 @@ impl WalkedSegment {
 
     /// Turns this segment into the log's active segment. `garbage` says whether invalid bytes follow the segment's last
     /// batch. If so, these bytes are truncated.
-    fn into_active(self, disk: &Arc<dyn Disk>, dir: &Path, garbage: bool, now: Timestamp) -> Result<Active, OpenError> {
+    fn into_active(
+        self,
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        garbage: bool,
+        now: Timestamp,
+        caller_flushes: bool,
+    ) -> Result<Active, OpenError> {
         let end = self.end();
         let path = self.name.log_path(dir);
         let log = match &self.log {
@@ -580,7 +608,7 @@ impl WalkedSegment {
                         file.sync_data()?;
                         write_blocks(&**file, self.name, &self.slots, 0..full_blocks)?;
                     }
-                    file.sync_data()
+                    if caller_flushes { Ok(()) } else { file.sync_data() }
                 };
                 settle().map_err(OpenError::io("write", &path))?;
                 IndexFile::Written { blocks: full_blocks }
@@ -607,9 +635,9 @@ impl WalkedSegment {
         })
     }
 
-    /// Rewrites and flushes the batches after Raft index `durable`. After a failed flush they may exist only in the
-    /// page cache, and the kernel does not retry writing them.
-    fn write_again(&self, dir: &Path, durable: RaftIndex) -> Result<(), OpenError> {
+    /// Rewrites the batches after Raft index `durable`, and flushes them if `flushes` is set. After a failed flush they
+    /// may exist only in the page cache, and the kernel does not retry writing them.
+    fn write_again(&self, dir: &Path, durable: RaftIndex, flushes: bool) -> Result<(), OpenError> {
         let path = self.name.log_path(dir);
         let io = |error| OpenError::io("rewrite", &path)(error);
         let Some(log) = &self.log else { return Ok(()) };
@@ -624,7 +652,7 @@ impl WalkedSegment {
             log.read_exact_at(&mut buffer, at).and_then(|()| log.write_at(&buffer, at)).map_err(io)?;
             at += count;
         }
-        log.sync_data().map_err(io)
+        if flushes { log.sync_data().map_err(io) } else { Ok(()) }
     }
 }
 
@@ -658,6 +686,8 @@ struct LogWalk<'a> {
     segments: Vec<WalkedSegment>,
     /// Segments that log recovery does not keep, and that must be deleted.
     dropped: Vec<SegmentName>,
+    /// Headers of the first entries after the checkpoint, without a gap.
+    headers: Vec<BatchHeader>,
 }
 
 impl LogWalk<'_> {
@@ -780,13 +810,14 @@ impl LogWalk<'_> {
             applied: up_to(self.checkpoint.applied.next()),
             within_file: index_slots.partition_point(|slot| slot.end_position() <= file_bytes),
         });
-        let known_epochs = self.epochs.len();
+        let (known_epochs, known_headers) = (self.epochs.len(), self.headers.len());
         let trusted_slots = index_slots[..believed].to_vec();
         let mut walked = self.walk_from(name, next, &log, file_bytes, trusted_slots)?;
         if believed > 0 && walked.slots.len() < durable {
             // The log does not continue where the index says. The index may be wrong although its checksums are right,
             // so read the whole segment.
             self.epochs.truncate(known_epochs);
+            self.headers.truncate(known_headers);
             walked = self.walk_from(name, next, &log, file_bytes, Vec::new())?;
         }
         let Walked { slots, end, detail, end_offset, end_index } = walked;
@@ -837,6 +868,10 @@ impl LogWalk<'_> {
                     };
                     let slot = Slot::of(&header, control, position, name.base_offset, slots.last());
                     self.note_epoch(name, slots.len(), &slot);
+                    let next_kept = self.checkpoint.applied.next().plus(self.headers.len() as u64);
+                    if name.first_index.plus(slots.len() as u64) == next_kept && self.headers.len() < HEADERS_KEPT_MAX {
+                        self.headers.push(header);
+                    }
                     slots.push(slot);
                 }
                 Step::Clean => break (WalkEnd::Clean, "unexpected end of file".to_owned()),

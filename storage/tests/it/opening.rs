@@ -10,7 +10,7 @@ use flowstone_protocol::{
     Compression, ControlType, Offset, PartitionId, RaftIndex, RecordBatchBuilder, ReplicaId, Term, Timestamp, TopicId,
     TopicPartition,
 };
-use flowstone_storage::sim_disk::Crash;
+use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
     Disk, EntryBody, Log, LogConfig, LogEntry, OpenError, Read, ReadError, ReplicaIdentity, SimDisk, StorageError,
 };
@@ -304,4 +304,33 @@ fn read_with_missing_batch_fails_verification() {
     let first = bytes.len() - batch(3).len();
     bytes.chunks[0].truncate(first);
     assert!(matches!(bytes.verify(), Err(ReadError::Corrupt { .. })));
+}
+
+#[test]
+fn headers_after_the_checkpoint_are_not_read_again_and_end_with_a_cut() {
+    let sim = SimDisk::new(1);
+    let mut log = create(&sim.shared());
+    (0..9).for_each(|value| append(&mut log, value).expect("appended"));
+    let (last, bytes) = (log.last_index(), log.size_bytes());
+    let headers = |log: &mut Log| -> Vec<_> {
+        (2..=last.get()).map(|index| log.header(RaftIndex::new(index)).expect("a header")).collect()
+    };
+    let written = headers(&mut log);
+    log.close().expect("closes");
+    let mut log = open(&sim.shared(), last.get()).expect("opens");
+    assert_eq!(log.bytes_after_checkpoint(), bytes);
+    sim.fail(Operation::Read, 0);
+    assert_eq!(headers(&mut log), written);
+    sim.cancel_faults();
+
+    log.truncate_from(last).expect("cut");
+    append(&mut log, 99).expect("appended");
+    assert_ne!(headers(&mut log).last(), written.last());
+
+    log.flush().expect("flushed");
+    let before_last = RaftIndex::new(last.get() - 1);
+    log.commit_to(before_last);
+    let checkpoint = log.new_checkpoint(before_last, Bytes::new(), Bytes::new());
+    log.write_checkpoint(checkpoint).expect("written");
+    assert_eq!(log.bytes_after_checkpoint(), 512);
 }
