@@ -2,9 +2,11 @@
 //!
 //! The thread would sleep twice per write: until the answer is ready, and until the next request arrives. In a virtual
 //! machine, waking it can take longer than the write. So it looks at its sockets in a loop instead, which is called
-//! polling. That costs processor time, so it becomes rare for a client whose waits are long.
+//! polling. That costs processor time, so it becomes rare for a client whose waits are long. It stops while many
+//! clients write in turn: they keep the thread awake, and their work needs the cores.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use flowstone_replication::{POLLED_WRITE_BYTES_MAX, PollBackoff};
@@ -12,12 +14,17 @@ use parking_lot::Mutex;
 
 /// Maximum time for which a thread polls for one answer or one request. It covers a flush on a fast disk.
 const POLL_MAX: Duration = Duration::from_micros(500);
+/// Maximum number of other clients' writes during a client's last three, up to which the thread polls for that client.
+/// Two writes would say too little: among many clients, the last of one turn is often the first of the next.
+const OTHERS_MAX: u64 = 6;
 
 /// Polls on behalf of all clients of a broker, so that at most one thread does.
 #[derive(Debug, Default)]
 pub struct Poller {
     /// When the polling task ends; `None` if there is no such task. No other lock is taken while this one is held.
     until: Mutex<Option<Instant>>,
+    /// Number of writes that all clients have sent.
+    writes: AtomicU64,
 }
 
 impl Poller {
@@ -45,17 +52,24 @@ impl Poller {
 pub struct BusyPoll {
     /// `None` if `storage.busy_poll` is off.
     poller: Option<Arc<Poller>>,
+    /// Value of [`Poller::writes`] before each of the client's last two writes, the older one first.
+    last_writes: [Option<u64>; 2],
     waits: Waits,
 }
 
 impl BusyPoll {
     pub fn new(poller: Option<Arc<Poller>>) -> Self {
-        Self { poller, waits: Waits::default() }
+        Self { poller, last_writes: [None; 2], waits: Waits::default() }
     }
 
     /// Notes that a write of `bytes` bytes has arrived. `is_alone` says whether all earlier requests are answered.
     pub fn received(&mut self, bytes: usize, is_alone: bool) {
-        self.change(|waits, now| waits.received(is_alone && bytes <= POLLED_WRITE_BYTES_MAX, now));
+        let Some(poller) = &self.poller else { return };
+        let before = poller.writes.fetch_add(1, Ordering::Relaxed);
+        let [older, newer] = self.last_writes;
+        self.last_writes = [newer, Some(before)];
+        let has_few_others = older.is_some_and(|older| before - older - 2 <= OTHERS_MAX);
+        self.change(|waits, now| waits.received(has_few_others && is_alone && bytes <= POLLED_WRITE_BYTES_MAX, now));
     }
 
     /// Notes that an answer is about to be sent.
@@ -156,11 +170,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn many_clients_that_write_in_turn_start_no_poll() {
+        for (clients, rounds, polls) in [(1, 2, false), (1, 3, true), (4, 3, true), (5, 100, false)] {
+            let poller = Arc::new(Poller::default());
+            let mut all: Vec<_> = (0..clients).map(|_| BusyPoll::new(Some(Arc::clone(&poller)))).collect();
+            for turn in 0..clients * rounds {
+                all[turn % clients].received(100, true);
+                all[turn % clients].answered();
+            }
+            assert_eq!(poller.until.lock().is_some(), polls, "{clients} clients, {rounds} rounds");
+        }
+    }
+
+    #[tokio::test]
     async fn large_or_overlapping_writes_start_no_poll_and_a_poll_ends_by_itself() {
         let poller = Arc::new(Poller::default());
         let mut client = BusyPoll::new(Some(Arc::clone(&poller)));
-        client.received(POLLED_WRITE_BYTES_MAX + 1, true);
-        client.answered();
+        for _ in 0..3 {
+            client.received(POLLED_WRITE_BYTES_MAX + 1, true);
+            client.answered();
+        }
         client.received(100, true);
         client.received(100, false);
         client.answered();
