@@ -11,8 +11,10 @@ mod large_flush;
 pub(crate) mod mapped_files;
 pub(crate) mod mmap;
 mod open_files;
+mod priority;
 pub(crate) mod protect;
 pub mod small_file;
+mod unflushed;
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -22,7 +24,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use flowstone_protocol::Timestamp;
@@ -30,7 +32,10 @@ use rustix::fs::FallocateFlags;
 use rustix::io::{Errno, ReadWriteFlags};
 
 use self::open_files::{OpenFiles, RealFile};
+use self::priority::SMALL_BYTES;
+pub use self::priority::small_writes_come_first;
 use self::protect::{DIR_MODE, FILE_MODE};
+use self::unflushed::FlushKind;
 
 /// How [`Disk::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,13 +113,17 @@ pub trait Disk: Send + Sync + Debug {
     fn open_files_max(&self) -> usize {
         usize::MAX
     }
+    /// Returns for how long large flushes and reads have waited so that small flushes come first, summed over threads.
+    fn yielded(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Locks the file at `path` for this process, creating it if needed. Returns `None` if another process holds the
     /// lock.
     fn lock(&self, path: &Path) -> io::Result<Option<DirLock>>;
 }
 
 /// A file system that can be flushed as a whole.
-pub trait FileSystem: Debug {
+pub trait FileSystem: Send + Sync + Debug {
     /// Makes all files and directories durable. Also waits for all unrelated writes, those of other programs too, so
     /// it is only worth its cost in place of many single flushes.
     fn sync(&self) -> io::Result<()>;
@@ -148,6 +157,18 @@ pub trait DiskFile: Send + Sync + Debug {
         }
     }
 
+    /// Reads like [`DiskFile::read_exact_at`], but a large read from the device lets small flushes come first.
+    fn read_exact_yielding(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
+        self.read_exact_at(buffer, position)
+    }
+
+    /// Returns whether a read of `bytes` belongs on a thread pool even if they are cached, because small writes need
+    /// the caller's thread.
+    fn must_yield(&self, bytes: usize) -> bool {
+        let _ = bytes;
+        false
+    }
+
     /// Reads like [`DiskFile::read_at`], but returns `None` if it would have to wait for the disk.
     fn read_at_nowait(&self, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>>;
 
@@ -173,8 +194,13 @@ pub trait DiskFile: Send + Sync + Debug {
     }
 
     /// Flushes the file: makes its bytes and length durable. After an error it is unknown which of the unflushed bytes
-    /// are durable.
+    /// are durable. A large flush lets small ones come first at the device.
     fn sync_data(&self) -> io::Result<()>;
+
+    /// Flushes like [`DiskFile::sync_data`], and counts as a small flush whatever its size.
+    fn sync_data_first(&self) -> io::Result<()> {
+        self.sync_data()
+    }
 
     /// Memory-maps the first `len` bytes of the file read-only, or copies them if the disk cannot map files. The caller
     /// must not modify or truncate these bytes afterwards: see `mmap.rs`.
@@ -229,7 +255,7 @@ const PARTS_MAX: usize = 1024;
 
 impl DiskFile for RealFile {
     fn write_vectored_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
-        self.note_write_at(position);
+        self.unflushed.note_write(position, parts.iter().map(|part| part.len() as u64).sum());
         self.change(|file| write_parts(file, parts, position))
     }
 
@@ -244,6 +270,29 @@ impl DiskFile for RealFile {
             }
         }
         Ok(read)
+    }
+
+    fn read_exact_yielding(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
+        if (buffer.len() as u64) < SMALL_BYTES || !self.priority.is_in_force() {
+            return self.read_exact_at(buffer, position);
+        }
+        if !self.is_cold_at(position) {
+            if self.read_at_nowait(buffer, position).is_ok_and(|read| read == Some(buffer.len())) {
+                return Ok(());
+            }
+            self.note_miss_at(position);
+        }
+        let mut read = 0;
+        while (buffer.len() - read) as u64 >= SMALL_BYTES {
+            let bytes = self.priority.wait_to_read(buffer.len() - read);
+            self.read_exact_at(&mut buffer[read..read + bytes], position + read as u64)?;
+            read += bytes;
+        }
+        if read == buffer.len() { Ok(()) } else { self.read_exact_at(&mut buffer[read..], position + read as u64) }
+    }
+
+    fn must_yield(&self, bytes: usize) -> bool {
+        bytes as u64 >= SMALL_BYTES && self.has_small_writers()
     }
 
     fn read_at_nowait(&self, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>> {
@@ -296,7 +345,11 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.flush()
+        self.flush(self.unflushed.begin_flush())
+    }
+
+    fn sync_data_first(&self) -> io::Result<()> {
+        self.flush(FlushKind::Small)
     }
 
     fn map(&self, len: u64) -> io::Result<Bytes> {
@@ -405,6 +458,10 @@ impl Disk for RealDisk {
 
     fn open_files_max(&self) -> usize {
         self.open_files.max()
+    }
+
+    fn yielded(&self) -> Duration {
+        self.open_files.yielded()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<DirLock>> {

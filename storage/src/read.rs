@@ -31,8 +31,8 @@ pub enum Read {
     /// The read is complete. Holds the whole record batches that were read. Holds no batches if the read began at the
     /// high watermark.
     Bytes(ReadBytes),
-    /// The bytes are not in the page cache. The variant holds a deferred read, which the caller must run on a thread
-    /// pool.
+    /// The bytes are not in the page cache, or copying them would hold up small writes. The variant holds a deferred
+    /// read, which the caller must run on a thread pool.
     Ticket(ReadTicket),
     /// The segment is offloaded. The caller must load the batches from the archive.
     Archived(Box<ArchivedRead>),
@@ -219,7 +219,7 @@ impl Source {
         position: u64,
         offset: Offset,
     ) -> Result<(), ReadError> {
-        file.read_exact_at(buffer, position).map_err(|source| match source.kind() {
+        file.read_exact_yielding(buffer, position).map_err(|source| match source.kind() {
             io::ErrorKind::UnexpectedEof => self.corrupt(position, offset, "the file ends too early".to_owned()),
             _ => ReadError::Io { path: self.path(), source },
         })
@@ -263,9 +263,10 @@ impl ReadTicket {
     }
 }
 
-/// Reads the byte range `extent` of a segment if it is in the page cache. Otherwise returns a deferred read.
+/// Reads the byte range `extent` of a segment if it is in the page cache. Otherwise returns a deferred read, as
+/// it does for a large range while small writes come first.
 pub(crate) fn read_now(source: Source, extent: Extent) -> Read {
-    if let Some(file) = source.file_now() {
+    if let Some(file) = source.file_now().filter(|file| !file.must_yield(extent.bytes)) {
         let mut buffer = vec![0; extent.bytes];
         if matches!(file.read_at_nowait(&mut buffer, extent.position), Ok(Some(read)) if read == extent.bytes) {
             return Read::Bytes(ReadBytes::of_extent(source.name(), extent, Bytes::from(buffer)));

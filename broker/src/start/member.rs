@@ -222,6 +222,7 @@ impl Starting {
             in_flight_bytes_max: config.storage.in_flight_bytes_max,
             replicas: self.replicas.clone(),
             table: table.clone(),
+            disk: Arc::clone(data_dir.disk()),
             disk_space: disk_space.clone(),
             timings,
             data_dir: config.node.data_dir.clone(),

@@ -7,6 +7,9 @@ use std::ops::Range;
 
 use memmap2::MmapOptions;
 
+use super::priority::{Priority, Rest};
+use super::unflushed::Unflushed;
+
 /// Number of bytes that go to the disk at once. Each piece costs one more flush of the disk's cache.
 const PIECE_BYTES: u64 = 8 << 20;
 /// Smallest amount that is flushed in pieces. It is more than producers usually have waiting for one partition's flush.
@@ -14,20 +17,45 @@ const LARGE_BYTES: u64 = 32 << 20;
 /// Amount after which a flush no longer follows new writes, so that it ends even if they never pause. It is the default
 /// size of a segment.
 const FOLLOWED_BYTES_MAX: u64 = 1 << 30;
+/// The same limit for the rest after the pieces, which is cut only for the sake of small flushes.
+const REST_BYTES_MAX: u64 = 2 * LARGE_BYTES;
 
-/// Flushes `file` in pieces for as long as much of it is unflushed. `take_written` returns the positions that were
-/// written since its last call.
+/// Flushes `file`: in pieces for as long as much of it is unflushed, and then as a whole. Each step waits for its turn at
+/// the device, and is cut to that turn's size.
 ///
-/// The caller must flush the whole file afterwards. The operating system reports a write error only once, so an error
-/// here is a failure of that flush.
-pub(super) fn flush_pieces(file: &File, take_written: impl FnMut() -> Range<u64>) -> io::Result<()> {
-    for piece in pieces(take_written) {
-        // `msync` is the call that flushes a part of a file. The map is never read.
-        let len = (piece.end - piece.start) as usize;
-        let Ok(map) = MmapOptions::new().offset(piece.start).len(len).map_raw_read_only(file) else { break };
-        map.flush()?;
+/// The operating system reports a write error only once, so an error in any piece is a failure of the flush.
+pub(super) fn flush_in_pieces(file: &File, unflushed: &Unflushed, priority: &Priority) -> io::Result<()> {
+    let mut from = unflushed.range().start;
+    'pieces: for piece in pieces(|| unflushed.take()) {
+        from = piece.start;
+        while from < piece.end {
+            let permit = priority.wait_to_flush(&|| Rest { bytes: piece.end - from, was_cut: from > piece.start });
+            let bytes = permit.bytes_max().unwrap_or(piece.end - from);
+            if !flush_part(file, from, bytes)? {
+                break 'pieces;
+            }
+            from += bytes;
+        }
     }
-    Ok(())
+    let rest_from = from;
+    loop {
+        let rest = || Rest { bytes: unflushed.range().end.saturating_sub(from), was_cut: from > rest_from };
+        let permit = priority.wait_to_flush(&rest);
+        match permit.bytes_max() {
+            Some(bytes) if from - rest_from < REST_BYTES_MAX && flush_part(file, from, bytes)? => from += bytes,
+            _ => {
+                unflushed.take();
+                return file.sync_data();
+            }
+        }
+    }
+}
+
+/// Flushes a part of `file`. Returns false if the system cannot do that.
+fn flush_part(file: &File, from: u64, bytes: u64) -> io::Result<bool> {
+    // `msync` is the call that flushes a part of a file. The map is never read.
+    let Ok(map) = MmapOptions::new().offset(from).len(bytes as usize).map_raw_read_only(file) else { return Ok(false) };
+    map.flush().map(|()| true)
 }
 
 /// Asks for more after each amount. On a slow disk the file has grown meanwhile, and the caller's flush would send all

@@ -4,19 +4,26 @@
 //! The operating system reports a write error only to descriptors that were open when it occurred. So a file with
 //! unflushed writes is closed only as a last resort, and is flushed first.
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
 
-use super::large_flush::flush_pieces;
+use super::large_flush::flush_in_pieces;
+use super::priority::Priority;
+use super::unflushed::{FlushKind, Unflushed};
 
 /// Maximum number of files that are flushed at once so that they can be closed.
 const CLOSING_FLUSHES_MAX: usize = 8;
+/// Number of bytes after a miss of the page cache that count as cold.
+const COLD_BYTES: u64 = 64 << 20;
 
 /// Tracks the files of one disk, and limits how many of them have an open descriptor.
 #[derive(Debug)]
@@ -32,6 +39,8 @@ pub(super) struct OpenFiles {
     /// All live file handles, with or without an open descriptor. Locked only while files are registered or closed, and
     /// never while waiting for the disk.
     files: Mutex<Vec<Weak<RealFile>>>,
+    /// The order of the work at each device, by its number. The journal and an archive may have their own.
+    priorities: Mutex<BTreeMap<u64, Arc<Priority>>>,
 }
 
 impl OpenFiles {
@@ -42,6 +51,7 @@ impl OpenFiles {
             close_files_at: AtomicUsize::new(open_files_max),
             clock: AtomicU64::new(0),
             files: Mutex::default(),
+            priorities: Mutex::default(),
         }
     }
 
@@ -54,8 +64,15 @@ impl OpenFiles {
         self.open_files_max
     }
 
+    /// See [`Disk::yielded`](super::Disk::yielded).
+    pub(super) fn yielded(&self) -> Duration {
+        lock(&self.priorities).values().map(|priority| priority.yielded()).sum()
+    }
+
     /// Takes over a file that was just opened at `path`.
     pub(super) fn add(self: &Arc<Self>, file: File, path: &Path, writable: bool) -> Arc<RealFile> {
+        let device = file.metadata().map_or(0, |metadata| metadata.dev());
+        let priority = Arc::clone(lock(&self.priorities).entry(device).or_default());
         let file = Arc::new(RealFile {
             path: path.to_owned(),
             writable,
@@ -63,8 +80,9 @@ impl OpenFiles {
             open_files: Arc::clone(self),
             last_use: AtomicU64::new(self.clock.fetch_add(1, Ordering::Relaxed)),
             dirty: AtomicBool::new(false),
-            written_from: AtomicU64::new(u64::MAX),
-            written_last: AtomicU64::new(0),
+            unflushed: Unflushed::default(),
+            priority,
+            missed_at: AtomicU64::new(u64::MAX),
             descriptor: Mutex::new(Descriptor { file: Some(Arc::new(file)), closing_flush: None }),
         });
         self.open.fetch_add(1, Ordering::Relaxed);
@@ -148,10 +166,10 @@ pub(super) struct RealFile {
     last_use: AtomicU64,
     /// Whether the file has unflushed writes.
     dirty: AtomicBool,
-    /// Lowest position that was written since a flush last looked. Only the speed of a flush depends on it.
-    written_from: AtomicU64,
-    /// Position of the latest write.
-    written_last: AtomicU64,
+    pub(super) unflushed: Unflushed,
+    pub(super) priority: Arc<Priority>,
+    /// Position of the latest large read that missed the page cache; `u64::MAX` if there was none.
+    missed_at: AtomicU64,
     /// Not locked during reads, writes and the user's flushes.
     descriptor: Mutex<Descriptor>,
 }
@@ -195,9 +213,19 @@ impl RealFile {
         Ok(file)
     }
 
-    pub(super) fn note_write_at(&self, position: u64) {
-        self.written_from.fetch_min(position, Ordering::Relaxed);
-        self.written_last.store(position, Ordering::Relaxed);
+    /// Returns whether a read at `position` follows one that missed the page cache. It may then find its bytes cached
+    /// only because the system reads ahead, and cause more of that.
+    pub(super) fn is_cold_at(&self, position: u64) -> bool {
+        position.checked_sub(self.missed_at.load(Ordering::Relaxed)).is_some_and(|after| after < COLD_BYTES)
+    }
+
+    pub(super) fn note_miss_at(&self, position: u64) {
+        self.missed_at.store(position, Ordering::Relaxed);
+    }
+
+    /// Returns whether small flushes come first at any device of the file's disk.
+    pub(super) fn has_small_writers(&self) -> bool {
+        lock(&self.open_files.priorities).values().any(|priority| priority.is_in_force())
     }
 
     /// Runs an operation that modifies the file, and marks the file as having unflushed writes.
@@ -212,7 +240,7 @@ impl RealFile {
     }
 
     /// Makes the file's bytes and length durable.
-    pub(super) fn flush(&self) -> io::Result<()> {
+    pub(super) fn flush(&self, kind: FlushKind) -> io::Result<()> {
         let open = {
             let mut descriptor = lock(&self.descriptor);
             if descriptor.take_closing_flush()? && !self.dirty.load(Ordering::Acquire) {
@@ -227,15 +255,19 @@ impl RealFile {
         lock(&self.descriptor).take_closing_flush()?;
         // Clear it first: a write during the flush may not be covered, and sets it again.
         self.dirty.store(false, Ordering::Release);
-        self.flush_written(&file).inspect_err(|_| self.dirty.store(true, Ordering::Release))
+        self.flush_written(&file, kind).inspect_err(|_| self.dirty.store(true, Ordering::Release))
     }
 
-    fn flush_written(&self, file: &File) -> io::Result<()> {
-        flush_pieces(file, || {
-            let from = self.written_from.swap(u64::MAX, Ordering::Relaxed);
-            from..self.written_last.load(Ordering::Relaxed)
-        })?;
-        file.sync_data()
+    fn flush_written(&self, file: &File, kind: FlushKind) -> io::Result<()> {
+        let whole = || {
+            self.unflushed.take();
+            file.sync_data()
+        };
+        match kind {
+            FlushKind::Small => self.priority.flush_first(whole),
+            FlushKind::Bulk => flush_in_pieces(file, &self.unflushed, &self.priority),
+            FlushKind::Other => whole(),
+        }
     }
 
     /// Closes the file unless it is in use, and returns whether it did.
@@ -245,8 +277,9 @@ impl RealFile {
         let Some(file) = descriptor.file.take_if(|file| Arc::strong_count(file) == 1) else { return false };
         // The lock is held during the flush, so that the user's next flush waits for its result.
         if self.dirty.swap(false, Ordering::AcqRel) && !matches!(descriptor.closing_flush, Some(Err(_))) {
-            let flushed = self.flush_written(&file).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO));
-            descriptor.closing_flush = Some(flushed);
+            // The caller may be a shard, so this flush waits for no turn.
+            let flushed = flush_in_pieces(&file, &self.unflushed, &Priority::default());
+            descriptor.closing_flush = Some(flushed.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO)));
         }
         self.open_files.open.fetch_sub(1, Ordering::Relaxed);
         true
@@ -315,6 +348,27 @@ mod tests {
         let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
         let files = unflushed_files(&disk, dir.path());
         assert_eq!(files[0].read_at_nowait(&mut [0], 0).expect("no error"), None);
+    }
+
+    #[test]
+    fn large_flush_ends_and_cut_read_keeps_its_bytes_while_they_yield() {
+        let (disk, dir) = (RealDisk::new(OPEN_MAX), tempfile::tempdir().expect("a folder"));
+        let path = dir.path().join("segment");
+        let file = disk.open_files.add(File::create_new(&path).expect("created"), &path, true);
+        let written: Vec<u8> = (0..3_000_000_u32).map(|number| (number % 251) as u8).collect();
+        assert!(!file.must_yield(written.len()));
+        file.priority.keep_in_force();
+        file.priority.flush_first(|| ());
+        assert!(file.must_yield(written.len()) && !file.must_yield(1_000));
+        file.write_at(&written, 5).expect("written");
+        file.sync_data().expect("flushed");
+        assert!(file.unflushed.range().is_empty());
+        file.note_miss_at(5);
+        assert_eq!([4, 5, 4 + COLD_BYTES, 5 + COLD_BYTES].map(|at| file.is_cold_at(at)), [false, true, true, false]);
+        let mut read = vec![0; written.len()];
+        file.read_exact_yielding(&mut read, 5).expect("read");
+        assert!(read == written);
+        assert_eq!(file.read_exact_yielding(&mut read, 6).map_err(|it| it.kind()), Err(io::ErrorKind::UnexpectedEof));
     }
 
     #[test]

@@ -364,7 +364,7 @@ impl BatchReader {
     fn read(&mut self, at: u64, count: u64) -> io::Result<()> {
         self.window.resize(usize::try_from(count).map_err(io::Error::other)?, 0);
         self.window_at = at;
-        let read = self.file.read_exact_at(&mut self.window, at);
+        let read = self.file.read_exact_yielding(&mut self.window, at);
         if read.is_err() {
             self.window.clear();
         }

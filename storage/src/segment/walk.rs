@@ -132,7 +132,7 @@ impl Walker {
             // The caller has checked this against the file's length, which limits the memory.
             self.window.resize(usize::try_from(want).map_err(io::Error::other)?, 0);
             self.window_at = at;
-            if let Err(error) = self.file.read_exact_at(&mut self.window, at) {
+            if let Err(error) = self.file.read_exact_yielding(&mut self.window, at) {
                 self.window.clear();
                 return Err(error);
             }

@@ -1,5 +1,7 @@
 //! The byte stream of one connection: plain TCP, TLS over TCP, a Unix socket, or a pipe in memory.
 
+mod slices;
+
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
@@ -8,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
+use self::slices::{first_slice, must_share, spend_budget};
 use super::send_file;
 
 /// Maximum number of encrypted bytes that are read from the socket with one system call.
@@ -50,7 +53,8 @@ macro_rules! write_to {
 
 impl AsyncRead for ByteStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
+        let filled = buf.filled().len();
+        let read = match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
             Self::Local(stream) => Pin::new(stream).poll_read(cx, buf),
             Self::Pipe(stream) => Pin::new(stream).poll_read(cx, buf),
@@ -60,7 +64,12 @@ impl AsyncRead for ByteStream {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
                 read => Poll::Ready(read),
             },
+        };
+        let bytes = buf.filled().len() - filled;
+        if must_share(bytes) {
+            spend_budget(cx, bytes);
         }
+        read
     }
 }
 
@@ -74,12 +83,18 @@ impl AsyncWrite for ByteStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
+        let slice = must_share(bufs.iter().map(|part| part.len()).sum()).then(|| first_slice(bufs));
+        let bufs = slice.as_deref().unwrap_or(bufs);
+        let written = ready!(match self.get_mut() {
             Self::Plain(socket) => send_file::poll_write_parts(socket, cx, bufs),
             Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Self::Local(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Self::Pipe(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+        })?;
+        if slice.is_some() {
+            spend_budget(cx, written);
         }
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {

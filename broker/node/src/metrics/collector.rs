@@ -13,6 +13,7 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::upgrade;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_replication::{Health, ReplicaStatus, Role, Shards};
+use flowstone_storage::Disk;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -65,6 +66,7 @@ pub struct BrokerCollector {
     pub in_flight_bytes_max: usize,
     pub replicas: LocalReplicas,
     pub table: Published<MetadataTable>,
+    pub disk: Arc<dyn Disk>,
     pub disk_space: DiskSpace,
     pub timings: watch::Receiver<Timings>,
     pub data_dir: PathBuf,
@@ -220,6 +222,8 @@ impl BrokerCollector {
     }
 
     fn encode_disk(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Time that large flushes and reads have waited so that small flushes come first";
+        counters(encoder, &[("disk_yielded", help, Some(Unit::Seconds), self.disk.yielded().as_secs_f64())])?;
         let set_aside = SetAside::count(&self.data_dir);
         gauges(
             encoder,
