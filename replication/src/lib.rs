@@ -70,6 +70,7 @@ pub use shard::poll_backoff::{POLLED_WRITE_BYTES_MAX, PollBackoff};
 pub use shard::wall_clock::{ClockJump, WallClock};
 pub use shards::{ManualShards, Shards};
 pub use state_machine::{Admission, Commanded, Machine, MachineBody, MachineEntry};
+pub use status_cell::LeaderOffsets;
 pub use transport::{GroupMessage, NoPeers, PeerTransport, PullAnswer, PullRequest, PullWhat};
-pub use workers::{JobKind, Workers};
+pub use workers::{JobKind, NextStage, StagedJob, Workers};
 pub use writers::{Copied, WritersAnswer, WritersRequest};

@@ -4,17 +4,20 @@
 use std::fmt::Debug;
 use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Instant;
 
-use flowstone_storage::FlushPool;
 use flowstone_storage::flush::Job;
+use flowstone_storage::{FlushPool, OVERLAPPING_FLUSHES_MAX};
 
 /// Kind of a background job. A job must never be delayed by jobs of another kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum JobKind {
     /// Flushes of logs and hard-state files. Acknowledgements that require durability wait for these jobs.
     Flush,
-    /// Flushes of the journal, one at a time. Each stands for the flushes of many logs.
+    /// Flushes of logs that have much to write. They may have to wait for their turn at the disk.
+    LargeFlush,
+    /// Flushes of the journal. Each stands for the flushes of many logs.
     Journal,
     /// Reads of old data from the disk.
     Read,
@@ -24,11 +27,29 @@ pub enum JobKind {
     Clean,
 }
 
+/// A job of the kind [`JobKind::Journal`] that runs in stages. Each call does one stage. A thread runs them without a
+/// break, and the simulator lets other things happen between them.
+pub type StagedJob = Box<dyn FnMut() -> NextStage + Send>;
+
+/// What follows a stage of a [`StagedJob`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NextStage {
+    /// A stage that must not begin before this time, and does not wait for the disk.
+    At(Instant),
+    /// A stage that waits for the disk.
+    Disk,
+    /// The job is done.
+    End,
+}
+
 /// Runs blocking jobs outside a shard's thread, and provides the shard's monotonic clock.
 pub trait Workers: Debug + Send + Sync + 'static {
     /// Runs a job once, in parallel to the shard. Jobs may complete in any order. Each job reports its completion
     /// itself.
     fn submit(&self, kind: JobKind, job: Job);
+
+    /// Runs the stages of a job one after another, in parallel to the shard.
+    fn submit_stages(self: Arc<Self>, job: StagedJob);
 
     /// Returns the current monotonic time.
     fn now(&self) -> Instant;
@@ -38,6 +59,7 @@ pub trait Workers: Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct ThreadPools {
     flush: FlushPool,
+    large_flush: FlushPool,
     journal: FlushPool,
     read: FlushPool,
     work: FlushPool,
@@ -48,7 +70,9 @@ impl ThreadPools {
     pub(crate) fn start(flush: usize, read: usize, work: usize) -> std::io::Result<Self> {
         Ok(Self {
             flush: FlushPool::new("flush", flush)?,
-            journal: FlushPool::new("journal", 1)?,
+            large_flush: FlushPool::new("bulk", flush)?,
+            // One more thread waits for the time of the next flush.
+            journal: FlushPool::new("journal", OVERLAPPING_FLUSHES_MAX + 1)?,
             read: FlushPool::new("read", read)?,
             work: FlushPool::new("work", work)?,
             clean: FlushPool::new("clean", 1)?,
@@ -60,12 +84,26 @@ impl Workers for ThreadPools {
     fn submit(&self, kind: JobKind, job: Job) {
         let pool = match kind {
             JobKind::Flush => &self.flush,
+            JobKind::LargeFlush => &self.large_flush,
             JobKind::Journal => &self.journal,
             JobKind::Read => &self.read,
             JobKind::Work => &self.work,
             JobKind::Clean => &self.clean,
         };
         pool.submit(Box::new(move || run_or_stop(job)));
+    }
+
+    fn submit_stages(self: Arc<Self>, mut job: StagedJob) {
+        let all_stages = move || {
+            loop {
+                match job() {
+                    NextStage::At(time) => std::thread::sleep(time.saturating_duration_since(Instant::now())),
+                    NextStage::Disk => {}
+                    NextStage::End => return,
+                }
+            }
+        };
+        self.submit(JobKind::Journal, Box::new(all_stages));
     }
 
     fn now(&self) -> Instant {

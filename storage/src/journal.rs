@@ -18,6 +18,8 @@
 //! | `key.rs` | ties entries to one state of a log |
 //! | `segment.rs` | a segment of which the journal has bytes |
 //! | `files.rs` | the journal's files, and which segments must be flushed before each is used again |
+//! | `place.rs` | the folder of the files: in the data directory, or on another disk |
+//! | `flush.rs` | one flush of the journal |
 //! | `upkeep.rs` | creates files and flushes segments, in the background |
 //! | `renewal.rs` | replaces all files, after a key was erased |
 //! | `replay.rs` | writes entries into their segments again |
@@ -25,7 +27,9 @@
 mod admission;
 pub(crate) mod entry;
 mod files;
+pub(crate) mod flush;
 pub(crate) mod key;
+pub(crate) mod place;
 mod renewal;
 mod replay;
 pub(crate) mod segment;
@@ -33,16 +37,18 @@ mod upkeep;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use flowstone_protocol::TopicPartition;
 
 use self::admission::Admission;
 pub(crate) use self::admission::SmallFlush;
 use self::entry::{Entry, SegmentId};
-use self::files::{FILES_MAX, Files, Room};
+pub(crate) use self::files::NoRoom;
+use self::files::{FILES_MAX, Files};
 use self::key::{Key, Keys};
+use self::place::Place;
 use self::segment::JournaledSegment;
 use crate::disk::Disk;
 use crate::error::StorageError;
@@ -51,6 +57,9 @@ use crate::testing::injected_bugs::{Bug, is_injected};
 /// Size of the largest flush that uses the journal. Larger ones gain little from sharing a flush, and would be written
 /// twice.
 pub const ENTRY_BYTES_MAX: u64 = 64 << 10;
+
+/// Maximum number of flushes of the journal that should run at once. Each has a file to itself.
+pub const OVERLAPPING_FLUSHES_MAX: usize = 4;
 
 /// A journal takes at most this part of its file system.
 const DISK_PARTS: u64 = 32;
@@ -71,6 +80,8 @@ pub struct JournalConfig {
 pub struct JournalMetrics {
     /// Number of flushes of the journal.
     pub flushes: u64,
+    /// Number of these flushes that began while another one was running.
+    pub overlaps: u64,
     /// Number of log flushes that these flushes replaced.
     pub entries: u64,
     /// Number of small log flushes for which the journal had no room.
@@ -91,10 +102,12 @@ pub struct Journal {
     disk: Arc<dyn Disk>,
     /// Path of the data directory.
     root: PathBuf,
+    /// The folder of the files. Changed only under `upkeep`, and never locked while waiting for the disk.
+    place: Mutex<Place>,
     /// Never locked while waiting for the disk.
     state: Mutex<State>,
-    /// Buffer for the entries of one flush. Locked during that flush, so that there is one at a time.
-    writing: Mutex<Vec<u8>>,
+    /// See [`Self::set_slow`].
+    is_slow: AtomicBool,
     /// Locked while files are created, replayed or removed. Taken before `state`.
     upkeep: Mutex<()>,
     /// Each segment that is held open for its flush has a clone.
@@ -106,8 +119,6 @@ struct State {
     files: Files,
     admission: Admission,
     keys: Keys,
-    /// The data directory's manifest that keeps older releases out, until it is durable.
-    manifest_due: Option<Bytes>,
     is_upkeep_running: bool,
     metrics: JournalMetrics,
 }
@@ -129,12 +140,13 @@ impl Append {
 impl Journal {
     /// Opens the journal of the data directory `root`, and writes the entries that a crash has left into their
     /// segments. A replica for which that fails keeps its entries: see [`Self::settle`].
-    pub(crate) fn open(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, root: &Path, place: Place) -> Result<Self, StorageError> {
         let journal = Self {
             disk,
             root: root.to_owned(),
+            place: Mutex::new(place),
             state: Mutex::default(),
-            writing: Mutex::default(),
+            is_slow: AtomicBool::new(false),
             upkeep: Mutex::default(),
             open_segments: Arc::default(),
         };
@@ -142,13 +154,12 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Lets logs use the journal. `manifest_due` replaces the data directory's manifest before the first file is made.
-    pub(crate) fn enable(&self, config: JournalConfig, manifest_due: Option<Bytes>) {
-        let bytes = bytes_on(self.disk.total_bytes(&self.root), config.bytes_max);
+    /// Lets logs use the journal.
+    pub(crate) fn enable(&self, config: JournalConfig) {
+        let bytes = self.size_up_to(config.bytes_max);
         let mut state = self.state();
         state.files.set_file_bytes(bytes / FILES_MAX as u64);
         state.keys = Keys::new(config.seed);
-        state.manifest_due = manifest_due;
     }
 
     /// Returns the journal's metrics.
@@ -188,9 +199,22 @@ impl Journal {
 
     /// Stops using the journal, and removes the files that have no entries to keep. Close the logs first.
     pub fn close(&self) {
-        let (_writing, _upkeep) = (lock(&self.writing), lock(&self.upkeep));
+        let _upkeep = lock(&self.upkeep);
         let unneeded = self.state().files.close();
         unneeded.into_iter().for_each(|number| self.remove_file(number));
+        self.leave_place();
+    }
+
+    /// Sets whether flushes take so long that a log's small flush should begin before its previous one has ended. On a
+    /// fast disk that only costs processor time.
+    pub fn set_slow(&self, is_slow: bool) {
+        if self.is_slow() != is_slow {
+            self.is_slow.store(is_slow, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        self.is_slow.load(Ordering::Relaxed)
     }
 
     /// Returns whether a flush should use the journal.
@@ -205,7 +229,7 @@ impl Journal {
             admission.note_crowded();
         }
         let has_room = files.has_room() && !is_crowded;
-        metrics.refusals += u64::from(!has_room);
+        metrics.refusals += u64::from(!has_room && !flush.can_wait);
         has_room
     }
 
@@ -217,56 +241,6 @@ impl Journal {
         Arc::new(JournaledSegment::new(id, flushed_to, &self.open_segments))
     }
 
-    /// Writes `appends` and flushes them. Returns how many of them are durable, counted from the first. The segments of
-    /// the others must be flushed themselves.
-    pub(crate) fn write(&self, appends: &[&Append]) -> usize {
-        let mut buffer = lock(&self.writing);
-        let mut durable = 0;
-        while let Some(first) = appends.get(durable) {
-            let Some(room) = self.state().files.room_for(first.entry().stored_bytes()) else { break };
-            buffer.clear();
-            let fits = |append: &&&Append| {
-                let fits = buffer.len() as u64 + append.entry().stored_bytes() <= room.bytes;
-                if fits {
-                    append.entry().encode(&mut buffer);
-                }
-                fits
-            };
-            let count = appends[durable..].iter().take_while(fits).count();
-            if !self.write_to(&room, &buffer, &appends[durable..durable + count]) {
-                break;
-            }
-            durable += count;
-        }
-        buffer.clear();
-        buffer.shrink_to(16 * ENTRY_BYTES_MAX as usize);
-        self.state().metrics.refusals += (appends.len() - durable) as u64;
-        durable
-    }
-
-    /// Writes and flushes `entries`, the encoded `appends`. Returns whether they are durable.
-    fn write_to(&self, room: &Room, entries: &[u8], appends: &[&Append]) -> bool {
-        let flushed = room.file.write_at(entries, room.position).and_then(|()| room.file.sync_data());
-        if let Err(error) = flushed
-            && !is_injected(Bug::IgnoreFailedJournal)
-        {
-            tracing::warn!(
-                path = %self.file_path(room.number).display(), %error,
-                "cannot write to the journal: the waiting logs are flushed one by one, and another file is used"
-            );
-            let mut state = self.state();
-            state.files.abandon_current();
-            state.metrics.failures += 1;
-            return false;
-        }
-        let mut state = self.state();
-        let ends = appends.iter().map(|append| (&append.segment, append.entry().end()));
-        state.files.written(entries.len() as u64, ends);
-        state.metrics.flushes += 1;
-        state.metrics.entries += appends.len() as u64;
-        true
-    }
-
     fn remove_file(&self, number: u64) {
         let path = self.file_path(number);
         // A file that stays, or comes back after a power failure, has only entries that do no harm.
@@ -275,10 +249,6 @@ impl Journal {
         {
             tracing::warn!(path = %path.display(), %error, "cannot remove a journal file; the next start tries again");
         }
-    }
-
-    fn dir(&self) -> PathBuf {
-        self.root.join(crate::data_dir::layout::JOURNAL_NAME)
     }
 
     fn file_path(&self, number: u64) -> PathBuf {

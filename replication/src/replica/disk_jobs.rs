@@ -14,10 +14,7 @@ impl<M: Machine> Replica<M> {
     /// a pending checkpoint once all its log entries are flushed.
     pub(super) fn order_disk_jobs(&mut self, fx: &mut Effects<M>) {
         let is_wanted = self.flushes.is_wanted() || self.checkpoints.wait_for_flush() || self.is_flush_waited_for();
-        if is_wanted
-            && !self.flushes.is_in_flight()
-            && let Some(job) = self.raft.log_mut().flush_job()
-        {
+        if is_wanted && let Some(job) = self.raft.log_mut().flush_job() {
             fx.flush = Some(FlushOrder { job, bytes: self.flushes.begin(self.raft.ticks()) });
         }
         if self.flushes.is_requested() && !self.is_dirty() {
@@ -41,7 +38,8 @@ impl<M: Machine> Replica<M> {
     pub(super) fn on_flushed(&mut self, done: FlushDone, fx: &mut Effects<M>) -> Result<(), Ended> {
         let flushed = self.raft.log_mut().flush_done(done);
         let counts = flushed.is_ok() || is_injected(Bug::IgnoreFailedFlush);
-        self.flushes.end(counts);
+        let running = self.log().running_flushes();
+        self.flushes.end(running, counts);
         if !counts {
             flushed?;
         }
@@ -51,7 +49,10 @@ impl<M: Machine> Replica<M> {
 
     /// Captures the replica's current state for a checkpoint, if one is due.
     pub(super) fn take_checkpoint(&mut self) {
-        if !self.checkpoints.is_due(self.config.checkpoint_entries, self.config.checkpoint_bytes) {
+        // A large state is written less often, so that it stays a small part of the writes.
+        let factor = (self.log().checkpoint().machine.len() as u64 >> 20).clamp(1, 8);
+        if !self.checkpoints.is_due(self.config.checkpoint_entries, self.config.checkpoint_bytes.saturating_mul(factor))
+        {
             return;
         }
         let (log_start, flushed) = (self.log().log_start(), self.log().flushed_index());

@@ -11,13 +11,9 @@ use crate::effects::Event;
 use crate::port::{Message, SlotKey};
 use crate::replica::SLOW_FLUSH_TICKS;
 use crate::request::FlushMode;
-use crate::shard::journal_queue::Flushes;
+use crate::shard::journal_queue::{Flushes, SLOW_FLUSH};
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
-
-/// Average flush time above which a shard stops flushing logs on its own thread, and runs every log flush on the thread
-/// pool.
-const INLINE_FLUSH_TIME_MAX: Duration = Duration::from_micros(500);
 
 impl<M: Machine> Shard<M> {
     fn note_flush_time(&mut self, slot: SlotKey, took: Duration) {
@@ -32,6 +28,7 @@ impl<M: Machine> Shard<M> {
             self.port.counters.disk_is_slow(self.now);
         }
         self.flushes.average_time = (self.flushes.average_time * 7 + took) / 8;
+        self.shared.data_dir.journal().set_slow(self.flushes.average_time >= SLOW_FLUSH);
     }
 
     pub(super) fn on_flushed(&mut self, slot: SlotKey, done: FlushDone, took: Duration) {
@@ -65,8 +62,10 @@ impl<M: Machine> Shard<M> {
                 false => self.flush_in_pool(slot, order.job),
             }
         }
-        if !small.is_empty() && self.journal.add(&self.port, small) {
-            self.journal.submit();
+        if !small.is_empty()
+            && let Some(flusher) = self.journal.add(&self.port, small)
+        {
+            flusher.submit();
         }
         self.send_messages();
         self.send_answers();
@@ -81,14 +80,14 @@ impl<M: Machine> Shard<M> {
         let bytes_max = self.shared.config.inline_flush_bytes_max;
         matches!(&self.flushes.requested[..], [(_, order)] if order.bytes <= bytes_max && bytes_max > 0)
             && self.flushes.in_flight == 0
-            && self.flushes.average_time < INLINE_FLUSH_TIME_MAX
+            && self.flushes.average_time < SLOW_FLUSH
             && self.port.inbox.is_empty()
     }
 
     fn flush_in_pool(&self, slot: SlotKey, job: FlushJob) {
         let (port, workers) = (Arc::clone(&self.port), Arc::clone(&self.shared.workers));
         self.shared.workers.submit(
-            JobKind::Flush,
+            if job.is_large() { JobKind::LargeFlush } else { JobKind::Flush },
             Box::new(move || {
                 let began = workers.now();
                 let done = job.run();
@@ -103,14 +102,14 @@ impl<M: Machine> Shard<M> {
     ///
     /// If the disk suddenly hangs, this flush blocks the whole shard. The shard then sends no heartbeats, so other
     /// brokers take over its partitions after an election timeout. Later flushes run on the pool, because one hung
-    /// flush keeps the average flush time far above [`INLINE_FLUSH_TIME_MAX`] even after dozens of fast flushes.
+    /// flush keeps the average flush time far above [`SLOW_FLUSH`] even after dozens of fast flushes.
     fn flush_inline(&mut self) {
         let Some((key, order)) = self.flushes.requested.pop() else { return };
         if order.job.is_for_journal() {
             self.flushes.in_flight += 1;
             // The result comes through the inbox, like that of a flush which another thread has taken along.
-            if self.journal.add(&self.port, vec![(key, order.job)]) {
-                self.blocking(|| self.journal.run());
+            if let Some(flusher) = self.journal.add(&self.port, vec![(key, order.job)]) {
+                self.blocking(|| flusher.begin_here());
             }
             return;
         }

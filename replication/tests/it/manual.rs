@@ -1,10 +1,10 @@
 //! [`Jobs`]: queues the background jobs of shards, and runs them only when a test asks for that.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use flowstone_replication::{JobKind, Workers};
+use flowstone_replication::{JobKind, NextStage, StagedJob, Workers};
 use flowstone_storage::flush::Job;
 
 /// Queue of background jobs that run only when the test asks for it. Also holds a clock that the test sets by hand.
@@ -56,6 +56,16 @@ impl Jobs {
 impl Workers for Jobs {
     fn submit(&self, kind: JobKind, job: Job) {
         self.waiting.lock().unwrap().push_back((kind, job));
+    }
+
+    fn submit_stages(self: Arc<Self>, mut job: StagedJob) {
+        let jobs = Arc::clone(&self);
+        let stage = move || {
+            if job() != NextStage::End {
+                jobs.submit_stages(job);
+            }
+        };
+        self.submit(JobKind::Journal, Box::new(stage));
     }
 
     fn now(&self) -> Instant {

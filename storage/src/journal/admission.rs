@@ -18,6 +18,10 @@ const REFUSALS_PER_EARLY_FLUSH: u32 = 16;
 pub(crate) struct SmallFlush {
     pub(crate) replica: ReplicaId,
     pub(crate) bytes: u64,
+    /// Whether the log's writers wait behind its running flushes on a slow disk. Only the journal's flushes overlap.
+    pub(crate) is_pressed: bool,
+    /// Whether a flush of the log is running. Without the journal, this one begins when that has ended.
+    pub(crate) can_wait: bool,
     /// Whether the journal already holds the segment's file open.
     pub(crate) is_held: bool,
     /// Disk space that must stay free.
@@ -41,9 +45,10 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// Returns whether other logs write too. A log that writes alone is flushed faster by itself.
+    /// Returns whether other logs or writers write too. A single writer's log is flushed faster by itself.
     pub(super) fn is_shared(&mut self, flush: SmallFlush) -> bool {
         let in_a_row = match self.latest {
+            _ if flush.is_pressed => 1,
             None => ALONE_AFTER,
             Some((replica, count)) if replica == flush.replica => (count + 1).min(ALONE_AFTER),
             Some(_) => 1,
@@ -83,8 +88,12 @@ impl Admission {
 mod tests {
     use super::*;
 
+    fn flush(id: u64) -> SmallFlush {
+        let replica = ReplicaId::new(id);
+        SmallFlush { replica, bytes: 100, is_pressed: false, can_wait: false, is_held: false, headroom_bytes: 0 }
+    }
+
     fn shared(admission: &mut Admission, replicas: impl IntoIterator<Item = u64>) -> usize {
-        let flush = |id| SmallFlush { replica: ReplicaId::new(id), bytes: 100, is_held: false, headroom_bytes: 0 };
         replicas.into_iter().filter(|&id| admission.is_shared(flush(id))).count()
     }
 
@@ -93,6 +102,14 @@ mod tests {
         let mut admission = Admission::default();
         assert_eq!(shared(&mut admission, [1; 1_000]), 0);
         assert!(!admission.may_create_file());
+    }
+
+    #[test]
+    fn single_log_shares_while_its_writers_wait_for_each_other() {
+        let mut admission = Admission::default();
+        assert!((0..100).all(|_| admission.is_shared(SmallFlush { is_pressed: true, ..flush(1) })));
+        assert!(admission.may_create_file());
+        assert_eq!(shared(&mut admission, [1; 100]), ALONE_AFTER as usize - 2);
     }
 
     #[test]

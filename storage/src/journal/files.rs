@@ -3,25 +3,27 @@
 //!
 //! ```text
 //!  free -> current -> closed -> closed -> closed -> free
-//!                                           ^ its segments are flushed while the current file fills
+//!                                           ^ its segments are flushed while the third file after it fills
 //! ```
-//! The later a segment is flushed, the more entries that flush covers. The pace follows the writes: when a third of the
-//! current file is written, a third of those segments is flushed.
+//! The later a segment is flushed, the more entries that flush covers. The pace follows the writes: when a third of a
+//! file's size is written, a third of those segments is flushed.
+//!
+//! Each running flush has a current file to itself. So several files are current once flushes have overlapped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flowstone_protocol::TopicPartition;
 
-use super::ENTRY_BYTES_MAX;
 use super::entry::SegmentId;
 use super::segment::JournaledSegment;
+use super::{ENTRY_BYTES_MAX, OVERLAPPING_FLUSHES_MAX};
 use crate::disk::DiskFile;
 use crate::testing::injected_bugs::{Bug, is_injected};
 
-/// Maximum number of files. Five are enough while the flushes of segments keep up.
+/// Maximum number of files. Five are enough while the flushes of segments keep up, and no flushes overlap.
 pub(super) const FILES_MAX: usize = 8;
-/// The segments of a file are flushed while the file that begins this many files later fills.
+/// The segments of a file are flushed once this many times its size has been written since its last entry.
 const FLUSHED_AFTER_FILES: u64 = 3;
 
 #[derive(Debug, Default)]
@@ -34,8 +36,10 @@ pub(super) struct Files {
     /// Numbers of the files that are neither needed nor fit to be used again.
     spoiled: Vec<u64>,
     next_number: u64,
-    /// Number of times that a file became the current one.
-    turns: u64,
+    /// Bytes that were written to all files, with the unused ends of full ones.
+    progress: u64,
+    /// Whether a flush had to wait because each current file had one running.
+    lacks_file: bool,
     reuses: u64,
 }
 
@@ -51,14 +55,22 @@ struct UsedFile {
     number: u64,
     /// `None` if the file must not be written again.
     file: Option<Arc<dyn DiskFile>>,
-    /// Value of `Files::turns` while this is the current file.
-    turn: u64,
+    /// Value of `Files::progress` when the file was last written, or found full.
+    written_at: u64,
     is_current: bool,
+    /// Whether a flush is writing to it.
+    is_claimed: bool,
     end: u64,
     /// The segments that may still need entries of this file.
     needs: BTreeMap<SegmentId, Need>,
     /// Number of segments that had entries when the file was last written.
     segments: usize,
+}
+
+impl UsedFile {
+    fn closed(number: u64, end: u64, needs: BTreeMap<SegmentId, Need>) -> Self {
+        Self { number, file: None, written_at: 0, is_current: false, is_claimed: false, end, needs, segments: 0 }
+    }
 }
 
 /// A segment that needs a file until it is flushed up to `end`.
@@ -76,13 +88,23 @@ impl Need {
     }
 }
 
-/// The unwritten part of the current file.
+/// The unwritten part of a current file.
 #[derive(Debug)]
 pub(super) struct Room {
     pub(super) number: u64,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) position: u64,
     pub(super) bytes: u64,
+    /// Whether another flush was running when this room was claimed.
+    pub(super) overlaps: bool,
+}
+
+/// Why a flush gets no room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoRoom {
+    /// Running flushes have all the files with room.
+    Busy,
+    Full,
 }
 
 impl Files {
@@ -107,53 +129,78 @@ impl Files {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.current().is_some() || !self.free.is_empty()
+        self.current().next().is_some() || !self.free.is_empty()
     }
 
-    /// Returns the place for an entry of `bytes`, and begins another file if the current one is too full for it.
-    pub(super) fn room_for(&mut self, bytes: u64) -> Option<Room> {
-        if self.current().is_none_or(|current| current.end + bytes > self.file_bytes) {
-            self.used.iter_mut().for_each(|file| file.is_current = false);
-            let FreeFile { number, file, is_new } = self.free.pop_if(|_| bytes <= self.file_bytes)?;
-            self.turns += 1;
+    /// Claims the oldest current file that has no running flush and room for an entry of `bytes`. Closes those that are
+    /// too full, and begins another file if none is left.
+    pub(super) fn claim(&mut self, bytes: u64) -> Result<Room, NoRoom> {
+        let is_idle = |file: &UsedFile| file.is_current && (!file.is_claimed || is_injected(Bug::ShareJournalFile));
+        for file in self.used.iter_mut().filter(|file| is_idle(file)) {
+            if file.end + bytes <= self.file_bytes {
+                break;
+            }
+            self.progress += self.file_bytes.saturating_sub(file.end);
+            (file.is_current, file.written_at) = (false, self.progress);
+        }
+        let overlaps = self.current().any(|file| file.is_claimed);
+        if !self.used.iter().any(is_idle) {
+            let free = self.free.pop_if(|_| bytes <= self.file_bytes);
+            self.lacks_file = overlaps && free.is_none();
+            let FreeFile { number, file, is_new } = free.ok_or(if overlaps { NoRoom::Busy } else { NoRoom::Full })?;
             self.reuses += u64::from(!is_new);
-            let (file, turn, needs) = (Some(file), self.turns, BTreeMap::new());
-            self.used.push(UsedFile { number, file, turn, is_current: true, end: 0, needs, segments: 0 });
+            let new = UsedFile::closed(number, 0, BTreeMap::new());
+            self.used.push(UsedFile { file: Some(file), written_at: self.progress, is_current: true, ..new });
         }
-        let UsedFile { number, file, end, .. } = self.current()?;
-        Some(Room { number: *number, file: Arc::clone(file.as_ref()?), position: *end, bytes: self.file_bytes - end })
+        let claimed = self.used.iter_mut().find(|file| is_idle(file)).expect("there is an idle file");
+        claimed.is_claimed = true;
+        let file = Arc::clone(claimed.file.as_ref().expect("a current file can be written"));
+        Ok(Room { number: claimed.number, file, position: claimed.end, bytes: self.file_bytes - claimed.end, overlaps })
     }
 
-    /// Notes that `bytes` more of the current file are durable. `ends` says where each entry ends in its segment.
-    pub(super) fn written<'a>(&mut self, bytes: u64, ends: impl Iterator<Item = (&'a Arc<JournaledSegment>, u64)>) {
-        let current = self.used.last_mut().filter(|file| file.is_current).expect("only the writer ends a file");
-        current.end += bytes;
+    pub(super) fn is_current(&self, number: u64) -> bool {
+        self.current().any(|file| file.number == number)
+    }
+
+    /// Notes that the first `bytes` of `room` are durable, and ends its claim. `ends` has the place where each entry
+    /// ends in its segment. A log's entries come in order, because flushes take the oldest waiting ones.
+    pub(super) fn written<'a>(
+        &mut self,
+        room: &Room,
+        bytes: u64,
+        ends: impl Iterator<Item = (&'a Arc<JournaledSegment>, u64)>,
+    ) {
+        self.progress += bytes;
+        let file = self.used.iter_mut().find(|file| file.number == room.number).expect("a claimed file stays");
+        (file.end, file.written_at, file.is_claimed) = (room.position + bytes, self.progress, false);
         for (segment, end) in ends {
-            current.needs.insert(segment.id(), Need { segment: Arc::clone(segment), end, is_tried: false });
+            file.needs.insert(segment.id(), Need { segment: Arc::clone(segment), end, is_tried: false });
         }
-        current.segments = current.needs.len();
+        file.segments = file.needs.len();
     }
 
-    /// Ends the current file after a failure. Its earlier entries are kept.
-    pub(super) fn abandon_current(&mut self) {
-        if let Some(current) = self.used.last_mut() {
-            (current.is_current, current.file) = (false, None);
+    /// Ends the use of a file after a failure. Its earlier entries are kept.
+    pub(super) fn abandon(&mut self, number: u64) {
+        for file in self.used.iter_mut().filter(|file| file.number == number) {
+            (file.is_current, file.file) = (false, None);
         }
     }
 
     /// Takes over a file of an earlier process, with the segments for which its replay has failed.
     pub(super) fn add_found(&mut self, number: u64, bytes: u64, needs: BTreeMap<SegmentId, Need>) {
         self.next_number = self.next_number.max(number.saturating_add(1));
-        self.used.push(UsedFile { number, file: None, turn: 0, is_current: false, end: bytes, segments: 0, needs });
+        self.used.push(UsedFile::closed(number, bytes, needs));
         self.free_unneeded();
     }
 
-    /// Returns whether a file should be created now, to be ready when the current one is full.
+    /// Returns whether a file should be created now: to be ready when a current one is full, or for one more flush.
     pub(super) fn wants_file(&self) -> bool {
+        let current = self.current().count();
+        let more = current == 0 || (self.lacks_file && current < OVERLAPPING_FLUSHES_MAX);
+        let soon_full = self.current().filter(|file| file.end >= self.file_bytes / 2).count();
         self.file_bytes > 0
-            && self.free.is_empty()
-            && self.used.len() + self.spoiled.len() < FILES_MAX
-            && self.current().is_none_or(|current| current.end >= self.file_bytes / 2)
+            && self.free.len() < soon_full + usize::from(more)
+            && self.used.len() + self.free.len() + self.spoiled.len() < FILES_MAX
     }
 
     pub(super) fn take_number(&mut self) -> u64 {
@@ -176,16 +223,14 @@ impl Files {
     /// Returns the next segment whose flush is due, and frees the files that no segment needs. With `is_early`, any
     /// unflushed segment is due.
     pub(super) fn due(&mut self, is_early: bool) -> Option<&mut Need> {
-        let (turns, file_bytes) = (self.turns, self.file_bytes.max(1));
-        let written = self.current().map(|current| current.end);
-        let may_wait = |file: &UsedFile| match (written, (turns - file.turn).cmp(&FLUSHED_AFTER_FILES)) {
-            _ if is_early => 0,
-            (Some(_), std::cmp::Ordering::Less) => usize::MAX,
-            (Some(written), std::cmp::Ordering::Equal) => {
-                (file.segments as u64 * file_bytes.saturating_sub(written) / file_bytes) as usize
-            }
-            _ => 0,
-        };
+        let (progress, file_bytes) = (self.progress, self.file_bytes.max(1));
+        let is_urgent = is_early || self.current().next().is_none();
+        let may_wait =
+            |file: &UsedFile| match (file.written_at + FLUSHED_AFTER_FILES * file_bytes).saturating_sub(progress) {
+                _ if is_urgent => 0,
+                left if left > file_bytes => usize::MAX,
+                left => (file.segments as u64 * left / file_bytes) as usize,
+            };
         let due = self.used.iter_mut().find_map(|file| {
             let may_wait = may_wait(file);
             while file.needs.len() > may_wait {
@@ -265,8 +310,8 @@ impl Files {
         self.spoiled.drain(..).chain(self.free.drain(..).map(|file| file.number)).collect()
     }
 
-    fn current(&self) -> Option<&UsedFile> {
-        self.used.last().filter(|file| file.is_current)
+    fn current(&self) -> impl Iterator<Item = &UsedFile> {
+        self.used.iter().filter(|file| file.is_current)
     }
 
     fn free_unneeded(&mut self) {

@@ -11,10 +11,7 @@ impl Journal {
     ///
     /// Fails if a file must stay, because a segment can be neither flushed nor written again.
     pub fn renew(&self) -> Result<(), StorageError> {
-        let (retired, segments) = {
-            let _writing = lock(&self.writing);
-            self.state().files.retire()
-        };
+        let (retired, segments) = self.state().files.retire();
         segments.iter().for_each(|segment| self.flush_segment(segment));
         let _upkeep = lock(&self.upkeep);
         let in_use = {

@@ -1,4 +1,5 @@
-//! Flushes of a log. One flush is in progress at a time, and covers all entries that were written before it began.
+//! Flushes of a log. A flush covers all entries that were written before it began. Only small flushes through the
+//! journal overlap; every other runs alone.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,9 +8,10 @@ use flowstone_protocol::RaftIndex;
 
 use super::Log;
 use super::journaled::SegmentFlush;
+use super::running_flushes::RunningFlushes;
 use crate::disk::{Disk, DiskFile};
 use crate::error::StorageError;
-use crate::journal::{Append, Journal};
+use crate::journal::{Append, ENTRY_BYTES_MAX};
 use crate::segment::segment_name::SegmentName;
 
 /// A flush of all entries written before the job was created. Run it on a thread pool and pass the result to
@@ -23,6 +25,7 @@ pub struct FlushJob {
     sync_dir: bool,
     /// What the journal can store in place of this flush.
     append: Option<Append>,
+    is_large: bool,
     covers: RaftIndex,
 }
 
@@ -37,17 +40,28 @@ impl FlushJob {
         FlushDone { covers: self.covers, flushed: self.flush(), used_journal: false }
     }
 
-    /// Returns whether the job should go to [`Self::run_together`].
+    /// Returns whether the job should go into a [`FlushGroup`](super::FlushGroup).
     pub fn is_for_journal(&self) -> bool {
         self.append.is_some()
     }
 
-    /// Does the work of many jobs with one flush of their logs' journal. Returns the results of the first jobs. There
-    /// are fewer results than jobs if the journal is full or fails: the others must be [run](Self::run) by themselves.
-    pub fn run_together(journal: &Journal, jobs: &[&Self]) -> Vec<FlushDone> {
-        let appends: Vec<_> = jobs.iter().map_while(|job| job.append.as_ref()).collect();
-        let done = |job: &&Self| FlushDone { covers: job.covers, flushed: Ok(()), used_journal: true };
-        jobs[..journal.write(&appends)].iter().map(done).collect()
+    /// Returns whether the job has so much to flush that small ones should not wait behind it.
+    pub fn is_large(&self) -> bool {
+        self.is_large
+    }
+
+    pub(super) fn append(&self) -> &Append {
+        self.append.as_ref().expect("the job is for the journal")
+    }
+
+    /// Returns the result of this job, after the journal has made its bytes durable.
+    pub(super) fn journaled(self) -> FlushDone {
+        // The replay after that failure may have had a later entry of the log and not this one. The segment then counts
+        // as complete, so the journal would not keep this entry. `run` only reports the failure.
+        if self.append().segment.has_failed() {
+            return self.run();
+        }
+        FlushDone { covers: self.covers, flushed: Ok(()), used_journal: true }
     }
 
     fn flush(&self) -> Result<(), StorageError> {
@@ -75,13 +89,13 @@ impl FlushDone {
     }
 }
 
-/// Tracks which entries and files of a log are flushed, and whether a flush is running.
+/// Tracks which entries and files of a log are flushed, and which flushes are running.
 #[derive(Debug)]
 pub(crate) struct Flushes {
     /// Index of the last entry that is known to be durable.
     flushed: RaftIndex,
     dirty: Dirty,
-    running: Running,
+    running: RunningFlushes,
 }
 
 /// Writes to a log that no flush covers yet.
@@ -95,23 +109,10 @@ struct Dirty {
     dir: bool,
 }
 
-/// Whether a background flush of the log is running, and whether the log was truncated since that flush began.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Running {
-    No,
-    /// A flush is running, and the log has not been truncated since it began.
-    Whole,
-    /// The log was truncated while the flush was running. `from` is the first entry that the last truncation removed.
-    /// The running flush does not cover entries that were appended after the truncation.
-    Truncated {
-        from: RaftIndex,
-    },
-}
-
 impl Flushes {
     /// Creates the flush state for a log whose entries are all flushed. `flushed` is the index of the log's last entry.
     pub(crate) fn new(flushed: RaftIndex) -> Self {
-        Self { flushed, dirty: Dirty::default(), running: Running::No }
+        Self { flushed, dirty: Dirty::default(), running: RunningFlushes::default() }
     }
 
     /// Returns whether the sealed `segment` still needs to be flushed.
@@ -131,7 +132,7 @@ impl Flushes {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.running != Running::No
+        self.running.len() > 0
     }
 
     pub(super) fn active_bytes(&self) -> u64 {
@@ -189,7 +190,7 @@ impl Flushes {
         if self.is_running() {
             // Older bytes may be covered by the running flush alone.
             self.flushed = self.flushed.min(before);
-            self.running = Running::Truncated { from };
+            self.running.truncate(before);
         } else {
             self.flushed = before;
         }
@@ -197,19 +198,37 @@ impl Flushes {
 }
 
 impl Log {
-    /// Returns a job that flushes all entries written so far. Returns `None` if they are already durable or a flush is
-    /// running.
+    /// Returns a job that flushes all entries written so far. Returns `None` if no flush is needed, or if a running one
+    /// must end first.
     pub fn flush_job(&mut self) -> Option<FlushJob> {
-        if !self.is_flush_due() {
-            return None;
-        }
-        let append = self.append_for_journal();
+        let append =
+            if self.is_flush_due() { self.append_for_journal() } else { Some(self.append_beside_running_flushes()?) };
+        self.journaled.drop_copy();
         let Dirty { sealed, active_bytes, dir: sync_dir } = std::mem::take(&mut self.flushes.dirty);
+        let is_large = active_bytes > ENTRY_BYTES_MAX || !sealed.is_empty();
         let active = (active_bytes > 0).then(|| (self.active.name, Arc::clone(&self.active.log)));
         let files = sealed.into_iter().chain(active).map(|(name, file)| self.journaled.flush_of(name, file)).collect();
-        self.flushes.running = Running::Whole;
         let (disk, dir, covers) = (Arc::clone(&self.disk), Arc::clone(&self.dir), self.last_index());
-        Some(FlushJob { disk, dir, files, sync_dir, append, covers })
+        self.flushes.running.begin(covers, append.as_ref().map(|append| append.bytes.len() as u32));
+        Some(FlushJob { disk, dir, files, sync_dir, append, is_large, covers })
+    }
+
+    /// Returns what the journal must store for a flush that begins before the running ones have ended; `None` if no such
+    /// flush is needed or allowed.
+    fn append_beside_running_flushes(&mut self) -> Option<Append> {
+        let bytes = self.flushes.active_bytes();
+        if bytes == 0 || self.is_poisoned() {
+            return None;
+        }
+        self.journaled.was_written_meanwhile = true;
+        let may_overlap = self.journaled.is_slow() && self.flushes.running.allow(bytes);
+        may_overlap.then(|| self.append_for_journal())?
+    }
+
+    /// Returns the number of flushes that have begun and do not count yet. A flush counts once it and all flushes before
+    /// it have ended.
+    pub fn running_flushes(&self) -> usize {
+        self.flushes.running.len()
     }
 
     /// Returns whether a flush should start: the log is writable, has unflushed changes, and no flush is running.
@@ -228,17 +247,11 @@ impl Log {
     /// Handles the result of a flush and returns the flushed index. After a failed flush the log accepts no more
     /// writes.
     pub fn flush_done(&mut self, done: FlushDone) -> Result<RaftIndex, StorageError> {
-        let ran = std::mem::replace(&mut self.flushes.running, Running::No);
+        let covers = self.flushes.running.end(done.covers);
         self.journaled.was_used = done.used_journal;
         done.flushed.map_err(|error| self.poisoned_by(error))?;
         self.check_writable()?;
-        let covers = match ran {
-            Running::No => panic!("a flush in {} completed but was never started", self.dir.display()),
-            Running::Whole => done.covers,
-            // The truncation itself flushed everything below it.
-            Running::Truncated { from } => RaftIndex::new(from.get() - 1),
-        };
-        self.flushes.flushed = self.flushes.flushed.max(covers);
+        self.flushes.flushed = self.flushes.flushed.max(covers.unwrap_or(self.flushes.flushed));
         self.assert_boundaries();
         Ok(self.flushes.flushed)
     }

@@ -26,6 +26,8 @@ pub(crate) struct Journaled {
     unflushed: Vec<u8>,
     /// Whether the log's latest flush went through the journal.
     pub(super) was_used: bool,
+    /// Whether the log was written during a flush, since the last time that a flush began with none running.
+    pub(super) was_written_meanwhile: bool,
 }
 
 impl Journaled {
@@ -54,6 +56,10 @@ impl Journaled {
     /// Returns what makes the log independent of the journal, up to its latest flush.
     pub(super) fn segments(&self) -> JournaledSegments {
         JournaledSegments(self.segments.clone())
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| journal.is_slow())
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -96,7 +102,7 @@ impl JournaledSegments {
 
 impl Log {
     /// Lets the log's small flushes use the journal of its data directory, from the feature level [`JOURNAL`] on. See
-    /// [`FlushJob::run_together`](super::FlushJob::run_together).
+    /// [`FlushGroup`](super::FlushGroup).
     pub fn set_journal(&mut self, journal: Arc<Journal>) {
         self.journaled.journal = Some(journal);
     }
@@ -121,13 +127,17 @@ impl Log {
     /// Returns what the journal must store in place of the flush that is due. Returns `None` if the files themselves
     /// are to be flushed.
     pub(super) fn append_for_journal(&mut self) -> Option<Append> {
-        let (name, bytes) = (self.active.name, std::mem::take(&mut self.journaled.unflushed));
+        let (name, can_wait) = (self.active.name, self.flushes.is_running());
+        let is_pressed = self.journaled.was_written_meanwhile && self.journaled.is_slow();
+        self.journaled.was_written_meanwhile &= can_wait;
         self.journaled.segments.retain(|it| it.id().name == name || it.is_held() || it.has_failed());
         let journal = self.journaled.journal.as_ref().filter(|_| self.feature_level >= JOURNAL)?;
         let known = self.journaled.segment(name).cloned();
         let flush = SmallFlush {
             replica: self.identity.replica,
             bytes: self.flushes.active_bytes(),
+            is_pressed,
+            can_wait,
             is_held: known.as_ref().is_some_and(|segment| segment.is_held()),
             headroom_bytes: self.config.headroom_on(&*self.disk),
         };
@@ -146,7 +156,7 @@ impl Log {
         if self.flushes.has_more_than_appends() && !is_injected(Bug::JournalAfterRoll) {
             return None;
         }
-        if bytes.len() as u64 != flush.bytes {
+        if self.journaled.unflushed.len() as u64 != flush.bytes {
             return None;
         }
         let position = self.active.end - flush.bytes;
@@ -156,7 +166,7 @@ impl Log {
             segment
         });
         segment.written(&self.active.log, self.active.end);
-        Some(Append { segment, position, bytes })
+        Some(Append { segment, position, bytes: std::mem::take(&mut self.journaled.unflushed) })
     }
 
     /// Makes the journal's entries of this log invalid, before bytes of the log are replaced. The directory must be

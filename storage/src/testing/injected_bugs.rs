@@ -126,6 +126,12 @@ pub enum Bug {
     RemoveNeededJournal,
     /// Injected bug: creates journal files in a data directory that older releases would open.
     JournalBeforeManifest,
+    /// Injected bug: counts a log's flush although one that began before it is still running.
+    CountLaterFlushFirst,
+    /// Injected bug: a flush of the journal uses a file that a running flush has claimed.
+    ShareJournalFile,
+    /// Injected bug: counts a flush of the journal although its file was retired meanwhile.
+    TrustRetiredJournal,
     /// Injected bug: proposes an object for the catalog in a later term than the one in which its upload began.
     ProposeInLaterTerm,
     /// Injected bug: offloads a segment before a durable checkpoint lists the objects that cover it.
@@ -347,7 +353,7 @@ impl Bug {
     ];
 
     /// The bugs that break a rule of the journal. Its model test must find them.
-    pub const OF_JOURNAL: [Self; 12] = [
+    pub const OF_JOURNAL: [Self; 15] = [
         Self::CutKeepsKey,
         Self::OpenKeepsKey,
         Self::EndKeyUnflushed,
@@ -360,6 +366,9 @@ impl Bug {
         Self::JournalWithoutName,
         Self::RemoveNeededJournal,
         Self::JournalBeforeManifest,
+        Self::CountLaterFlushFirst,
+        Self::ShareJournalFile,
+        Self::TrustRetiredJournal,
     ];
 
     /// The bugs that the simulator must find.
@@ -415,20 +424,22 @@ impl Bug {
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 thread_local! {
     /// One bit per bug.
-    static INJECTED: std::cell::Cell<u128> = const { std::cell::Cell::new(0) };
+    static INJECTED: std::cell::Cell<[u64; 4]> = const { std::cell::Cell::new([0; 4]) };
 }
 
 /// Injects these bugs, and no others, into all code that this thread runs from now on. Several are needed where a
 /// second rule covers for a broken one.
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 pub fn inject(bugs: impl IntoIterator<Item = Bug>) {
-    INJECTED.set(bugs.into_iter().fold(0, |bits, bug| bits | 1 << bug as u32));
+    let mut bits = [0; 4];
+    bugs.into_iter().for_each(|bug| bits[bug as usize / 64] |= 1 << (bug as usize % 64));
+    INJECTED.set(bits);
 }
 
 /// Returns whether this bug is injected.
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 pub fn is_injected(bug: Bug) -> bool {
-    INJECTED.get() & (1 << bug as u32) != 0
+    INJECTED.get()[bug as usize / 64] & (1 << (bug as usize % 64)) != 0
 }
 
 /// Returns whether this bug is injected. Always false, as this build has no injected bugs.

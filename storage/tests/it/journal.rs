@@ -12,23 +12,23 @@ use flowstone_protocol::{
 };
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{
-    DataDir, Disk, EntryBody, FlushJob, JournalConfig, Log, LogConfig, LogEntry, OpenError, RealDisk, ReplicaIdentity,
-    SimDisk, feature_level,
+    DataDir, Disk, EntryBody, FlushGroup, FlushJob, JournalConfig, Log, LogConfig, LogEntry, OVERLAPPING_FLUSHES_MAX,
+    OpenError, RealDisk, ReplicaIdentity, SimDisk, StorageError, feature_level,
 };
 
 use crate::journal_model;
 
 const NOW: Timestamp = Timestamp::new(0);
-const JOURNAL_BYTES: u64 = 4 << 20;
+pub(crate) const JOURNAL_BYTES: u64 = 4 << 20;
 const ROOT: &str = "/data";
 
 /// A data directory with open logs.
-struct Writers {
-    data: DataDir,
-    logs: Vec<Log>,
+pub(crate) struct Writers {
+    pub(crate) data: DataDir,
+    pub(crate) logs: Vec<Log>,
 }
 
-fn tp(number: usize) -> TopicPartition {
+pub(crate) fn tp(number: usize) -> TopicPartition {
     TopicPartition::new(TopicId::new(5), PartitionId::new(number as i32))
 }
 
@@ -38,16 +38,19 @@ fn open_data(disk: Arc<dyn Disk>, root: &Path) -> DataDir {
     data
 }
 
-fn open_log(data: &DataDir, number: usize, flushed: RaftIndex) -> Result<Log, OpenError> {
+pub(crate) fn open_log(data: &DataDir, number: usize, flushed: RaftIndex) -> Result<Log, OpenError> {
     data.journal().settle(tp(number)).expect("replayed");
     let config = LogConfig { headroom_bytes: 1_000, ..LogConfig::default() };
     Log::open(Arc::clone(data.disk()), &data.replica_dir(tp(number)), config, flushed, NOW)
 }
 
 impl Writers {
-    /// Creates logs, and writes to them until they use the journal, if they may.
     fn new(disk: Arc<dyn Disk>, root: &Path, count: usize, feature_level: u32) -> Self {
-        let data = open_data(disk, root);
+        Self::on(open_data(disk, root), count, feature_level)
+    }
+
+    /// Creates logs, and writes to them until they use the journal, if they may.
+    pub(crate) fn on(data: DataDir, count: usize, feature_level: u32) -> Self {
         let create = |number| {
             let (replica, control_format) = (ReplicaId::new(number as u64 + 1), ControlFormat::WithOffset);
             let identity = ReplicaIdentity { replica, topic_partition: tp(number), feature_level, control_format };
@@ -70,18 +73,55 @@ impl Writers {
         Self::new(disk.shared(), Path::new(ROOT), count, feature_level::JOURNAL)
     }
 
+    /// Appends a record of `bytes` to a log, and returns its flush.
+    fn write(&mut self, number: usize, bytes: usize) -> FlushJob {
+        append(&mut self.logs[number], record(bytes));
+        self.logs[number].flush_job().expect("unflushed")
+    }
+
+    /// Appends a small record to a log, and begins a flush of the journal for it.
+    fn begin(&mut self, number: usize) -> FlushGroup<()> {
+        let job = self.write(number, 100);
+        FlushGroup::take(self.data.journal(), &mut vec![((), job)]).expect("the journal has a file for it")
+    }
+
+    /// Runs a flush from [`Self::begin`], and returns the log's flushed index.
+    fn end(&mut self, number: usize, group: FlushGroup<()>) -> Result<RaftIndex, StorageError> {
+        let ((), done) = group.run().expect("the journal takes it").remove(0);
+        self.logs[number].flush_done(done)
+    }
+
+    /// Creates two logs on a slow disk, and a journal with files for two flushes at once.
+    fn overlapping(disk: &SimDisk) -> Self {
+        let mut writers = Self::simulated(disk, 2);
+        let journal = Arc::clone(writers.data.journal());
+        journal.set_slow(true);
+        let first = writers.begin(0);
+        let mut second = vec![((), writers.write(1, 100))];
+        assert!(FlushGroup::take(&journal, &mut second).is_none(), "the only file is in use");
+        assert!(journal.begin_upkeep());
+        journal.keep_up();
+        writers.end(1, FlushGroup::take(&journal, &mut second).expect("another file")).expect("flushed");
+        writers.end(0, first).expect("flushed");
+        writers
+    }
+
     /// Appends a record of `bytes` to each log and flushes all. Returns how many of the flushes used the journal.
-    fn round(&mut self, bytes: usize) -> usize {
-        let mut builder = RecordBatchBuilder::new(Compression::None);
-        builder.append(NOW, None, Some(&vec![7; bytes]), std::iter::empty()).expect("a record");
-        let batch = builder.build();
-        self.logs.iter_mut().for_each(|log| append(log, EntryBody::Batch(batch.clone())));
-        let jobs: Vec<_> = self.logs.iter_mut().map(|log| log.flush_job().expect("unflushed")).collect();
-        let small: Vec<_> = jobs.iter().filter(|job| job.is_for_journal()).collect();
-        let mut results = FlushJob::run_together(self.data.journal(), &small).into_iter();
+    pub(crate) fn round(&mut self, bytes: usize) -> usize {
+        let jobs: Vec<_> = (0..self.logs.len()).map(|number| (number, self.write(number, bytes))).collect();
+        let (mut small, mut alone): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|(_, job)| job.is_for_journal());
+        let mut results = Vec::new();
+        while let Some(group) = FlushGroup::take(self.data.journal(), &mut small) {
+            match group.run() {
+                Ok(done) => results.extend(done),
+                Err(refused) => alone.extend(refused),
+            }
+        }
         let journaled = results.len();
-        for (log, job) in self.logs.iter_mut().zip(&jobs) {
-            let done = job.is_for_journal().then(|| results.next()).flatten().unwrap_or_else(|| job.run());
+        results.extend(alone.into_iter().map(|(number, job)| (number, job.run())));
+        assert_eq!(results.len(), self.logs.len());
+        for (number, done) in results {
+            let log = &mut self.logs[number];
             assert_eq!(log.flush_done(done).expect("flushed"), log.last_index());
         }
         if self.data.journal().begin_upkeep() {
@@ -91,7 +131,7 @@ impl Writers {
     }
 
     /// Ends the process, and takes from each segment what `rounds` more rounds have written. Returns the last index.
-    fn lose_rounds(mut self, rounds: usize) -> RaftIndex {
+    pub(crate) fn lose_rounds(mut self, rounds: usize) -> RaftIndex {
         let durable: Vec<_> = self.logs.iter().map(|log| (segment(log), log.size_bytes())).collect();
         for _ in 0..rounds {
             assert_eq!(self.round(100), self.logs.len());
@@ -137,6 +177,72 @@ fn logs_share_flushes_again_after_a_renewal() {
     let mut writers = Writers::simulated(&SimDisk::new(1), 4);
     writers.data.journal().renew().expect("renewed");
     assert!((0..20).any(|_| writers.round(100) == 4));
+}
+
+#[test]
+fn flushes_of_one_log_overlap_and_count_in_order() {
+    let mut writers = Writers::overlapping(&SimDisk::new(1));
+    let before = writers.logs[0].flushed_index();
+    let (first, second) = (writers.begin(0), writers.begin(0));
+    assert_eq!(writers.end(0, second).expect("flushed"), before);
+    assert_eq!(writers.end(0, first).expect("flushed"), before.plus(2));
+    assert_eq!(writers.data.journal().metrics().overlaps, 2);
+}
+
+#[test]
+fn flush_waits_for_the_running_one_if_it_is_large_or_the_disk_is_fast() {
+    for (is_slow, bytes) in [(false, 100), (true, 70_000)] {
+        let mut writers = Writers::overlapping(&SimDisk::new(1));
+        writers.data.journal().set_slow(is_slow);
+        let first = writers.begin(0);
+        append(&mut writers.logs[0], record(bytes));
+        assert!(writers.logs[0].flush_job().is_none());
+        writers.end(0, first).expect("flushed");
+        assert_eq!(writers.logs[0].flush_job().expect("its turn").is_for_journal(), bytes == 100);
+    }
+}
+
+#[test]
+fn flush_fails_if_its_segment_was_replayed_without_it() {
+    let disk = SimDisk::new(1);
+    let mut writers = Writers::overlapping(&disk);
+    let (first, second) = (writers.begin(0), writers.begin(0));
+    writers.end(0, second).expect("flushed");
+    disk.fail(flowstone_storage::sim_disk::Operation::Sync, 0);
+    writers.data.journal().settle(tp(0)).expect("replayed");
+    writers.end(0, first).expect_err("the segment may lack its bytes");
+}
+
+#[test]
+fn steady_overlapping_flushes_always_find_room_and_seldom_flush_a_segment() {
+    let disk = SimDisk::new(1);
+    let mut writers = Writers::simulated(&disk, 20);
+    let journal = Arc::clone(writers.data.journal());
+    let (mut waiting, mut running) = (Vec::new(), std::collections::VecDeque::new());
+    let before = disk.counts().operations;
+    let writes = 10_000;
+    for number in (0..20).cycle().take(writes) {
+        waiting.push((number, writers.write(number, 1_000)));
+        running.extend(FlushGroup::take(&journal, &mut waiting));
+        if running.len() == OVERLAPPING_FLUSHES_MAX || !waiting.is_empty() {
+            for (number, done) in running.pop_front().expect("one runs").run().expect("the journal takes it") {
+                writers.logs[number].flush_done(done).expect("flushed");
+            }
+        }
+        if journal.begin_upkeep() {
+            journal.keep_up();
+        }
+    }
+    let metrics = journal.metrics();
+    assert!(metrics.overlaps > 9_000 && metrics.reuses >= 12, "{metrics:?}");
+    let others = (disk.counts().operations - before).saturating_sub(writes as u64 + 2 * metrics.flushes);
+    assert!(others < 500, "{others} more operations");
+}
+
+fn record(bytes: usize) -> EntryBody {
+    let mut builder = RecordBatchBuilder::new(Compression::None);
+    builder.append(NOW, None, Some(&vec![7; bytes]), std::iter::empty()).expect("a record");
+    EntryBody::Batch(builder.build())
 }
 
 fn append(log: &mut Log, body: EntryBody) {

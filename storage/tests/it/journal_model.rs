@@ -1,5 +1,5 @@
 //! Compares logs that share a journal with a simple model of them. Random operations run on a simulated disk that tears
-//! writes, loses them and fails. Jobs run late and in any order, and crashes occur at any point.
+//! writes, loses them and fails. Flushes overlap, jobs run late and in any order, and crashes occur at any point.
 //!
 //! Whenever a log is opened, it must have:
 //! - every entry that was reported as flushed. If a journal entry of this log was damaged: those of its checkpoint;
@@ -18,8 +18,8 @@ use flowstone_protocol::{
 };
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
-    DataDir, Disk, EntryBody, FlushDone, FlushJob, JournalConfig, Log, LogConfig, LogEntry, OpenError, ReplicaIdentity,
-    SimDisk, feature_level,
+    DataDir, Disk, EntryBody, FlushDone, FlushGroup, FlushJob, JournalConfig, Log, LogConfig, LogEntry,
+    OVERLAPPING_FLUSHES_MAX, OpenError, ReplicaIdentity, SimDisk, feature_level,
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -29,12 +29,14 @@ const ROOT: &str = "/data";
 const JOURNAL: &str = "/data/journal";
 const LOGS: usize = 3;
 const NOW: Timestamp = Timestamp::new(0);
-const OPERATIONS: u32 = 6_000;
+const OPERATIONS: u32 = 9_000;
 
 /// How often each kind of event has occurred.
 #[derive(Debug, Default)]
 struct Counts {
     entries: u64,
+    overlaps: u64,
+    early_ends: u64,
     refusals: u64,
     failures: u64,
     reuses: u64,
@@ -47,8 +49,8 @@ struct Counts {
 #[derive(Default)]
 struct Tracked {
     log: Option<Log>,
-    /// The flush in progress.
-    job: Option<FlushJob>,
+    /// Number of flushes that were ordered and have not ended.
+    jobs: usize,
     /// Bodies of the entries from index 2 on. Empty if the replica is still to be created.
     entries: Vec<EntryBody>,
     is_created: bool,
@@ -70,21 +72,28 @@ struct Run {
     /// Number of operations before faults begin, so that the journal sometimes fills.
     calm: u32,
     logs: [Tracked; LOGS],
+    /// Flushes that wait for the journal, each with the number of its log.
+    waiting: Vec<(usize, FlushJob)>,
+    /// Running flushes of the journal.
+    groups: Vec<FlushGroup<usize>>,
+    /// Running flushes of single logs.
+    alone: Vec<(usize, FlushJob)>,
     /// Content of a journal file at an earlier crash.
     old_file: Option<Vec<u8>>,
     counts: Counts,
 }
 
 /// Runs the random operations of a seed. Panics if a log differs from its model.
-pub(crate) fn run(seed: u64) -> [(&'static str, u64); 7] {
+pub(crate) fn run(seed: u64) -> [(&'static str, u64); 9] {
     let mut random = StdRng::seed_from_u64(seed);
     let disk = SimDisk::new(random.random());
     disk.set_loses_dirs(true);
     let segment_bytes = [2_000, 10_000, 100_000][random.random_range(0..3)];
     let config = LogConfig { segment_bytes, zero_ahead_bytes: 4_096, headroom_bytes: 1_000, ..LogConfig::default() };
     let journal_bytes = [16 << 10, 16 << 10, 256 << 10][random.random_range(0..3)];
-    let (logs, counts) = Default::default();
-    let mut run = Run { random, disk, config, journal_bytes, data: None, calm: 0, old_file: None, logs, counts };
+    let (data, calm, logs, waiting, groups, alone, old_file, counts) = Default::default();
+    let mut run =
+        Run { random, disk, config, journal_bytes, data, calm, logs, waiting, groups, alone, old_file, counts };
     for _ in 0..OPERATIONS {
         run.operation();
     }
@@ -94,9 +103,12 @@ pub(crate) fn run(seed: u64) -> [(&'static str, u64); 7] {
         run.open(number);
         assert!(run.logs[number].log.is_some(), "log {number} does not open on a healthy disk");
     }
-    let Counts { entries, refusals, failures, reuses, replayed, failed_settles, damage_noticed } = run.counts;
+    let Counts { entries, overlaps, early_ends, refusals, failures, reuses, replayed, failed_settles, damage_noticed } =
+        run.counts;
     [
         ("entries", entries),
+        ("overlapping flushes of the journal", overlaps),
+        ("flushes that ended before an older one of their log", early_ends),
         ("refusals", refusals),
         ("failures of the journal", failures),
         ("reused files", reuses),
@@ -128,11 +140,14 @@ impl Run {
         self.calm = self.calm.saturating_sub(1);
         match self.random.random_range(0..if self.calm > 0 { 965 } else { 1_000 }) {
             0..200 if self.logs[number].log.is_none() => self.open(number),
-            0..350 => self.append(number),
-            350..600 => self.order_flush(number),
-            600..750 => self.flush_together(),
-            750..860 => self.flush_alone(number),
-            860..940 => self.keep_up(),
+            0..300 => self.append(number),
+            300..520 => self.order_flush(number),
+            520..680 => self.begin_group(),
+            680..790 => self.end_group(),
+            790..870 => self.flush_alone(),
+            870..939 => self.keep_up(),
+            // After a failure, files stay that are still needed.
+            939 if self.random.random_ratio(1, 3) => _ = self.data().journal().renew(),
             940..955 => self.truncate(number),
             955..965 => self.checkpoint(number),
             965..991 => self.plan_fault(),
@@ -167,6 +182,7 @@ impl Run {
         match DataDir::open_or_create(self.disk.shared(), Path::new(ROOT), DirectoryId::new(1), 1) {
             Ok(data) => {
                 data.enable_journal(JournalConfig { bytes_max: self.journal_bytes, seed: self.random.random() });
+                data.journal().set_slow(self.random.random_ratio(3, 4));
                 self.data = Some(data);
                 self.calm = self.random.random_range(0..600);
                 (0..LOGS).for_each(|number| self.open(number));
@@ -186,16 +202,18 @@ impl Run {
         for number in (0..LOGS).cycle().take(36) {
             self.append(number);
             self.order_flush(number);
-            self.finish_flush(number);
+            self.finish_flushes();
         }
         self.keep_up();
     }
 
     fn end_process(&mut self, crash: Crash) {
         self.disk.crash();
-        (0..LOGS).for_each(|number| self.drop_log(number));
+        (self.waiting, self.groups, self.alone) = Default::default();
+        self.logs.iter_mut().for_each(|tracked| (tracked.log, tracked.jobs) = (None, 0));
         if let Some(metrics) = self.data.take().map(|data| data.journal().metrics()) {
             self.counts.entries += metrics.entries;
+            self.counts.overlaps += metrics.overlaps;
             self.counts.refusals += metrics.refusals;
             self.counts.failures += metrics.failures;
             self.counts.reuses += metrics.reuses;
@@ -207,8 +225,8 @@ impl Run {
     /// Stops cleanly, as far as the logs are open. The power fails afterwards.
     fn stop(&mut self) {
         let mut are_all_closed = true;
+        self.finish_flushes();
         for number in 0..LOGS {
-            self.finish_flush(number);
             let tracked = &mut self.logs[number];
             match tracked.log.take().map(Log::close) {
                 Some(Ok(last)) => (tracked.flushed, tracked.noted) = (count(last), count(last)),
@@ -222,10 +240,12 @@ impl Run {
     }
 
     fn drop_log(&mut self, number: usize) {
-        (self.logs[number].log, self.logs[number].job) = (None, None);
+        self.logs[number].log = None;
     }
 
     fn remove(&mut self, number: usize) {
+        self.drop_log(number);
+        self.finish_flushes();
         self.logs[number] = Tracked::default();
         // After a failure, the next opening tries again.
         let _ = self.data().remove_replica(tp(number));
@@ -244,6 +264,10 @@ impl Run {
 
     /// Opens a log and compares it with its model. It stays closed if the disk fails.
     fn open(&mut self, number: usize) {
+        // A shard waits for the jobs of a replica before it opens it again.
+        if self.logs[number].jobs > 0 {
+            return;
+        }
         let dir = self.data().replica_dir(tp(number));
         if !self.logs[number].is_created && !self.create(number, &dir) {
             return;
@@ -314,43 +338,52 @@ impl Run {
     }
 
     fn order_flush(&mut self, number: usize) {
-        if let Tracked { log: Some(log), job: job @ None, .. } = &mut self.logs[number] {
-            *job = log.flush_job();
+        let Some(job) = self.logs[number].log.as_mut().and_then(Log::flush_job) else { return };
+        self.logs[number].jobs += 1;
+        if job.is_for_journal() { &mut self.waiting } else { &mut self.alone }.push((number, job));
+    }
+
+    fn begin_group(&mut self) {
+        if self.groups.len() < OVERLAPPING_FLUSHES_MAX {
+            let journal = Arc::clone(self.data().journal());
+            self.groups.extend(FlushGroup::take(&journal, &mut self.waiting));
         }
     }
 
-    fn flush_together(&mut self) {
-        let is_waiting = |number: &usize| self.logs[*number].job.as_ref().is_some_and(FlushJob::is_for_journal);
-        let numbers: Vec<usize> = (0..LOGS).filter(is_waiting).collect();
-        let jobs: Vec<_> = numbers.iter().filter_map(|&number| self.logs[number].job.as_ref()).collect();
-        let mut results = FlushJob::run_together(self.data().journal(), &jobs).into_iter();
-        for number in numbers {
-            match results.next() {
-                Some(done) => self.flushed(number, done),
-                None => self.finish_flush(number),
-            }
+    fn end_group(&mut self) {
+        if self.groups.is_empty() {
+            return;
+        }
+        match self.groups.remove(self.random.random_range(0..self.groups.len())).run() {
+            Ok(results) => results.into_iter().for_each(|(number, done)| self.flushed(number, done)),
+            Err(refused) => self.alone.extend(refused),
         }
     }
 
-    fn flush_alone(&mut self, number: usize) {
-        if self.logs[number].job.as_ref().is_some_and(|job| !job.is_for_journal()) {
-            self.finish_flush(number);
+    fn flush_alone(&mut self) {
+        if !self.alone.is_empty() {
+            let (number, job) = self.alone.remove(self.random.random_range(0..self.alone.len()));
+            self.flushed(number, job.run());
         }
     }
 
-    fn finish_flush(&mut self, number: usize) {
-        if let Some(done) = self.logs[number].job.as_ref().map(FlushJob::run) {
-            self.flushed(number, done);
+    fn finish_flushes(&mut self) {
+        while self.logs.iter().any(|tracked| tracked.jobs > 0) {
+            self.begin_group();
+            self.end_group();
+            self.flush_alone();
         }
     }
 
     fn flushed(&mut self, number: usize, done: FlushDone) {
         let tracked = &mut self.logs[number];
-        tracked.job = None;
-        match tracked.log.as_mut().expect("a job has a log").flush_done(done) {
+        tracked.jobs -= 1;
+        let Some(log) = &mut tracked.log else { return };
+        match log.flush_done(done) {
             Ok(flushed) => tracked.flushed = count(flushed),
             Err(_) => return self.drop_log(number),
         }
+        self.counts.early_ends += u64::from(log.running_flushes() > tracked.jobs);
         if self.random.random_ratio(1, 2) {
             tracked.noted = tracked.flushed;
         }

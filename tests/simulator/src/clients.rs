@@ -485,7 +485,11 @@ impl World {
             Request::HighWatermark => {
                 let reply =
                     running.outbox.reply(move |it| Out::Answered { operation, answer: Answer::HighWatermark(it) });
-                handle.read_index(reply);
+                // As a broker does: the only voter needs no confirmation.
+                match handle.leader_offsets().filter(|offsets| offsets.is_only_voter) {
+                    Some(offsets) => reply.send(Ok(offsets.high_watermark)),
+                    None => handle.read_index(reply),
+                }
             }
             Request::Transact { id, version, batch, header, .. } => {
                 self.on_transact(broker, operation, tp, (id, version), batch, header)

@@ -88,6 +88,8 @@ counts! {
     rot,
     /// Number of log flushes that went through a journal.
     journal_entries,
+    /// Number of flushes of a journal that began beside another.
+    journal_overlaps,
     /// Number of small log flushes for which the journal had no room.
     journal_refusals,
     /// Number of failed writes and flushes of a journal.

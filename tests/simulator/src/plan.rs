@@ -17,7 +17,7 @@ use super::mirror::MirrorPlan;
 use super::network::Weather;
 use super::queues::QueuePlan;
 
-/// Kinds of faults that the simulator can cause. `docs/faults.md` describes how the cluster must react to each of them.
+/// Kinds of faults that the simulator can cause. `tests/faults.md` describes how the cluster must react to each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// Kills the process of a broker.

@@ -460,7 +460,7 @@ impl World {
         self.note("job", &[broker as u64, kind as u64], || format!("broker {}: {kind:?}", broker_id(broker)));
         // A flush covers only data that was written before the flush was submitted.
         let disk = self.brokers[broker].disk.clone();
-        disk.set_flush_horizon((kind == JobKind::Flush).then_some(ordered_at));
+        disk.set_flush_horizon(matches!(kind, JobKind::Flush | JobKind::LargeFlush).then_some(ordered_at));
         job();
         disk.set_flush_horizon(None);
         self.after(broker);
@@ -661,6 +661,7 @@ impl World {
         running.host.iter().for_each(|hosting| hosting.host.indexes.count(&mut self.counts));
         let journal = running.shards.shards().journal_metrics();
         self.counts.journal_entries += journal.entries;
+        self.counts.journal_overlaps += journal.overlaps;
         self.counts.journal_refusals += journal.refusals;
         self.counts.journal_failures += journal.failures;
         self.counts.journal_reuses += journal.reuses;
@@ -746,9 +747,11 @@ impl World {
         let it = &mut self.brokers[broker];
         let Some(running) = &mut it.running else { return };
         let mut ends = Vec::new();
-        for (kind, job) in running.workers.take() {
+        for (kind, job, at) in running.workers.take() {
             let takes = match kind {
-                JobKind::Flush | JobKind::Journal => match it.slow_flushes {
+                // A thread wakes up a little late.
+                _ if at.is_some() => it.random.micros(1, 100),
+                JobKind::Flush | JobKind::LargeFlush | JobKind::Journal => match it.slow_flushes {
                     Some(slow) => slow,
                     None if it.random.one_in(50) => it.random.millis(5, 60),
                     None => it.random.micros(100, 2_000),
@@ -758,7 +761,8 @@ impl World {
             };
             self.numbers += 1;
             running.jobs.insert(self.numbers, (kind, job, it.disk.counts().operations));
-            ends.push((takes, self.numbers));
+            let waits = at.map_or(Duration::ZERO, |at| at.saturating_duration_since(it.clock.now()));
+            ends.push((waits + takes, self.numbers));
         }
         let life = it.life;
         for (takes, job) in ends {

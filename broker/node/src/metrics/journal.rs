@@ -15,6 +15,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, journal: &JournalMetri
         encoder,
         &[
             ("journal_flushes", "Flushes of the journal", None, journal.flushes as f64),
+            ("journal_overlaps", "Flushes of the journal that began beside another", None, journal.overlaps as f64),
             ("journal_entries", "Flushes of logs that the journal replaced", None, journal.entries as f64),
             ("journal_refusals", "Small flushes for which the journal had no room", None, journal.refusals as f64),
             ("journal_failures", "Failed writes and flushes of the journal", None, journal.failures as f64),

@@ -143,7 +143,7 @@ mod tests {
         });
         assert!(checkpoints.take_flushed(flushes.flushed()).is_none());
         flushes.begin(0);
-        flushes.end(true);
+        flushes.end(0, true);
         assert!(checkpoints.take_flushed(flushes.flushed()).is_some());
         checkpoints.applied(100);
         assert!(!checkpoints.is_due(10, 10), "one at a time");

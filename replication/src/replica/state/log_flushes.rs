@@ -1,9 +1,9 @@
 //! [`LogFlushes`]: tracks which writes to a log are flushed, and whether acknowledgements must wait for a flush.
 //!
-//! One flush is in progress at a time. It covers everything that was written before it began:
+//! A flush covers everything that was written before it began. The log decides whether one may begin beside others:
 //!
 //! ```text
-//! flushed <= covered by the flush in progress <= written
+//! flushed <= covered by the flushes in progress <= written
 //! ```
 
 use crate::request::FlushMode;
@@ -25,7 +25,8 @@ pub(crate) struct WriteNumber(u64);
 pub(crate) struct LogFlushes {
     written: WriteNumber,
     flushed: WriteNumber,
-    in_flight: Option<FlushInFlight>,
+    /// Oldest first.
+    in_flight: Vec<FlushInFlight>,
     /// Total size in bytes of the batches written since the last flush began. Of the control batches that this replica
     /// wrote while it was the leader, only those of commands are counted.
     bytes_waiting: u64,
@@ -35,7 +36,7 @@ pub(crate) struct LogFlushes {
     answers: AnswerRule,
 }
 
-/// The log flush in progress.
+/// A log flush in progress.
 #[derive(Debug)]
 struct FlushInFlight {
     covers: WriteNumber,
@@ -71,7 +72,7 @@ impl LogFlushes {
         Self {
             written: WriteNumber::default(),
             flushed: WriteNumber::default(),
-            in_flight: None,
+            in_flight: Vec::new(),
             bytes_waiting: 0,
             is_requested: false,
             answers,
@@ -130,9 +131,9 @@ impl LogFlushes {
         self.flushed
     }
 
-    /// Returns whether the log has writes that are neither flushed nor covered by the flush in progress.
+    /// Returns whether the log has writes that are neither flushed nor covered by a flush in progress.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.written > self.in_flight.as_ref().map_or(self.flushed, |flush| flush.covers)
+        self.written > self.in_flight.last().map_or(self.flushed, |flush| flush.covers)
     }
 
     /// Requests a flush of the log, even if no acknowledgement is waiting for one.
@@ -156,40 +157,37 @@ impl LogFlushes {
     }
 
     pub(crate) fn is_in_flight(&self) -> bool {
-        self.in_flight.is_some()
+        !self.in_flight.is_empty()
     }
 
     /// Records the start of a flush that covers all writes so far. Returns the total size in bytes of the batches that
     /// it flushes. `ticks` is the current clock tick, from which the flush is timed.
     pub(crate) fn begin(&mut self, ticks: u64) -> u64 {
-        debug_assert!(self.in_flight.is_none(), "one flush at a time");
         let bytes = std::mem::take(&mut self.bytes_waiting);
         let slow_at = ticks + u64::from(SLOW_FLUSH_TICKS);
-        self.in_flight = Some(FlushInFlight { covers: self.written, bytes, slow_at });
+        self.in_flight.push(FlushInFlight { covers: self.written, bytes, slow_at });
         bytes
     }
 
-    /// Records that the log flush in progress has ended. The writes that it covers count as flushed only if it
-    /// succeeded.
-    pub(crate) fn end(&mut self, has_succeeded: bool) {
-        let FlushInFlight { covers, .. } = self.in_flight.take().expect("a flush completes once");
-        if !has_succeeded {
-            return;
-        }
+    /// Records that all flushes have ended except the newest `left`. The writes that they cover count as flushed only if
+    /// they succeeded.
+    pub(crate) fn end(&mut self, left: usize, has_succeeded: bool) {
+        let newest = self.in_flight.drain(..self.in_flight.len() - left).next_back();
+        let Some(FlushInFlight { covers, .. }) = newest.filter(|_| has_succeeded) else { return };
         self.flushed = covers;
         if let AnswerRule::AfterFlush { owed } = &mut self.answers {
             *owed = owed.filter(|&owed| owed > covers);
         }
     }
 
-    /// Returns whether the flush in progress has taken too long by the current clock tick, `ticks`.
+    /// Returns whether the oldest flush in progress has taken too long by the current clock tick, `ticks`.
     pub(crate) fn is_slow(&self, ticks: u64) -> bool {
-        self.in_flight.as_ref().is_some_and(|flush| ticks >= flush.slow_at)
+        self.in_flight.first().is_some_and(|flush| ticks >= flush.slow_at)
     }
 
-    /// Restarts the timer after which the flush in progress counts as slow. `ticks` is the current clock tick.
+    /// Restarts the timer after which a flush in progress counts as slow. `ticks` is the current clock tick.
     pub(crate) fn defer_slow(&mut self, ticks: u64) {
-        if let Some(flush) = &mut self.in_flight {
+        for flush in &mut self.in_flight {
             flush.slow_at = ticks + u64::from(SLOW_FLUSH_TICKS);
         }
     }
@@ -197,8 +195,8 @@ impl LogFlushes {
     /// Returns whether the backlog of unflushed bytes is too large. To bound memory, a follower then drops new entries
     /// until the running flush ends; the leader resends them.
     pub(crate) fn is_behind(&self) -> bool {
-        self.flushes_first()
-            && self.in_flight.as_ref().is_some_and(|flush| self.bytes_waiting + flush.bytes > UNFLUSHED_BYTES_MAX)
+        let in_flight: u64 = self.in_flight.iter().map(|flush| flush.bytes).sum();
+        self.flushes_first() && self.is_in_flight() && self.bytes_waiting + in_flight > UNFLUSHED_BYTES_MAX
     }
 }
 
@@ -215,12 +213,28 @@ mod tests {
         assert_eq!(flushes.begin(0), 10);
         flushes.wrote();
         assert!(flushes.is_dirty());
-        flushes.end(true);
+        flushes.end(0, true);
         assert_eq!(flushes.flushed(), first);
         assert!(flushes.is_dirty());
         flushes.begin(0);
-        flushes.end(false);
+        flushes.end(0, false);
         assert_eq!(flushes.flushed(), first, "a failed flush covers nothing");
+    }
+
+    #[test]
+    fn overlapping_flushes_count_from_the_oldest() {
+        let mut flushes = LogFlushes::new(FlushMode::Quorum);
+        let writes = [0, 5, 10].map(|ticks| {
+            flushes.wrote();
+            flushes.begin(ticks);
+            flushes.written()
+        });
+        assert!(!flushes.is_dirty() && flushes.is_slow(SLOW_FLUSH_TICKS.into()));
+        flushes.end(3, true);
+        assert_eq!(flushes.flushed(), WriteNumber::default());
+        flushes.end(1, true);
+        assert_eq!(flushes.flushed(), writes[1]);
+        assert!(flushes.is_in_flight() && !flushes.is_slow(SLOW_FLUSH_TICKS.into()));
     }
 
     #[test]
@@ -232,10 +246,10 @@ mod tests {
         flushes.wrote();
         flushes.set_mode(FlushMode::Quorum);
         assert!(flushes.flushes_first() && flushes.is_wanted());
-        flushes.end(true);
+        flushes.end(0, true);
         assert!(flushes.is_relaxed(), "the second write was acknowledged too");
         flushes.begin(0);
-        flushes.end(true);
+        flushes.end(0, true);
         assert!(!flushes.is_relaxed());
     }
 
@@ -257,7 +271,7 @@ mod tests {
         assert!(!flushes.is_behind(), "nothing is slow yet");
         flushes.begin(0);
         assert!(flushes.is_behind());
-        flushes.end(true);
+        flushes.end(0, true);
         assert!(!flushes.is_behind());
     }
 }

@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(readies.release(flushes.flushed(), &hard_states, &mut sent), None);
         assert!(sent.is_empty() && readies.wait_for_more_than(flushes.flushed()));
         flushes.begin(0);
-        flushes.end(true);
+        flushes.end(0, true);
         assert_eq!(readies.release(flushes.flushed(), &hard_states, &mut sent), Some(2));
         assert_eq!(sent.len(), 2);
         hard_states.flushed_to(vote);

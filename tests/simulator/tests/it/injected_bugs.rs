@@ -13,7 +13,7 @@ use crate::{archive, journal_model, known_seeds, panics};
 
 /// One row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum number of seeds
 /// to try. Each maximum is about ten times the number of seeds that it currently takes to find the bug. The margin is
-/// needed because any change to the simulator changes which seed finds a bug. See `docs/testing.md`.
+/// needed because any change to the simulator changes which seed finds a bug. See `tests/simulator/README.md`.
 const FOUND_WITHIN: [(Bug, &str, u64); 45] = [
     (Bug::CutWithoutMark, "", 8_000),
     (Bug::AckBeforeFlush, "committed on a quorum", 20),
