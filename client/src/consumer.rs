@@ -372,7 +372,7 @@ impl Consumer {
     }
 
     /// Returns the current end of each partition: the offset after the last readable record. Every record that was
-    /// acknowledged before this call has a lower offset.
+    /// acknowledged with `acks=quorum` before this call has a lower offset.
     ///
     /// # Errors
     /// `TIMED_OUT` if no broker answers or a partition has no majority; `UNKNOWN_TOPIC` if a topic was deleted.

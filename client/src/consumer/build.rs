@@ -24,8 +24,8 @@ impl ConsumerBuilder {
     /// Looks up the start and end offsets, and returns the consumer. Reading starts with the first poll.
     ///
     /// End offsets are read [linearizably](crate::Admin::list_offsets_linearizable). So with [`StopAt::End`] the
-    /// consumer reads every record that was acknowledged before this call. If this client has just committed a
-    /// transaction, the call waits up to five seconds until that transaction's markers are written.
+    /// consumer reads every record that was acknowledged with `acks=quorum` before this call. If this client has just
+    /// committed a transaction, the call waits up to five seconds until that transaction's markers are written.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` for invalid settings, such as no topic and no partition;
