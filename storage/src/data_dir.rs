@@ -14,6 +14,7 @@
 //! set-aside/                               folders of replicas that are no longer used, but were not deleted
 //! hard-state-00000 ...                     the hard-state files
 //! journal/                                 the newest bytes of many logs, until their segments are flushed
+//! old-journals                             folders of the journal on other disks that are still to be removed
 //! topics/<topic id>/<partition>/           a replica
 //! topics/<topic id>/<partition>.incoming/  a replica that is being copied from other brokers
 //! ```
@@ -33,9 +34,10 @@ use self::layout::{MANIFEST_NAME, TOPICS_NAME};
 pub use self::manifest::DATA_DIR_FORMAT_VERSION;
 use self::manifest::{Entries, HARD_STATE_FILES_MAX, Manifest};
 use crate::checkpoint::ReplicaIdentity;
-use crate::disk::{DirLock, Disk};
+use crate::disk::{DirLock, Disk, is_disk_full};
 use crate::error::{OpenError, StorageError};
 use crate::hard_state::{HardState, HardStateFile};
+use crate::journal::place::finding::Owner;
 pub use crate::journal::place::finding::{JournalLocation, JournalPlaceError};
 use crate::journal::place::{Place, loss};
 use crate::journal::{Journal, JournalConfig};
@@ -453,14 +455,24 @@ fn open_journal(
     manifest: &Manifest,
     location: &JournalLocation,
 ) -> Result<Journal, DataDirError> {
-    let place = Place::find(disk, manifest, location)?;
+    let owner = Owner { id: manifest.id, fingerprint: disk.fingerprint(root).map_err(DataDirError::io(root))? };
+    let mut place = Place::find(disk, manifest, owner, location)?;
+    let failed = |source: io::Error| match &manifest.entries {
+        Entries::Outside(path) => DataDirError::Journal(JournalPlaceError::Missing { path: path.clone(), source }),
+        _ => DataDirError::io(root)(source),
+    };
+    place.copy_if_foreign(disk, root, owner).map_err(|error| match is_disk_full(&error) {
+        true => DataDirError::io(root)(error),
+        false => failed(error),
+    })?;
     let journal = Journal::open(Arc::clone(disk), root, place).map_err(|error| match &manifest.entries {
-        Entries::Outside(path) => {
-            JournalPlaceError::Missing { path: path.clone(), source: io::Error::other(error) }.into()
-        }
+        Entries::Outside(_) => failed(io::Error::other(error)),
         _ => DataDirError::storage(root)(error),
     })?;
-    location.check(&**disk, manifest.id, &journal.dir())?;
+    if let Err(error) = journal.remove_obsolete() {
+        tracing::warn!(%error, "cannot remove an old journal, so erasures stay pending: repair or unmount its disk");
+    }
+    location.check(&**disk, owner, &journal.dir())?;
     Ok(journal)
 }
 

@@ -20,7 +20,7 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -94,6 +94,10 @@ pub trait Disk: Send + Sync + Debug {
     fn modified(&self, path: &Path) -> io::Result<Option<Timestamp>> {
         let _ = path;
         Ok(None)
+    }
+    /// Returns a number that differs between the directory `path` and a copy of it, and survives a restart.
+    fn fingerprint(&self, path: &Path) -> io::Result<u32> {
+        Ok(crc32fast::hash(path.as_os_str().as_encoded_bytes()))
     }
     /// Returns the number of available bytes on the file system that contains `path`.
     fn available_bytes(&self, path: &Path) -> io::Result<u64>;
@@ -440,6 +444,14 @@ impl Disk for RealDisk {
     fn modified(&self, path: &Path) -> io::Result<Option<Timestamp>> {
         let since_1970 = fs::metadata(path)?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok(Some(Timestamp::new(i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX))))
+    }
+
+    fn fingerprint(&self, path: &Path) -> io::Result<u32> {
+        // The device's number may change with a restart of the machine.
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(fs::canonicalize(path)?.as_os_str().as_encoded_bytes());
+        hasher.update(&fs::metadata(path)?.ino().to_le_bytes());
+        Ok(hasher.finalize())
     }
 
     fn available_bytes(&self, path: &Path) -> io::Result<u64> {

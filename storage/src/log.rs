@@ -115,6 +115,8 @@ pub struct Log {
     /// Whether the last attempt to roll the active segment failed. Prevents a new log message for every repeated
     /// failure.
     pub(crate) is_roll_overdue: bool,
+    /// Whether the log's latest flush went through the journal.
+    pub(crate) used_journal: bool,
     /// Number of bytes that were appended since the last large append; the maximum if there was none.
     pub(crate) small_bytes: u32,
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.

@@ -5,10 +5,12 @@
 //!     a half, at least a quarter   shared by all listeners        other brokers, the admin port, the archive
 //! ```
 //!
-//! Clients get more than the rest of the second half only if a limit that is set, or the minimum of `auto`, needs it.
+//! Clients get more than the rest of the second half only if the limits that are set, or the minimums of `auto`, need
+//! it. Of their part, each protocol keeps its minimum. The spare connections go to the clients that come first.
 
 use std::fmt;
 
+use super::machine::Machine;
 use super::settings::{Config, LimitsConfig};
 
 /// Value of a limit's field that stands for `auto`.
@@ -18,7 +20,7 @@ const MEMORY_PER_CONNECTION: u64 = 100 << 10;
 /// Memory of the machine for each gRPC connection that has not logged in. It can hold a quarter of it in one frame.
 const MEMORY_PER_GRPC_LOGIN: u64 = 4 << 20;
 /// With `auto`, one address leaves one in this many of a listener's connections to other addresses.
-const KEPT_FOR_OTHERS: usize = 32;
+const KEPT_FOR_OTHERS: usize = 64;
 /// Maximum number of open files that is divided.
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
@@ -32,28 +34,6 @@ const KAFKA: LimitKey = LimitKey("limits.kafka_connections", 8192);
 const KAFKA_PER_ADDRESS: LimitKey = LimitKey("limits.kafka_connections_per_address", 4096);
 const HTTP: LimitKey = LimitKey("limits.http_connections", 4096);
 const SHARED: LimitKey = LimitKey("limits.open_files", 0);
-
-/// The resources that a broker's process may use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Machine {
-    memory_bytes: Option<u64>,
-    open_files: u64,
-}
-
-impl Machine {
-    /// A machine on which every `auto` has its lowest value.
-    pub(super) const UNKNOWN: Self = Self::new(None, u64::MAX);
-
-    /// Describes a machine by its memory, if that is known, and by the process's limit on open files.
-    pub const fn new(memory_bytes: Option<u64>, open_files: u64) -> Self {
-        Self { memory_bytes, open_files }
-    }
-
-    /// Returns how many times `bytes` fit into the memory; 0 if the memory is unknown.
-    fn memory_in(self, bytes: u64) -> usize {
-        self.memory_bytes.map_or(0, |memory| usize::try_from(memory / bytes).unwrap_or(usize::MAX))
-    }
-}
 
 /// Where the value of a limit on connections came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,9 +146,8 @@ pub struct ConnectionLimits {
     pub http: ListenerLimits,
     /// Limit on the connections of these listeners together.
     pub shared: ConnectionLimit,
-    /// Number of connections that each protocol gets even if `shared` is reached. They come from the reserve. With them
-    /// an operator can ask for the cluster's health while the clients of another protocol have all other connections.
-    pub guaranteed: usize,
+    /// The parts of `shared` that only gRPC, only Kafka's protocol and only HTTP may use; 0 without a listener.
+    pub kept: [usize; 3],
     /// Number of files that logs and the journal may keep open.
     pub log_files: usize,
 }
@@ -177,6 +156,22 @@ impl ConnectionLimits {
     /// Returns the limits of the five keys that may be `auto`.
     pub fn keys(&self) -> [ConnectionLimit; 5] {
         [self.grpc.total, self.grpc.per_address, self.kafka.total, self.kafka.per_address, self.http.total]
+    }
+
+    /// Returns the part of `shared` that any protocol may use.
+    pub fn spare(&self) -> usize {
+        self.shared.value - self.kept.iter().sum::<usize>()
+    }
+
+    /// Returns a warning for each limit of a listener that is set higher than the open files allow.
+    pub fn warnings(&self) -> Vec<String> {
+        let totals = [self.grpc.total, self.kafka.total, self.http.total].into_iter().zip(self.kept);
+        let warning = |(ConnectionLimit { key, value, .. }, kept): (ConnectionLimit, usize)| {
+            let (allowed, remedy) = (kept + self.spare(), self.shared.remedy());
+            (kept > 0 && value > allowed)
+                .then(|| format!("`{key}` is {value}, but the open files allow {allowed} connections; {remedy}"))
+        };
+        totals.filter_map(warning).collect()
     }
 }
 
@@ -199,31 +194,52 @@ impl Config {
             let raised_by = if set == AUTO { total.key } else { per_address.key };
             ListenerLimits::new(total, ConnectionLimit { raised_by, ..per_address })
         };
-        let (grpc, kafka) = (self.limits.connections, self.kafka.connections);
-        let mut grpc = listener(limit(GRPC, grpc, of_machine), GRPC_PER_ADDRESS, self.limits.connections_per_address);
+        let protocols = [
+            (GRPC, self.limits.connections, true),
+            (KAFKA, self.kafka.connections, !self.kafka.listen.is_empty()),
+            (HTTP, self.http.connections, !self.http.listen.is_empty()),
+        ];
+        let (shared, kept) = divide(protocols, by_files, files - files / 4 - reserve);
+        let spare = shared - kept.iter().sum::<usize>();
+        let [grpc, kafka, http] = [0, 1, 2].map(|at: usize| {
+            let (key, set, is_used) = protocols[at];
+            let (total, allowed) = (limit(key, set, of_machine), kept[at] + spare);
+            if is_used && set == AUTO && allowed < total.value {
+                ConnectionLimit { value: allowed, source: LimitSource::OpenFiles, ..total }
+            } else {
+                total
+            }
+        });
+        let mut grpc = listener(grpc, GRPC_PER_ADDRESS, self.limits.connections_per_address);
         if grpc.total.source != LimitSource::Set {
             grpc.logins = grpc.logins.min(self.machine.memory_in(MEMORY_PER_GRPC_LOGIN)).max(GRPC.1 / 4);
         }
-        let kafka = listener(limit(KAFKA, kafka, of_machine), KAFKA_PER_ADDRESS, self.kafka.connections_per_address);
-        let http = limit(HTTP, self.http.connections, of_machine);
-
-        let in_use =
-            [(grpc.total, true), (kafka.total, !self.kafka.listen.is_empty()), (http, !self.http.listen.is_empty())];
-        let (mut all_set, mut highest) = (0_usize, 0);
-        for (total, _) in in_use.into_iter().filter(|(_, is_used)| *is_used) {
-            all_set = all_set.saturating_add(if total.source == LimitSource::Set { total.value } else { 0 });
-            highest = highest.max(total.value);
-        }
-        let shared = all_set.max(highest).clamp(by_files, files - files / 4 - reserve);
         ConnectionLimits {
             grpc,
-            kafka,
+            kafka: listener(kafka, KAFKA_PER_ADDRESS, self.kafka.connections_per_address),
             http: ListenerLimits::new(http, http),
             shared: limit(SHARED, AUTO, (shared, LimitSource::OpenFiles)),
-            guaranteed: reserve / 16,
+            kept,
             log_files: files - reserve - shared,
         }
     }
+}
+
+/// Returns the number of connections of all protocols together, between `usual` and `most`, and how many of them each
+/// protocol keeps. A protocol is given by its key, the value of that key's field, and whether it has a listener.
+fn divide(protocols: [(LimitKey, usize, bool); 3], usual: usize, most: usize) -> (usize, [usize; 3]) {
+    let (mut wanted, mut minimums) = (0_usize, [0_usize; 3]);
+    for (at, (LimitKey(_, minimum), set, is_used)) in protocols.into_iter().enumerate() {
+        if is_used {
+            let own = if set == AUTO { minimum } else { set };
+            wanted = wanted.saturating_add(own);
+            minimums[at] = own.min(minimum);
+        }
+    }
+    // The protocol with the highest minimum can have the usual number, beside the minimums of the others.
+    let (all, highest) = (minimums.iter().sum::<usize>(), minimums.into_iter().fold(0, usize::max));
+    let shared = wanted.max(usual + all - highest).min(most);
+    (shared, minimums.map(|minimum| if all <= shared { minimum } else { minimum * shared / all }))
 }
 
 /// Returns the limit of a key whose field has the value `set`. `derived` is what `auto` would be without its minimum.
@@ -259,16 +275,35 @@ mod tests {
     #[test]
     fn auto_follows_the_scarcer_of_memory_and_open_files() {
         let ordinary = limits(Some(6 * GIB), 524_288, &[]);
-        assert_eq!(values(&ordinary), [62_914, 60_948, 62_914, 60_948, 62_914].map(|value| (value, Memory)));
+        assert_eq!(values(&ordinary), [62_914, 61_931, 62_914, 61_931, 62_914].map(|value| (value, Memory)));
         assert_eq!((ordinary.grpc.logins, ordinary.kafka.logins), (1536, 15_729));
         let few_files = limits(Some(6 * GIB), 20_000, &[]);
-        assert_eq!(values(&few_files), [9375, 9083, 9375, 9083, 9375].map(|value| (value, OpenFiles)));
-        assert_eq!((few_files.shared.value, few_files.log_files), (9375, 10_000));
+        assert_eq!(values(&few_files), [2207, 2173, 9375, 9229, 9375].map(|value| (value, OpenFiles)));
+        assert_eq!((few_files.shared.value, few_files.log_files), (10_399, 8976));
+    }
+
+    #[test]
+    fn each_protocol_keeps_its_minimum_or_its_share_of_too_few_files() {
+        let all = limits(Some(6 * GIB), 20_000, &[("listen.http", "127.0.0.1:7073")]);
+        assert_eq!((all.kept, all.spare(), all.log_files), ([1024, 8192, 4096], 1063, 5000));
+        assert_eq!(values(&all), [2087, 2055, 9255, 9111, 5159].map(|value| (value, OpenFiles)));
+        let few = limits(Some(6 * GIB), 1024, &[]);
+        assert_eq!((few.kept, few.grpc.total.value, few.kafka.total.value), ([56, 455, 0], 57, 456));
+        assert!(all.warnings().is_empty() && few.warnings().is_empty());
+    }
+
+    #[test]
+    fn limit_above_the_open_files_is_warned_of_and_leaves_the_other_minimums() {
+        let limits = limits(Some(6 * GIB), 20_000, &[("limits.kafka_connections", "100000")]);
+        assert_eq!(limits.kept, [1024, 8192, 0]);
+        let warnings = limits.warnings();
+        let said = "`limits.kafka_connections` is 100000, but the open files allow 13351 connections; ";
+        assert!(warnings.len() == 1 && warnings[0].starts_with(said), "{warnings:?}");
     }
 
     #[test]
     fn small_or_unknown_machine_gets_the_limits_of_earlier_releases() {
-        for (memory, files) in [(Some(32 << 20), 1 << 20), (Some(64 * GIB), 1024), (None, u64::MAX)] {
+        for (memory, files) in [(Some(32 << 20), 1 << 20), (None, u64::MAX)] {
             let limits = limits(memory, files, &[]);
             for (limit, earlier) in limits.keys().into_iter().zip([1024, 512, 8192, 4096, 4096]) {
                 assert!((earlier..2 * earlier).contains(&limit.value) && limit.source == Minimum, "{limit:?}");
@@ -286,9 +321,10 @@ mod tests {
             ("limits.http_connections", "50000"),
         ];
         let limits = limits(Some(GIB), 20_000, &sets);
-        assert_eq!(values(&limits), [(6400, Set), (6200, Key(GRPC.0)), (6000, Set), (7, Set), (50_000, Set)]);
+        assert_eq!(values(&limits), [(6400, Set), (6300, Key(GRPC.0)), (6000, Set), (7, Set), (50_000, Set)]);
         assert_eq!((limits.shared.value, limits.log_files), (12_400, 6975), "HTTP has no listener");
         assert_eq!(limits.grpc.logins, 1600);
+        assert!(limits.warnings().is_empty());
         assert!(limits.grpc.per_address.remedy().starts_with("raise `limits.connections`,"));
     }
 
@@ -297,9 +333,10 @@ mod tests {
         let most = usize::MAX.to_string();
         for files in (0..300).chain([1024, 4096, 65_535, 1 << 20]) {
             for sets in [&[][..], &[("limits.connections", &*most), ("limits.kafka_connections", &*most)]] {
-                let ConnectionLimits { shared, guaranteed, log_files, .. } = limits(Some(64 * GIB), files, sets);
-                let (files, used) = (files as usize, shared.value + 3 * guaranteed + log_files);
-                assert!(log_files >= files / 4 && used + files / 40 <= files, "{files}: {shared}, {log_files}");
+                let ConnectionLimits { shared, kept, log_files, .. } = limits(Some(64 * GIB), files, sets);
+                let (files, used) = (files as usize, shared.value + log_files);
+                assert!(kept.iter().sum::<usize>() <= shared.value, "{files}: {kept:?}");
+                assert!(log_files >= files / 4 && used + files / 32 <= files, "{files}: {shared}, {log_files}");
             }
         }
     }

@@ -576,7 +576,7 @@ pub const KEYS: &[Key] = &[
         limits.connections,
         connections,
         shown_connections,
-        "Maximum number of client connections. `auto`: by memory and open files, at least 1024."
+        "Maximum number of client connections. `auto`: by memory and open files; at least 1024 if the files allow."
     ),
     key!(
         "limits.connections_per_address",
@@ -584,7 +584,8 @@ pub const KEYS: &[Key] = &[
         limits.connections_per_address,
         connections,
         shown_connections,
-        "Maximum number of client connections from one IP address. `auto`: 31/32 of `limits.connections`, at least 512."
+        "Maximum number of client connections from one IP address. `auto`: 63/64 of `limits.connections`, at \
+         least 512."
     ),
     key!(
         "limits.kafka_connections",
@@ -592,7 +593,8 @@ pub const KEYS: &[Key] = &[
         kafka.connections,
         connections,
         shown_connections,
-        "Maximum number of connections from Kafka clients. `auto`: by memory and open files, at least 8192."
+        "Maximum number of connections from Kafka clients. `auto`: by memory and open files; at least 8192 \
+         if the files allow."
     ),
     key!(
         "limits.kafka_connections_per_address",
@@ -600,7 +602,7 @@ pub const KEYS: &[Key] = &[
         kafka.connections_per_address,
         connections,
         shown_connections,
-        "Connections of Kafka clients from one IP address. Each client has several. `auto`: 31/32 of \
+        "Connections of Kafka clients from one IP address. Each client has several. `auto`: 63/64 of \
          `limits.kafka_connections`, at least 4096."
     ),
     key!(
@@ -626,7 +628,8 @@ pub const KEYS: &[Key] = &[
         http.connections,
         connections,
         shown_connections,
-        "Maximum number of connections to `listen.http`. `auto`: by memory and open files, at least 4096."
+        "Maximum number of connections to `listen.http`. `auto`: by memory and open files; at least 4096 \
+         if the files allow."
     ),
     key!(
         "limits.http_streams",

@@ -8,8 +8,8 @@ use flowstone_coordination::config::topic::TopicOverrides;
 use flowstone_protocol::BrokerId;
 
 use super::archive::ArchiveConfig;
-use super::connections::Machine;
 use super::http::HttpConfig;
+use super::machine::Machine;
 use super::origin::Origin;
 
 /// Configuration of a broker. [`Config::load`] and [`Config::dev`] create it. A program that embeds a broker may then

@@ -9,10 +9,10 @@ use flowstone_coordination::config::units::did_you_mean;
 use flowstone_protocol::BrokerId;
 
 use super::archive::ArchiveConfig;
-use super::connections::Machine;
 use super::file::read_file;
 use super::http::HttpConfig;
 use super::keys::KEYS;
+use super::machine::Machine;
 use super::origin::{ConfigError, Explained, Origin};
 use super::paths::data_dir_warning;
 use super::settings::{

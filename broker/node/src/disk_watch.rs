@@ -1,4 +1,4 @@
-//! [`DiskWatch`]: notices that the disk of the data directory hangs, also while no client writes.
+//! [`DiskWatch`]: notices that the disk of the data directory or of the journal hangs, also while no client writes.
 //!
 //! A probe writes one byte and flushes it. The write blocks on a frozen file system, and the flush on a device that does
 //! not answer. The byte goes into the directory's lock file, whose content no release reads. A probe
@@ -9,9 +9,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::peer::DiskProbe;
+use flowstone_storage::Journal;
 use flowstone_storage::data_dir::LOCK_NAME;
 use flowstone_storage::disk::is_disk_full;
 use futures::future::BoxFuture;
@@ -44,6 +46,8 @@ struct Probes {
     /// Changes only when a hang begins or ends.
     hangs: watch::Sender<bool>,
     wanted: Notify,
+    /// Whether the latest probe has come to the journal's own disk.
+    is_at_journal: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,16 +89,18 @@ impl DiskWatch {
         answered.ok().and_then(Result::ok).map_or(DiskProbe::Stalls, |probed| probed.state)
     }
 
-    /// Probes the disk of `data_dir` until the task is aborted. The broker is not ready while the disk hangs.
+    /// Probes the disks of `data_dir` and `journal` until the task is aborted. The broker is not ready while one hangs.
     #[inline(never)]
-    pub fn run(self, data_dir: &Path, readiness: Readiness) -> BoxFuture<'static, ()> {
+    pub fn run(self, data_dir: &Path, journal: Arc<Journal>, readiness: Readiness) -> BoxFuture<'static, ()> {
         let path = data_dir.join(LOCK_NAME);
         Box::pin(async move {
-            let mut file = None;
+            let mut files = [None, None];
             loop {
                 let (began, mut steps) = (Instant::now(), 0);
-                let (opened, path) = (file.take(), path.clone());
-                let mut probing = tokio::task::spawn_blocking(move || probe(opened, &path));
+                let (this, path, journal_dir) = (self.clone(), path.clone(), journal.own_dir());
+                let opened = std::mem::take(&mut files);
+                let mut probing =
+                    tokio::task::spawn_blocking(move || this.probe_both(opened, &path, journal_dir.as_deref()));
                 let ended = loop {
                     if let Ok(ended) = timeout(STEP, &mut probing).await {
                         break ended;
@@ -104,11 +110,11 @@ impl DiskWatch {
                 };
                 // An error means that the runtime shuts down.
                 let Ok((opened, written)) = ended else { return };
-                file = opened;
+                files = opened;
                 if let Err(error) = &written
                     && self.state() != DiskProbe::Fails
                 {
-                    tracing::error!(%error, "cannot write to the data directory: check the disk");
+                    tracing::error!(%error, "cannot write to {}: check the disk", self.probed_place());
                 }
                 match &written {
                     Err(error) if error.kind() == ErrorKind::NotFound => readiness.hold(GONE, error.to_string()),
@@ -122,6 +128,29 @@ impl DiskWatch {
         })
     }
 
+    /// Probes the data directory's lock file `path`, and then the journal's folder on another disk, if it has one. That
+    /// folder does not change while the broker runs.
+    fn probe_both(
+        &self,
+        [of_data, of_journal]: [Option<File>; 2],
+        path: &Path,
+        journal_dir: Option<&Path>,
+    ) -> ([Option<File>; 2], io::Result<()>) {
+        self.0.is_at_journal.store(false, Ordering::Relaxed);
+        let (of_data, written) = probe(of_data, path);
+        let Some(dir) = journal_dir.filter(|_| written.is_ok()) else { return ([of_data, of_journal], written) };
+        self.0.is_at_journal.store(true, Ordering::Relaxed);
+        let (of_journal, written) = probe(of_journal, &dir.join(LOCK_NAME));
+        ([of_data, of_journal], written)
+    }
+
+    fn probed_place(&self) -> &'static str {
+        match self.0.is_at_journal.load(Ordering::Relaxed) {
+            true => "the journal in `storage.journal_dir`",
+            false => "the data directory",
+        }
+    }
+
     fn publish(&self, state: DiskProbe, began: Instant, readiness: &Readiness) {
         self.0.latest.send_replace(Probed { state, began: Some(began) });
         let hangs = state == DiskProbe::Hangs;
@@ -129,10 +158,11 @@ impl DiskWatch {
             return;
         }
         if hangs {
-            readiness.hold(CONCERN, "it hangs: a write to the data directory does not end");
+            let place = self.probed_place();
+            readiness.hold(CONCERN, format!("it hangs: a write to {place} does not end"));
             tracing::error!(
                 "the disk hangs: this broker is not ready, and other brokers lead where they can; check the volume of \
-                 the data directory"
+                 {place}"
             );
         } else {
             readiness.release(CONCERN);

@@ -1,6 +1,6 @@
 //! Fits the limits on connections to the machine, and shows them in the log and in the metrics.
 
-use flowstone_broker_config::{Config, LimitSource};
+use flowstone_broker_config::Config;
 use flowstone_broker_net::sockets::machine;
 use flowstone_broker_node::metrics::Metrics;
 use prometheus_client::metrics::family::Family;
@@ -27,11 +27,8 @@ pub(super) fn show(config: &Config, metrics: &Metrics) {
         together = %limits.shared,
         "limits on connections"
     );
-    for limit in [limits.grpc.total, limits.kafka.total, limits.http.total] {
-        if limit.source == LimitSource::Set && limit.value > limits.shared.value {
-            let (key, allowed, remedy) = (limit.key, limits.shared.value, limits.shared.remedy());
-            tracing::warn!("`{key}` is {}, but the open files allow {allowed} connections; {remedy}", limit.value);
-        }
+    for warning in limits.warnings() {
+        tracing::warn!("{warning}");
     }
     let family = Family::<[(&'static str, &'static str); 1], Gauge>::default();
     for limit in limits.keys().into_iter().chain([limits.shared]) {

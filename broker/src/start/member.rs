@@ -176,7 +176,8 @@ impl Starting {
         }
         let disk_space = DiskSpace::new(config.storage.free_bytes_min);
         let exchange = Arc::new(MembershipExchange::default());
-        self.spawn(control.disk.clone().run(&config.node.data_dir, self.readiness.clone()));
+        let journal = Arc::clone(data_dir.journal());
+        self.spawn(control.disk.clone().run(&config.node.data_dir, journal, self.readiness.clone()));
         let metadata_replica = watch::Sender::new(metadata.replica_id);
         let identity_file = IdentityFile::new(Arc::clone(&data_dir), identity);
         let replacement = MetadataReplacement {

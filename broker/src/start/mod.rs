@@ -42,7 +42,7 @@ pub use self::error::StartError;
 pub use self::listeners::Listeners;
 use self::listeners::{advertised, kafka_advertised};
 use self::member::Advertised;
-use self::resources::open_data_dir;
+use self::resources::{check_journal_dir, open_data_dir};
 use self::starting::Starting;
 use crate::running::RunningBroker;
 
@@ -57,6 +57,7 @@ impl Broker {
     /// The first mistake that would stop the start.
     pub fn check(config: &Config) -> Result<(), ConfigError> {
         config.check()?;
+        check_journal_dir(config)?;
         Oidc::new(&config.oidc).and_then(|_| Provider::new(config)).map(drop).map_err(ConfigError::Conflict)
     }
 

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use flowstone_broker_config::Config;
+use flowstone_broker_config::{Config, ConfigError};
 use flowstone_broker_node::cluster::soft_state_file::SoftStateFile;
 use flowstone_broker_node::partitions::calls;
 use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::{ClusterId, DirectoryId};
 use flowstone_replication::{PeerTransport, Shards, ShardsConfig, StartError as ShardsError};
-use flowstone_storage::data_dir::JournalLocation;
+use flowstone_storage::data_dir::{JournalLocation, JournalPlaceError};
 use flowstone_storage::{DataDir, Disk, JournalConfig};
+use rustix::fs::{Access, access};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::error::StartError;
@@ -47,7 +48,31 @@ pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, config: &Config, alone: b
     opening.await.map_err(|error| StartError::System(error.to_string()))?
 }
 
+/// Checks `storage.journal_dir` without writing to it. A start checks it only after it has looked for the journal.
+pub(super) fn check_journal_dir(config: &Config) -> Result<(), ConfigError> {
+    let dir = &config.storage.journal_dir;
+    if dir.as_os_str().is_empty() {
+        return Ok(());
+    }
+    check_journal_is_outside(config)?;
+    let may_write = |_| access(dir.as_path(), Access::WRITE_OK).map_err(std::io::Error::from);
+    std::fs::read_dir(dir)
+        .and_then(may_write)
+        .map_err(|source| ConfigError::Conflict(JournalPlaceError::Unusable { path: dir.clone(), source }.to_string()))
+}
+
+fn check_journal_is_outside(config: &Config) -> Result<(), ConfigError> {
+    match (config.storage.journal_dir.canonicalize(), config.node.data_dir.canonicalize()) {
+        (Ok(journal), Ok(data)) if journal.starts_with(&data) => Err(ConfigError::Conflict(
+            "`storage.journal_dir` is inside of `node.data_dir`; name a folder outside of it, or remove the setting"
+                .to_owned(),
+        )),
+        _ => Ok(()),
+    }
+}
+
 fn journal_location(config: &Config) -> Result<JournalLocation, StartError> {
+    check_journal_is_outside(config)?;
     let (dir, abandon) = (&config.storage.journal_dir, &config.storage.abandon_journal);
     let mut location = JournalLocation::default();
     // The data directory stores the path, and the next start may have another working directory.

@@ -100,6 +100,9 @@ pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
             .map_err(|error| Failure::usage(chain(&error)))?;
     }
     config.fit_to(this_machine(&config));
+    for warning in config.connection_limits().warnings() {
+        say(format_args!("warning: with the limits of this command, {warning}"));
+    }
     let limits = config.connection_limits().keys();
     let effective = |row: &flowstone_broker::Explained| {
         let ConnectionLimit { value, source, .. } =

@@ -38,8 +38,21 @@ async fn reach(common: &Common) -> Outcome<Client> {
         if told.contains(":9092") {
             message.push_str("; 9092 is the usual port for Kafka clients, this command needs `listen.client` (7070)");
         }
+        if !common.is_local() && was_closed(&told) {
+            message = format!("{message}; {IF_FULL}");
+        }
         Failure::new(Exit::Unreachable, message)
     })
+}
+
+/// Advice if an address accepts connections and closes them. A broker at its limit does so, and cannot tell why.
+pub(crate) const IF_FULL: &str = "if the broker has reached `limits.connections`, its log says so, and \
+                                  `--server unix:DATA_DIR/admin.sock` still works on its machine";
+
+/// Returns whether the text of an error says that the other side has closed the connection.
+fn was_closed(error: &str) -> bool {
+    let error = error.to_ascii_lowercase();
+    ["reset", "closed", "broken pipe", "eof", "connection error"].iter().any(|part| error.contains(part))
 }
 
 /// Returns the hint shown after a failed connection: where the address came from, and how to choose another.

@@ -17,9 +17,9 @@ const ALLOWED: [(&str, &str); 5] = [
     (
         "storage/src/lib.rs",
         "catalog checkpoint compaction compaction::cleaner compaction::erasing compaction::state compaction::writer erasure
-         journal journal::entry journal::files journal::segment log log::age log::config log::create log::epochs
-         log::flush log::journaled log::offload log::retention read read::archived read::lookup repair::incoming segment
-         segment::slots",
+         journal journal::entry journal::files journal::flush journal::segment log log::age log::config log::create
+         log::epochs log::flush log::flush_group log::journaled log::offload log::retention log::running_flushes read
+         read::archived read::lookup repair::incoming segment segment::slots",
     ),
     // The types are recursive: a plan holds the functions that a task calls, and they get a `Scope`, which reads the
     // plan.

@@ -11,12 +11,15 @@ pub struct LeaderOffsets {
     /// Epoch in which the replica leads.
     pub leader_epoch: LeaderEpoch,
     /// First offset that can be read.
+    /// Offset of the first record that can be read.
     pub log_start: Offset,
     /// Leader epoch of the log start; [`LeaderEpoch::NONE`] if it is unknown.
     pub log_start_epoch: LeaderEpoch,
     /// First offset of the oldest open transaction; the high watermark if none is open.
+    /// Offset below which all transactions have ended.
     pub last_stable_offset: Offset,
     /// Exclusive end of the committed records.
+    /// Offset after the last committed record.
     pub high_watermark: Offset,
     /// Whether the leader is the only voter. No other replica can then have replaced it, so these offsets are
     /// linearizable without a confirmation.

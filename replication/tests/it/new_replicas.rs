@@ -99,7 +99,8 @@ fn stored_replicas_are_opened_one_by_one_if_their_shared_flush_fails() {
     sim.restart(Crash::Process);
     let shared = lead(&sim, 300, || {});
     sim.restart(Crash::Process);
-    let alone = lead(&sim, 300, || sim.fail(Operation::SyncDir, 0));
+    // The last 16 replicas flush their own folders, and the shared flush begins with the job of the last one.
+    let alone = lead(&sim, 300, || sim.fail(Operation::SyncDir, 15));
     assert_eq!((sim.counts().faults, alone - shared), (1, 2));
     sim.restart(Crash::Power);
     lead(&sim, 300, || {});

@@ -1,20 +1,23 @@
 //! [`Place`]: the folder of the journal's files, in the data directory or on another disk.
 //!
 //! ```text
-//! <data directory>/manifest                 names the folder below, while it may have entries
-//! <journal_dir>/<directory id>-<random>/    one for each start
-//!     LOCK                                  locked by the broker; without this file, the folder is not the journal
-//!     00000000000000000000 ...              the journal's files
+//! <data directory>/manifest                              names the folder below, while it may have entries
+//! <journal_dir>/<directory id>-<fingerprint><random>/    one for each start
+//!     LOCK                                               locked by the broker; a folder without it is not the journal
+//!     00000000000000000000 ...                           the journal's files
 //! ```
 //! 1. Only one folder has files. The journal moves only while it has none.
 //! 2. A folder is durable before the manifest names it, and the manifest before the first file is created.
 //! 3. A start replays the folder that the manifest names, whatever the settings say. It fails without that folder. No
-//!    name is used twice, so an empty mount point, an older copy or another broker's journal cannot pass for it.
+//!    name is used twice, so an empty mount point or the journal of another start cannot pass for it.
 //! 4. The manifest stops naming a folder when no entry is needed: after a replay, and at a clean stop. The data
 //!    directory is then complete by itself.
+//! 5. A data directory with another [fingerprint](crate::Disk::fingerprint) may be a copy. It takes a copy of the
+//!    journal, and leaves the folder to the original.
 
 pub(crate) mod finding;
 pub(crate) mod loss;
+mod obsolete;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -59,6 +62,16 @@ impl Journal {
     /// Returns the folder of the journal's files.
     pub(crate) fn dir(&self) -> PathBuf {
         lock(&self.place).outside().unwrap_or_else(|| self.root.join(JOURNAL_NAME))
+    }
+
+    /// Returns the folder of the journal's files while that is on another disk. Does not wait for the disk.
+    pub fn own_dir(&self) -> Option<PathBuf> {
+        lock(&self.place).outside()
+    }
+
+    /// Returns the folder in which the settings want the journal's files.
+    pub(super) fn wanted_dir(&self) -> PathBuf {
+        lock(&self.place).wanted.clone().unwrap_or_else(|| self.root.join(JOURNAL_NAME))
     }
 
     /// Returns whether the journal's files are in the data directory.
@@ -154,7 +167,9 @@ impl Journal {
         // If the journal's disk has failed, the next start must still not need it.
         let emptied = self.remove_all_files();
         lock(&self.place).is_in_manifest = false;
-        if let Err(error) = Manifest::change(&self.disk, &self.root, |manifest| manifest.entries = Entries::Inside) {
+        let noted = if emptied.is_ok() { Ok(()) } else { self.note_obsolete(&folder) };
+        let leave = |()| Manifest::change(&self.disk, &self.root, |manifest| manifest.entries = Entries::Inside);
+        if let Err(error) = noted.and_then(leave) {
             tracing::warn!(
                 path = %folder.display(), %error,
                 "cannot change the data directory's manifest, so the next start needs this folder of the journal"
@@ -162,7 +177,9 @@ impl Journal {
             return;
         }
         let held = lock(&self.place).outside.take();
-        if let Err(error) = emptied.and_then(|()| self.disk.remove_dir_all(&folder)) {
+        if let Err(error) = emptied.and_then(|()| self.disk.remove_dir_all(&folder))
+            && error.kind() != io::ErrorKind::NotFound
+        {
             tracing::warn!(path = %folder.display(), %error, "cannot remove a journal that is no longer needed");
         }
         drop(held);

@@ -9,11 +9,13 @@ impl Journal {
     /// Durably removes every file that has or had entries, after flushing the segments that need them. Logs are flushed
     /// by themselves until [`Self::keep_up`] has created the next file. Blocks on disk I/O.
     ///
-    /// Fails if a file must stay, because a segment can be neither flushed nor written again.
+    /// Fails if a file must stay, because a segment can be neither flushed nor written again. Also fails while a folder
+    /// of an earlier start cannot be removed.
     pub fn renew(&self) -> Result<(), StorageError> {
         let (retired, segments) = self.state().files.retire();
         segments.iter().for_each(|segment| self.flush_segment(segment));
         let _upkeep = lock(&self.upkeep);
+        self.remove_obsolete()?;
         let in_use = {
             let mut state = self.state();
             state.files.drop_flushed();

@@ -158,7 +158,7 @@ impl Journal {
 }
 
 /// Reads a whole file. Sectors that the disk cannot read become zeros, and so cost only their entries.
-fn read_readable(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
+pub(super) fn read_readable(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     let mut stored = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     if file.read_exact_at(&mut stored, 0).is_ok() {
         return Ok(stored);

@@ -86,10 +86,12 @@ impl Journal {
     }
 
     fn add_file(&self, number: u64) {
-        let created = self.create_file(number);
+        let (created, path) = match self.take_place() {
+            Ok(()) => (self.create_file(number), self.file_path(number)),
+            Err(error) => (Err(error), self.wanted_dir()),
+        };
         // A disk of its own can stay full or broken while the logs go on, so only the first failure is logged.
         let is_news = self.note_creation(!matches!(created, Ok(Some(_))));
-        let path = self.file_path(number);
         match created {
             Ok(Some(file)) => return self.state().files.add_new(number, file),
             Ok(None) if is_news && !self.is_inside() => {
@@ -102,7 +104,7 @@ impl Journal {
                 }
                 self.state().metrics.failures += 1;
                 // An empty or partial file does no harm, and the next start removes it.
-                drop(self.disk.remove_file(&path));
+                drop(self.disk.remove_file(&self.file_path(number)));
             }
         }
         self.state().admission.note_no_file();
@@ -111,7 +113,6 @@ impl Journal {
     /// Creates a durable file of zeros, because overwriting is flushed faster than appending. Returns `None` if the
     /// disk has little space: the journal must not be what fills it.
     fn create_file(&self, number: u64) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        self.take_place()?;
         let (bytes, kept_free) = {
             let state = self.state();
             (state.files.file_bytes(), state.admission.headroom_bytes())

@@ -104,9 +104,11 @@ struct Dirty {
     /// Sealed segments with unflushed writes, oldest first.
     sealed: Vec<(SegmentName, Arc<dyn DiskFile>)>,
     /// Number of unflushed bytes in the active segment.
-    active_bytes: u64,
+    active_bytes: u32,
     /// Whether segment files were created or removed since the directory was last flushed.
     dir: bool,
+    /// Whether the log was written during a flush, since the last time that a flush began with none running.
+    was_written_meanwhile: bool,
 }
 
 impl Flushes {
@@ -136,7 +138,11 @@ impl Flushes {
     }
 
     pub(super) fn active_bytes(&self) -> u64 {
-        self.dirty.active_bytes
+        self.dirty.active_bytes.into()
+    }
+
+    pub(super) fn was_written_meanwhile(&self) -> bool {
+        self.dirty.was_written_meanwhile
     }
 
     /// Returns whether the next flush must cover a sealed segment or the directory.
@@ -145,7 +151,7 @@ impl Flushes {
     }
 
     pub(super) fn note_written(&mut self, bytes: u64) {
-        self.dirty.active_bytes += bytes;
+        self.dirty.active_bytes = u32::try_from(self.active_bytes() + bytes).unwrap_or(u32::MAX);
     }
 
     pub(super) fn note_dir_changed(&mut self) {
@@ -204,8 +210,9 @@ impl Log {
         let append =
             if self.is_flush_due() { self.append_for_journal() } else { Some(self.append_beside_running_flushes()?) };
         self.journaled.drop_copy();
-        let Dirty { sealed, active_bytes, dir: sync_dir } = std::mem::take(&mut self.flushes.dirty);
-        let is_large = active_bytes > ENTRY_BYTES_MAX || !sealed.is_empty();
+        let clean = Dirty { was_written_meanwhile: self.flushes.is_running(), ..Dirty::default() };
+        let Dirty { sealed, active_bytes, dir: sync_dir, .. } = std::mem::replace(&mut self.flushes.dirty, clean);
+        let is_large = u64::from(active_bytes) > ENTRY_BYTES_MAX || !sealed.is_empty();
         let active = (active_bytes > 0).then(|| (self.active.name, Arc::clone(&self.active.log)));
         let files = sealed.into_iter().chain(active).map(|(name, file)| self.journaled.flush_of(name, file)).collect();
         let (disk, dir, covers) = (Arc::clone(&self.disk), Arc::clone(&self.dir), self.last_index());
@@ -220,7 +227,7 @@ impl Log {
         if bytes == 0 || self.is_poisoned() {
             return None;
         }
-        self.journaled.was_written_meanwhile = true;
+        self.flushes.dirty.was_written_meanwhile = true;
         let may_overlap = self.journaled.is_slow() && self.flushes.running.allow(bytes);
         may_overlap.then(|| self.append_for_journal())?
     }
@@ -234,7 +241,7 @@ impl Log {
     /// Returns whether a flush should start: the log is writable, has unflushed changes, and no flush is running.
     /// Rolling a segment counts as a change.
     pub fn is_flush_due(&self) -> bool {
-        let Dirty { sealed, active_bytes, dir } = &self.flushes.dirty;
+        let Dirty { sealed, active_bytes, dir, .. } = &self.flushes.dirty;
         let is_dirty = *active_bytes > 0 || !sealed.is_empty() || *dir;
         is_dirty && !self.flushes.is_running() && !self.is_poisoned()
     }
@@ -248,7 +255,7 @@ impl Log {
     /// writes.
     pub fn flush_done(&mut self, done: FlushDone) -> Result<RaftIndex, StorageError> {
         let covers = self.flushes.running.end(done.covers);
-        self.journaled.was_used = done.used_journal;
+        self.used_journal = done.used_journal;
         done.flushed.map_err(|error| self.poisoned_by(error))?;
         self.check_writable()?;
         self.flushes.flushed = self.flushes.flushed.max(covers.unwrap_or(self.flushes.flushed));

@@ -24,10 +24,6 @@ pub(crate) struct Journaled {
     /// The bytes that no flush covers yet, while they are few. Reading them back could copy a page that the system has
     /// dropped after a write error.
     unflushed: Vec<u8>,
-    /// Whether the log's latest flush went through the journal.
-    pub(super) was_used: bool,
-    /// Whether the log was written during a flush, since the last time that a flush began with none running.
-    pub(super) was_written_meanwhile: bool,
 }
 
 impl Journaled {
@@ -128,15 +124,13 @@ impl Log {
     /// are to be flushed.
     pub(super) fn append_for_journal(&mut self) -> Option<Append> {
         let (name, can_wait) = (self.active.name, self.flushes.is_running());
-        let is_pressed = self.journaled.was_written_meanwhile && self.journaled.is_slow();
-        self.journaled.was_written_meanwhile &= can_wait;
         self.journaled.segments.retain(|it| it.id().name == name || it.is_held() || it.has_failed());
         let journal = self.journaled.journal.as_ref().filter(|_| self.feature_level >= JOURNAL)?;
         let known = self.journaled.segment(name).cloned();
         let flush = SmallFlush {
             replica: self.identity.replica,
             bytes: self.flushes.active_bytes(),
-            is_pressed,
+            is_pressed: self.flushes.was_written_meanwhile() && self.journaled.is_slow(),
             can_wait,
             is_held: known.as_ref().is_some_and(|segment| segment.is_held()),
             headroom_bytes: self.config.headroom_on(&*self.disk),

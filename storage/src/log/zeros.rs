@@ -27,7 +27,7 @@ impl Log {
         let is_large = self.flushes.active_bytes() + run_bytes >= LARGE_GROUP_BYTES;
         self.small_bytes = if is_large { 0 } else { self.small_bytes.saturating_add(run_bytes as u32) };
         // A log that uses the journal does not wait for the flush of its segment.
-        if end <= self.active.zeroed_to || is_large || self.journaled.was_used || self.config.zero_ahead_bytes == 0 {
+        if end <= self.active.zeroed_to || is_large || self.used_journal || self.config.zero_ahead_bytes == 0 {
             return end;
         }
         let most = self.config.zero_ahead_bytes;

@@ -254,6 +254,7 @@ impl Log {
             reserved_bytes: 0,
             feature_level: 1,
             is_roll_overdue: false,
+            used_journal: false,
             small_bytes: u32::MAX,
             poison: None,
             ahead: None,

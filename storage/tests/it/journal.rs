@@ -262,7 +262,8 @@ fn journal_files(disk: &dyn Disk) -> Vec<PathBuf> {
 fn journaled_logs_match_their_model() {
     let mut totals = BTreeMap::new();
     let seeds = std::env::var("FLOWSTONE_JOURNAL_SEEDS").map_or(40, |seeds| seeds.parse().expect("a number"));
-    for seed in 0..seeds {
+    let first = std::env::var("FLOWSTONE_JOURNAL_FIRST").map_or(0, |seed| seed.parse().expect("a number"));
+    for seed in first..first + seeds {
         let counts = std::panic::catch_unwind(|| journal_model::run(seed)).unwrap_or_else(|_| panic!("seed {seed}"));
         counts.into_iter().for_each(|(what, count)| *totals.entry(what).or_insert(0) += count);
     }

@@ -299,7 +299,11 @@ impl Run {
         assert!(found <= tracked.entries.len(), "log {number} has entries that were truncated");
         tracked.entries.truncate(found);
         for at in count(log.first_index())..=found {
-            let stored = log.entry(index(at)).unwrap_or_else(|error| panic!("log {number}, entry {at}: {error}"));
+            let stored = match log.entry(index(at)) {
+                // A read may write an index again, and so meet a planned crash.
+                _ if self.disk.is_crashed() => return,
+                read => read.unwrap_or_else(|error| panic!("log {number}, entry {at}: {error}")),
+            };
             let is_same = match (&stored.body, &tracked.entries[at - 1]) {
                 // The log has set the offset and the epoch.
                 (EntryBody::Batch(stored), EntryBody::Batch(given)) => stored[16..] == given[16..],

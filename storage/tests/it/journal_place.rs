@@ -223,6 +223,55 @@ fn renewal_replaces_the_files_on_the_journals_disk() {
 }
 
 #[test]
+fn folder_that_could_not_be_removed_keeps_an_erasure_from_ending_until_it_is_gone() {
+    let disk = disk(1);
+    let Writers { data, logs } = write(open(&disk, &at(Some(FAST), 1)).expect("opened"), JOURNAL_DIR);
+    drop(logs);
+    (0..LOGS).for_each(|number| data.journal().settle(tp(number)).expect("flushed"));
+    // The flush after the removal of its files fails, so they may come back.
+    disk.fail(Operation::SyncDir, 0);
+    data.journal().close();
+    drop(data);
+    disk.restart(Crash::Power);
+    disk.fail(Operation::Remove, 0);
+    let data = open(&disk, &at(None, 2)).expect("opened");
+    disk.fail(Operation::Remove, 0);
+    assert!(data.journal().renew().is_err());
+    assert_eq!(names(&disk, FAST).len(), 1);
+    drop(data);
+    disk.restart(Crash::Process);
+    let data = open(&disk, &at(None, 3)).expect("opened");
+    assert_eq!(names(&disk, FAST).len(), 0);
+    data.journal().renew().expect("renewed");
+}
+
+#[test]
+fn started_copy_of_a_data_directory_leaves_the_journal_to_the_original() {
+    let (folder, disk) = (tempfile::tempdir().expect("a folder"), Arc::new(RealDisk::default()));
+    let [root, copy, fast] = ["data", "copy", "fast"].map(|name| folder.path().join(name));
+    disk.create_dir_all(&fast).expect("a folder");
+    let open = |root: &Path, start| open_at(disk.clone(), root, 1, &at(fast.to_str(), start)).expect("opened");
+    let last = write(open(&root, 1), JOURNAL_DIR).lose_rounds(5);
+    copy_folder(&root, &copy);
+    assert_complete(&open(&copy, 2), last);
+    assert_eq!(names(&*disk, &fast).len(), 1);
+    assert_complete(&open(&root, 3), last);
+    assert_eq!(names(&*disk, &fast).len(), 0);
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    std::fs::create_dir(to).expect("a folder");
+    for entry in std::fs::read_dir(from).expect("a folder").map(|entry| entry.expect("a name")) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_folder(&from, &to);
+        } else {
+            std::fs::copy(&from, &to).expect("copied");
+        }
+    }
+}
+
+#[test]
 fn copy_of_a_running_data_directory_cannot_take_its_journal() {
     let (folder, disk) = (tempfile::tempdir().expect("a folder"), Arc::new(RealDisk::default()));
     let [root, copy, fast] = ["data", "copy", "fast"].map(|name| folder.path().join(name));

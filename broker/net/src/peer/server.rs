@@ -60,7 +60,8 @@ pub(crate) fn serve(
     Box::pin(async move {
         let limits = shared.config.limits.clone();
         let tls = shared.config.tls.as_ref().map(|tls| tls.acceptor.clone());
-        let connections = Connections::for_peers(&shared.config, &shared.counters.connections, tls);
+        let allowed = shared.config.connection_limits();
+        let connections = Connections::for_peers(&limits, allowed, &shared.counters.connections, tls);
         let receiving = Receiving::new(BufferSpace::new(limits.receiving_bytes), limits.message_timeout);
         let (keepalive_interval, keepalive_timeout) =
             (shared.config.keepalive_interval, shared.config.keepalive_timeout);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use flowstone_broker_config::{Config, ConfigError, ConnectionLimit};
+use flowstone_broker_config::{Config, ConfigError, ConnectionLimit, ConnectionLimits};
 use flowstone_protocol::Error;
 
 use super::acceptor::Acceptor;
@@ -30,28 +30,45 @@ pub trait AdmissionRules: Debug + Send + Sync {
     fn serves_without_login(&self, origin: &Origin) -> bool;
 }
 
-/// Counts the open files of clients' connections on all listeners, so that logs and other brokers keep theirs.
+/// A protocol of clients, as an index into [`ConnectionLimits::kept`].
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Protocol {
+    Grpc,
+    Kafka,
+    Http,
+}
+
+/// Counts the open files of clients' connections on all listeners, so that logs, other brokers and the clients of other
+/// protocols keep theirs.
 #[derive(Debug)]
 pub(super) struct SharedFiles {
     pub(super) limit: ConnectionLimit,
-    /// Number of connections that each protocol gets even at the limit.
-    guaranteed: usize,
-    open: AtomicUsize,
+    /// For each protocol, the number of connections that the others cannot take.
+    kept: [usize; 3],
+    /// Number of further connections, for all protocols together.
+    spare: usize,
+    open: [AtomicUsize; 3],
 }
 
 impl SharedFiles {
-    /// Returns whether a listener with `own` connections may open another one. Listeners that ask at the same time can
-    /// each exceed the limit by one.
-    pub(super) fn allows(&self, own: usize) -> bool {
-        own < self.guaranteed || self.open.load(Ordering::Relaxed) < self.limit.value
+    fn new(limits: &ConnectionLimits) -> Self {
+        Self { limit: limits.shared, kept: limits.kept, spare: limits.spare(), open: Default::default() }
     }
 
-    pub(super) fn opened(&self) {
-        self.open.fetch_add(1, Ordering::Relaxed);
+    /// Returns whether `protocol` may open another connection. Listeners that ask at the same time can each exceed the
+    /// limit by one.
+    pub(super) fn allows(&self, protocol: Protocol) -> bool {
+        let open = |at: usize| self.open[at].load(Ordering::Relaxed);
+        let spare_used: usize = self.kept.iter().enumerate().map(|(at, kept)| open(at).saturating_sub(*kept)).sum();
+        open(protocol as usize) < self.kept[protocol as usize] || spare_used < self.spare
     }
 
-    pub(super) fn closed(&self) {
-        self.open.fetch_sub(1, Ordering::Relaxed);
+    pub(super) fn opened(&self, protocol: Protocol) {
+        self.open[protocol as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn closed(&self, protocol: Protocol) {
+        self.open[protocol as usize].fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -75,8 +92,7 @@ impl Admission {
     pub fn new(config: &Config, rules: Arc<dyn AdmissionRules>) -> Result<Self, ConfigError> {
         let tls = Certificates::load(config)?;
         let tls = tls.map(|certificates| Acceptor::new(certificates, Service::Grpc, config.tls.clients));
-        let limits = config.connection_limits();
-        let files = SharedFiles { limit: limits.shared, guaranteed: limits.guaranteed, open: AtomicUsize::new(0) };
+        let files = SharedFiles::new(&config.connection_limits());
         Ok(Self { rules, files: Arc::new(files), tls, is_insecure: config.security.insecure })
     }
 
@@ -94,5 +110,34 @@ impl Admission {
     /// case if other machines can reach the listener (`is_off_loopback`) and `security.insecure` is not set.
     pub fn is_exposed(&self, is_off_loopback: bool) -> bool {
         is_off_loopback && !self.is_insecure
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flowstone_broker_config::Machine;
+
+    use super::*;
+
+    #[test]
+    fn first_protocol_takes_the_spare_files_but_not_the_minimums_of_others() {
+        let mut config = Config::dev("data", 0);
+        config.set_key("listen.kafka", "127.0.0.1:0").expect("valid");
+        config.set_key("listen.http", "127.0.0.1:0").expect("valid");
+        config.fit_to(Machine::new(Some(8 << 30), 20_000));
+        let files = SharedFiles::new(&config.connection_limits());
+        let fill = |protocol: Protocol| {
+            let mut count = 0;
+            while count < 20_000 && files.allows(protocol) {
+                files.opened(protocol);
+                count += 1;
+            }
+            count
+        };
+        assert_eq!([Protocol::Http, Protocol::Kafka, Protocol::Grpc].map(fill), [5159, 8192, 1024]);
+        files.closed(Protocol::Grpc);
+        assert!(!files.allows(Protocol::Kafka), "that file is kept for gRPC");
+        files.closed(Protocol::Http);
+        assert!(files.allows(Protocol::Kafka), "that file was a spare one");
     }
 }

@@ -28,13 +28,12 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::acceptor::{Acceptor, Remote};
-use super::admission::{Admission, QuotaGuard, SharedFiles};
+use super::admission::{Admission, Protocol, QuotaGuard, SharedFiles};
 use super::listener::Listener;
 use super::origin::{Channel, Origin};
 use super::refusals::{Reason, Refusals};
 use super::slots::{Admitted, Limit, Slot, Slots};
 use super::stream::ByteStream;
-use crate::peer::PeerConfig;
 use crate::tls::Service;
 
 /// Pause after a connection could not be accepted because file descriptors or memory ran out. The connection stays in
@@ -72,9 +71,11 @@ pub struct Connections {
     metrics: ConnectionMetrics,
     /// Runs the TLS handshakes of new connections; `None` if the listener has no TLS.
     tls: Option<Acceptor>,
-    /// Security settings and open files of clients. `None` on the Unix socket and on the peer listener, where the access
+    /// Security settings for clients. `None` on the Unix socket and on the peer listener, where the access
     /// rules for users do not apply.
     admission: Option<Admission>,
+    /// The open files of clients, and the protocol as which this listener counts there. Set together with `admission`.
+    files: Option<(Arc<SharedFiles>, Protocol)>,
     /// The listener's open connections. Locked only briefly; no `await` while the lock is held.
     slots: Mutex<Slots>,
 }
@@ -82,17 +83,17 @@ pub struct Connections {
 impl Connections {
     /// Creates the counter of client connections for the gRPC listener.
     pub fn for_clients(config: &Config, metrics: &ConnectionMetrics, admission: &Admission) -> Arc<Self> {
-        Self::new(&config.limits, config.connection_limits().grpc, metrics).admitting(admission, Service::Grpc)
+        Self::new(&config.limits, config.connection_limits().grpc, metrics).admitting(admission, Protocol::Grpc)
     }
 
     /// Creates the connection counter for the Kafka listeners, which have limits of their own.
     pub fn for_kafka(config: &Config, metrics: &ConnectionMetrics, admission: &Admission) -> Arc<Self> {
-        Self::new(&config.limits, config.connection_limits().kafka, metrics).admitting(admission, Service::Kafka)
+        Self::new(&config.limits, config.connection_limits().kafka, metrics).admitting(admission, Protocol::Kafka)
     }
 
     /// Creates the connection counter for the listeners of the HTTP API.
     pub fn for_http(config: &Config, metrics: &ConnectionMetrics, admission: &Admission) -> Arc<Self> {
-        Self::new(&config.limits, config.connection_limits().http, metrics).admitting(admission, Service::Http)
+        Self::new(&config.limits, config.connection_limits().http, metrics).admitting(admission, Protocol::Http)
     }
 
     /// Creates the connection counter for the Unix socket. It counts separately, so that an administrator gets in even
@@ -108,31 +109,46 @@ impl Connections {
     }
 
     /// Creates the connection counter for the peer listener.
-    pub(crate) fn for_peers(config: &PeerConfig, metrics: &ConnectionMetrics, tls: Option<Acceptor>) -> Arc<Self> {
-        Arc::new(Self { tls, ..Self::new(&config.limits, config.connection_limits(), metrics) })
+    pub(crate) fn for_peers(
+        limits: &LimitsConfig,
+        allowed: ListenerLimits,
+        metrics: &ConnectionMetrics,
+        tls: Option<Acceptor>,
+    ) -> Arc<Self> {
+        Arc::new(Self { tls, ..Self::new(limits, allowed, metrics) })
     }
 
     fn new(limits: &LimitsConfig, allowed: ListenerLimits, metrics: &ConnectionMetrics) -> Self {
         let slots = Mutex::new(Slots::new(allowed.total.value, allowed.per_address.value, allowed.logins));
-        Self { limits: limits.clone(), allowed, metrics: metrics.clone(), tls: None, admission: None, slots }
+        Self {
+            limits: limits.clone(),
+            allowed,
+            metrics: metrics.clone(),
+            tls: None,
+            admission: None,
+            files: None,
+            slots,
+        }
     }
 
-    fn admitting(self, admission: &Admission, service: Service) -> Arc<Self> {
-        Arc::new(Self { tls: admission.acceptor(service), admission: Some(admission.clone()), ..self })
+    fn admitting(self, admission: &Admission, protocol: Protocol) -> Arc<Self> {
+        let tls = admission.acceptor(match protocol {
+            Protocol::Grpc => Service::Grpc,
+            Protocol::Kafka => Service::Kafka,
+            Protocol::Http => Service::Http,
+        });
+        let files = Some((Arc::clone(&admission.files), protocol));
+        Arc::new(Self { tls, admission: Some(admission.clone()), files, ..self })
     }
 
     fn requires_tls(&self) -> bool {
         self.tls.as_ref().is_some_and(Acceptor::requires_tls)
     }
 
-    fn files(&self) -> Option<&SharedFiles> {
-        self.admission.as_ref().map(|admission| &*admission.files)
-    }
-
     fn limit(&self, limit: Limit) -> ConnectionLimit {
-        match (limit, self.files()) {
+        match (limit, &self.files) {
             (Limit::PerAddress, _) => self.allowed.per_address,
-            (Limit::Shared, Some(files)) => files.limit,
+            (Limit::Shared, Some((files, _))) => files.limit,
             (Limit::Total | Limit::Shared, _) => self.allowed.total,
         }
     }
@@ -149,11 +165,8 @@ impl Connections {
         let quota = rules.map(|rules| rules.count_connection(address)).transpose();
         let quota = quota.map_err(|error| refuse(Reason::Quota(error.message), origin.ip())).ok()?;
         let needs_login = rules.map_or_else(|| self.requires_tls(), |rules| rules.enforces_permissions(origin));
-        let admitted = {
-            let mut slots = self.slots.lock();
-            let may_grow = self.files().is_none_or(|files| files.allows(slots.count()));
-            slots.admit(address, needs_login, may_grow)
-        };
+        let may_grow = self.files.as_ref().is_none_or(|(files, protocol)| files.allows(*protocol));
+        let admitted = self.slots.lock().admit(address, needs_login, may_grow);
         let reason = |limit: Limit| match limit {
             Limit::Shared => Reason::Shared(self.limit(limit)),
             Limit::Total | Limit::PerAddress => Reason::Limit(self.limit(limit)),
@@ -164,8 +177,8 @@ impl Connections {
             refuse(Reason::Displaced { limit: self.limit(limit), logins_max: self.allowed.logins }, Some(from));
         }
         self.metrics.open.inc();
-        if let Some(files) = self.files() {
-            files.opened();
+        if let Some((files, protocol)) = &self.files {
+            files.opened(*protocol);
         }
         Some(ConnectionPermit { connections: Arc::clone(self), slot, evicted: Some(evicted), _quota: quota })
     }
@@ -199,8 +212,8 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.connections.slots.lock().release(self.slot);
         self.connections.metrics.open.dec();
-        if let Some(files) = self.connections.files() {
-            files.closed();
+        if let Some((files, protocol)) = &self.connections.files {
+            files.closed(*protocol);
         }
     }
 }

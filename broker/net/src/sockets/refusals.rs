@@ -43,9 +43,10 @@ impl Reason {
     fn why(&self) -> String {
         match self {
             Self::Limit(limit) => format!("`{}` is reached, which is {limit}", limit.key),
-            Self::Shared(limit) => {
-                format!("clients have all {} connections that the open files allow (`{}`)", limit.value, limit.key)
-            }
+            Self::Shared(limit) => format!(
+                "the open files allow {} connections (`{}`), and all are in use or kept for other protocols",
+                limit.value, limit.key
+            ),
             Self::Displaced { limit, logins_max } => format!(
                 "too many connections have not logged in, so old ones are closed; at most {logins_max} may wait, within \
                  `{}`, which is {limit}",

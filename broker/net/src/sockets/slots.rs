@@ -87,11 +87,6 @@ impl Slots {
         }
     }
 
-    /// Returns the number of open connections.
-    pub(super) const fn count(&self) -> usize {
-        self.total
-    }
-
     /// Admits a new, still unauthenticated connection from `address`, or returns the connection limit that prevents
     /// this. If the listener requires a login (`needs_login`), an older unauthenticated connection is closed to stay
     /// within the limits. Unless the listener `may_grow`, the connection needs the place of such an older one.

@@ -4,6 +4,7 @@
 //! `FLOWSTONE_KILLS` sets the number of kills (default 3). `tests/kill-nine` kills 20 times and prints measurements.
 
 use crate::daemon::{Daemon, Setup};
+use crate::running::flowstone;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -183,7 +184,15 @@ fn broker_without_its_journals_disk_starts_only_when_told_and_reports_the_possib
     let [data, fast] = ["data", "fast"].map(|name| folder.path().join(name));
     let setup = || Setup::new(&data).set(&format!("storage.journal_dir={}", fast.display()));
     setup().start_fails().fails(1, &["storage.journal_dir", "mount its disk"]);
+    let check = |dir: &Path| {
+        let [data, dir] =
+            [format!("node.data_dir={}", data.display()), format!("storage.journal_dir={}", dir.display())];
+        flowstone(&["config", "check", "--set", data.as_str(), "--set", dir.as_str()])
+    };
+    check(&fast).fails(2, &["storage.journal_dir", "mount its disk"]);
+    check(&data.join("topics")).fails(2, &["inside of `node.data_dir`"]);
     std::fs::create_dir(&fast).expect("a folder");
+    check(&fast).ok();
     let broker = setup().start();
     broker.run(&["topic", "create", "wide", "-p", "20"]).ok();
     let keyed: String = (0..400).map(|key| format!("{{\"key\": \"{key}\", \"value\": \"small\"}}\n")).collect();
@@ -193,7 +202,8 @@ fn broker_without_its_journals_disk_starts_only_when_told_and_reports_the_possib
         broker.feed(&["produce", "wide", "--input", "json"], keyed.as_bytes()).ok();
         rounds += 1;
         assert!(rounds < 200, "the partitions do not use the journal");
-        if let Some(journal) = inside(&fast).find(|journal| inside(journal).count() > 1) {
+        // A log gets its key with its first flush after the journal has a file.
+        if let Some(journal) = inside(&fast).next().filter(|_| !replica_files(&data, ".key").is_empty()) {
             break journal;
         }
     };
@@ -204,7 +214,9 @@ fn broker_without_its_journals_disk_starts_only_when_told_and_reports_the_possib
     std::fs::write(data.join("running"), "an earlier boot").expect("written");
     std::fs::remove_dir_all(&journal).expect("removed");
     let name = journal.file_name().expect("a name").to_string_lossy();
-    Setup::new(&data).start_fails().fails(1, &["may have acknowledged records", "storage.abandon_journal", &name]);
+    Setup::new(&data)
+        .start_fails()
+        .fails(1, &["may have acknowledged records", "let this user write", "storage.abandon_journal", &name]);
     let mut warnings = 0;
     let broker = setup().set(&format!("storage.abandon_journal={name}")).start_heard(|line| {
         warnings += usize::from(line.contains("may be lost: the journal was abandoned"));

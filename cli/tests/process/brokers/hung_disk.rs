@@ -7,18 +7,29 @@ use flowstone_test_support::{Process, free_address};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// A library that blocks the flushes of a process while the file exists that `HANG_WHILE` names.
+/// A library that blocks the flushes of a process while the file exists that `HANG_WHILE` names. If that file is not
+/// empty, it blocks only those below a folder `fast`.
 const SOURCE: &str = r#"
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
+static int hangs(int file) {
+    struct stat about;
+    char name[32], path[4096] = {0};
+    if (stat(getenv("HANG_WHILE"), &about) != 0) return 0;
+    snprintf(name, sizeof name, "/proc/self/fd/%d", file);
+    return about.st_size == 0 || (readlink(name, path, sizeof path - 1) > 0 && strstr(path, "/fast/"));
+}
 static int flush(long call, int file) {
-    while (access(getenv("HANG_WHILE"), F_OK) == 0) usleep(50000);
+    while (hangs(file)) usleep(50000);
     return syscall(call, file);
 }
 int fsync(int file) { return flush(SYS_fsync, file); }
@@ -33,6 +44,11 @@ struct Brokers {
 
 impl Brokers {
     fn start(racks: &[&str]) -> Self {
+        Self::start_with(racks, |setup, _| setup)
+    }
+
+    /// `change` gets the settings of each broker, and the folder of the test.
+    fn start_with(racks: &[&str], change: impl Fn(Setup, &Path) -> Setup) -> Self {
         let mut brokers = Self { running: Vec::new(), folder: tempfile::tempdir().expect("a temporary folder") };
         let library = brokers.folder.path().join("hang.so");
         let mut compiler = Command::new("cc");
@@ -48,6 +64,7 @@ impl Brokers {
                 .set(&format!("listen.peer={peer}"))
                 .set(&format!("listen.admin={admin}"))
                 .set(&format!("cluster.seeds={}", peers[..peers.len().min(3)].join(",")));
+            let setup = change(setup, brokers.folder.path());
             let mut command = setup.command();
             command.env("LD_PRELOAD", &library).env("HANG_WHILE", brokers.switch(id));
             let process = Process::logged(command.stdin(Stdio::null()).stdout(Stdio::null())).expect("it starts");
@@ -122,6 +139,29 @@ fn idle_single_broker_with_a_hung_disk_is_not_ready_and_leads_nothing() {
     brokers.until_probe_says(1, "HTTP/1.1 200");
     brokers.run(1, "cluster health --wait 2m").ok();
     assert_eq!(leader(), 1);
+}
+
+#[test]
+fn broker_whose_journal_hangs_or_is_deleted_is_not_ready() {
+    let brokers = Brokers::start_with(&["a"], |setup, folder| {
+        std::fs::create_dir(folder.join("fast")).expect("a folder");
+        setup.set(&format!("storage.journal_dir={}", folder.join("fast").display()))
+    });
+    brokers.run(1, "topic create wide -p 20").ok();
+    let keyed: String = (0..400).map(|key| format!("{{\"key\": \"{key}\", \"value\": \"small\"}}\n")).collect();
+    let inside = |dir: &Path| std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("a name").path());
+    let fast = brokers.folder.path().join("fast");
+    let journal = until("the journal to have a file", || {
+        brokers.running[0].feed(&["produce", "wide", "--input", "json"], keyed.as_bytes()).ok();
+        inside(&fast).find(|journal| inside(journal).count() > 1).ok_or_else(|| "it has none".to_owned())
+    });
+    std::fs::write(brokers.switch(1), "only the journal").expect("written");
+    brokers.until_probe_says(1, "disk: it hangs: a write to the journal in `storage.journal_dir`");
+    brokers.until_only_cause_is_disk(1, 1);
+    brokers.set_hanging(1, false);
+    brokers.until_probe_says(1, "HTTP/1.1 200");
+    std::fs::remove_dir_all(&journal).expect("removed");
+    brokers.until_probe_says(1, &format!("{}/LOCK is gone", journal.display()));
 }
 
 #[test]

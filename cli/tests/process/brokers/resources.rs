@@ -322,7 +322,7 @@ fn crowd_of_kafka_clients_leaves_files_to_logs_and_operators() {
     assert_eq!(held[299].read(&mut [0]).expect("closed by the broker"), 0);
     broker.run(&["topic", "create", "t", "-p", "40"]).ok();
     broker.feed(&["produce", "t"], b"one\n").ok();
-    let why = "clients have all 128 connections that the open files allow (`limits.open_files`)";
+    let why = "`limits.kafka_connections` is reached, which is 114 (from the limit on open files)";
     let health = broker.run(&["cluster", "health"]).text();
     assert!(health.contains(why) && health.contains("LimitNOFILE"), "{health}");
     let (status, messages) = broker.stop();
@@ -332,11 +332,22 @@ fn crowd_of_kafka_clients_leaves_files_to_logs_and_operators() {
 }
 
 #[test]
+fn commands_name_the_limit_and_the_socket_if_the_client_port_is_full() {
+    let folder = folder();
+    let setup = Setup::new(&folder.path().join("data")).set("limits.connections=1");
+    let broker = setup.set("limits.handshake_timeout=1h").start();
+    let _held = TcpStream::connect(&broker.server).expect("queued");
+    broker.run(&["cluster", "health", "--timeout", "1s"]).fails(4, &["`limits.connections`", "admin.sock"]);
+    let doctor = String::from_utf8(broker.run(&["doctor"]).stdout).expect("text");
+    assert!(doctor.contains("`limits.connections`") && doctor.contains("admin.sock"), "{doctor}");
+}
+
+#[test]
 fn explain_shows_what_auto_means_here() {
     let explain = ["config", "explain", "--set", "limits.kafka_connections=32000", "-o", "json"];
     let rows = crate::running::flowstone(&explain).json();
     let row = |key: &str| rows.as_array().into_iter().flatten().find(|row| row["key"] == key).expect(key).clone();
     let derived = row("limits.kafka_connections_per_address");
-    assert!(derived["value"] == "auto" && derived["effective"]["value"] == 31_000, "{derived}");
+    assert!(derived["value"] == "auto" && derived["effective"]["value"] == 31_500, "{derived}");
     assert!(row("limits.kafka_connections")["effective"].is_null());
 }

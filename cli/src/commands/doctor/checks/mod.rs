@@ -10,9 +10,12 @@ mod reach;
 #[cfg(test)]
 mod tests;
 
-use super::Finding;
 use super::facts::{Broker, BrokerInfo, Facts};
+use super::{Finding, Verdict};
 use findings::Findings;
+
+/// The checks that judge what the brokers answer at their advertised addresses.
+const OF_ANSWERS: [&str; 5] = ["readiness", "versions", "clocks", "open files", "restarts"];
 
 /// Runs all checks, in the order in which an operator would look for the cause of a problem.
 pub(super) fn all(facts: &Facts) -> Vec<Finding> {
@@ -37,6 +40,12 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     machines::files(facts, &mut findings);
     brokers::restarts(facts, &mut findings);
     cluster::transactions(facts, &mut findings);
+    if answering(facts).next().is_none() {
+        for finding in findings.0.iter_mut().filter(|it| it.result == Verdict::Ok && OF_ANSWERS.contains(&it.check)) {
+            finding.result = Verdict::Unknown;
+            finding.what = "no broker answers at its address".to_owned();
+        }
+    }
     findings.0
 }
 

@@ -3,6 +3,7 @@
 use super::findings::{Findings, count};
 use crate::commands::doctor::Verdict;
 use crate::commands::doctor::facts::{Broker, BrokerInfo, Facts, Locality, Probe, ProbeFailure};
+use crate::connect::IF_FULL;
 use crate::values::moment;
 
 /// A certificate that expires within this many milliseconds is reported.
@@ -32,7 +33,7 @@ pub(super) fn servers(facts: &Facts, findings: &mut Findings) {
                 let from = format!("the addresses came from {}", facts.origin);
                 let remedy = match silence {
                     ProbeFailure::NoName(_) => format!("correct the name; {from}"),
-                    ProbeFailure::NoBroker(_) => format!("{CLIENT_PORT}; {from}"),
+                    ProbeFailure::NoBroker(_) => format!("{CLIENT_PORT}; {from}; {IF_FULL}"),
                     ProbeFailure::Unreachable(_) => format!("start the broker, or name another one; {from}"),
                     ProbeFailure::Hangs => HANGS.to_owned(),
                     // The broker's answer already says what to do.
@@ -80,7 +81,7 @@ fn unanswered(address: &str, silence: &ProbeFailure) -> String {
         // Show the client's message without its question, because the advice answers that.
         ProbeFailure::Unreachable(reason) if reason.contains(address) => reason.replace("; is it running?", ""),
         ProbeFailure::Unreachable(reason) => format!("cannot connect to {address}: {reason}"),
-        ProbeFailure::NoBroker(_) => format!("{address} is not a broker's client port"),
+        ProbeFailure::NoBroker(_) => format!("{address} is not a broker's client port, or that port is full"),
         ProbeFailure::Hangs => format!("{address} accepts connections but does not answer"),
         ProbeFailure::Refused(reason) => format!("{address} answers: {reason}"),
         ProbeFailure::Denied(reason) => format!("{address}: {reason}"),
@@ -140,7 +141,7 @@ pub(super) fn addresses(facts: &Facts, findings: &mut Findings) {
                     // The broker's answer already says what to do.
                     (ProbeFailure::Refused(_) | ProbeFailure::Denied(_), _) => String::new(),
                     (ProbeFailure::Hangs, _) => HANGS.to_owned(),
-                    (ProbeFailure::NoBroker(_), _) => advertise,
+                    (ProbeFailure::NoBroker(_), _) => format!("{advertise}; {IF_FULL}"),
                     (_, Some(true)) => {
                         format!(
                             "the controller receives its heartbeats: allow connections from here (firewall, \

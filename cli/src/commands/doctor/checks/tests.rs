@@ -177,6 +177,18 @@ fn advertised_address_must_reach_its_broker_from_here() {
 }
 
 #[test]
+fn checks_are_unknown_if_every_client_port_is_full() {
+    let found = found(|facts| {
+        for broker in &mut facts.brokers {
+            broker.asked.told = Err(ProbeFailure::NoBroker("connection reset".to_owned()));
+        }
+    });
+    let unknown: Vec<&str> = found.iter().filter(|it| it.0 == Verdict::Unknown).map(|it| it.1).collect();
+    assert_eq!(unknown, ["readiness", "versions", "clocks", "open files", "restarts"]);
+    assert!(found[0].2.contains("`limits.connections`") && found[0].2.contains("admin.sock"), "{found:?}");
+}
+
+#[test]
 fn unreachable_or_foreign_server_address_is_reported() {
     let refused = || Err(ProbeFailure::Unreachable("refused".to_owned()));
     check(|facts| facts.servers[0].told = refused(), Verdict::Problem, "server", &["b1:7070", "--server"]);
