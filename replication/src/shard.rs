@@ -20,7 +20,8 @@
 //! - Bytes of produce requests in progress: `inbox_bytes_max`, then [`ReplicaHandle::reserve`] waits.
 //! - Reads that wait at the end of a log: `parked_reads_max`, then `OVERLOADED`.
 //! - Reads that wait for the disk: `disk_reads_max`, then `OVERLOADED`.
-//! - Results of the thread pools are limited by the number of jobs: one flush, checkpoint or opening per replica.
+//! - Results of the thread pools are limited by the number of jobs: one checkpoint or opening per replica, and one
+//!   flush, or up to 64 small ones in the journal.
 
 mod compaction;
 pub(crate) mod config;

@@ -1,8 +1,8 @@
 //! Thread pools for work that waits for the disk, so that shard threads do not wait: flushes, reads of old data,
 //! checkpoints.
 //!
-//! Many writes share one flush (group commit) without any extra mechanism: a log has at most one flush in progress, and
-//! the next flush covers everything written meanwhile.
+//! Many writes share one flush (group commit) without any extra mechanism: outside the journal, a log has at most one
+//! flush in progress, and the next flush covers everything written meanwhile.
 //!
 //! Use one pool for flushes and another for reads, so that a consumer that reads old data cannot delay the
 //! acknowledgement of writes.
@@ -16,8 +16,9 @@ use std::time::{Duration, Instant};
 /// A job for a [`FlushPool`].
 pub type Job = Box<dyn FnOnce() + Send + 'static>;
 
-/// Maximum number of jobs in the queue of a [`FlushPool`]. Above that [`FlushPool::submit`] waits. A log has at most
-/// one flush and one checkpoint in progress, so only reads and the replicas of a huge topic can reach this limit.
+/// Maximum number of jobs in the queue of a [`FlushPool`]. Above that [`FlushPool::submit`] waits. A log usually has
+/// one flush and one checkpoint in progress at most, so only reads and the replicas of a huge topic can reach this
+/// limit.
 pub const JOBS_WAITING_MAX: usize = 65_536;
 
 /// Time without a job after which a thread ends. Its stack and its part of the allocator's memory are then freed.

@@ -56,8 +56,8 @@ impl FlushJob {
 
     /// Returns the result of this job, after the journal has made its bytes durable.
     pub(super) fn journaled(self) -> FlushDone {
-        // The replay after that failure may have had a later entry of the log and not this one. The segment then counts
-        // as complete, so the journal would not keep this entry. `run` only reports the failure.
+        // If a flush of the segment has failed, its replay may have had a later entry of the log and not this one. The
+        // segment then counts as complete, so the journal would not keep this entry. `run` only reports the failure.
         if self.append().segment.has_failed() {
             return self.run();
         }
