@@ -9,7 +9,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 13] = [
+const SERVICES: [&str; 14] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
@@ -23,6 +23,7 @@ const SERVICES: [&str; 13] = [
     "flowstone.v1.Keys",
     "flowstone.v1.Autopilot",
     "flowstone.v1.Queues",
+    "flowstone.v1.Schemas",
 ];
 
 /// Returns the two services, and spawns the task that keeps the health current.
@@ -84,6 +85,21 @@ mod tests {
     use tonic_health::pb::health_client::HealthClient;
 
     use super::*;
+
+    #[test]
+    fn every_public_service_has_a_health() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../protocol/proto/flowstone/v1");
+        let mut declared = vec![String::new()];
+        for file in std::fs::read_dir(folder).unwrap() {
+            let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+            let names = text.lines().filter_map(|line| line.strip_prefix("service ")?.strip_suffix(" {"));
+            declared.extend(names.map(|name| format!("flowstone.v1.{name}")));
+        }
+        declared.sort();
+        let mut reported = SERVICES;
+        reported.sort_unstable();
+        assert_eq!(declared, reported);
+    }
 
     #[tokio::test]
     async fn new_session_makes_services_serve_again() {
