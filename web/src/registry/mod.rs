@@ -2,6 +2,7 @@
 //! [`Client::schemas`](flowstone_client::Client::schemas): the registry's coordinator decides, and checks permissions.
 //!
 //! Unlike below `/api/v1/`, unknown parameters and fields are ignored, since each client sends some of its own.
+//! Only `dry_run` is refused: its sender expects that nothing changes.
 
 mod answers;
 mod errors;
@@ -21,6 +22,7 @@ use http::{HeaderValue, Method, Response, header};
 use serde_json::json;
 
 use crate::call::{Call, Shared};
+use crate::failure::Failure;
 use crate::query::Query;
 use crate::route::{self, Answer, Route};
 use crate::visitor::Visitor;
@@ -86,6 +88,9 @@ pub(crate) async fn answer(
         let mut query = Query::parse(head.uri.query().unwrap_or_default())?;
         let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
         let (route, names) = route::find(routes, method, &path, &mut query).map_err(|it| paths::explain(&path, it))?;
+        if query.flag("dry_run")? {
+            return Err(Failure::invalid("the schema registry has no `dry_run`, so nothing was done"));
+        }
         route.handle(Call::new(visitor, names, query, head.headers, body, shared)).await
     };
     let mut response = routed.await.unwrap_or_else(errors::into_response);

@@ -63,6 +63,14 @@ async fn requests_are_read_as_clients_write_them() {
 }
 
 #[tokio::test]
+async fn dry_run_is_refused_and_deletes_nothing() {
+    let (_cluster, api) = shared().await;
+    register(&api, "spared", &record("Spared", json!([]))).await.ok();
+    api.delete("/subjects/spared?dry_run=true").await.is_refused(400, "`dry_run`");
+    assert_eq!(api.get("/subjects/spared/versions").await.ok(), json!([1]));
+}
+
+#[tokio::test]
 async fn mistakes_and_missing_features_are_named_in_confluents_form() {
     let (_cluster, api) = shared().await;
     for (path, code, part) in [
