@@ -3,6 +3,7 @@
 package main
 
 import (
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +18,8 @@ var finished arrivals
 
 // run returns when all pieces have ended, so that no backlog disturbs the next measurement.
 func (w work) run(o order) figures {
+	// With 3000 clients a collection takes half a second of both cores, which would count as the broker's latency.
+	runtime.GC()
 	from, until := o.countedTime(time.Now())
 	finished.begin(from, until)
 	done := finished.await(w(until))

@@ -154,7 +154,7 @@ def replicated(turns):
         three, one, theirs = turns.take(
             three=lambda context: flowstone.write(context, *work, brokers=3),
             one=lambda context: flowstone.write(context, *work),
-            kafka=_on(_apache_kafka(servers, 3), kafka.Brokers.write, turns.megabytes),
+            kafka=on_brokers(apache_kafka(servers, 3), kafka.Brokers.write, turns.megabytes),
         ).values()
     bare_three, bare_one = turns.take(
         bare_three=lambda context: flowstone.bare_copies(context, turns.megabytes, 3),
@@ -181,22 +181,22 @@ def kafka_tools(turns):
         cluster = servers.cluster(1)
         # Kafka's tool refuses to create a topic with a setting that Kafka does not have.
         cluster.cli("topic", "create", "relaxed", "-p", 1, *RELAXED)
-        our_broker, their_broker = kafka.Brokers(cluster.bootstrap), _apache_kafka(servers, 1)
+        our_broker, their_broker = kafka.Brokers(cluster.bootstrap), apache_kafka(servers, 1)
         not_flushing = _without_flushes(spare)
 
         def one_by_one(context):
             return flowstone.with_broker_times(cluster.brokers[0], lambda: our_broker.one_by_one(context))
 
         ours, theirs, no_flushes = turns.take(
-            flowstone=_on(our_broker, kafka.Brokers.write_and_read, turns.megabytes),
-            kafka=_on(their_broker, kafka.Brokers.write_and_read, turns.megabytes),
-            no_flushes=_on(not_flushing, kafka.Brokers.write, turns.megabytes),
+            flowstone=on_brokers(our_broker, kafka.Brokers.write_and_read, turns.megabytes),
+            kafka=on_brokers(their_broker, kafka.Brokers.write_and_read, turns.megabytes),
+            no_flushes=on_brokers(not_flushing, kafka.Brokers.write, turns.megabytes),
         ).values()
         # In turns of their own, because brokers remove the large topics in the background.
         ours_single, theirs_single, not_flushed = turns.take(
             flowstone=one_by_one,
-            kafka=_on(their_broker, kafka.Brokers.one_by_one),
-            relaxed=_on(our_broker, kafka.Brokers.one_by_one, "relaxed"),
+            kafka=on_brokers(their_broker, kafka.Brokers.one_by_one),
+            relaxed=on_brokers(our_broker, kafka.Brokers.one_by_one, "relaxed"),
         ).values()
     yield Row("9", "Kafka's tool: in, MB/s", ours["MB/s"], "Kafka, not flushed", theirs["MB/s"], at_least(1.3))
     yield Row("", "the same with Flowstone's flushes skipped", no_flushes["MB/s"], "Kafka", theirs["MB/s"])
@@ -224,7 +224,7 @@ def protocols(turns):
     yield Row("", "the same on two connections", got["out: two connections"], "gRPC", got["out: gRPC"])
 
 
-def _apache_kafka(servers, size):
+def apache_kafka(servers, size):
     """Starts Kafka for all turns, because a JVM is slow at first. Returns `None` if it cannot be installed."""
     try:
         return kafka.Brokers(start_kafka(servers, size), replicas=size)
@@ -242,7 +242,7 @@ def _without_flushes(servers):
         return None
 
 
-def _on(brokers, measure, *arguments):
+def on_brokers(brokers, measure, *arguments):
     """Returns a measurement that calls the method `measure` of `brokers`. Without brokers it has no figures."""
     return lambda context: measure(brokers, context, *arguments) if brokers else {}
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from harness import Failed, Skipped
 from harness.paths import FLOWSTONE, REPOSITORY
 
-from . import comparisons, everyday, keys, queues, small_writers, streams, table
+from . import bulk, comparisons, everyday, keys, queues, small_writers, streams, table
 from .fleet import Load
 from .memory import ready_memory
 from .servers import NAMES, Servers
@@ -86,7 +86,7 @@ def _select(options):
                 selected[name] = functools.partial(comparison.compare, plan=plan)
                 estimates[name] = comparison.estimate(plan, options.turns)
             else:
-                selected[name] = comparisons.ALL[name]
+                selected[name] = (comparisons.ALL | bulk.ALL)[name]
     if estimates:
         each = ", ".join(f"{name} {seconds:.0f} s" for name, seconds in estimates.items())
         say(f"About {sum(estimates.values()) / 60:.1f} minutes with all servers: {each}")
@@ -100,7 +100,7 @@ def _options():
     if options.turns is None:
         options.turns = 1 if options.load else 5
     for name in options.names:
-        if name not in (*comparisons.ALL, SMALL_WRITERS, *small_writers.ALL):
+        if name not in (*comparisons.ALL, *bulk.ALL, SMALL_WRITERS, *small_writers.ALL):
             parser.error(f"no comparison is named `{name}`; `--help` lists them")
     for name in options.servers:
         if name not in NAMES:
@@ -129,11 +129,13 @@ def _is_program(path):
 
 def _parser():
     usual = "\n".join(f"  {name:16}{compare.__doc__}" for name, compare in comparisons.ALL.items())
+    published = "\n".join(f"  {name:16}{compare.__doc__}" for name, compare in bulk.ALL.items())
     small = "\n".join(f"  {name:16}{it.compare.__doc__}" for name, it in small_writers.ALL.items())
     parser = argparse.ArgumentParser(
         description="Measures Flowstone beside Iggy, NATS JetStream and Kafka, and prints a Markdown table.\n"
-        "docs/performance.md explains it, and tests/peers/README.md the comparisons with small writers.",
-        epilog=f"comparisons:\n{usual}\n\nonly if named; `{SMALL_WRITERS}` names them all:\n{small}\n\n"
+        "tests/peers/README.md has the method.",
+        epilog=f"comparisons:\n{usual}\n\nonly if named; the manual has their figures:\n{published}\n\n"
+        f"only if named; `{SMALL_WRITERS}` names them all:\n{small}\n\n"
         f"`run {STREAMS}` measures stream processing beside Kafka Streams; see `run {STREAMS} --help`.\n"
         f"`run {KEYS}` measures records by key beside NATS and PostgreSQL; see `run {KEYS} --help`.\n"
         f"`run {QUEUES}` measures queues beside four other systems; see `run {QUEUES} --help`.\n"

@@ -1,0 +1,56 @@
+"""The manual's rows on bulk and single records. They need no `bare`, and have no goals."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from harness import Context
+
+from . import flowstone, iggy, kafka, nats
+from .comparisons import ROUND_TRIPS, apache_kafka, on_brokers
+from .flowstone import RELAXED, load
+from .table import Row
+from .turns import Turns
+
+
+def beside_iggy(turns: Turns) -> Iterator[Row]:
+    """Two clients write without a flush, and then read."""
+    work = load(turns.megabytes, partitions=2, producers=2)
+    ours, theirs = turns.take(
+        flowstone=lambda context: flowstone.write_and_read(context, *work, *RELAXED),
+        iggy=lambda context: iggy.write_and_read(context, turns.megabytes, 1000),
+    ).values()
+    for name, what in (("MB/s", "in, not flushed, MB/s"), ("p50", "the same, p50, ms"), ("read MB/s", "out, MB/s")):
+        yield Row("", what, ours[name], "Iggy", theirs[name])
+
+
+def beside_nats(turns: Turns) -> Iterator[Row]:
+    """One record at a time, and then a producer at full load."""
+    ours, theirs = turns.take(
+        flowstone=lambda context: flowstone.one_by_one(context, ROUND_TRIPS),
+        nats=lambda context: nats.one_by_one(context, ROUND_TRIPS, nats.FLUSHED),
+    ).values()
+    yield Row("", "one by one, p50, us", ours["p50"], "NATS", theirs["p50"])
+    ours, theirs = turns.take(
+        flowstone=lambda context: flowstone.write(context, *load(turns.megabytes)),
+        nats=lambda context: nats.write(context, turns.megabytes // 4),
+    ).values()
+    yield Row("", "in, full load, MB/s", ours["MB/s"], "NATS, not flushed, four clients", theirs["MB/s"])
+
+
+def beside_kafka(turns: Turns) -> Iterator[Row]:
+    """Kafka's own tools write and read, on one broker and on three."""
+    for size, brokers in ((1, "one broker"), (3, "three replicas")):
+        measure = kafka.Brokers.write_and_read if size == 1 else kafka.Brokers.write
+        with turns.context() as servers:
+            sides: dict[str, Callable[[Context], dict[str, float]]] = {
+                "flowstone": on_brokers(kafka.Brokers(servers.cluster(size).bootstrap, size), measure, turns.megabytes),
+                "kafka": on_brokers(apache_kafka(servers, size), measure, turns.megabytes),
+            }
+            ours, theirs = turns.take(**sides).values()
+        for name, way in (("MB/s", "in"), ("read MB/s", "out")):
+            if ours[name]:
+                yield Row("", f"Kafka's tool, {brokers}: {way}, MB/s", ours[name], "Kafka", theirs[name])
+
+
+ALL = {compare.__name__.replace("_", "-"): compare for compare in (beside_nats, beside_iggy, beside_kafka)}
