@@ -105,20 +105,23 @@ impl DiskSpace {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let (disk, path) = (Arc::clone(&disk), path.clone());
-            // On a blocking thread, because the system call may hang on a failing disk.
-            let asking = tokio::task::spawn_blocking(move || {
-                let sizes = rustix::fs::statvfs(&path).map_or([0, 0], |stat| {
-                    [stat.f_blocks, stat.f_bfree.saturating_sub(stat.f_bavail)]
-                        .map(|it| it.saturating_mul(stat.f_frsize))
-                });
-                (disk.available_bytes(&path), sizes)
+            self.measure(Arc::clone(&disk), path.clone()).await;
+        }
+    }
+
+    /// Measures the disk space once. If that fails, the last figures stay.
+    pub async fn measure(&self, disk: Arc<dyn Disk>, path: PathBuf) {
+        // On a blocking thread, because the system call may hang on a failing disk.
+        let asking = tokio::task::spawn_blocking(move || {
+            let sizes = rustix::fs::statvfs(&path).map_or([0, 0], |stat| {
+                [stat.f_blocks, stat.f_bfree.saturating_sub(stat.f_bavail)].map(|it| it.saturating_mul(stat.f_frsize))
             });
-            if let Ok((Ok(free), [total, reserved])) = asking.await {
-                self.state.reserved_bytes.store(reserved, Ordering::Relaxed);
-                self.state.total_bytes.store(total, Ordering::Relaxed);
-                self.observe(free);
-            }
+            (disk.available_bytes(&path), sizes)
+        });
+        if let Ok((Ok(free), [total, reserved])) = asking.await {
+            self.state.reserved_bytes.store(reserved, Ordering::Relaxed);
+            self.state.total_bytes.store(total, Ordering::Relaxed);
+            self.observe(free);
         }
     }
 }

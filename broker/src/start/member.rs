@@ -175,6 +175,9 @@ impl Starting {
             self.readiness.release(concern);
         }
         let disk_space = DiskSpace::new(config.storage.free_bytes_min);
+        // Before the first heartbeat, because the controller places replicas on a disk whose size it does not know.
+        disk_space.measure(Arc::clone(&disk), config.node.data_dir.clone()).await;
+        self.spawn(disk_space.clone().watch(disk, config.node.data_dir.clone()));
         let exchange = Arc::new(MembershipExchange::default());
         let journal = Arc::clone(data_dir.journal());
         self.spawn(control.disk.clone().run(&config.node.data_dir, journal, self.readiness.clone()));
@@ -238,7 +241,6 @@ impl Starting {
         let driver = MembershipDriver::new(Arc::clone(&control), self.replicas.clone(), exchange, preferred_leaders);
         self.spawn(reconciler.run());
         self.spawn(driver.run());
-        self.spawn(disk_space.clone().watch(disk, config.node.data_dir.clone()));
 
         Ok(Arc::new(Node {
             config: config.clone(),
