@@ -175,7 +175,7 @@ impl Starting {
             self.readiness.release(concern);
         }
         let disk_space = DiskSpace::new(config.storage.free_bytes_min);
-        // Before the first heartbeat, because the controller places replicas on a disk whose size it does not know.
+        // The first heartbeat needs these figures. Without them, the controller takes the disk for unlimited.
         disk_space.measure(Arc::clone(&disk), config.node.data_dir.clone()).await;
         self.spawn(disk_space.clone().watch(disk, config.node.data_dir.clone()));
         let exchange = Arc::new(MembershipExchange::default());
