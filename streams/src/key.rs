@@ -211,7 +211,7 @@ pub(crate) fn shown(key: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -73,7 +73,7 @@ fn tick(body: &mut &[u8], tick_max: Tick) -> Option<Tick> {
 mod tests {
     use flowstone_protocol::pb::{HistoryScope, HistorySpan};
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::store::Sample;

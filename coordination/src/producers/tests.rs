@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use flowstone_protocol::control::{encode_marker, log_start_payload};
 use flowstone_protocol::{Compression, LeaderEpoch, ProducerEpoch, RecordBatchBuilder, Term};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

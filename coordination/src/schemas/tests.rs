@@ -6,7 +6,7 @@ use flowstone_protocol::pb::{SchemaCompatibility, SchemaMode};
 use flowstone_protocol::{ErrorCode, Offset, Timestamp, pb};
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::commands::{Basis, IDS_SKIPPED, Import, Limits, Registration, SchemaCommand, SchemaReply};
 use super::record::SchemaRecord;

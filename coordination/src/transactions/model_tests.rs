@@ -15,7 +15,7 @@ use flowstone_protocol::{
 use flowstone_replication::{Admission, MachineBody, MachineEntry};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::commands::{Addition, AdditionKind, TransactionCommand, TransactionReply};
 use super::open_times::OpenTimes;

@@ -15,7 +15,7 @@ use futures::channel::oneshot;
 use futures::future::{self, BoxFuture};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::{Env, Listed, Request, Store, StoreError};
 

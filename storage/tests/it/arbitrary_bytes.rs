@@ -17,7 +17,7 @@ use flowstone_storage::fuzz_targets::{
 };
 use flowstone_storage::{Checkpoint, Disk, HardState, HardStateFile, SimDisk};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 /// Calls `target` with random bytes, with the valid input `whole`, and with truncated, extended or corrupted copies of
 /// `whole`. `rounds` is the number of random or modified inputs.

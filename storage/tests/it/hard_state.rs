@@ -9,7 +9,7 @@ use flowstone_protocol::{RaftIndex, ReplicaId, Term};
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{Disk, HardState, HardStateFile, OpenError, SimDisk, StorageError};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const DIR: &str = "/data";
 

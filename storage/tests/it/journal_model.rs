@@ -23,7 +23,7 @@ use flowstone_storage::{
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const ROOT: &str = "/data";
 const JOURNAL: &str = "/data/journal";

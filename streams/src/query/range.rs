@@ -107,7 +107,7 @@ mod tests {
 
     use flowstone_client::placement::KeyPartitioner;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::error::BoxError;

@@ -220,7 +220,7 @@ impl<'de> MapAccess<'de> for Members {
 mod tests {
     use std::collections::BTreeMap;
 
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use serde::Deserialize;
     use serde_bytes::ByteBuf;
 

@@ -212,7 +212,7 @@ impl Store for DiskStore {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::store::MemoryStores;

@@ -177,7 +177,7 @@ fn unsupported(message: String) -> Failure {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use serde_json::Value;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! Opening a bucket. No test here sends a request: a session has no runtime for one.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{KEYS, config, environment};
 use crate::credentials::Keys;

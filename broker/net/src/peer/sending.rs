@@ -28,7 +28,7 @@ use flowstone_replication::GroupMessage;
 use h2::client::{Connection, ResponseFuture, SendRequest};
 use h2::{PingPong, RecvStream, SendStream};
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::Status;
 

@@ -705,7 +705,7 @@ fn count(items: &mut usize) -> Result<(), Malformed> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::super::tests::{append, heartbeat, message};
     use super::*;

@@ -75,7 +75,7 @@ fn quota_in(folder: &Path, read: &impl Fn(&Path) -> Option<String>) -> Option<f6
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

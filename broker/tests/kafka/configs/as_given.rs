@@ -4,7 +4,7 @@ use flowstone_kafka::ErrorCode as Code;
 use flowstone_protocol::{ErrorCode, pb};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::client::prepare_cluster;

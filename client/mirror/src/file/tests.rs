@@ -4,7 +4,7 @@ use std::path::Path;
 
 use flowstone_security::authority::{Authority, Validity};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 use super::MirrorFile;

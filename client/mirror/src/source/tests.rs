@@ -9,7 +9,7 @@ use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, ProducerId};
 use flowstone_test_support::until_within;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use scripted::{KAFKA_2_8, Scripted, Sending};

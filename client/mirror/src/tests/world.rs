@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::destination::{Copy, Destination};
 use super::source::{Log, Source, error};

@@ -5,7 +5,7 @@ mod world;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 
 use self::world::{LOCK, Stored, TICK, World, settings};

@@ -353,7 +353,7 @@ fn escaped(literal: char) -> String {
 #[cfg(test)]
 mod tests {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use regex::Regex;
 
     use super::*;

@@ -10,7 +10,7 @@ use flowstone_coordination::metadata::archive::{BackupId, HoldId};
 use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 use flowstone_storage::{Checkpoint, ObjectName, small_file};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::broker_file::{BrokerFile, GroupOffsets, SavedCut};
 use super::hold::{Gone, HoldFile, Omissions};

@@ -8,7 +8,7 @@ use flowstone_protocol::{ClusterId, ErrorCode, Offset, PartitionId, ProducerId, 
 use flowstone_storage::{ArchivedRead, CatalogCleaning, ReadBytes};
 use futures::future::{Either, join_all};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::names;

@@ -1,7 +1,7 @@
 use flowstone_protocol::control::encode_control;
 use flowstone_protocol::{ControlFormat, ControlType};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::testing::batch;

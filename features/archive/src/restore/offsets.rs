@@ -167,7 +167,7 @@ mod tests {
     use flowstone_protocol::{ClusterId, Term, Timestamp};
     use flowstone_storage::Checkpoint;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use flowstone_storage::SimDisk;
 use flowstone_storage::sim_disk::Crash;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::world::{DIR, World, files, new_disk};
 use crate::remove_files;

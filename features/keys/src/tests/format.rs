@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flowstone_protocol::{LeaderEpoch, Offset};
 use flowstone_storage::{Disk, DiskFile, OpenMode};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::world::{DIR, new_disk};
 use crate::entry::{Entry, KeyHash, Wanted};

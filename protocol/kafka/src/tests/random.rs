@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use uuid::Uuid;
 
 use crate::ErrorCode;

@@ -162,7 +162,7 @@ impl Life {
 mod tests {
     use std::sync::Arc;
 
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

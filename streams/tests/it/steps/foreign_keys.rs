@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flowstone_streams::{App, Table, Test, Timestamp, Topic};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tables::{test_of, with_found};
 use super::{IN, OTHER, OUT, Texts, app, read, results, send};

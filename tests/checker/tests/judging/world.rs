@@ -10,7 +10,7 @@ use flowstone_checker::{
 };
 use flowstone_protocol::{Offset, PartitionId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Names of the steps that [`World::step`] can take.
 pub(crate) const STEPS: [&str; 17] = [

@@ -71,7 +71,7 @@ fn version_in(tag: &str) -> Option<Version> {
 mod tests {
     use http::HeaderName;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -9,7 +9,7 @@ use flowstone_protocol::record::cleaning::empty_batch;
 use flowstone_protocol::{Compression, Marker, Offset, Record, RecordBatchBuilder, Timestamp};
 use flowstone_storage::{AbortedTransaction, CatalogChange, Cleanness, CompactionConfig};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::SECOND;
 use super::world::{Log, World, small, visible};
