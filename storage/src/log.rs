@@ -267,13 +267,6 @@ impl Log {
         self.sealed.iter().map(|segment| segment.bytes).sum::<u64>() + self.active.end
     }
 
-    /// Returns the total size in bytes of the segments that hold Raft entries. These are the log's uncompacted
-    /// segments.
-    pub fn raft_bytes(&self) -> u64 {
-        self.sealed.iter().skip(self.compaction.cleaned_segments).map(|segment| segment.bytes).sum::<u64>()
-            + self.active.end
-    }
-
     /// Returns the message of the failure that made the log refuse all writes, or `None` if the log is writable.
     pub fn poisoned(&self) -> Option<&str> {
         self.poison.as_deref()

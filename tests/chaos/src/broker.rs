@@ -157,11 +157,6 @@ impl Broker {
         self.process.is_some()
     }
 
-    /// Returns the process id. `None` if the broker is not running.
-    pub fn process_id(&self) -> Option<u32> {
-        self.process.as_ref().map(|process| process.child.id())
-    }
-
     fn signal(&self, signal: Signal) -> Outcome {
         self.running()?.signal(signal).map_err(Failure::of(format!("broker {}", self.id)))
     }

@@ -587,12 +587,6 @@ impl History {
     pub fn sends(&self) -> u64 {
         self.sends.len() as u64
     }
-
-    /// Returns whether any anomaly was detected while recording events. The full check, [`judge`](Self::judge), may
-    /// find more.
-    pub fn is_suspicious(&self) -> bool {
-        !self.findings.is_empty()
-    }
 }
 
 /// Converts a vector index to a 32-bit id. The narrower type saves memory for each recorded send.
