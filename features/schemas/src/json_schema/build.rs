@@ -58,27 +58,29 @@ pub(super) fn graph(documents: &[Document<'_>], strictness: Strictness) -> Resul
     Ok(graph)
 }
 
-/// What is wrong at an offset of the present document.
+/// An error in the subschema that is being built. `at` is a byte offset in its document.
 struct Fault {
     at: usize,
     message: String,
 }
 
-/// Reads some keywords of the present subschema.
+/// Reads one group of keywords, such as those for numbers, of the subschema that is being built.
 type Part<'a> = fn(&mut Builder<'a>) -> Result<(), Fault>;
 
 struct Builder<'a> {
     resources: &'a Resources<'a>,
     strictness: Strictness,
     patterns: Patterns,
-    /// By the address of the subschema and the scope.
+    /// The id of each node, keyed by the memory address of its subschema's JSON and by its scope (an index into
+    /// `scopes`). A subschema that is reached again in the same scope keeps its id, so recursive references end.
     ids: HashMap<(usize, usize), Id>,
+    /// The subschema of each node, indexed by the node's id.
     places: Vec<Place<'a>>,
     /// The subschemas that have an id and no node yet, in the order of their ids, with their scopes.
     waiting: VecDeque<(Place<'a>, usize)>,
     /// For each scope, the outermost dynamic anchor of each name.
     scopes: Vec<Vec<(&'a str, Place<'a>)>>,
-    /// The scope inside a resource, by the scope outside and the resource.
+    /// The scope that applies after entering a resource, keyed by the scope before and the index of the resource.
     entered: HashMap<(usize, usize), usize>,
     graph_bytes: usize,
     /// The subschema whose node is being built, its scope, and its rules so far.

@@ -25,7 +25,10 @@ struct Example<'a> {
 }
 
 impl<'a> Example<'a> {
-    /// Returns a value for all of `ids`, or `None` if there is none, or it would be inside itself.
+    /// Returns the JSON text of one value that is meant to satisfy all the schemas `ids`. `depth` is its nesting level.
+    ///
+    /// Returns `None` if the schemas have no type in common, or if the limit on steps or depth is reached. A recursive
+    /// schema that is met again within its own example gives `null` if it allows that, and otherwise `None`.
     fn value(&mut self, ids: &[Id], depth: usize) -> Option<String> {
         if self.steps > STEPS_MAX || depth >= LEVELS_MAX {
             return None;

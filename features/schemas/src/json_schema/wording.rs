@@ -122,20 +122,21 @@ pub(super) fn failure(graph: &Graph, record: &Record<'_>, failure: Option<(&Rule
     }
 }
 
-/// Why a reader refuses some values of a writer.
+/// Why the reader's schema refuses some values that the writer's schema allows. A [`Test`] is one constraint of the
+/// reader's schema, such as `maxLength`.
 pub(super) enum Conflict<'a> {
-    Types {
-        writer: Types,
-        reader: Types,
-    },
+    /// The writer allows a JSON type that the reader does not.
+    Types { writer: Types, reader: Types },
     /// The reader refuses this value, which the writer lists.
     Value(&'a str),
-    /// The writer does not guarantee this test.
+    /// The writer's schema does not guarantee that its values pass this test.
     Stricter(&'a Test),
-    /// The test differs in a way that cannot be judged.
+    /// The schemas differ in this test, and the comparison cannot decide whether the writer's values pass it.
     Unjudged(&'a Test),
-    /// No alternative of this test takes all of the writer's values of these types.
+    /// The test is the reader's `anyOf` or `oneOf`. None of its alternatives accepts, on its own, all values of these
+    /// JSON types that the writer allows.
     Alternative(&'a Test, Types),
+    /// The reader requires a property that the writer may leave out.
     Required,
     /// Only the reader names the property, and the writer allows any value there.
     OpenWriter,
