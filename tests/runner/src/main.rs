@@ -1,13 +1,14 @@
-//! `cargo test-all [NAME...]`: builds all tests and runs them side by side, each in a process of its own. With names,
-//! it runs only the tests whose program or name contains one of them.
+//! `cargo test-all [NAME...]`: builds all tests and runs them side by side, nearly each in a process of its own. With
+//! names, it runs only the tests whose program or name contains one of them.
 //!
-//! `cargo test` runs one program after another, with one test per core, and most of our tests wait. cargo-nextest would
-//! do this job too, but takes longer to install than it saves in a first run.
+//! `cargo test` runs one program after another, with one test per core, so a core is idle whenever a test waits for a
+//! timeout or a disk. cargo-nextest would do this job too, but takes longer to install than it saves in a first run.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, reason = "the report is this program's output")]
 
 mod pace;
+mod parent;
 mod report;
 mod running;
 mod suite;
@@ -15,7 +16,7 @@ mod suite;
 use std::collections::VecDeque;
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{env, io, thread};
+use std::{env, io, mem, thread};
 
 use pace::{Pace, Usage};
 use report::Report;
@@ -26,19 +27,23 @@ use suite::Suite;
 const POLL: Duration = Duration::from_millis(3);
 
 fn main() -> ExitCode {
-    let names: Vec<String> = env::args().skip(1).collect();
+    let arguments: Vec<_> = env::args_os().skip(1).collect();
+    let ended = match &arguments[..] {
+        [flag, program, arguments @ ..] if flag == parent::FLAG => parent::run(program, arguments),
+        names => build_and_run(&names.iter().map(|name| name.to_string_lossy().into_owned()).collect::<Vec<_>>()),
+    };
+    ended.unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        ExitCode::FAILURE
+    })
+}
+
+fn build_and_run(names: &[String]) -> io::Result<ExitCode> {
     if names.iter().any(|name| name.starts_with('-')) {
         eprintln!("usage: cargo test-all [NAME...]\nFor options, such as `--nocapture`, use `cargo t`.");
-        return ExitCode::from(2);
+        return Ok(ExitCode::from(2));
     }
-    match Suite::build(&names).and_then(run) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("error: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    Ok(if run(Suite::build(names)?)? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Runs all tests of `suite`. Returns whether they have passed.
@@ -58,8 +63,11 @@ fn run(suite: Suite) -> io::Result<bool> {
             running.push(Running::start(test, &suite.folder)?);
         }
         thread::sleep(POLL);
-        for ended in running.extract_if(.., Running::has_ended) {
-            report.add(ended.outcome()?);
+        for mut test in mem::take(&mut running) {
+            match test.outcome()? {
+                Some(outcome) => report.add(outcome),
+                None => running.push(test),
+            }
         }
     }
     report.finish(&suite.folder)

@@ -3,13 +3,20 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::{env, fs, io};
+use std::{env, fs, io, slice};
 
 use serde_json::Value;
 
-/// One test, or all tests of the documentation.
+/// Programs whose tests share clusters. All tests of such a program run in one process.
+const SHARING: [&str; 1] = ["http"];
+/// Number of tests that run at once in such a process. A shared cluster ends whenever no test uses it.
+const SHARING_THREADS: usize = 4;
+
+/// What one process runs: one test, the tests of a program in [`SHARING`], or all tests of the documentation.
 #[derive(Debug)]
 pub(crate) struct Test {
+    /// The program's name.
+    pub(crate) program: String,
     /// The program's name and the test's name.
     pub(crate) label: String,
     pub(crate) command: Command,
@@ -39,22 +46,16 @@ impl Suite {
         let is_wanted = |label: &str| names.is_empty() || names.iter().any(|name| label.contains(name));
         let (mut by_program, mut ignored) = (Vec::new(), 0);
         for program in &programs {
-            let (skipped, mut tests) = (program.list(&["--ignored"])?, Vec::new());
-            for name in program.list(&[])? {
-                let label = format!("{} {name}", program.name);
-                match (is_wanted(&label), skipped.contains(&name)) {
-                    (false, _) => {}
-                    (true, true) => ignored += 1,
-                    (true, false) => tests.push(program.test(label, &name, &flowstone)),
-                }
-            }
-            by_program.push(tests);
+            let (skipped, mut wanted) = (program.list(&["--ignored"])?, program.list(&[])?);
+            wanted.retain(|name| is_wanted(&format!("{} {name}", program.name)));
+            ignored += wanted.extract_if(.., |name| skipped.contains(name)).count();
+            by_program.push(program.tests(&wanted, &flowstone));
         }
         let mut tests = interleaved(by_program);
         if is_wanted("documentation") {
             let mut command = cargo();
             command.args(["test", "--workspace", "--doc", "--no-fail-fast"]);
-            tests.insert(0, Test { label: "documentation".to_owned(), command });
+            tests.insert(0, Test { program: "documentation".to_owned(), label: "documentation".to_owned(), command });
         }
         if tests.is_empty() {
             return Err(io::Error::other(format!("no test's program or name contains one of {names:?}")));
@@ -78,11 +79,19 @@ impl Program {
         Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
     }
 
-    fn test(&self, label: String, name: &str, flowstone: &Path) -> Test {
-        let mut command = self.command();
-        // Without the variable, each fault test would ask cargo for the program.
-        command.args(["--exact", name, "--nocapture"]).env("FLOWSTONE_BIN", flowstone);
-        Test { label, command }
+    /// Returns the processes that run the tests with these names.
+    fn tests(&self, names: &[String], flowstone: &Path) -> Vec<Test> {
+        let test = |label: &str, flags: &[&str], names: &[String]| {
+            let mut command = self.command();
+            // Without the variable, each fault test would ask cargo for the program.
+            command.args(flags).arg("--exact").args(names).env("FLOWSTONE_BIN", flowstone);
+            Test { program: self.name.clone(), label: format!("{} {label}", self.name), command }
+        };
+        if SHARING.contains(&self.name.as_str()) && names.len() > 1 {
+            let flags = ["--show-output", &format!("--test-threads={SHARING_THREADS}")];
+            return vec![test(&format!("({} tests in one process)", names.len()), &flags, names)];
+        }
+        names.iter().map(|name| test(name, &["--nocapture"], slice::from_ref(name))).collect()
     }
 }
 
@@ -138,6 +147,20 @@ fn interleaved<T>(lists: Vec<Vec<T>>) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tests_that_share_clusters_get_one_process_and_others_one_each() {
+        let arguments = |program: &str, names: &[&str]| -> Vec<String> {
+            let program = Program { name: program.into(), file: "file".into(), package: ".".into() };
+            let tests = program.tests(&names.iter().map(|&it| it.into()).collect::<Vec<_>>(), Path::new("flowstone"));
+            let joined = |test: &Test| test.command.get_args().collect::<Vec<_>>().join(" ".as_ref());
+            tests.iter().map(|test| joined(test).display().to_string()).collect()
+        };
+        assert_eq!(arguments("http", &["a", "b"]), ["--show-output --test-threads=4 --exact a b"]);
+        assert_eq!(arguments("kafka", &["a", "b"]), ["--nocapture --exact a", "--nocapture --exact b"]);
+        // A program without names would run all its tests.
+        assert_eq!(arguments("http", &[]), [""; 0]);
+    }
 
     #[test]
     fn lists_take_turns_and_lose_nothing() {
