@@ -21,5 +21,11 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - run: .ci/install-tools
+      # Keeps the built libraries and cargo-deny. Its key has Cargo.lock and the toolchain, so it follows their installation.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          cache-on-failure: true
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/install-tools --cargo-deny
       - run: .ci/run
