@@ -1,5 +1,9 @@
 //! The URLs in `$id` and `$ref`, which are only names: RFC 3986, section 5.
 
+use std::borrow::Cow;
+
+use percent_encoding::percent_decode_str;
+
 /// Returns a URL without its fragment, and the fragment.
 pub(super) fn split(url: &str) -> (&str, &str) {
     url.split_once('#').unwrap_or((url, ""))
@@ -27,17 +31,10 @@ pub(super) fn resolve(base: &str, reference: &str) -> String {
     [scheme, host, &without_dots(&path), query].concat()
 }
 
-/// Returns the text that a fragment stands for, or `None` if that is not UTF-8.
+/// Returns the text that a fragment stands for, or `None` if that is not UTF-8. A `%` without two hexadecimal digits
+/// after it stands for itself.
 pub(super) fn decode(fragment: &str) -> Option<String> {
-    let mut pieces = fragment.split('%');
-    let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();
-    for piece in pieces {
-        let digits = piece.get(..2).filter(|digits| !digits.starts_with('+'));
-        let (byte, skip) = digits.and_then(|it| u8::from_str_radix(it, 16).ok()).map_or((b'%', 0), |byte| (byte, 2));
-        bytes.push(byte);
-        bytes.extend_from_slice(&piece.as_bytes()[skip..]);
-    }
-    String::from_utf8(bytes).ok()
+    percent_decode_str(fragment).decode_utf8().ok().map(Cow::into_owned)
 }
 
 /// Returns `scheme:`, `//host`, the path and `?query`. Each may be empty.
@@ -63,4 +60,18 @@ fn without_dots(path: &str) -> String {
         kept.push("");
     }
     kept.join("/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::decode;
+
+    #[test]
+    fn incomplete_escapes_stay_and_invalid_utf8_is_refused() {
+        for unchanged in ["", "%", "a%4", "%zz", "%+1", "%-1", "%4é", "a+b"] {
+            assert_eq!(decode(unchanged).as_deref(), Some(unchanged));
+        }
+        assert_eq!(decode("%%41%c3%A9%2541").as_deref(), Some("%Aé%41"));
+        assert_eq!(decode("%C3"), None);
+    }
 }
