@@ -23,18 +23,20 @@
 //! So a voter whose requests are refused for the time [`REFUSED_MAX`] stops copying and continues with the log that it
 //! had before.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flowstone_backoff::delay_after;
 use flowstone_protocol::{Error, ErrorCode, RaftIndex};
-use flowstone_storage::{HardState, Install, KeptLog, LogEntry, ReplicaIdentity, StorageError, checkpoint};
+use flowstone_storage::{Cleanness, Disk, HardState, Install, KeptLog, ReplicaIdentity, StorageError, checkpoint};
 
 use super::Shard;
 use super::state::slot::State;
-use super::state::snapshot_transfer::{Goal, Pull, Step};
-use crate::effects::{Event, HardStateNumber, Pulled, SnapshotRequest};
+use super::state::snapshot_transfer::{Action, CatchUp, FullCopy, Goal, Pull, Step};
+use crate::effects::{Event, HardStateNumber, SnapshotRequest};
 use crate::port::{Copied, Installed, Message, SlotKey};
 use crate::reply::Reply;
 use crate::request::GroupStatus;
@@ -109,6 +111,44 @@ fn copy_kept(mut install: Box<Install>, mut kept: Box<KeptLog>, misses: u32) -> 
     Ok(Copied { install, kept, bytes, missing: goes_on.flatten().map(|on| RaftIndex::new(on.get() - 1)), refused })
 }
 
+/// Appends received batches to a copy, and flushes it if `flush` is set. `cleanness` is `Some` if the source sent a
+/// range of offsets, and `None` if it sent a range of entries.
+fn append_range(mut install: Box<Install>, bytes: Bytes, cleanness: Option<Cleanness>, flush: bool) -> Installed {
+    // The content shows whether the answer matches the request.
+    let appended = match (install.wanted_offsets(), cleanness) {
+        (Some(_), Some(cleanness)) => install.append_offsets(bytes, cleanness),
+        (Some(_), None) => {
+            let detail = "the snapshot transfer expects a range of offsets, not of entries".to_owned();
+            Err(StorageError::Refused { index: install.next_index(), detail })
+        }
+        (None, _) => install.append(bytes),
+    };
+    match appended.and_then(|()| if flush { install.flush() } else { Ok(()) }) {
+        Ok(()) => Installed::Goes(install, None),
+        // These two errors occur before anything is written. After any other error the state of the copy is unknown.
+        Err(error @ (StorageError::DiskFull { .. } | StorageError::Refused { .. })) => {
+            Installed::Goes(install, Some(error))
+        }
+        Err(error) => Installed::Broken(error),
+    }
+}
+
+/// Replaces the replica's directory `dir` with the complete copy.
+fn replace_directory(install: Install, disk: &Arc<dyn Disk>, dir: &Path) -> Installed {
+    let Err(error) = install.finish() else { return Installed::Done };
+    // An invalid copy would be found again, so it is deleted and begun again.
+    if matches!(error, StorageError::NotInstallable { .. })
+        && let Err(error) = Install::abandon(disk, dir)
+    {
+        tracing::warn!(dir = %dir.display(), %error, "cannot abort a snapshot transfer");
+    }
+    Installed::Broken(error)
+}
+
+fn unexpected_answer() -> Error {
+    Error::new(ErrorCode::Internal, "the source sent an unexpected answer")
+}
+
 impl<M: Machine> Shard<M> {
     /// Handles the leader's request that a local replica catch up from a snapshot. Starts the snapshot transfer, unless
     /// one is already in progress.
@@ -116,7 +156,7 @@ impl<M: Machine> Shard<M> {
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &slot.state else { return };
         match slot.pull.as_deref_mut() {
-            Some(Pull { goal: Goal::CatchUp { offered: before, .. }, .. }) => {
+            Some(Pull { goal: Goal::CatchUp(CatchUp { offered: before, .. }), .. }) => {
                 // A new leader may offer less than the previous one, which cannot send anything any more.
                 if offered.index >= before.index || offered.leader != before.leader {
                     *before = offered;
@@ -127,7 +167,8 @@ impl<M: Machine> Shard<M> {
             None => {}
         }
         let next = replica.committed().next();
-        let goal = Goal::CatchUp { offered, next, last_chunk: RaftIndex::new(0), compare: true, compared: None };
+        let goal =
+            Goal::CatchUp(CatchUp { offered, next, last_chunk: RaftIndex::new(0), compare: true, compared: None });
         tracing::info!(
             tp = %slot.spec.tp, from = %next, to = %offered.index,
             "a replica is far behind and copies the committed entries"
@@ -191,7 +232,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Sends the next request of a replica's snapshot transfer if it is due.
+    /// Performs the next action of a replica's snapshot transfer, unless the transfer waits for something.
     pub(super) fn drive_transfer(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(pull) = &mut slot.pull else { return };
@@ -202,133 +243,78 @@ impl<M: Machine> Shard<M> {
         if pull.step != Step::Ask {
             return;
         }
-        let wanted = match (&mut pull.goal, &slot.state) {
+        let max_bytes = self.shared.config.pull_bytes;
+        let action = match (&mut pull.goal, &slot.state) {
             // The last range has not been processed yet.
-            (Goal::CatchUp { .. }, State::Running(_))
+            (Goal::CatchUp(_), State::Running(_))
                 if slot.events.iter().any(|event| matches!(event, Event::Pulled(_))) =>
             {
-                return;
+                Action::Wait
             }
-            (Goal::CatchUp { offered, next, last_chunk, compare, compared }, State::Running(replica)) => {
-                let log = replica.log();
-                let (committed, last) = (replica.committed(), log.last_index());
-                let leader = replica.leader().filter(|&leader| leader != slot.spec.replica);
-                if leader.is_none() || committed >= offered.index {
-                    drop(log);
-                    slot.pull = None;
-                    return;
-                }
-                let before = RaftIndex::new(next.get() - 1);
-                let is_compared = compared.is_some() && *compared == log.term_at(before).map(|term| (before, term));
-                if committed < before && !is_compared {
-                    // One of two things happened. Either the last range was not accepted, because the disk was full or
-                    // there was no leader, or the compared entry has been replaced. Entries after the committed ones
-                    // may then be of another history.
-                    *next = committed.next();
-                    *last_chunk = RaftIndex::new(0);
-                    (*compare, *compared) = (true, None);
-                    pull.step = Step::Until(self.now + FULL_PAUSE);
-                    return;
-                }
-                *next = (*next).max(committed.next());
-                // If this log reaches the offered entry, it is known to differ there.
-                let has_tail = last >= *next && last < offered.index;
-                // No append has shown whether the leader has the entries that were committed before the restart.
-                let unconfirmed = replica.unconfirmed_commit().filter(|&commit| commit < offered.index);
-                *compare = *compare && (has_tail || unconfirmed.is_some());
-                if *compare {
-                    let last = unconfirmed.unwrap_or(last);
-                    PullWhat::Batches { first: last, last, max_bytes: 1, committed: None }
-                } else if replica.persisted() < *last_chunk {
-                    // The transfer continues when the last range is flushed.
-                    return;
-                } else {
-                    let max_bytes = self.shared.config.pull_bytes;
-                    PullWhat::Batches { first: *next, last: offered.index, max_bytes, committed: None }
-                }
+            (Goal::CatchUp(catch_up), State::Running(replica)) => {
+                catch_up.next_action(replica, slot.spec.replica, max_bytes)
             }
-            (Goal::Install { install: None, .. }, State::Pulling { .. }) => PullWhat::Checkpoint,
-            (Goal::Install { install: Some(it), kept, .. }, State::Pulling { .. }) if it.wanted_offsets().is_some() => {
-                // The existing log has entries, which cannot be used in a compacted range.
-                *kept = None;
-                let Some((from, to)) = it.wanted_offsets() else { return };
-                let Some(held) = it.held_offsets() else { return };
-                PullWhat::Offsets { from, to, max_bytes: self.shared.config.pull_bytes, held }
-            }
-            (Goal::Install { install, at_least, kept, missing, misses, .. }, State::Pulling { .. }) => match install {
-                Some(it) if it.has_all() => {
-                    *kept = None;
-                    let (applied, replica) = (it.target().applied, slot.spec.replica);
-                    // Diverged entries are no longer acknowledged. This must be durable before they are deleted.
-                    if at_least.is_some_and(|at_least| at_least <= applied)
-                        && let Some(writer) =
-                            self.hard_states.get_mut(&self.shared.data_dir.hard_state_file_of(slot.spec.tp))
-                    {
-                        if writer.failed().is_some()
-                            && (writer.has_flush_in_flight()
-                                || writer.reopen(&self.disk, &self.hard_state_dir).is_err())
-                        {
-                            pull.step = Step::Until(self.now + FULL_PAUSE);
-                            return;
-                        }
-                        if let Some(state) = writer.state(replica).filter(|state| state.flushed > applied) {
-                            pull.step = Step::Mark;
-                            let key = SlotKey { index, life: slot.life };
-                            let lowered = HardState { flushed: applied, ..state };
-                            slot.jobs += u32::from(writer.put(key, LOWERED_FLUSHED_INDEX, replica, lowered));
-                            return;
-                        }
-                    }
-                    // No job of the replica's earlier run may write any more, so the copy waits for all of them.
-                    if slot.jobs == 0
-                        && let Some(install) = install.take()
-                    {
-                        pull.step = Step::Job;
-                        let (disk, dir) = (Arc::clone(&self.disk), slot.spec.dir.clone());
-                        self.install_job(index, move || match install.finish() {
-                            Ok(()) => Installed::Done,
-                            Err(error) => {
-                                // An invalid copy would be found again, so it is deleted and begun again.
-                                if matches!(error, StorageError::NotInstallable { .. })
-                                    && let Err(error) = Install::abandon(&disk, &dir)
-                                {
-                                    tracing::warn!(dir = %dir.display(), %error, "cannot abort a snapshot transfer");
-                                }
-                                Installed::Broken(error)
-                            }
-                        });
-                    }
-                    return;
-                }
-                Some(it) => {
-                    let (first, target) = (it.next_index(), it.target().applied);
-                    // Every entry below a checkpoint is committed. The request says so, because the replica that sent
-                    // the checkpoint may be gone, and the other replicas may not know it yet.
-                    let committed = Some((target, it.target().term));
-                    *missing = missing.filter(|&missing| missing >= first);
-                    if missing.is_none()
-                        && let Some(kept) = kept.take()
-                        && let Some(install) = install.take()
-                    {
-                        let misses = *misses;
-                        pull.step = Step::Job;
-                        self.install_job(index, move || match copy_kept(install, kept, misses) {
-                            Ok(copied) => Installed::Copied(Box::new(copied)),
-                            Err(error) => Installed::Broken(error),
-                        });
-                        return;
-                    }
-                    let last = missing.map_or(target, |missing| missing.min(target));
-                    PullWhat::Batches { first, last, max_bytes: self.shared.config.pull_bytes, committed }
-                }
-                None => PullWhat::Checkpoint,
-            },
+            (Goal::Install(copy), State::Pulling { .. }) => copy.next_action(max_bytes),
             // The replica ended or was reopened meanwhile.
-            _ => {
-                slot.pull = None;
-                return;
-            }
+            _ => Action::End,
         };
+        match action {
+            Action::Request(what) => self.request_from_source(index, what),
+            Action::Wait => {}
+            Action::Pause => pull.step = Step::Until(self.now + FULL_PAUSE),
+            Action::End => slot.pull = None,
+            Action::Reuse { install, kept, misses } => {
+                pull.step = Step::Job;
+                self.install_job(index, move || match copy_kept(install, kept, misses) {
+                    Ok(copied) => Installed::Copied(Box::new(copied)),
+                    Err(error) => Installed::Broken(error),
+                });
+            }
+            Action::Finish { flushed_max } => self.finish_install(index, flushed_max),
+        }
+    }
+
+    /// Starts the job that replaces a replica's directory with its complete copy, unless the transfer must first wait
+    /// for a lower flushed index or for other jobs.
+    fn finish_install(&mut self, index: u32, flushed_max: Option<RaftIndex>) {
+        let wait = flushed_max.and_then(|flushed_max| self.lower_flushed_index(index, flushed_max));
+        let slot = &mut self.slots[index as usize];
+        let Some(Pull { goal: Goal::Install(copy), step, .. }) = slot.pull.as_deref_mut() else { return };
+        if let Some(wait) = wait {
+            *step = wait;
+            return;
+        }
+        // No job of the replica's earlier run may write any more, so the copy waits for all of them.
+        if slot.jobs == 0
+            && let Some(install) = copy.install.take()
+        {
+            *step = Step::Job;
+            let (disk, dir) = (Arc::clone(&self.disk), slot.spec.dir.clone());
+            self.install_job(index, move || replace_directory(*install, &disk, &dir));
+        }
+    }
+
+    /// Starts lowering the flushed index in a replica's hard state to `flushed_max`. Returns what the transfer must
+    /// wait for, or `None` if the index is low enough already.
+    fn lower_flushed_index(&mut self, index: u32, flushed_max: RaftIndex) -> Option<Step> {
+        let slot = &mut self.slots[index as usize];
+        let writer = self.hard_states.get_mut(&self.shared.data_dir.hard_state_file_of(slot.spec.tp))?;
+        if writer.failed().is_some()
+            && (writer.has_flush_in_flight() || writer.reopen(&self.disk, &self.hard_state_dir).is_err())
+        {
+            return Some(Step::Until(self.now + FULL_PAUSE));
+        }
+        let state = writer.state(slot.spec.replica).filter(|state| state.flushed > flushed_max)?;
+        let key = SlotKey { index, life: slot.life };
+        let lowered = HardState { flushed: flushed_max, ..state };
+        slot.jobs += u32::from(writer.put(key, LOWERED_FLUSHED_INDEX, slot.spec.replica, lowered));
+        Some(Step::Mark)
+    }
+
+    /// Sends a request of a replica's snapshot transfer to the source whose turn it is. Pauses if there is no source.
+    fn request_from_source(&mut self, index: u32, what: PullWhat) {
+        let slot = &mut self.slots[index as usize];
+        let Some(pull) = &mut slot.pull else { return };
         // The leader is asked first, and then the other replicas.
         let leader = match &slot.state {
             State::Running(replica) => replica.leader().and_then(|leader| slot.places.broker_of(leader)),
@@ -351,9 +337,10 @@ impl<M: Machine> Shard<M> {
         let reply = Reply::new(move |answer| {
             drop(port.inbox.report(Message::Pulled { slot: key, number, answer }));
         });
-        self.shared.transport.pull(source, PullRequest { tp, of, what: wanted }, reply);
+        self.shared.transport.pull(source, PullRequest { tp, of, what }, reply);
     }
 
+    /// Handles the answer to request `number` of a snapshot transfer. Ignores answers to earlier requests.
     pub(super) fn on_transfer_answer(&mut self, key: SlotKey, number: u64, answer: Result<PullAnswer, Error>) {
         let index = key.index;
         let Some(slot) = self.slots.get_mut(index as usize).filter(|slot| slot.life == key.life) else { return };
@@ -374,122 +361,94 @@ impl<M: Machine> Shard<M> {
             Err(error) => return self.transfer_failed(index, &error),
         };
         self.port.counters.pulled_bytes.fetch_add(answer.bytes().len() as u64, Ordering::Relaxed);
-        let tp = slot.spec.tp;
-        let nonsense = || Error::new(ErrorCode::Internal, "the source sent an unexpected answer");
-        match (&mut pull.goal, answer) {
-            (
-                Goal::CatchUp { next, last_chunk, compare, compared, .. },
-                PullAnswer::Batches { bytes, next: after, .. },
-            ) => {
-                let State::Running(replica) = &slot.state else { return };
-                if *compare {
-                    *compare = false;
-                    // The log may have grown since the request, so the answer determines which entry it is.
-                    let last = RaftIndex::new(after.get().saturating_sub(1));
-                    let theirs = LogEntry::decode_range(bytes, last).ok();
-                    let theirs = theirs.and_then(|entries| entries.first().map(|entry| entry.term));
-                    if let Some(term) = theirs.filter(|&term| Some(term) == replica.log().term_at(last)) {
-                        *next = last.next();
-                        *compared = Some((last, term));
-                    } else if let Some(term) = theirs.filter(|_| replica.unconfirmed_commit().is_some()) {
-                        self.event(index, Event::CommittedElsewhere { index: last, term });
-                    }
-                    return self.drive_transfer(index);
-                }
-                let first = *next;
-                if after <= first {
-                    return self.transfer_failed(index, &nonsense());
-                }
-                *last_chunk = first;
-                *next = after;
-                pull.failures = 0;
-                let compared = compared.take();
-                self.event(index, Event::Pulled(Pulled { first, next: after, compared, bytes }));
-            }
-            (
-                Goal::Install { install: taker @ Some(_), unflushed, .. },
-                answer @ (PullAnswer::Batches { .. } | PullAnswer::Offsets { .. }),
-            ) => {
-                let cleanness = match &answer {
-                    PullAnswer::Offsets { cleanness, .. } => Some(*cleanness),
-                    _ => None,
-                };
-                let bytes = answer.bytes().clone();
-                let Some(mut install) = taker.take() else { return };
-                *unflushed += bytes.len() as u64;
-                let flush = *unflushed >= INSTALL_FLUSH_BYTES;
-                if flush {
-                    *unflushed = 0;
-                }
-                pull.step = Step::Job;
-                self.install_job(index, move || {
-                    // The content shows whether the answer matches the request.
-                    let appended = match (install.wanted_offsets(), cleanness) {
-                        (Some(_), Some(cleanness)) => install.append_offsets(bytes, cleanness),
-                        (Some(_), None) => {
-                            let (index, detail) = (
-                                install.next_index(),
-                                "the snapshot transfer expects a range of offsets, not of entries".to_owned(),
-                            );
-                            Err(StorageError::Refused { index, detail })
-                        }
-                        (None, _) => install.append(bytes),
-                    };
-                    let appended = appended.and_then(|()| if flush { install.flush() } else { Ok(()) });
-                    match appended {
-                        Ok(()) => Installed::Goes(install, None),
-                        // These two errors occur before anything is written. After any other error the state of the
-                        // copy is unknown.
-                        Err(error @ (StorageError::DiskFull { .. } | StorageError::Refused { .. })) => {
-                            Installed::Goes(install, Some(error))
-                        }
-                        Err(error) => Installed::Broken(error),
-                    }
-                });
-            }
-            (
-                Goal::Install { install: None, at_least, source, .. },
-                PullAnswer::Checkpoint { bytes, first_index, first_offset, local_start, aborts_forgotten_to },
-            ) => {
-                *source = pull.asked;
-                if let Some(at_least) = *at_least
-                    && checkpoint::Checkpoint::decode(&bytes).is_ok_and(|checkpoint| checkpoint.applied < at_least)
-                {
-                    let message = format!(
-                        "the source's newest checkpoint is before entry {at_least}; another replica may have a \
-                             newer one"
-                    );
-                    return self.transfer_failed(index, &Error::new(ErrorCode::NotLeader, message));
-                }
-                pull.step = Step::Job;
-                let (disk, dir, log) = (Arc::clone(&self.disk), slot.spec.dir.clone(), slot.spec.log.clone());
-                let identity = ReplicaIdentity {
-                    replica: slot.spec.replica,
-                    topic_partition: tp,
-                    feature_level: self.shared.feature_level.load(Ordering::Relaxed),
-                    control_format: slot.spec.control_format,
-                };
-                self.install_job(index, move || {
-                    if local_start.0 < first_offset {
-                        return match Install::begin_by_offset(&disk, &dir, identity, &bytes, local_start, log) {
-                            Ok(install) => {
-                                Installed::Begun(Box::new(install.with_sources_clean_to(aborts_forgotten_to)), None)
-                            }
-                            Err(error) => Installed::Broken(error),
-                        };
-                    }
-                    match Install::begin(&disk, &dir, identity, &bytes, first_index, first_offset, log) {
-                        Ok(install) => {
-                            // If this fails, everything is copied from others.
-                            let kept = KeptLog::find(&disk, &dir).unwrap_or_default();
-                            Installed::Begun(Box::new(install), kept.map(Box::new))
-                        }
-                        Err(error) => Installed::Broken(error),
-                    }
-                });
-            }
-            _ => self.transfer_failed(index, &nonsense()),
+        match &pull.goal {
+            Goal::CatchUp(_) => self.on_catch_up_answer(index, answer),
+            Goal::Install(FullCopy { install: None, .. }) => self.on_checkpoint_answer(index, answer),
+            Goal::Install(FullCopy { install: Some(_), .. }) => self.on_range_answer(index, answer),
         }
+    }
+
+    /// Handles an answer for a running replica: the entry that it compares, or entries that it appends.
+    fn on_catch_up_answer(&mut self, index: u32, answer: PullAnswer) {
+        let PullAnswer::Batches { bytes, next: after, .. } = answer else {
+            return self.transfer_failed(index, &unexpected_answer());
+        };
+        let slot = &mut self.slots[index as usize];
+        let Some(Pull { goal: Goal::CatchUp(catch_up), failures, .. }) = slot.pull.as_deref_mut() else { return };
+        let State::Running(replica) = &slot.state else { return };
+        if catch_up.compare {
+            if let Some(event) = catch_up.compare_entry(replica, bytes, after) {
+                self.event(index, event);
+            }
+            return self.drive_transfer(index);
+        }
+        let Some(pulled) = catch_up.accept_range(bytes, after) else {
+            return self.transfer_failed(index, &unexpected_answer());
+        };
+        *failures = 0;
+        self.event(index, Event::Pulled(pulled));
+    }
+
+    /// Handles the first answer for a copy of a whole log: begins the copy with the source's checkpoint.
+    fn on_checkpoint_answer(&mut self, index: u32, answer: PullAnswer) {
+        let PullAnswer::Checkpoint { bytes, first_index, first_offset, local_start, aborts_forgotten_to } = answer
+        else {
+            return self.transfer_failed(index, &unexpected_answer());
+        };
+        let slot = &mut self.slots[index as usize];
+        let Some(Pull { goal: Goal::Install(copy), step, asked, .. }) = slot.pull.as_deref_mut() else { return };
+        copy.source = *asked;
+        if let Some(at_least) = copy.at_least
+            && checkpoint::Checkpoint::decode(&bytes).is_ok_and(|checkpoint| checkpoint.applied < at_least)
+        {
+            let message = format!(
+                "the source's newest checkpoint is before entry {at_least}; another replica may have a newer one"
+            );
+            return self.transfer_failed(index, &Error::new(ErrorCode::NotLeader, message));
+        }
+        *step = Step::Job;
+        let (disk, dir, log) = (Arc::clone(&self.disk), slot.spec.dir.clone(), slot.spec.log.clone());
+        let identity = ReplicaIdentity {
+            replica: slot.spec.replica,
+            topic_partition: slot.spec.tp,
+            feature_level: self.shared.feature_level.load(Ordering::Relaxed),
+            control_format: slot.spec.control_format,
+        };
+        self.install_job(index, move || {
+            if local_start.0 < first_offset {
+                return match Install::begin_by_offset(&disk, &dir, identity, &bytes, local_start, log) {
+                    Ok(install) => Installed::Begun(Box::new(install.with_sources_clean_to(aborts_forgotten_to)), None),
+                    Err(error) => Installed::Broken(error),
+                };
+            }
+            match Install::begin(&disk, &dir, identity, &bytes, first_index, first_offset, log) {
+                Ok(install) => {
+                    // If this fails, everything is copied from others.
+                    let kept = KeptLog::find(&disk, &dir).unwrap_or_default();
+                    Installed::Begun(Box::new(install), kept.map(Box::new))
+                }
+                Err(error) => Installed::Broken(error),
+            }
+        });
+    }
+
+    /// Handles a later answer for a copy of a whole log: appends the received batches in a background job.
+    fn on_range_answer(&mut self, index: u32, answer: PullAnswer) {
+        let (bytes, cleanness) = match answer {
+            PullAnswer::Batches { bytes, .. } => (bytes, None),
+            PullAnswer::Offsets { bytes, cleanness, .. } => (bytes, Some(cleanness)),
+            PullAnswer::Checkpoint { .. } => return self.transfer_failed(index, &unexpected_answer()),
+        };
+        let slot = &mut self.slots[index as usize];
+        let Some(Pull { goal: Goal::Install(copy), step, .. }) = slot.pull.as_deref_mut() else { return };
+        let Some(install) = copy.install.take() else { return };
+        copy.unflushed += bytes.len() as u64;
+        let flush = copy.unflushed >= INSTALL_FLUSH_BYTES;
+        if flush {
+            copy.unflushed = 0;
+        }
+        *step = Step::Job;
+        self.install_job(index, move || append_range(install, bytes, cleanness, flush));
     }
 
     /// Resumes a snapshot transfer that was waiting for a write to the hard-state file. That write lowers the index up
@@ -525,7 +484,7 @@ impl<M: Machine> Shard<M> {
             return self.close_if_idle(index);
         }
         let Some(Pull {
-            goal: Goal::Install { install, kept, missing, misses, .. },
+            goal: Goal::Install(FullCopy { install, kept, missing, misses, .. }),
             step,
             is_disk_full,
             failures,
@@ -609,7 +568,7 @@ impl<M: Machine> Shard<M> {
             return self.show(index);
         }
         // The next opening finds the copy and resumes it if possible.
-        if !matches!(&pull.goal, Goal::Install { install: Some(_), .. }) {
+        if !matches!(&pull.goal, Goal::Install(FullCopy { install: Some(_), .. })) {
             tracing::warn!(%tp, %error, "copying a replica failed; trying again");
             slot.pull = None;
             if let State::Pulling { machine } = std::mem::replace(&mut slot.state, State::Ending) {
@@ -640,7 +599,7 @@ impl<M: Machine> Shard<M> {
         match &mut pull.goal {
             // The leader does not have the entry or does not know it to be committed, so this log's uncommitted entries
             // are not worth keeping.
-            Goal::CatchUp { compare: compare @ true, .. }
+            Goal::CatchUp(CatchUp { compare: compare @ true, .. })
                 if is_final || (pull.asks_leader && error.code == ErrorCode::NotLeader) =>
             {
                 *compare = false;
@@ -649,9 +608,9 @@ impl<M: Machine> Shard<M> {
                 self.drive_transfer(index);
             }
             // Data that one source has deleted may still exist on the others.
-            Goal::CatchUp { compare: false, .. } if is_final => self.reinstall(index),
-            Goal::CatchUp { .. } => {}
-            Goal::Install { install, at_least: Some(_), .. } if is_in_vain && slot.jobs == 0 => {
+            Goal::CatchUp(CatchUp { compare: false, .. }) if is_final => self.reinstall(index),
+            Goal::CatchUp(_) => {}
+            Goal::Install(FullCopy { install, at_least: Some(_), .. }) if is_in_vain && slot.jobs == 0 => {
                 let install = install.take();
                 pull.step = Step::Job;
                 let (disk, dir) = (Arc::clone(&self.disk), slot.spec.dir.clone());
@@ -662,14 +621,14 @@ impl<M: Machine> Shard<M> {
             }
             // If one replica has deleted the data, the others may still have it. But if the checkpoint came from the
             // same replica, that checkpoint is outdated.
-            Goal::Install { source, .. }
+            Goal::Install(FullCopy { source, .. })
                 if !is_trimmed
                     // After every replica was asked once, the transfer begins again anyway: the replica that sent the
                     // checkpoint may be gone.
                     || ((pull.failures as usize) < pull.sources && (source.is_none() || *source != pull.asked)) => {}
             // Begins again with the newest checkpoint of this replica, which has all the data that belongs to it. This
             // would repeat forever with a replica that has not compacted the range and can no longer read it.
-            Goal::Install { install, unflushed, source, .. } => {
+            Goal::Install(FullCopy { install, unflushed, source, .. }) => {
                 *install = None;
                 *unflushed = 0;
                 *source = None;
@@ -691,7 +650,7 @@ impl<M: Machine> Shard<M> {
         self.unquiesce(index);
         let slot = &mut self.slots[index as usize];
         let at_least = match slot.pull.as_deref() {
-            Some(Pull { goal: Goal::CatchUp { offered, .. }, .. }) => Some(offered.index),
+            Some(Pull { goal: Goal::CatchUp(CatchUp { offered, .. }), .. }) => Some(offered.index),
             _ => None,
         };
         slot.repair = None;
