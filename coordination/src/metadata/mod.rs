@@ -3,7 +3,8 @@
 //! - [`commands`]: the changes that can be requested.
 //! - [`table`]: the state. [`archive`] is its part about backups and restores, [`mirror`] that about mirror topics.
 //! - [`queues`]: the queues, with their settings and where they begin in their topics.
-//! - [`placement`] and [`balance`]: which brokers get new replicas, given the [`usage`] of their disks.
+//! - [`ranking`]: which brokers may get a new replica, and which is the best, given the [`usage`] of their disks.
+//! - [`placement`] and [`balance`]: the replicas of new partitions, and the moves of a drain.
 //! - [`autopilot`]: the autopilot's pause, and the brokers in maintenance.
 //! - [`change`]: the steps in which a partition's replicas change.
 //! - [`liveness`], [`upkeep`] and [`lost`]: commands that the controller issues on its own.
@@ -29,6 +30,7 @@ pub mod mirror;
 pub mod placement;
 pub mod queues;
 pub mod racks;
+pub mod ranking;
 mod records;
 pub mod table;
 pub mod unfit;

@@ -1,14 +1,5 @@
-//! Decides which brokers get new replicas. Criteria, in this order:
-//!
-//! 1. The broker is alive, and its disk has space for the replica.
-//! 2. The replicas of a partition are in different racks.
-//! 3. The broker is neither in maintenance nor degraded, and its disk stays below `autopilot.disk_max`.
-//! 4. The topic's replicas are spread evenly over the brokers.
-//! 5. The broker's load and stored bytes are not well above the mean.
-//! 6. All replicas are spread evenly over the brokers.
-//!
-//! These are preferences: a broker that fails them is chosen if there is no other. The fourth comes before the later
-//! ones because a new and empty broker would otherwise get every partition of the next topic, and all of its load.
+//! Places the replicas that one command creates. It asks [`Ranking`] for each, and counts the replica for the next
+//! choice.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -16,7 +7,8 @@ use flowstone_protocol::{BrokerId, DirectoryId, ReplicaId, TopicPartition};
 use flowstone_random::{Random, mix};
 
 use super::change::ReplicaLocation;
-use super::table::{BrokerEntry, MetadataTable, Topic};
+use super::ranking::{BrokerCondition, Counts, Evenness, Prospect, Ranking};
+use super::table::{MetadataTable, Topic};
 use super::usage::Usage;
 
 /// A move of a partition's replicas.
@@ -58,10 +50,7 @@ impl SeededRandom {
 pub struct Candidate {
     pub broker: BrokerId,
     pub directory: DirectoryId,
-    /// Whether the broker is fenced. A fenced broker gets a new replica only if there are too few unfenced brokers.
-    absent: bool,
-    /// Whether the broker is in maintenance or degraded.
-    unfit: bool,
+    condition: BrokerCondition,
     busy: bool,
     /// Free bytes of the disk, less those of the replicas that are on their way to it.
     free_bytes: u64,
@@ -92,6 +81,7 @@ struct Sought {
 /// State for placing new replicas: the candidate brokers and their loads, which are updated after each placement.
 #[derive(Clone, Debug)]
 pub struct Placement {
+    ranking: Ranking,
     candidates: Vec<Candidate>,
     /// Rack of each broker, including brokers that accept no replicas. Each rack name is represented by a number.
     racks: HashMap<BrokerId, usize>,
@@ -100,30 +90,27 @@ pub struct Placement {
 impl Placement {
     /// Creates the placement state, with every broker that accepts replicas as a candidate.
     pub fn of(table: &MetadataTable) -> Self {
-        Self::over(table, |broker| broker.takes_replicas())
+        Self::over(table, Ranking::Move)
     }
 
-    /// Creates the placement state for new partitions. Fenced brokers are candidates too, but are chosen last. A Raft
-    /// group works while a minority of its replicas is down, so creating a topic need not wait until every broker is
-    /// up.
+    /// Creates the placement state for new partitions. Fenced brokers are candidates too, but are chosen last.
     pub fn of_new(table: &MetadataTable) -> Self {
-        Self::over(table, |broker| !broker.draining)
+        Self::over(table, Ranking::NewPartition)
     }
 
-    fn over(table: &MetadataTable, takes: impl Fn(&BrokerEntry) -> bool) -> Self {
+    fn over(table: &MetadataTable, ranking: Ranking) -> Self {
         let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
         let mut racks = HashMap::new();
         for broker in table.brokers() {
             let next = numbers.len();
             racks.insert(broker.id, *numbers.entry(&broker.rack).or_insert(next));
         }
-        let candidates = table.brokers().filter(|broker| takes(broker)).map(|broker| {
+        let candidates = table.brokers().map(|broker| {
             let load = table.load(broker.id);
             Candidate {
                 broker: broker.id,
                 directory: broker.directory,
-                absent: broker.fenced,
-                unfit: table.is_maintained(broker.id),
+                condition: BrokerCondition::of(table, broker),
                 busy: false,
                 free_bytes: u64::MAX,
                 spare_bytes: u64::MAX,
@@ -134,7 +121,7 @@ impl Placement {
                 preferred_here: 0,
             }
         });
-        Self { candidates: candidates.collect(), racks }
+        Self { ranking, candidates: candidates.filter(|it| ranking.admits(it.condition)).collect(), racks }
     }
 
     /// Takes the brokers' disks and loads into account, and the bytes that moves under way bring to them.
@@ -150,7 +137,7 @@ impl Placement {
         let disk_max = table.autopilot_settings().disk_max();
         for candidate in &mut self.candidates {
             let broker = candidate.broker;
-            candidate.unfit |= usage.degraded.contains(&broker);
+            candidate.condition = candidate.condition.knowing(usage, broker);
             candidate.busy = usage.measured.busy.contains(&broker);
             candidate.free_bytes = usage.free_bytes(broker);
             candidate.spare_bytes = usage.bytes_below(broker, disk_max);
@@ -199,7 +186,8 @@ impl Placement {
         let mut places: Vec<ReplicaLocation> = Vec::with_capacity(replicas as usize);
         // If the partition must use a disk above the limit anyway, such a broker may also lead. Otherwise the few others
         // would lead everything.
-        let spare = self.candidates.iter().filter(|candidate| !candidate.absent && candidate.spare_bytes > 0).count();
+        let spare =
+            self.candidates.iter().filter(|it| Ranking::Move.admits(it.condition) && it.spare_bytes > 0).count();
         for order in 0..replicas {
             let sought =
                 Sought { is_preferred: order == 0, bytes: 0, minds_disk_max: order > 0 || spare >= replicas as usize };
@@ -251,26 +239,24 @@ impl Placement {
         // broker dies, all others then take over a part of its load.
         let salt = draws.next();
         let in_rack = |rack: usize| kept.iter().filter(|broker| self.rack(**broker) == Some(rack)).count();
-        let best = self
-            .candidates
-            .iter()
-            .enumerate()
-            .filter(|(_, candidate)| !excluded.contains(&candidate.broker))
-            .min_by_key(|(_, candidate)| {
-                let leading = (candidate.preferred_here, candidate.busy, candidate.preferred);
-                let order = is_preferred.then_some(leading);
-                let even = (candidate.replicas_here, candidate.busy, candidate.replicas);
-                (
-                    (candidate.absent, bytes >= candidate.free_bytes),
-                    in_rack(candidate.rack),
-                    (candidate.unfit, minds_disk_max && bytes >= candidate.spare_bytes),
-                    order,
-                    even,
-                    mix(salt ^ candidate.broker.get() as u64),
-                    candidate.broker,
-                )
-            })
-            .map(|(index, _)| index)?;
+        let prospect = |it: &Candidate| {
+            let leaders = Counts { of_topic: it.preferred_here, is_busy: it.busy, of_all_topics: it.preferred };
+            Prospect {
+                broker: it.broker,
+                condition: it.condition,
+                lacks_space: bytes >= it.free_bytes,
+                passes_limit: minds_disk_max && bytes >= it.spare_bytes,
+                in_rack: in_rack(it.rack),
+                evenness: Evenness {
+                    added_cost: 0.0,
+                    leaders: if is_preferred { leaders } else { Counts::default() },
+                    replicas: Counts { of_topic: it.replicas_here, is_busy: it.busy, of_all_topics: it.replicas },
+                    lot: mix(salt ^ it.broker.get() as u64),
+                },
+            }
+        };
+        let open = self.candidates.iter().enumerate().filter(|(_, it)| !excluded.contains(&it.broker));
+        let best = self.ranking.best(open.map(|(index, it)| (index, prospect(it))))?;
         let chosen = &mut self.candidates[best];
         chosen.reserve(bytes);
         chosen.replicas += 1;

@@ -18,7 +18,8 @@ use super::commands::{
     AutopilotCommand, MetadataCommand, MovePartition, REPLICATION_FACTOR_DEFAULT, can_replace, waits_for_archive,
 };
 use super::placement::SeededRandom;
-use super::table::{MetadataTable, ReplicaLocation};
+use super::ranking::{BrokerCondition, Counts, Evenness, Prospect, Ranking};
+use super::table::{BrokerEntry, MetadataTable, ReplicaLocation};
 use super::usage::Usage;
 use crate::internal_topics::{AUDIT_TOPIC, InternalTopic};
 
@@ -73,7 +74,8 @@ pub fn maintenance_due(table: &MetadataTable, now: Timestamp) -> Option<Metadata
 /// Returns commands that raise the replication factor of internal topics to the default, or to the number of available
 /// brokers if that is lower. Changes at most `moves_left` partitions.
 fn raises(table: &MetadataTable, usage: &Usage, moves_left: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
-    let able: Vec<_> = table.brokers().filter(|broker| broker.takes_replicas()).collect();
+    let condition = |broker: &BrokerEntry| BrokerCondition::of(table, broker).knowing(usage, broker.id);
+    let able: Vec<_> = table.brokers().filter(|broker| Ranking::Raise.admits(condition(broker))).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);
     let names = InternalTopic::ALL.into_iter().map(InternalTopic::name).chain([AUDIT_TOPIC]);
     let topics = names.filter_map(|name| table.topic_named(name)).filter(|topic| topic.internal);
@@ -91,15 +93,22 @@ fn raises(table: &MetadataTable, usage: &Usage, moves_left: usize, draws: &mut S
         while brokers.len() < wanted {
             let racks: Vec<&str> =
                 able.iter().filter(|it| brokers.contains(&it.id)).map(|it| it.rack.as_str()).collect();
-            let next = able.iter().filter(|broker| !brokers.contains(&broker.id)).min_by_key(|broker| {
-                let load = table.load(broker.id).replicas + given.get(&broker.id).copied().unwrap_or_default();
-                let is_unfit = table.is_maintained(broker.id) || usage.degraded.contains(&broker.id);
-                let is_avoided = is_unfit || usage.bytes_below(broker.id, disk_max) == 0;
-                (usage.free_bytes(broker.id) == 0, racks.contains(&broker.rack.as_str()), is_avoided, load, broker.id)
+            let prospects = able.iter().filter(|broker| !brokers.contains(&broker.id)).map(|broker| {
+                let of_all_topics = table.load(broker.id).replicas + given.get(&broker.id).copied().unwrap_or_default();
+                let replicas = Counts { of_all_topics, ..Counts::default() };
+                let prospect = Prospect {
+                    broker: broker.id,
+                    condition: condition(broker),
+                    lacks_space: usage.free_bytes(broker.id) == 0,
+                    passes_limit: usage.bytes_below(broker.id, disk_max) == 0,
+                    in_rack: racks.iter().filter(|rack| **rack == broker.rack).count(),
+                    evenness: Evenness { replicas, ..Evenness::default() },
+                };
+                (broker.id, prospect)
             });
-            let Some(next) = next else { break };
-            *given.entry(next.id).or_default() += 1;
-            brokers.push(next.id);
+            let Some(next) = Ranking::Raise.best(prospects) else { break };
+            *given.entry(next).or_default() += 1;
+            brokers.push(next);
         }
         due.push(MetadataCommand::ShiftPartition(MovePartition {
             topic: topic.name.clone(),
