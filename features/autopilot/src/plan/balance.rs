@@ -6,8 +6,10 @@
 
 use flowstone_coordination::metadata::change::Rule;
 
+use super::ids::Dimension::{self, Bytes, Count, Load};
+use super::ids::{ByDimension, HostId, PartId};
 use super::leader_counts;
-use super::model::{BYTES, COUNT, LOAD, Model, Part};
+use super::model::{Model, Part};
 use crate::BAND_START;
 use crate::action::{Obstacle, ObstacleKind};
 
@@ -61,15 +63,15 @@ pub(super) struct Balanced {
 
 /// Balances the model. Unless `copies` is set, only leaderships move.
 pub(super) fn apply(model: &mut Model<'_>, band: Band, copies: bool) -> Balanced {
-    let members: Vec<usize> = (0..model.hosts.len()).filter(|host| model.hosts[*host].is_member).collect();
-    let means = [LOAD, BYTES, COUNT].map(|dimension| {
+    let members: Vec<HostId> = model.hosts.ids().filter(|host| model.hosts[*host].is_member).collect();
+    let means = Dimension::ALL.map(|dimension| {
         let hosts = || members.iter().map(|host| &model.hosts[*host]);
         let capacity: f64 = hosts().map(|host| host.capacity[dimension]).sum();
         if members.is_empty() { 0.0 } else { hosts().map(|host| host.amount[dimension]).sum::<f64>() / capacity }
     });
-    let mut balancer = Balancer { model, members, means, band, copies: false, steps: 0, work: 0 };
+    let mut balancer = Balancer { model, members, means: ByDimension(means), band, copies: false, steps: 0, work: 0 };
     let hot = balancer.fix_hot();
-    for (dimensions, copies) in [(&[LOAD][..], false), (&[LOAD, BYTES], copies), (&[COUNT], copies)] {
+    for (dimensions, copies) in [(&[Load][..], false), (&[Load, Bytes], copies), (&[Count], copies)] {
         (balancer.copies, balancer.work) = (copies, 0);
         while balancer.even(dimensions) {}
     }
@@ -82,9 +84,9 @@ pub(super) fn apply(model: &mut Model<'_>, band: Band, copies: bool) -> Balanced
 struct Offer {
     /// Higher is better.
     merit: (isize, f64),
-    index: usize,
+    index: PartId,
     position: usize,
-    to: usize,
+    to: HostId,
 }
 
 impl Offer {
@@ -98,9 +100,9 @@ impl Offer {
 #[derive(Debug)]
 struct Balancer<'m, 'a> {
     model: &'m mut Model<'a>,
-    members: Vec<usize>,
+    members: Vec<HostId>,
     /// The members' mean level in each dimension. No step changes it.
-    means: [f64; 3],
+    means: ByDimension<f64>,
     band: Band,
     /// Whether replicas may move.
     copies: bool,
@@ -110,29 +112,29 @@ struct Balancer<'m, 'a> {
 
 impl Balancer<'_, '_> {
     /// Returns the host's level as a multiple of the mean; 1 in a dimension that nothing has weight in.
-    fn level(&self, host: usize, dimension: usize) -> f64 {
+    fn level(&self, host: HostId, dimension: Dimension) -> f64 {
         let mean = self.means[dimension];
         if mean > 1e-9 { self.model.hosts[host].level(dimension) / mean } else { 1.0 }
     }
 
-    fn width(&self, dimension: usize) -> f64 {
+    fn width(&self, dimension: Dimension) -> f64 {
         let width = self.band.width(!self.model.drafts.is_empty());
-        if dimension == COUNT { width } else { width.max(NOISE) }
+        if dimension == Count { width } else { width.max(NOISE) }
     }
 
-    fn is_wanted(&self, dimension: usize, from: usize, to: usize) -> bool {
-        let count = |host: usize| self.model.hosts[host].held.len();
+    fn is_wanted(&self, dimension: Dimension, from: HostId, to: HostId) -> bool {
+        let count = |host: HostId| self.model.hosts[host].held.len();
         too_far(self.level(from, dimension), self.level(to, dimension), self.width(dimension))
-            && (dimension != COUNT || count(from) >= count(to) + 2)
+            && (dimension != Count || count(from) >= count(to) + 2)
     }
 
     /// Finds the partitions that would put any broker above the wide band, and keeps each broker's hottest one there.
     fn fix_hot(&mut self) -> Vec<Obstacle> {
         let model = &mut *self.model;
-        let capacity = self.members.iter().map(|host| model.hosts[*host].capacity[LOAD]).fold(0.0, f64::max);
-        let share = capacity * self.means[LOAD];
-        let is_hot = |index: &usize| share > 0.0 && model.parts[*index].leader_load > share * (1.0 + BAND_START);
-        let mut hot: Vec<usize> = (0..model.parts.len()).filter(is_hot).collect();
+        let capacity = self.members.iter().map(|host| model.hosts[*host].capacity[Load]).fold(0.0, f64::max);
+        let share = capacity * self.means[Load];
+        let is_hot = |index: &PartId| share > 0.0 && model.parts[*index].leader_load > share * (1.0 + BAND_START);
+        let mut hot: Vec<PartId> = model.parts.ids().filter(is_hot).collect();
         hot.sort_by(|a, b| model.parts[*b].leader_load.total_cmp(&model.parts[*a].leader_load));
         let (mut leaders, mut obstacles) = (Vec::new(), Vec::new());
         for index in hot {
@@ -153,18 +155,18 @@ impl Balancer<'_, '_> {
     }
 
     /// Takes steps for the most uneven broker, until each is within the band or has no step. Returns whether it took any.
-    fn even(&mut self, dimensions: &[usize]) -> bool {
+    fn even(&mut self, dimensions: &[Dimension]) -> bool {
         let before = self.steps;
-        let mut is_stuck = vec![[false; 3]; self.model.hosts.len()];
+        let mut is_stuck = self.model.hosts.map(|_| ByDimension([false; 3]));
         while self.work < WORK_MAX {
             let all = self.members.iter().flat_map(|host| dimensions.iter().map(move |dimension| (*host, *dimension)));
-            let distance = |(host, dimension): (usize, usize)| (self.level(host, dimension) - 1.0).abs();
+            let distance = |(host, dimension): (HostId, Dimension)| (self.level(host, dimension) - 1.0).abs();
             let uneven = all.filter(|it| !is_stuck[it.0][it.1] && distance(*it) > self.width(it.1));
             let Some((host, dimension)) = uneven.max_by(|a, b| distance(*a).total_cmp(&distance(*b))) else {
                 return self.steps > before;
             };
             self.work += self.members.len() / 4;
-            if (dimension == LOAD && self.shift_leader(host)) || (self.copies && self.move_replica(host, dimension)) {
+            if (dimension == Load && self.shift_leader(host)) || (self.copies && self.move_replica(host, dimension)) {
                 self.steps += 1;
             } else {
                 is_stuck[host][dimension] = true;
@@ -176,10 +178,10 @@ impl Balancer<'_, '_> {
 
     /// Returns by how much the cost falls if `weight` goes from one host to another; `None` if that is not enough, or if
     /// `dimension` does not gain.
-    fn gain(&self, weight: [f64; 3], dimension: usize, from: usize, to: usize) -> Option<f64> {
+    fn gain(&self, weight: ByDimension<f64>, dimension: Dimension, from: HostId, to: HostId) -> Option<f64> {
         let (from, to) = (&self.model.hosts[from], &self.model.hosts[to]);
         let (mut benefit, mut harm) = (0.0, 0.0);
-        for it in [LOAD, BYTES] {
+        for it in [Load, Bytes] {
             let downhill = 2.0 * weight[it] * (from.level(it) - to.level(it));
             let overshoot = weight[it] * weight[it] * (1.0 / from.capacity[it] + 1.0 / to.capacity[it]);
             if it == dimension && downhill <= overshoot {
@@ -194,7 +196,7 @@ impl Balancer<'_, '_> {
 
     /// Passes the partitions of `host` to `offer`, a chunk at a time, until one chunk has an offer. Returns the best
     /// one, and the number of examined partitions.
-    fn scan(&self, host: usize, mut offer: impl FnMut(usize, &mut Option<Offer>)) -> (Option<Offer>, usize) {
+    fn scan(&self, host: HostId, mut offer: impl FnMut(PartId, &mut Option<Offer>)) -> (Option<Offer>, usize) {
         let chunks = self.model.hosts[host].held.chunks(CHUNK);
         let count = chunks.len();
         let (mut best, mut work) = (None, 1);
@@ -209,7 +211,7 @@ impl Balancer<'_, '_> {
     }
 
     /// Moves the best leadership to or from `host`. Returns whether there was one.
-    fn shift_leader(&mut self, host: usize) -> bool {
+    fn shift_leader(&mut self, host: HostId) -> bool {
         let model = &*self.model;
         let (best, work) = self.scan(host, |index, best| {
             let part = &model.parts[index];
@@ -221,8 +223,8 @@ impl Balancer<'_, '_> {
             for (position, to) in places.iter().copied().enumerate().skip(1) {
                 if (host == from || host == to)
                     && model.hosts[to].leads
-                    && self.is_wanted(LOAD, from, to)
-                    && let Some(gain) = self.gain([extra, 0.0, 0.0], LOAD, from, to)
+                    && self.is_wanted(Load, from, to)
+                    && let Some(gain) = self.gain(ByDimension([extra, 0.0, 0.0]), Load, from, to)
                 {
                     Offer { merit: (0, gain), index, position, to }.keep_best(best);
                 }
@@ -230,14 +232,14 @@ impl Balancer<'_, '_> {
         });
         self.work += work;
         let Some(Offer { index, position, to, .. }) = best else { return false };
-        let reason = self.reason(LOAD, self.model.places_of(&self.model.parts[index])[0], to);
+        let reason = self.reason(Load, self.model.places_of(&self.model.parts[index])[0], to);
         self.model.promote(index, position);
         self.model.explain(index, Rule::Leaders, reason);
         true
     }
 
     /// Moves the best replica to or from `host`. Returns whether there was one.
-    fn move_replica(&mut self, host: usize, dimension: usize) -> bool {
+    fn move_replica(&mut self, host: HostId, dimension: Dimension) -> bool {
         let (mut best, mut offers) = (None, 0);
         for (from, to) in self.pairs(host, dimension) {
             let (offer, work) = self.best_replica(dimension, from, to);
@@ -245,7 +247,7 @@ impl Balancer<'_, '_> {
             let Some(offer) = offer else { continue };
             offer.keep_best(&mut best);
             offers += 1;
-            if dimension == COUNT || offers == OFFERS_MAX {
+            if dimension == Count || offers == OFFERS_MAX {
                 break;
             }
         }
@@ -261,12 +263,12 @@ impl Balancer<'_, '_> {
     }
 
     /// Returns the sources and targets to try for `host`, the most distant partner first.
-    fn pairs(&self, host: usize, dimension: usize) -> Vec<(usize, usize)> {
+    fn pairs(&self, host: HostId, dimension: Dimension) -> Vec<(HostId, HostId)> {
         let (hosts, gives) = (&self.model.hosts, self.level(host, dimension) > 1.0);
         let pairs = self.members.iter().map(|other| if gives { (host, *other) } else { (*other, host) });
         let mut pairs: Vec<_> =
             pairs.filter(|(from, to)| hosts[*to].receives && self.is_wanted(dimension, *from, *to)).collect();
-        let gap = |(from, to): (usize, usize)| hosts[from].level(dimension) - hosts[to].level(dimension);
+        let gap = |(from, to): (HostId, HostId)| hosts[from].level(dimension) - hosts[to].level(dimension);
         pairs.sort_by(|a, b| gap(*b).total_cmp(&gap(*a)));
         let others = pairs.split_off(pairs.len().min(PARTNERS_MAX));
         pairs.extend(
@@ -276,7 +278,7 @@ impl Balancer<'_, '_> {
     }
 
     /// Returns the best move of a replica between two hosts, and the work of finding it.
-    fn best_replica(&self, dimension: usize, from: usize, to: usize) -> (Option<Offer>, usize) {
+    fn best_replica(&self, dimension: Dimension, from: HostId, to: HostId) -> (Option<Offer>, usize) {
         let model = &*self.model;
         let spread =
             |part: &Part<'_>| model.hosts[from].siblings(part) as isize - model.hosts[to].siblings(part) as isize;
@@ -284,7 +286,7 @@ impl Balancer<'_, '_> {
             let part = &model.parts[index];
             let is_taken = part.draft.is_some_and(|draft| model.drafts[draft].rule < Rule::Leaders);
             let has_weight = part.leader_load > 0.0 || part.size > 0.0;
-            let serves = if dimension == COUNT { !has_weight && part.peak_load == 0.0 } else { has_weight };
+            let serves = if dimension == Count { !has_weight && part.peak_load == 0.0 } else { has_weight };
             if !part.may_move || part.rests || is_taken || part.is_metadata() || !serves {
                 return;
             }
@@ -292,7 +294,7 @@ impl Balancer<'_, '_> {
             if position == 0 && (part.is_hot || !part.may_reorder) {
                 return;
             }
-            let merit = if dimension == COUNT {
+            let merit = if dimension == Count {
                 (spread(part), -part.bytes)
             } else {
                 let Some(gain) = self.gain(part.weight(position), dimension, from, to) else { return };
@@ -310,9 +312,9 @@ impl Balancer<'_, '_> {
         })
     }
 
-    fn reason(&self, dimension: usize, from: usize, to: usize) -> String {
+    fn reason(&self, dimension: Dimension, from: HostId, to: HostId) -> String {
         let (many, few) = (&self.model.hosts[from], &self.model.hosts[to]);
-        if dimension == COUNT {
+        if dimension == Count {
             return format!(
                 "broker {} has {} replicas, and broker {} has {}",
                 many.id,
@@ -329,8 +331,8 @@ impl Balancer<'_, '_> {
         )
     }
 
-    fn above(&self, host: usize, dimension: usize) -> String {
-        let what = if dimension == LOAD { "load" } else { "stored bytes" };
+    fn above(&self, host: HostId, dimension: Dimension) -> String {
+        let what = if dimension == Load { "load" } else { "stored bytes" };
         format!(
             "broker {} has {:.0}% of the mean {what}",
             self.model.hosts[host].id,
@@ -339,9 +341,9 @@ impl Balancer<'_, '_> {
     }
 
     fn result(&self, hot: Vec<Obstacle>) -> Balanced {
-        let all = || self.members.iter().flat_map(|host| [(*host, LOAD), (*host, BYTES)]);
-        let level = |(host, dimension): (usize, usize)| self.level(host, dimension);
-        let is_named = |host: usize| hot.iter().any(|obstacle| obstacle.broker == Some(self.model.hosts[host].id));
+        let all = || self.members.iter().flat_map(|host| [(*host, Load), (*host, Bytes)]);
+        let level = |(host, dimension): (HostId, Dimension)| self.level(host, dimension);
+        let is_named = |host: HostId| hot.iter().any(|obstacle| obstacle.broker == Some(self.model.hosts[host].id));
         let above = all().filter(|it| level(*it) > 1.0 + BAND_START && !is_named(it.0));
         let uneven = above.max_by(|a, b| level(*a).total_cmp(&level(*b))).map(|(host, dimension)| Obstacle {
             kind: ObstacleKind::Unbalanced,

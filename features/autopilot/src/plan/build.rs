@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 
+use flowstone_coordination::metadata::ranking::{BrokerCondition, Ranking};
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC_ID};
 use flowstone_protocol::{BrokerId, TopicPartition};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::Facts;
-use super::model::{BYTES, DISK_MARGIN, Disk, Host, LOAD, Model, Part};
+use super::ids::{ByDimension, ById, Dimension, HostId};
+use super::model::{DISK_MARGIN, Disk, Host, Model, Part};
 use crate::BYTES_FLOOR;
 use crate::action::brokers;
 use crate::watch::has_majority;
@@ -30,8 +32,8 @@ pub(super) fn model<'a>(
     copies_max: usize,
 ) -> Model<'a> {
     let mut model = Model {
-        hosts: Vec::new(),
-        parts: Vec::with_capacity(facts.table.partition_count()),
+        hosts: ById::with_capacity(facts.table.brokers().count()),
+        parts: ById::with_capacity(facts.table.partition_count()),
         places: Vec::new(),
         rack_names: Vec::new(),
         is_manual: sizes.is_some(),
@@ -67,33 +69,42 @@ fn add_hosts<'a>(model: &mut Model<'a>, facts: &Facts<'a>) {
             },
             None => Disk { is_uncertain: !model.is_manual, ..Disk::default() },
         };
-        let is_member = broker.takes_replicas() && !facts.table.is_maintained(broker.id);
-        let leads = is_member && !disk.is_full && !facts.usage.degraded.contains(&broker.id);
-        let receives = leads && (model.is_manual || !facts.watch.shunned.contains_key(&broker.id));
-        let (amount, capacity, held) = ([0.0; 3], [1.0; 3], Vec::new());
-        model.hosts.push(Host { id: broker.id, rack, is_member, leads, receives, disk, amount, capacity, held });
+        let is_shunned = !model.is_manual && facts.watch.shunned.contains_key(&broker.id);
+        let condition = BrokerCondition::of(facts.table, broker).knowing(facts.usage, broker.id).shunned(is_shunned);
+        model.hosts.push(Host {
+            id: broker.id,
+            rack,
+            condition,
+            is_member: Ranking::Heal.admits(condition),
+            leads: condition.may_lead(),
+            receives: Ranking::Improve.admits(condition),
+            disk,
+            amount: ByDimension([0.0; 3]),
+            capacity: ByDimension([1.0; 3]),
+            held: Vec::new(),
+        });
     }
 }
 
 fn add_parts<'a>(model: &mut Model<'a>, facts: &Facts<'a>, sizes: Option<&HashMap<TopicPartition, u64>>) {
     let Facts { table, loads, watch, times, .. } = *facts;
     let is_manual = model.is_manual;
-    let ids: Vec<BrokerId> = model.hosts.iter().map(|host| host.id).collect();
+    let ids = model.hosts.map(|host| host.id);
     // The data directory of each broker whose partitions may move.
-    let steady: Vec<_> =
-        table.brokers().map(|it| (!it.fenced && !table.is_maintained(it.id)).then_some(it.directory)).collect();
+    let steady =
+        ids.map(|id| table.broker(*id).filter(|it| !it.fenced && !table.is_maintained(*id)).map(|it| it.directory));
     // A person's plan has no forecast, and ignores loads of which some are unknown.
     let forecast = if is_manual { 0.0 } else { times.forecast.as_secs_f64() };
     let has_loads = !is_manual || loads.silent(table, &times, facts.now).is_none();
     for topic in table.topics() {
-        let (first, measures) = (model.parts.len(), loads.of_topic(topic.id));
+        let (first, measures) = (model.parts.next_id(), loads.of_topic(topic.id));
         let is_metadata = topic.id == METADATA_TOPIC_ID;
         let may_have_losses = !table.archive().losses().is_empty() && table.is_archived(topic);
         for (number, (tp, entry)) in topic.entries().enumerate() {
             let start = model.places.len();
             let mut is_steady = !entry.is_changing();
             for place in entry.replicas() {
-                let Ok(host) = ids.binary_search(&place.broker) else { break };
+                let Some(host) = ids.find_sorted(&place.broker, |id| *id) else { break };
                 is_steady &= steady[host] == Some(place.directory);
                 model.places.push(host);
             }
@@ -136,21 +147,21 @@ fn add_parts<'a>(model: &mut Model<'a>, facts: &Facts<'a>, sizes: Option<&HashMa
                 draft: None,
             });
         }
-        let end = model.parts.len();
-        model.parts[first..].iter_mut().for_each(|part| part.siblings.end = end);
+        let end = model.parts.next_id();
+        model.parts.tail_mut(first).iter_mut().for_each(|part| part.siblings.end = end);
     }
 }
 
 /// Turns loads and sizes into weights, and sums them up for each host.
 fn weigh(model: &mut Model<'_>, facts: &Facts<'_>) {
-    set_capacities(&mut model.hosts, LOAD, |host| {
+    set_capacities(&mut model.hosts, Dimension::Load, |host| {
         facts.loads.heard(host.id).map_or(0.0, |heard| f64::from(heard.cores))
     });
-    let mean_disk = set_capacities(&mut model.hosts, BYTES, |host| host.disk.total);
+    let mean_disk = set_capacities(&mut model.hosts, Dimension::Bytes, |host| host.disk.total);
 
     let members = model.hosts.iter().filter(|host| host.is_member).count().max(1) as f64;
     let (mut load, mut bytes, mut leader_load) = (0.0, 0.0, 0.0);
-    for part in &model.parts {
+    for part in model.parts.iter() {
         let replicas = part.places.len() as f64;
         load += (part.leader_load + part.follower_load * (replicas - 1.0)) / members;
         bytes += part.bytes * replicas / members;
@@ -162,7 +173,8 @@ fn weigh(model: &mut Model<'_>, facts: &Facts<'_>) {
     let floor = if model.is_manual { MANUAL_BYTES_FLOOR } else { BYTES_FLOOR };
     let floor = mean_disk.map_or(floor, |disk| floor.min(disk * DISK_SHARE_FLOOR));
     model.weighs_bytes = bytes >= if facts.watch.weighs_bytes { floor * BYTES_FLOOR_KEPT } else { floor };
-    for (index, part) in model.parts.iter_mut().enumerate() {
+    for index in model.parts.ids() {
+        let part = &mut model.parts[index];
         let load_counts = weighs_load && part.leader_load >= LIGHT * leader_load;
         if !weighs_load || part.peak_load < LIGHT * leader_load {
             part.peak_load = 0.0;
@@ -175,7 +187,7 @@ fn weigh(model: &mut Model<'_>, facts: &Facts<'_>) {
         }
         for (position, host) in model.places[part.places.clone()].iter().enumerate() {
             let host = &mut model.hosts[*host];
-            host.amount.iter_mut().zip(part.weight(position)).for_each(|(amount, weight)| *amount += weight);
+            host.add(1.0, part.weight(position));
             host.disk.growth += part.growth;
             host.held.push(index);
         }
@@ -183,11 +195,14 @@ fn weigh(model: &mut Model<'_>, facts: &Facts<'_>) {
 }
 
 /// Sets the capacities in one dimension. A host whose `size` is 0 gets the mean. Returns the mean of the known sizes.
-fn set_capacities(hosts: &mut [Host], dimension: usize, size: impl Fn(&Host) -> f64) -> Option<f64> {
+fn set_capacities(hosts: &mut ById<HostId, Host>, dimension: Dimension, size: impl Fn(&Host) -> f64) -> Option<f64> {
     let known: Vec<f64> = hosts.iter().filter(|host| host.is_member).map(&size).filter(|size| *size > 0.0).collect();
     let mean = (!known.is_empty()).then(|| known.iter().sum::<f64>() / known.len() as f64)?;
-    for host in hosts.iter_mut().filter(|host| size(host) > 0.0) {
-        host.capacity[dimension] = size(host) / mean;
+    for host in hosts.ids() {
+        let size = size(&hosts[host]);
+        if size > 0.0 {
+            hosts[host].capacity[dimension] = size / mean;
+        }
     }
     Some(mean)
 }

@@ -1,8 +1,10 @@
 //! Rule 2: moves replicas off disks that are above `autopilot.disk_max`, or will be within the forecast.
 
 use flowstone_coordination::metadata::change::Rule;
+use flowstone_coordination::metadata::ranking::Ranking;
 
 use super::Facts;
+use super::ids::{HostId, PartId};
 use super::model::{Disk, Model, Part};
 use crate::action::{Obstacle, ObstacleKind};
 use crate::times::roughly;
@@ -14,8 +16,8 @@ const MISSES_MAX: usize = 50;
 
 pub(super) fn apply(model: &mut Model<'_>, facts: &Facts<'_>) -> Vec<Obstacle> {
     let disk_max = facts.settings.disk_max();
-    let is_over = |host: &usize| model.hosts[*host].is_member && excess(&model.hosts[*host].disk, disk_max) > 0.0;
-    let mut over: Vec<usize> = (0..model.hosts.len()).filter(is_over).collect();
+    let is_over = |host: &HostId| model.hosts[*host].is_member && excess(&model.hosts[*host].disk, disk_max) > 0.0;
+    let mut over: Vec<HostId> = model.hosts.ids().filter(is_over).collect();
     over.sort_by(|a, b| model.hosts[*b].disk.share().total_cmp(&model.hosts[*a].disk.share()));
     let mut obstacles = Vec::new();
     for host in over {
@@ -49,7 +51,7 @@ fn excess(disk: &Disk, disk_max: f64) -> f64 {
     }
 }
 
-fn reason(model: &Model<'_>, facts: &Facts<'_>, host: usize) -> String {
+fn reason(model: &Model<'_>, facts: &Facts<'_>, host: HostId) -> String {
     let (broker, disk) = (model.hosts[host].id, &model.hosts[host].disk);
     let (percent, limit) = ((disk.share() * 100.0).round(), facts.settings.disk_max_percent);
     if disk.is_full {
@@ -65,14 +67,14 @@ fn reason(model: &Model<'_>, facts: &Facts<'_>, host: usize) -> String {
 }
 
 /// Moves the smallest partition that is enough, or else the largest ones, until the disk is below the limit.
-fn shed(model: &mut Model<'_>, host: usize, disk_max: f64, reason: &str) {
+fn shed(model: &mut Model<'_>, host: HostId, disk_max: f64, reason: &str) {
     let relief = |part: &Part<'_>| part.bytes + part.growth.max(0.0);
     let space_max = model.space_max(model.disk_limit);
-    let helps = |index: &usize| {
+    let helps = |index: &PartId| {
         let part = &model.parts[*index];
         part.may_move && part.draft.is_none() && part.bytes > 0.0 && part.bytes <= space_max
     };
-    let mut candidates: Vec<usize> = model.hosts[host].held.iter().copied().filter(helps).collect();
+    let mut candidates: Vec<PartId> = model.hosts[host].held.iter().copied().filter(helps).collect();
     candidates.sort_by(|a, b| relief(&model.parts[*a]).total_cmp(&relief(&model.parts[*b])));
     let mut misses = 0;
     while !candidates.is_empty() && misses < MISSES_MAX {
@@ -84,8 +86,8 @@ fn shed(model: &mut Model<'_>, host: usize, disk_max: f64, reason: &str) {
         let index = candidates.remove(enough.min(candidates.len() - 1));
         let part = &model.parts[index];
         let Some(position) = model.places_of(part).iter().position(|place| *place == host) else { continue };
-        let allowed = |other: usize| model.has_space(part, other) && model.may_receive(part, position, other);
-        let Some(target) = model.best_target(index, position, allowed) else {
+        let allowed = |other: HostId| model.has_space(part, other) && model.may_receive(part, position, other);
+        let Some(target) = model.best_target(Ranking::Improve, index, position, allowed) else {
             misses += 1;
             continue;
         };

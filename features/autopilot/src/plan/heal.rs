@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::change::Rule;
+use flowstone_coordination::metadata::ranking::Ranking;
 use flowstone_protocol::BrokerId;
 
 use super::Facts;
+use super::ids::HostId;
 use super::model::{Model, Part};
 use crate::action::{Obstacle, ObstacleKind};
 use crate::times::roughly;
@@ -76,7 +78,7 @@ pub(super) fn apply(
         format!("broker {broker} has been dead for {}", roughly(time))
     };
     let mut obstacles = Vec::new();
-    let mut is_overdue = vec![false; model.hosts.len()];
+    let mut is_overdue = model.hosts.map(|_| false);
     let mut lost = Vec::new();
     for (broker, left) in until_overdue {
         let Some(host) = model.host(*broker).filter(|host| !model.hosts[*host].held.is_empty()) else { continue };
@@ -116,8 +118,8 @@ pub(super) fn apply(
             *staying.entry((broker, stays)).or_default() += 1;
         } else if model.may_copy(positions.len()) {
             for position in positions {
-                let target =
-                    model.best_target(index, position, |host| takes(model, &model.parts[index], host, limit.share));
+                let allowed = |host: HostId| takes(model, &model.parts[index], host, limit.share);
+                let target = model.best_target(Ranking::Heal, index, position, allowed);
                 model.replace(index, position, target.expect("`hindrance` has counted the targets"));
             }
             model.explain(index, Rule::Heal, dead(broker));
@@ -139,7 +141,7 @@ fn urgency(part: &Part<'_>) -> u8 {
     }
 }
 
-fn takes(model: &Model<'_>, part: &Part<'_>, at: usize, share_max: f64) -> bool {
+fn takes(model: &Model<'_>, part: &Part<'_>, at: HostId, share_max: f64) -> bool {
     let host = &model.hosts[at];
     let has_space = part.is_metadata() || host.disk.fits(part.bytes, share_max);
     host.is_member && has_space && !model.places_of(part).contains(&at)
@@ -149,7 +151,7 @@ fn takes(model: &Model<'_>, part: &Part<'_>, at: usize, share_max: f64) -> bool 
 fn hindrance(model: &Model<'_>, facts: &Facts<'_>, part: &Part<'_>, overdue: usize, limit: Limit) -> Option<Stays> {
     let (table, replicas) = (facts.table, part.entry.replicas());
     let up = replicas.iter().filter(|place| is_up(table, place)).count();
-    let hosts = || 0..model.hosts.len();
+    let hosts = || model.hosts.ids();
     let others = || hosts().filter(|host| model.hosts[*host].is_member && !model.places_of(part).contains(host));
     // The metadata cannot tell learners from voters. A live leader shows that the voters have a majority.
     let is_led = part.entry.leader().is_none_or(|leader| table.broker(leader.broker).is_some_and(|it| !it.fenced));

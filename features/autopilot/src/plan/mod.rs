@@ -9,6 +9,8 @@ mod build;
 mod cancels;
 mod disks;
 mod heal;
+mod ids;
+mod invariants;
 mod leader_counts;
 mod model;
 mod pace;
@@ -109,6 +111,7 @@ pub(crate) fn plan(facts: &Facts<'_>) -> Plan {
         }
     }
     actions.extend(pace::admitted(&model, &running));
+    invariants::check(&model, facts.table, &actions, LOOK_AHEAD);
     obstacles.sort_by_key(|obstacle| obstacle.kind);
     Plan { actions, obstacles, is_balancing, weighs_bytes: Some(model.weighs_bytes) }
 }
@@ -130,6 +133,7 @@ pub(crate) fn rebalance(
     actions.sort_by(|a, b| {
         (a.kind == ActionKind::Lead, &a.topic, a.tp).cmp(&(b.kind == ActionKind::Lead, &b.topic, b.tp))
     });
+    invariants::check(&model, facts.table, &actions, copies_max.unwrap_or(0));
     let transfers = model.parts.iter().filter(|part| part.may_reorder).filter_map(|part| {
         let preferred = &model.hosts[model.places_of(part)[0]];
         let could_lead = preferred.leads && part.is_stored_on(preferred.id);

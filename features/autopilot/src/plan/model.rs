@@ -1,19 +1,16 @@
 //! The planner's picture of the cluster. Brokers and partitions are indexes into vectors, because a plan looks at
 //! hundreds of thousands of replicas.
 
-use std::cmp::Ordering;
 use std::ops::Range;
 
 use flowstone_coordination::metadata::change::{PartitionEntry, Rule};
+use flowstone_coordination::metadata::ranking::{BrokerCondition, Counts, Evenness, Prospect, Ranking};
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, Topic};
 use flowstone_protocol::{BrokerId, TopicPartition};
 
+use super::ids::Dimension::{self, Bytes, Load};
+use super::ids::{ByDimension, ById, HostId, PartId};
 use crate::action::{Action, ActionKind, brokers};
-
-/// Indexes of the dimensions in which brokers are balanced.
-pub(super) const LOAD: usize = 0;
-pub(super) const BYTES: usize = 1;
-pub(super) const COUNT: usize = 2;
 
 /// Share of a disk that a move must leave free below `autopilot.disk_max`, so that its target is not the next source.
 pub(super) const DISK_MARGIN: f64 = 0.05;
@@ -23,29 +20,37 @@ pub(super) const DISK_MARGIN: f64 = 0.05;
 pub(super) struct Host {
     pub(super) id: BrokerId,
     pub(super) rack: usize,
-    /// Whether it takes part in the balance: it is alive, and neither draining nor in maintenance.
+    pub(super) condition: BrokerCondition,
+    /// Whether it takes part in the balance. These are the brokers that [`Ranking::Heal`] admits.
     pub(super) is_member: bool,
-    /// Whether it is a member whose disk is not full, and which is not degraded.
+    /// Whether it may become a preferred leader.
     pub(super) leads: bool,
-    /// Whether it leads, and no move to it was given up lately.
+    /// Whether [`Ranking::Improve`] admits it.
     pub(super) receives: bool,
     pub(super) disk: Disk,
     /// Sum of its replicas' weights in each dimension.
-    pub(super) amount: [f64; 3],
+    pub(super) amount: ByDimension<f64>,
     /// Its cores and the size of its disk as multiples of the mean, and 1.
-    pub(super) capacity: [f64; 3],
+    pub(super) capacity: ByDimension<f64>,
     /// Its partitions, ascending. Those of one topic are neighbours.
-    pub(super) held: Vec<usize>,
+    pub(super) held: Vec<PartId>,
 }
 
 impl Host {
-    pub(super) fn level(&self, dimension: usize) -> f64 {
+    pub(super) fn level(&self, dimension: Dimension) -> f64 {
         self.amount[dimension] / self.capacity[dimension]
+    }
+
+    /// Adds a replica's `weight` to its amounts if `sign` is 1, and subtracts it if `sign` is -1.
+    pub(super) fn add(&mut self, sign: f64, weight: ByDimension<f64>) {
+        for dimension in Dimension::ALL {
+            self.amount[dimension] += sign * weight[dimension];
+        }
     }
 
     /// Returns its number of replicas of the topic of `part`.
     pub(super) fn siblings(&self, part: &Part<'_>) -> usize {
-        let below = |end: usize| self.held.partition_point(|index| *index < end);
+        let below = |end: PartId| self.held.partition_point(|index| *index < end);
         below(part.siblings.end) - below(part.siblings.start)
     }
 }
@@ -91,7 +96,7 @@ pub(super) struct Part<'a> {
     /// Its range of [`Model::places`].
     pub(super) places: Range<usize>,
     /// The partitions of its topic.
-    pub(super) siblings: Range<usize>,
+    pub(super) siblings: Range<PartId>,
     pub(super) bytes: f64,
     /// Growth within the forecast, in bytes.
     pub(super) growth: f64,
@@ -116,8 +121,8 @@ pub(super) struct Part<'a> {
 
 impl Part<'_> {
     /// Returns the weights of the replica at `position`. The first one is the leader's.
-    pub(super) fn weight(&self, position: usize) -> [f64; 3] {
-        [if position == 0 { self.leader_load } else { self.follower_load }, self.size, 1.0]
+    pub(super) fn weight(&self, position: usize) -> ByDimension<f64> {
+        ByDimension([if position == 0 { self.leader_load } else { self.follower_load }, self.size, 1.0])
     }
 
     pub(super) fn is_metadata(&self) -> bool {
@@ -133,7 +138,7 @@ impl Part<'_> {
 /// A partition that the plan has changed, and why.
 #[derive(Debug)]
 pub(super) struct Draft {
-    pub(super) part: usize,
+    pub(super) part: PartId,
     pub(super) rule: Rule,
     reason: String,
 }
@@ -141,10 +146,10 @@ pub(super) struct Draft {
 #[derive(Debug)]
 pub(super) struct Model<'a> {
     /// Sorted by id.
-    pub(super) hosts: Vec<Host>,
-    pub(super) parts: Vec<Part<'a>>,
+    pub(super) hosts: ById<HostId, Host>,
+    pub(super) parts: ById<PartId, Part<'a>>,
     /// The hosts of all partitions, each partition's preferred leader first.
-    pub(super) places: Vec<usize>,
+    pub(super) places: Vec<HostId>,
     pub(super) rack_names: Vec<&'a str>,
     /// Whether a person has asked for this plan.
     pub(super) is_manual: bool,
@@ -162,11 +167,11 @@ pub(super) struct Model<'a> {
 }
 
 impl Model<'_> {
-    pub(super) fn host(&self, broker: BrokerId) -> Option<usize> {
-        self.hosts.binary_search_by_key(&broker, |host| host.id).ok()
+    pub(super) fn host(&self, broker: BrokerId) -> Option<HostId> {
+        self.hosts.find_sorted(&broker, |host| host.id)
     }
 
-    pub(super) fn places_of(&self, part: &Part<'_>) -> &[usize] {
+    pub(super) fn places_of(&self, part: &Part<'_>) -> &[HostId] {
         &self.places[part.places.clone()]
     }
 
@@ -183,14 +188,14 @@ impl Model<'_> {
     }
 
     /// Returns whether `host` stays within [`Self::disk_limit`] with a replica of `part`, also after the forecast.
-    pub(super) fn has_space(&self, part: &Part<'_>, host: usize) -> bool {
+    pub(super) fn has_space(&self, part: &Part<'_>, host: HostId) -> bool {
         let disk = &self.hosts[host].disk;
         part.is_metadata() || disk.fits(part.bytes + (disk.growth + part.growth).max(0.0), self.disk_limit)
     }
 
     /// Returns whether rules 2 to 5 may move the replica at `position` to `host`. No rack may get more of the
     /// partition's replicas than the one that it leaves has had.
-    pub(super) fn may_receive(&self, part: &Part<'_>, position: usize, host: usize) -> bool {
+    pub(super) fn may_receive(&self, part: &Part<'_>, position: usize, host: HostId) -> bool {
         let places = self.places_of(part);
         let (from, to) = (&self.hosts[places[position]], &self.hosts[host]);
         // A person may even out disks that are all above the limit, such as those of brokers that share one.
@@ -205,20 +210,34 @@ impl Model<'_> {
                 || self.others_in_rack(part, position, to.rack) <= self.others_in_rack(part, position, from.rack))
     }
 
-    /// Returns the best host for the replica at `position`, of those that are `allowed`.
-    pub(super) fn best_target(&self, index: usize, position: usize, allowed: impl Fn(usize) -> bool) -> Option<usize> {
+    /// Returns the best host for the replica at `position`, of those that are `allowed` and that `ranking` admits.
+    pub(super) fn best_target(
+        &self,
+        ranking: Ranking,
+        index: PartId,
+        position: usize,
+        allowed: impl Fn(HostId) -> bool,
+    ) -> Option<HostId> {
         let part = &self.parts[index];
         let weight = part.weight(position);
-        let rank = |at: usize| {
+        let prospect = |at: HostId| {
             let host = &self.hosts[at];
-            let added_cost = |dimension: usize| {
+            let cost = |dimension: Dimension| {
                 weight[dimension] * (2.0 * host.level(dimension) + weight[dimension] / host.capacity[dimension])
             };
-            let fitness = (!host.receives, self.others_in_rack(part, position, host.rack), !self.has_space(part, at));
-            (fitness, added_cost(LOAD) + added_cost(BYTES), host.siblings(part), host.held.len())
+            let (of_topic, of_all_topics) = (host.siblings(part) as u32, host.held.len() as u32);
+            let replicas = Counts { of_topic, of_all_topics, ..Counts::default() };
+            Prospect {
+                broker: host.id,
+                condition: host.condition,
+                // No rule allows a host that lacks space.
+                lacks_space: false,
+                passes_limit: !self.has_space(part, at),
+                in_rack: self.others_in_rack(part, position, host.rack),
+                evenness: Evenness { added_cost: cost(Load) + cost(Bytes), replicas, ..Evenness::default() },
+            }
         };
-        let ranked = (0..self.hosts.len()).filter(|host| allowed(*host)).map(|host| (rank(host), host));
-        ranked.min_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal)).map(|(_, host)| host)
+        ranking.best(self.hosts.ids().filter(|host| allowed(*host)).map(|host| (host, prospect(host))))
     }
 
     /// Returns whether the plan may add `copies` more replicas. If not, notes that it is incomplete.
@@ -228,14 +247,12 @@ impl Model<'_> {
     }
 
     /// Moves the replica at `position` to the host `to`.
-    pub(super) fn replace(&mut self, index: usize, position: usize, to: usize) {
+    pub(super) fn replace(&mut self, index: PartId, position: usize, to: HostId) {
         let part = &self.parts[index];
         let from = std::mem::replace(&mut self.places[part.places.start + position], to);
         for (at, sign) in [(from, -1.0), (to, 1.0)] {
             let host = &mut self.hosts[at];
-            for (amount, weight) in host.amount.iter_mut().zip(part.weight(position)) {
-                *amount += sign * weight;
-            }
+            host.add(sign, part.weight(position));
             host.disk.growth += sign * part.growth;
             if part.is_stored_on(host.id) {
                 host.disk.leaving -= sign * part.bytes;
@@ -251,16 +268,16 @@ impl Model<'_> {
     }
 
     /// Makes the replica at `position` the preferred leader.
-    pub(super) fn promote(&mut self, index: usize, position: usize) {
+    pub(super) fn promote(&mut self, index: PartId, position: usize) {
         let part = &self.parts[index];
         let (places, extra) = (&mut self.places[part.places.clone()], part.leader_load - part.follower_load);
-        self.hosts[places[0]].amount[LOAD] -= extra;
-        self.hosts[places[position]].amount[LOAD] += extra;
+        self.hosts[places[0]].amount[Load] -= extra;
+        self.hosts[places[position]].amount[Load] += extra;
         places.swap(0, position);
     }
 
     /// Notes why the partition has changed. Its first reason stays, unless that was only about its leader.
-    pub(super) fn explain(&mut self, index: usize, rule: Rule, reason: String) {
+    pub(super) fn explain(&mut self, index: PartId, rule: Rule, reason: String) {
         let draft = Draft { part: index, rule, reason };
         match self.parts[index].draft {
             Some(at) if self.drafts[at].rule == Rule::Leaders && rule != Rule::Leaders => self.drafts[at] = draft,

@@ -4,8 +4,10 @@
 
 use flowstone_coordination::metadata::change::Rule;
 use flowstone_coordination::metadata::racks::Racks;
+use flowstone_coordination::metadata::ranking::Ranking;
 
 use super::Facts;
+use super::ids::{HostId, PartId};
 use super::model::{Host, Model, Part};
 use crate::action::{Obstacle, ObstacleKind, brokers};
 
@@ -21,8 +23,8 @@ pub(super) fn apply(model: &mut Model<'_>, facts: &Facts<'_>) -> Option<Obstacle
     let (mut pinned, mut stuck) = (0, 0);
     let mut first_pinned = None;
     // The internal topics come first, because the metadata's vote matters most.
-    let (mut order, others): (Vec<usize>, Vec<usize>) =
-        (0..model.parts.len()).partition(|it| model.parts[*it].topic.internal);
+    let (mut order, others): (Vec<PartId>, Vec<PartId>) =
+        model.parts.ids().partition(|it| model.parts[*it].topic.internal);
     order.extend(others);
     for index in order {
         let part = &model.parts[index];
@@ -39,9 +41,10 @@ pub(super) fn apply(model: &mut Model<'_>, facts: &Facts<'_>) -> Option<Obstacle
             continue;
         }
         let is_better = |rack: usize| model.others_in_rack(part, position, rack) < company;
-        let allowed = |host: usize| is_better(model.hosts[host].rack) && model.may_receive(part, position, host);
+        let allowed = |host: HostId| is_better(model.hosts[host].rack) && model.may_receive(part, position, host);
         let may_exist = part.is_metadata() || open.iter().any(|rack| is_better(*rack));
-        let Some(target) = may_exist.then(|| model.best_target(index, position, allowed)).flatten() else {
+        let Some(target) = may_exist.then(|| model.best_target(Ranking::Improve, index, position, allowed)).flatten()
+        else {
             stuck += 1;
             continue;
         };

@@ -1,5 +1,6 @@
 //! Tests of the autopilot, through its public interface, on a [`world::World`].
 
+mod agreement;
 mod balancing;
 mod brakes;
 mod healing;
