@@ -7,54 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use flowstone_archive::names;
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand};
 use flowstone_protocol::{Error, ErrorCode, TopicPartition, pb};
 use flowstone_storage::Catalog;
-use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
+use crate::broker_calls::{Absent, LocalRecords, Replica, Replicas};
 use crate::enable::{call_all, enable, probe_all, remove_id, unusable, write_id};
 use crate::jobs::Reporter;
-use crate::{Archive, decode, marker};
+use crate::{Archive, marker};
 
-/// Name of the call that asks a broker which records its disk has.
-pub(crate) const LOCAL_RECORDS: &str = "LocalRecords";
 /// Time in which a broker compares its catalogs with the store. The other partitions' objects count as absent.
 const COMPARE_MAX: Duration = Duration::from_secs(20);
-
-#[derive(Message)]
-struct LocalRecords {
-    #[prost(message, repeated, tag = "1")]
-    replicas: Vec<Replica>,
-}
-
-#[derive(Message)]
-struct Replica {
-    #[prost(bytes = "vec", tag = "1")]
-    topic_id: Vec<u8>,
-    #[prost(int32, tag = "2")]
-    partition: i32,
-    #[prost(int64, tag = "3")]
-    log_start: i64,
-    #[prost(int64, tag = "4")]
-    local_start: i64,
-    #[prost(int64, tag = "5")]
-    high_watermark: i64,
-    /// Set by a leader that has compared its catalog with the present store.
-    #[prost(message, optional, tag = "6")]
-    absent: Option<Absent>,
-}
-
-/// The offsets of the objects that the store lacks, as sorted ranges. Both lists have the same length.
-#[derive(Message)]
-struct Absent {
-    #[prost(int64, repeated, tag = "1")]
-    firsts: Vec<i64>,
-    #[prost(int64, repeated, tag = "2")]
-    ends: Vec<i64>,
-}
 
 /// Answers `EnableArchive` on the controller.
 pub(crate) async fn call(
@@ -120,28 +87,32 @@ async fn start(
     Ok(Some(pb::EnableArchiveResponse { broker_ids, ..planned }))
 }
 
-/// Answers the call [`LOCAL_RECORDS`].
-pub(crate) async fn local_records(archive: &Archive) -> Bytes {
-    let (mut replicas, until) = (Vec::new(), Instant::now() + COMPARE_MAX);
-    let mut listing = Listing::default();
-    for partition in archive.node.replicas.open() {
-        let status = partition.replica.status();
-        let Some(local_start) = status.archive.as_ref().map(|it| it.local_start) else { continue };
-        let mut absent = None;
-        if status.log_start < local_start && status.is_ready() {
-            let compare = async { listing.absent(archive, &partition.replica.archive_state().await?.catalog).await };
-            absent = timeout_at(until, compare).await.ok().and_then(Result::ok);
-        }
-        replicas.push(Replica {
-            topic_id: partition.tp.topic.to_bytes().to_vec(),
-            partition: partition.tp.partition.get(),
-            log_start: status.log_start.get(),
-            local_start: local_start.get(),
-            high_watermark: status.high_watermark.get(),
-            absent,
-        });
+impl Runs<LocalRecords> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, _call: LocalRecords) -> Running<'a, LocalRecords> {
+        Box::pin(async move {
+            let (mut replicas, until) = (Vec::new(), Instant::now() + COMPARE_MAX);
+            let mut listing = Listing::default();
+            for partition in self.node.replicas.open() {
+                let status = partition.replica.status();
+                let Some(local_start) = status.archive.as_ref().map(|it| it.local_start) else { continue };
+                let mut absent = None;
+                if status.log_start < local_start && status.is_ready() {
+                    let compare =
+                        async { listing.absent(self, &partition.replica.archive_state().await?.catalog).await };
+                    absent = timeout_at(until, compare).await.ok().and_then(Result::ok);
+                }
+                replicas.push(Replica {
+                    topic_id: partition.tp.topic.to_bytes().to_vec(),
+                    partition: partition.tp.partition.get(),
+                    log_start: status.log_start.get(),
+                    local_start: local_start.get(),
+                    high_watermark: status.high_watermark.get(),
+                    absent,
+                });
+            }
+            Ok(Replicas { replicas })
+        })
     }
-    LocalRecords { replicas }.encode_to_vec().into()
 }
 
 /// What the present store has. It may lack only its file `id`, or have copies of the old archive's objects.
@@ -175,8 +146,8 @@ impl Listing {
 /// Returns the records that no broker's disk has, unless the present store is known to have them.
 async fn only_in_archive(archive: &Archive) -> Result<Vec<pb::RecordsAtRisk>, Error> {
     let mut replicas: BTreeMap<Option<TopicPartition>, Vec<Replica>> = BTreeMap::new();
-    for (_, answer) in call_all(archive, LOCAL_RECORDS, Bytes::new()).await? {
-        for replica in decode::<LocalRecords>(answer)?.replicas {
+    for (_, answer) in call_all(archive, &LocalRecords(())).await? {
+        for replica in answer.replicas {
             replicas
                 .entry(TopicPartition::from_fields(&replica.topic_id, replica.partition))
                 .or_default()

@@ -5,17 +5,18 @@ mod node_cluster;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use flowstone_archive::backup::{self, Summary, TimedStore, Timing};
 use flowstone_archive::restore::parse_cluster;
 use flowstone_archive::{Env, Store, StoreError, Uploads, names};
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{Opaque, Running, Runs};
 use flowstone_broker_node::node::Node;
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp, pb};
-use futures::future::BoxFuture;
 
 use self::gauges::Gauges;
-use self::node_cluster::{NodeCluster, STEP};
+use self::node_cluster::NodeCluster;
 use crate::Archive;
+use crate::broker_calls::BackupStep;
 use crate::jobs::Reporter;
 
 /// This broker's backups and sweeps.
@@ -49,14 +50,10 @@ pub(crate) async fn run(archive: Arc<Archive>) {
     archive.backups.0.run().await;
 }
 
-/// Answers a call of the controller. Returns `None` if `method` is no call of backups.
-pub(crate) fn answer(
-    archive: &Archive,
-    method: &str,
-    request: Bytes,
-) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-    let backups = (method == STEP).then(|| Arc::clone(&archive.backups.0))?;
-    Some(Box::pin(async move { backups.answer(request).await }))
+impl Runs<BackupStep> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, BackupStep(request): BackupStep) -> Running<'a, BackupStep> {
+        Box::pin(async move { self.backups.0.answer(request.0).await.map(Opaque) })
+    }
 }
 
 /// Fills in what the controller knows of backups and sweeps.
@@ -125,7 +122,7 @@ pub(crate) async fn list(
                 Vec::new()
             }
         };
-        // Skips a folder without backups and without a cluster's id file. `enable::probe` leaves such a folder behind
+        // Skips a folder without backups and without a cluster's id file. `ProbeArchive` leaves such a folder behind
         // when it checks that a broker can write to the archive.
         if backups.is_empty() && matches!(store.get(&names::id(cluster)).await, Err(StoreError::NotFound(_))) {
             continue;

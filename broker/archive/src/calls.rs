@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
-use flowstone_broker_node::cluster::feature_calls::{FeatureCalls, call_controller};
+use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Payload, Running, Runs};
+use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_storage::feature_level;
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
-use prost::Message;
 
 use crate::Archive;
 use crate::jobs::{Reporter, Stage};
-use crate::{afresh, backups, decode, enable, restores, status};
+use crate::{afresh, backups, broker_calls, restores, status};
 
 /// Number of audited requests that are remembered, so that their repetitions are not audited.
 const AUDITED_MAX: usize = 64;
@@ -48,66 +48,53 @@ impl Audited {
     }
 }
 
-/// A request whose work may take long. See `archive.proto`.
-trait LongCall: Message + Debug + Default + Send + 'static {
-    const METHOD: &'static str;
+/// A call whose work may take long. See `archive.proto`.
+trait LongCall: BrokerCall<Request: Debug, Response: Default> {
     const NEEDS: Needs;
-    type Response: Message + Default + Send;
 
     fn request_id(&mut self) -> &mut Bytes;
     fn progress(response: &mut Self::Response) -> &mut Option<pb::Progress>;
-    fn run(self, archive: Arc<Archive>, progress: Reporter) -> BoxFuture<'static, Result<Self::Response, Error>>;
+    fn work(self, archive: Arc<Archive>, progress: Reporter) -> Running<'static, Self>;
 }
 
-/// Declares a public function for each long call, and `answer_long`, which runs the calls on the controller.
+/// Gives calls of [`broker_calls`] their permission and their work, and defines the function that gRPC calls for each.
 macro_rules! long_calls {
-    ($($name:ident($request:ident) -> $response:ident, $method:literal, $needs:ident = $run:path;)*) => {
-        $(
-            impl LongCall for pb::$request {
-                const METHOD: &'static str = $method;
-                const NEEDS: Needs = Needs::$needs;
-                type Response = pb::$response;
+    ($($name:ident($request:ident) -> $response:ident, $call:ident, $needs:ident = $work:path;)*) => {$(
+        impl LongCall for broker_calls::$call {
+            const NEEDS: Needs = Needs::$needs;
 
-                fn request_id(&mut self) -> &mut Bytes {
-                    &mut self.request_id
-                }
-
-                fn progress(response: &mut pb::$response) -> &mut Option<pb::Progress> {
-                    &mut response.progress
-                }
-
-                fn run(self, archive: Arc<Archive>, progress: Reporter) -> BoxFuture<'static, Result<pb::$response, Error>> {
-                    Box::pin($run(archive, self, progress))
-                }
+            fn request_id(&mut self) -> &mut Bytes {
+                &mut self.0.request_id
             }
 
-            pub fn $name<'a>(
-                archive: &'a Archive,
-                caller: &'a Caller,
-                request: pb::$request,
-            ) -> BoxFuture<'a, Result<pb::$response, Error>> {
-                Box::pin(forward(archive, caller, request))
+            fn progress(response: &mut pb::$response) -> &mut Option<pb::Progress> {
+                &mut response.progress
             }
-        )*
 
-        fn answer_long(archive: Arc<Archive>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-            match method {
-                $($method => Some(Box::pin(follow::<pb::$request>(archive, request))),)*
-                _ => None,
+            fn work(self, archive: Arc<Archive>, progress: Reporter) -> Running<'static, Self> {
+                Box::pin($work(archive, self.0, progress))
             }
         }
-    };
+
+        pub fn $name<'a>(
+            archive: &'a Archive,
+            caller: &'a Caller,
+            request: pb::$request,
+        ) -> BoxFuture<'a, Result<pb::$response, Error>> {
+            Box::pin(forward(archive, caller, broker_calls::$call(request)))
+        }
+    )*};
 }
 
 long_calls! {
-    enable_archive(EnableArchiveRequest) -> EnableArchiveResponse, "EnableArchive", Admin = afresh::call;
-    create_backup(CreateBackupRequest) -> CreateBackupResponse, "CreateBackup", Alter = backups::create;
-    list_backups(ListBackupsRequest) -> ListBackupsResponse, "ListBackups", Describe = restores::list_backups;
-    verify_backup(VerifyBackupRequest) -> VerifyBackupResponse, "VerifyBackup", Alter = backups::verify;
-    release_hold(ReleaseHoldRequest) -> ReleaseHoldResponse, "ReleaseHold", Admin = backups::release;
-    adopt_cluster(AdoptClusterRequest) -> AdoptClusterResponse, "AdoptCluster", Admin = backups::adopt;
-    restore_topic(RestoreTopicRequest) -> RestoreTopicResponse, "RestoreTopic", Admin = restores::restore_topic;
-    restore_cluster(RestoreClusterRequest) -> RestoreClusterResponse, "RestoreCluster", Admin = restores::restore_cluster;
+    enable_archive(EnableArchiveRequest) -> EnableArchiveResponse, EnableArchive, Admin = afresh::call;
+    create_backup(CreateBackupRequest) -> CreateBackupResponse, CreateBackup, Alter = backups::create;
+    list_backups(ListBackupsRequest) -> ListBackupsResponse, ListBackups, Describe = restores::list_backups;
+    verify_backup(VerifyBackupRequest) -> VerifyBackupResponse, VerifyBackup, Alter = backups::verify;
+    release_hold(ReleaseHoldRequest) -> ReleaseHoldResponse, ReleaseHold, Admin = backups::release;
+    adopt_cluster(AdoptClusterRequest) -> AdoptClusterResponse, AdoptCluster, Admin = backups::adopt;
+    restore_topic(RestoreTopicRequest) -> RestoreTopicResponse, RestoreTopic, Admin = restores::restore_topic;
+    restore_cluster(RestoreClusterRequest) -> RestoreClusterResponse, RestoreCluster, Admin = restores::restore_cluster;
 }
 
 pub fn describe_archive<'a>(
@@ -118,7 +105,7 @@ pub fn describe_archive<'a>(
     Box::pin(async move {
         caller.check(Operation::Describe, Resource::Cluster)?;
         let status = match check_level(archive) {
-            Ok(()) => decode(call_controller(&archive.node, status::OF_CLUSTER, Bytes::new()).await?)?,
+            Ok(()) => call_controller(&archive.node, &broker_calls::DescribeArchive(())).await?,
             // The controller may not know the call, and the archive cannot be enabled.
             Err(_) => status::of_cluster(archive).await,
         };
@@ -126,28 +113,28 @@ pub fn describe_archive<'a>(
     })
 }
 
-async fn forward<C: LongCall>(archive: &Archive, caller: &Caller, mut request: C) -> Result<C::Response, Error> {
+async fn forward<C: LongCall>(archive: &Archive, caller: &Caller, mut call: C) -> Result<C::Response, Error> {
     match C::NEEDS {
         Needs::Describe => caller.check(Operation::Describe, Resource::Cluster)?,
         Needs::Alter => caller.check(Operation::Alter, Resource::Cluster)?,
         Needs::Admin => caller.check_admin()?,
     }
     // A request without an id cannot be repeated, so it is answered only when the work is done.
-    let waits = request.request_id().is_empty();
+    let waits = call.request_id().is_empty();
     if waits {
-        *request.request_id() = Bytes::copy_from_slice(&archive.env.random().to_be_bytes());
+        *call.request_id() = Bytes::copy_from_slice(&archive.env.random().to_be_bytes());
     }
-    if request.request_id().len() != REQUEST_ID_BYTES || request.encoded_len() > REQUEST_BYTES_MAX {
+    let encoded = call.request().to_bytes();
+    if call.request_id().len() != REQUEST_ID_BYTES || encoded.len() > REQUEST_BYTES_MAX {
         let text = format!("request_id needs {REQUEST_ID_BYTES} bytes, and a request has {REQUEST_BYTES_MAX} at most");
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
     check_level(archive)?;
-    let encoded = Bytes::from(request.encode_to_vec());
-    if C::NEEDS != Needs::Describe && archive.audited.is_new(caller, C::METHOD, &encoded) {
-        caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
+    if C::NEEDS != Needs::Describe && archive.audited.is_new(caller, C::NAME, &encoded) {
+        caller.check_change(Operation::Alter, Resource::Cluster, call.request())?;
     }
     loop {
-        let mut response = decode(call_controller(&archive.node, C::METHOD, encoded.clone()).await?)?;
+        let mut response = call_controller(&archive.node, &call).await?;
         if C::progress(&mut response).is_none() {
             // So that the client's next call to this broker sees the change.
             archive.node.control.caught_up_soon().await;
@@ -170,11 +157,17 @@ fn check_level(archive: &Archive) -> Result<(), Error> {
     Err(Error::new(ErrorCode::Unsupported, text))
 }
 
-async fn follow<C: LongCall>(archive: Arc<Archive>, encoded: Bytes) -> Result<Bytes, Error> {
+impl<C: LongCall> Runs<C> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, call: C) -> Running<'a, C> {
+        Box::pin(follow(self, call))
+    }
+}
+
+async fn follow<C: LongCall>(archive: &Archive, call: C) -> Result<C::Response, Error> {
     archive.check_controller()?;
-    let request: C = decode(encoded.clone())?;
+    let (archive, encoded) = (archive.shared()?, call.request().to_bytes());
     let start = |progress| {
-        let (work, mut stops) = (request.run(Arc::clone(&archive), progress), archive.node.stops.clone());
+        let (work, mut stops) = (call.work(Arc::clone(&archive), progress), archive.node.stops.clone());
         let archive = Arc::clone(&archive);
         // A restore may be the first to miss a file.
         let note = move |error: &Error| {
@@ -184,35 +177,18 @@ async fn follow<C: LongCall>(archive: Arc<Archive>, encoded: Bytes) -> Result<By
         };
         async move {
             tokio::select! {
-                response = work => Ok(response.inspect_err(note)?.encode_to_vec().into()),
+                response = work => Ok(response.inspect_err(note)?.to_bytes()),
                 _ = stops.wait_for(|stops| *stops) => Err(Error::shutting_down()),
             }
         }
         .boxed()
     };
-    match archive.jobs.follow(C::METHOD, encoded, start).await? {
-        Stage::Ended(response, _) => response,
+    match archive.jobs.follow(C::NAME, encoded, start).await? {
+        Stage::Ended(response, _) => C::Response::from_bytes(response?).map_err(C::malformed),
         Stage::Running(progress) => {
             let mut response = C::Response::default();
             *C::progress(&mut response) = Some(progress);
-            Ok(response.encode_to_vec().into())
-        }
-    }
-}
-
-impl FeatureCalls for Archive {
-    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-        match method {
-            enable::PROBE => Some(Box::pin(enable::probe(self, request))),
-            afresh::LOCAL_RECORDS => Some(Box::pin(async move { Ok(afresh::local_records(&self).await) })),
-            status::OF_BROKER => Some(Box::pin(async move { Ok(status::of_broker(&self).encode_to_vec().into()) })),
-            status::OF_CLUSTER => Some(Box::pin(async move {
-                self.check_controller()?;
-                Ok(status::of_cluster(&self).await.encode_to_vec().into())
-            })),
-            _ => backups::answer(&self, method, request.clone())
-                .or_else(|| restores::answer(&self, method, request.clone()))
-                .or_else(|| answer_long(self, method, request)),
+            Ok(response)
         }
     }
 }

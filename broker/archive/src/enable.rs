@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_archive::{Store, StoreError, names};
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_coordination::metadata::commands::{ArchiveCommand, MetadataCommand};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, pb};
 use futures::future::join_all;
 
 use crate::Archive;
+use crate::broker_calls::{ArchiveNumber, ProbeArchive};
 use crate::marker;
 
-/// Name of the call by which the controller has a broker test the archive. The request is the archive's number.
-pub(crate) const PROBE: &str = "ProbeArchive";
 const STEP_MAX: Duration = Duration::from_secs(20);
 const PROBE_CONTENT: &[u8] = b"This file tests the archive. It may be deleted.\n";
 
@@ -65,7 +66,7 @@ pub(crate) async fn remove_id(archive: &Archive) {
 
 /// Has every broker test the archive with the number `id`.
 pub(crate) async fn probe_all(archive: &Archive, id: u128) -> Result<pb::EnableArchiveResponse, Error> {
-    let answers = call_all(archive, PROBE, Bytes::copy_from_slice(&id.to_be_bytes())).await?;
+    let answers = call_all(archive, &ProbeArchive(ArchiveNumber(id))).await?;
     Ok(pb::EnableArchiveResponse {
         url: archive.node.config.archive.url.clone(),
         broker_ids: answers.iter().map(|(broker, _)| broker.get()).collect(),
@@ -74,11 +75,13 @@ pub(crate) async fn probe_all(archive: &Archive, id: u128) -> Result<pb::EnableA
 }
 
 /// Calls every broker, and fails unless all answer.
-pub(crate) async fn call_all(archive: &Archive, method: &str, request: Bytes) -> Result<Vec<(BrokerId, Bytes)>, Error> {
+pub(crate) async fn call_all<C: BrokerCall>(
+    archive: &Archive,
+    call: &C,
+) -> Result<Vec<(BrokerId, C::Response)>, Error> {
     let node = &archive.node;
     let brokers: Vec<BrokerId> = node.table.with(|table| table.brokers().map(|broker| broker.id).collect());
-    let calls: Vec<_> =
-        brokers.iter().map(|&to| feature_calls::call(node, to, method, request.clone(), 2 * STEP_MAX)).collect();
+    let calls: Vec<_> = brokers.iter().map(|&to| feature_calls::call(node, to, call, 2 * STEP_MAX)).collect();
     let (mut answers, mut failures) = (Vec::new(), Vec::new());
     for (result, broker) in join_all(calls).await.into_iter().zip(brokers) {
         match result {
@@ -95,14 +98,14 @@ pub(crate) fn unusable(failures: &[(BrokerId, Error)]) -> Error {
     Error::new(ErrorCode::InvalidConfig, format!("not every broker can use the archive: {}", each.join("; ")))
 }
 
-/// Answers the call [`PROBE`].
-pub(crate) async fn probe(archive: Arc<Archive>, request: Bytes) -> Result<Bytes, Error> {
-    let malformed = |_| Error::new(ErrorCode::InvalidRequest, "the archive's number needs 16 bytes");
-    let id = u128::from_be_bytes(request[..].try_into().map_err(malformed)?);
-    marker::check(&archive.node, &**archive.store()?, id).await?;
-    let folder = format!("{}/probes/", archive.node.cluster);
-    in_time(try_requests(&**archive.store()?, &folder, archive.env.random())).await?;
-    Ok(Bytes::new())
+impl Runs<ProbeArchive> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, ProbeArchive(number): ProbeArchive) -> Running<'a, ProbeArchive> {
+        Box::pin(async move {
+            marker::check(&self.node, &**self.store()?, number.0).await?;
+            let folder = format!("{}/probes/", self.node.cluster);
+            in_time(try_requests(&**self.store()?, &folder, self.env.random())).await
+        })
+    }
 }
 
 /// Sends each kind of request that the archive needs.

@@ -7,6 +7,7 @@
 //! | `marker`, `enable`, `afresh` | the file `id`, by which a broker knows that it sees the cluster's archive |
 //! | [`calls`], `jobs`, `status` | administrators' calls: permissions, forwarding to the controller, long work |
 //! | `backups`, `restores`, `reads` | connect those procedures to the node |
+//! | `broker_calls` | the calls between brokers |
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
@@ -14,6 +15,7 @@
 mod absent;
 mod afresh;
 mod backups;
+mod broker_calls;
 pub mod calls;
 mod enable;
 mod jobs;
@@ -27,7 +29,6 @@ mod status;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
 use flowstone_archive::{DirectoryStore, Env, Store, UploadSettings, Uploads};
 use flowstone_broker_config::ArchiveConfig;
 use flowstone_broker_node::metrics::Metrics;
@@ -38,9 +39,9 @@ use flowstone_protocol::{Error, ErrorCode};
 use flowstone_replication::Shards;
 use flowstone_storage::Disk;
 use futures::future::{BoxFuture, FutureExt};
-use prost::Message;
 
 use self::absent::{Absent, NO_URL};
+pub use self::broker_calls::CALL_NAMES;
 use self::calls::Audited;
 use self::jobs::Jobs;
 use self::marker::Marker;
@@ -74,6 +75,7 @@ impl Connection {
 
 /// One broker's state of the archive.
 pub struct Archive {
+    this: Weak<Self>,
     node: Arc<Node>,
     env: Arc<dyn Env>,
     /// `None` if the broker has no `archive.url`.
@@ -110,7 +112,8 @@ impl Archive {
         let uploads = Arc::new(Uploads::new(node.cluster, Arc::clone(&store), Arc::clone(&env), settings));
         let marker = Arc::new(Marker::default());
         let confirmed = Arc::clone(&marker);
-        let archive = Arc::new(Self {
+        let archive = Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             node: Arc::clone(node),
             backups: backups::Backups::new(
                 node,
@@ -129,7 +132,7 @@ impl Archive {
             uploads,
         });
         let weak = Arc::downgrade(&archive);
-        node.feature_calls.add(weak.clone());
+        node.feature_calls.add(&archive, broker_calls::table());
         node.archive_watch.get_or_init(|| weak.clone());
         node.backup_recovery.get_or_init(|| weak.clone());
         node.metrics.watch(UploadGauges(weak));
@@ -163,6 +166,11 @@ impl Archive {
         self.uploads.run(replicas).await;
     }
 
+    /// Returns a reference that may outlive the call being answered.
+    fn shared(&self) -> Result<Arc<Self>, Error> {
+        self.this.upgrade().ok_or_else(Error::shutting_down)
+    }
+
     /// Returns the archive's number, if it is enabled.
     fn id(&self) -> Option<u128> {
         self.node.table.with(|table| table.archive().id())
@@ -175,10 +183,4 @@ impl Archive {
     fn check_controller(&self) -> Result<(), Error> {
         if self.node.control.leads() { Ok(()) } else { Err(self.node.control.not_controller()) }
     }
-}
-
-/// Decodes a message from another broker.
-fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
-    let malformed = |error| format!("another broker's message about the archive is malformed: {error}");
-    M::decode(message).map_err(|error| Error::new(ErrorCode::InvalidRequest, malformed(error)))
 }

@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flowstone_archive::restore::{Controller, Cuts, Restorer, group_command, parse_cluster, schema_entries};
 use flowstone_archive::{Env, Store};
+use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::creation::{Created, wait_for_leaders};
 use flowstone_broker_node::admin::topics::refuse_internal_look;
+use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Opaque, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::groups::calls::offsets;
 use flowstone_broker_node::partitions::restored::{BackupRecovery, RestoredStarts};
@@ -24,18 +26,11 @@ use flowstone_replication::Start;
 use futures::future::BoxFuture;
 
 use crate::Archive;
+use crate::broker_calls::{AddLostSchemas, Flag, HasSchemas, RestoreOffsets, RestoreSchemas, Text};
 use crate::jobs::Reporter;
 use crate::{backups, enable};
 
-/// Name of the call that gives a group coordinator the offsets of a backup.
-const RESTORE_OFFSETS: &str = "RestoreOffsets";
-/// Name of the call that gives the registry's coordinator a part of the schemas of a backup.
-const RESTORE_SCHEMAS: &str = "RestoreSchemas";
-/// Name of the call that asks this coordinator whether it has stored anything. The answer is empty if it has not.
-const HAS_SCHEMAS: &str = "HasSchemas";
-/// Name of the call that has this coordinator add the schemas that only the newest backup has. The answer is a text.
-const ADD_LOST_SCHEMAS: &str = "AddLostSchemas";
-/// Time for which that call is repeated, while the brokers learn of the recovered registry's leader.
+/// Time for which [`AddLostSchemas`] is repeated, while the brokers learn of the recovered registry's leader.
 const NEW_LEADER_MAX: Duration = Duration::from_secs(3);
 const CALL_MAX: Duration = Duration::from_secs(10);
 /// Interval at which the controller looks for an unfinished restore, and for holds to drop.
@@ -149,43 +144,46 @@ pub(crate) async fn restore_topic(
     Ok(pb::RestoreTopicResponse { progress: None, restore: Some(restore) })
 }
 
-/// Answers the calls to coordinators that a restore makes; returns `None` for any other.
-pub(crate) fn answer(
-    archive: &Arc<Archive>,
-    method: &str,
-    request: Bytes,
-) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-    let node = Arc::clone(&archive.node);
-    match method {
-        RESTORE_OFFSETS => Some(Box::pin(async move {
-            let (partition, command) = group_command(request)?;
-            offsets::restore(&node, partition, command).await.map(|()| Bytes::new())
-        })),
-        RESTORE_SCHEMAS => Some(Box::pin(async move {
-            schemas_routing::restore(&node, schema_entries(request)?).await.map(|()| Bytes::new())
-        })),
-        HAS_SCHEMAS => Some(Box::pin(async move {
-            let coordinator = schemas_routing::coordinator(&node)?;
-            coordinator.confirmed().await?;
-            Ok(if coordinator.table().with(|table| table.is_empty()) { Bytes::new() } else { Bytes::from_static(&[1]) })
-        })),
-        ADD_LOST_SCHEMAS => Some(Box::pin(add_lost_schemas(Arc::clone(archive)))),
-        _ => None,
+impl Runs<RestoreOffsets> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, RestoreOffsets(request): RestoreOffsets) -> Running<'a, RestoreOffsets> {
+        Box::pin(async move {
+            let (partition, command) = group_command(request.0)?;
+            offsets::restore(&self.node, partition, command).await
+        })
     }
 }
 
-/// Answers [`ADD_LOST_SCHEMAS`].
-async fn add_lost_schemas(archive: Arc<Archive>) -> Result<Bytes, Error> {
-    let coordinator = schemas_routing::coordinator(&archive.node)?;
-    coordinator.confirmed().await?;
-    let own = coordinator.table().with(|table| table.checkpoint());
-    let Some(lost) = restorer(&archive)?.lost_schemas(own).await? else { return Ok(Bytes::new()) };
-    for piece in lost.pieces {
-        coordinator.submit(SchemaCommand::Restore(schema_entries(piece)?)).await?;
+impl Runs<RestoreSchemas> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, RestoreSchemas(request): RestoreSchemas) -> Running<'a, RestoreSchemas> {
+        Box::pin(async move { schemas_routing::restore(&self.node, schema_entries(request.0)?).await })
     }
-    let text = format!("{} lost version(s) of schemas were taken from backup {}", lost.versions, lost.backup);
-    tracing::warn!("the schema registry was recovered, and {text}");
-    Ok(text.into())
+}
+
+impl Runs<HasSchemas> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, _call: HasSchemas) -> Running<'a, HasSchemas> {
+        Box::pin(async move {
+            let coordinator = schemas_routing::coordinator(&self.node)?;
+            coordinator.confirmed().await?;
+            Ok(Flag(!coordinator.table().with(|table| table.is_empty())))
+        })
+    }
+}
+
+impl Runs<AddLostSchemas> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, _call: AddLostSchemas) -> Running<'a, AddLostSchemas> {
+        Box::pin(async move {
+            let (archive, coordinator) = (self.shared()?, schemas_routing::coordinator(&self.node)?);
+            coordinator.confirmed().await?;
+            let own = coordinator.table().with(|table| table.checkpoint());
+            let Some(lost) = restorer(&archive)?.lost_schemas(own).await? else { return Ok(Text(String::new())) };
+            for piece in lost.pieces {
+                coordinator.submit(SchemaCommand::Restore(schema_entries(piece)?)).await?;
+            }
+            let text = format!("{} lost version(s) of schemas were taken from backup {}", lost.versions, lost.backup);
+            tracing::warn!("the schema registry was recovered, and {text}");
+            Ok(Text(text))
+        })
+    }
 }
 
 impl BackupRecovery for Archive {
@@ -193,11 +191,11 @@ impl BackupRecovery for Archive {
         Box::pin(async move {
             let (cluster, began) = (OfNode(Arc::downgrade(&self)), Instant::now());
             loop {
-                match cluster.call_registry(ADD_LOST_SCHEMAS, Bytes::new()).await {
+                match cluster.call_registry(&AddLostSchemas(())).await {
                     Err(error) if error.is_retriable() && began.elapsed() < NEW_LEADER_MAX => {
                         tokio::time::sleep(REPORT_EVERY).await;
                     }
-                    answer => return answer.map(|text| String::from_utf8_lossy(&text).into_owned()),
+                    answer => return answer.map(|text| text.0),
                 }
             }
         })
@@ -226,12 +224,12 @@ impl OfNode {
         self.0.upgrade().ok_or_else(Error::shutting_down)
     }
 
-    async fn call_registry(&self, method: &'static str, request: Bytes) -> Result<Bytes, Error> {
+    async fn call_registry<C: BrokerCall>(&self, call: &C) -> Result<C::Response, Error> {
         let node = Arc::clone(&self.archive()?.node);
         let topic = node.table.with(|table| table.internal_topic(InternalTopic::Schemas).map(|topic| topic.id));
         let leader = topic.and_then(|topic| node.leader(TopicPartition::new(topic, PartitionId::new(0))).by);
         let leader = leader.ok_or_else(|| Error::new(ErrorCode::NoLeader, "`__schemas` has no leader yet"))?;
-        feature_calls::call(&node, leader, method, request, CALL_MAX).await
+        feature_calls::call(&node, leader, call, CALL_MAX).await
     }
 }
 
@@ -258,16 +256,16 @@ impl Controller for OfNode {
             let node = Arc::clone(&self.archive()?.node);
             let no_leader = || Error::new(ErrorCode::NoLeader, "a partition of `__consumer_offsets` has no leader yet");
             let leader = node.leader(tp).by.ok_or_else(no_leader)?;
-            feature_calls::call(&node, leader, RESTORE_OFFSETS, request, CALL_MAX).await.map(drop)
+            feature_calls::call(&node, leader, &RestoreOffsets(Opaque(request)), CALL_MAX).await
         })
     }
 
     fn has_schemas(&self) -> BoxFuture<'_, Result<bool, Error>> {
-        Box::pin(async move { Ok(!self.call_registry(HAS_SCHEMAS, Bytes::new()).await?.is_empty()) })
+        Box::pin(async move { Ok(self.call_registry(&HasSchemas(())).await?.0) })
     }
 
     fn restore_schemas(&self, request: Bytes) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.call_registry(RESTORE_SCHEMAS, request).await.map(drop) })
+        Box::pin(async move { self.call_registry(&RestoreSchemas(Opaque(request))).await })
     }
 }
 

@@ -2,22 +2,35 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::admin::archive_health::{ArchiveWatch, problems};
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_protocol::{BrokerId, TopicPartition, pb};
 use futures::future::{BoxFuture, join_all};
 
 use crate::Archive;
-use crate::decode;
+use crate::broker_calls::{DescribeArchive, DescribeBrokerArchive};
 use crate::{backups, restores};
 
-/// Names of the calls that ask a broker for its own part, and the controller for all.
-pub(crate) const OF_BROKER: &str = "DescribeBrokerArchive";
-pub(crate) const OF_CLUSTER: &str = "DescribeArchive";
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) fn of_broker(archive: &Archive) -> pb::BrokerArchive {
+impl Runs<DescribeBrokerArchive> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, _call: DescribeBrokerArchive) -> Running<'a, DescribeBrokerArchive> {
+        Box::pin(async move { Ok(of_broker(self)) })
+    }
+}
+
+impl Runs<DescribeArchive> for Archive {
+    fn run<'a>(&'a self, _caller: &'a Caller, _call: DescribeArchive) -> Running<'a, DescribeArchive> {
+        Box::pin(async move {
+            self.check_controller()?;
+            Ok(of_cluster(self).await)
+        })
+    }
+}
+
+fn of_broker(archive: &Archive) -> pb::BrokerArchive {
     let (node, uploads) = (&archive.node, archive.uploads.status());
     let (error_since_ms, error) =
         archive.marker.failure().or(uploads.error).map(|(at, why)| (at.get(), why)).unwrap_or_default();
@@ -75,8 +88,7 @@ async fn ask(archive: &Archive, broker: BrokerId, is_down: bool) -> pb::BrokerAr
     if is_down {
         return silent;
     }
-    let answer = feature_calls::call(&archive.node, broker, OF_BROKER, Bytes::new(), ANSWER_MAX).await;
-    answer.and_then(decode).unwrap_or(silent)
+    feature_calls::call(&archive.node, broker, &DescribeBrokerArchive(()), ANSWER_MAX).await.unwrap_or(silent)
 }
 
 impl ArchiveWatch for Archive {

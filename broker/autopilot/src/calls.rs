@@ -1,13 +1,12 @@
 //! The calls of the gRPC service `Autopilot`. The broker that receives one checks the permission and forwards it. The
 //! controller may execute it twice.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::admin::describe::well_named;
 use flowstone_broker_node::clock;
+use flowstone_broker_node::cluster::broker_calls::{BrokerCall, Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::{AutopilotCommand, MetadataCommand};
@@ -16,16 +15,10 @@ use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Timestamp, pb};
 use flowstone_storage::feature_level;
 use futures::future::BoxFuture;
-use prost::Message;
 
+use crate::broker_calls::{Describe, Maintain, Pause, Unpin};
 use crate::helm::Helm;
 use crate::shown;
-use crate::wire::{decode, encode};
-
-const DESCRIBE: &str = "DescribeAutopilot";
-const PAUSE: &str = "PauseAutopilot";
-const MAINTAIN: &str = "MaintainBroker";
-const UNPIN: &str = "UnpinPartitions";
 
 type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
@@ -37,7 +30,7 @@ pub fn describe<'a>(
 ) -> Answer<'a, pb::DescribeAutopilotResponse> {
     Box::pin(async move {
         caller.check(Operation::Describe, Resource::Cluster)?;
-        decode(call_controller(node, DESCRIBE, encode(&request)).await?)
+        call_controller(node, &Describe(request)).await
     })
 }
 
@@ -49,7 +42,7 @@ pub fn pause<'a>(
 ) -> Answer<'a, pb::PauseAutopilotResponse> {
     Box::pin(async move {
         caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
-        change(node, PAUSE, "the autopilot", encode(&request)).await
+        change(node, "the autopilot", &Pause(request)).await
     })
 }
 
@@ -64,7 +57,7 @@ pub fn maintain<'a>(
         if request.end && request.duration_ms != 0 {
             return Err(Error::new(ErrorCode::InvalidRequest, "give either `duration_ms` or `end`, not both"));
         }
-        change(node, MAINTAIN, "maintenance", encode(&request)).await
+        change(node, "maintenance", &Maintain(request)).await
     })
 }
 
@@ -77,79 +70,85 @@ pub fn unpin<'a>(
     Box::pin(async move {
         caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
         well_named(&request.topic)?;
-        change(node, UNPIN, "unpinning", encode(&request)).await
+        change(node, "unpinning", &Unpin(request)).await
     })
 }
 
 /// Forwards a change to the controller. `what` names it in the refusal below feature level 4.
-async fn change<R: Message + Default>(node: &Node, method: &str, what: &str, request: Bytes) -> Result<R, Error> {
+async fn change<C: BrokerCall>(node: &Node, what: &str, call: &C) -> Result<C::Response, Error> {
     // A controller of an earlier release could not say what is missing.
     if !node.table.with(MetadataTable::has_autopilot) {
         node.control.caught_up_soon().await;
         node.table.with(|table| check_level(table, feature_level::AUTOPILOT, what))?;
     }
-    let response = call_controller(node, method, request).await?;
+    let response = call_controller(node, call).await?;
     // So that the client's next call to this broker sees the change.
     node.control.caught_up_soon().await;
-    decode(response)
+    Ok(response)
 }
 
-/// Executes a forwarded call on the controller. Returns `None` if `method` is none of these calls.
-pub(crate) fn answer(helm: Arc<Helm>, method: &str, request: Bytes) -> Option<Answer<'static, Bytes>> {
-    Some(match method {
-        DESCRIBE => Box::pin(async move { Ok(encode(&describe_here(&helm).await?)) }),
-        PAUSE => Box::pin(async move { Ok(encode(&pause_here(&helm.node, decode(request)?).await?)) }),
-        MAINTAIN => Box::pin(async move { Ok(encode(&maintain_here(&helm.node, decode(request)?).await?)) }),
-        UNPIN => Box::pin(async move { Ok(encode(&unpin_here(&helm.node, decode(request)?).await?)) }),
-        _ => return None,
-    })
-}
-
-async fn describe_here(helm: &Helm) -> Result<pb::DescribeAutopilotResponse, Error> {
-    // A deposed controller must not describe the cluster.
-    helm.node.control.committed().await?;
-    let (me, leaders_follow) = (helm.node.id, helm.node.config.cluster.preferred_leaders);
-    let described = helm.with(move |state, table, usage| {
-        let status = state.autopilot.status(table, usage, Instant::now());
-        let mut response = shown::response(&status, table, usage, me, clock::now());
-        if !leaders_follow {
-            let brake = "leaderships do not follow the plan: `cluster.preferred_leaders` is off; turn it on";
-            response.brakes.push(brake.to_owned());
-        }
-        response
-    });
-    described.await
+impl Runs<Describe> for Helm {
+    fn run<'a>(&'a self, _caller: &'a Caller, _call: Describe) -> Running<'a, Describe> {
+        Box::pin(async move {
+            // A deposed controller must not describe the cluster.
+            self.node.control.committed().await?;
+            let (me, leaders_follow) = (self.node.id, self.node.config.cluster.preferred_leaders);
+            let described = self.with(move |state, table, usage| {
+                let status = state.autopilot.status(table, usage, Instant::now());
+                let mut response = shown::response(&status, table, usage, me, clock::now());
+                if !leaders_follow {
+                    let brake = "leaderships do not follow the plan: `cluster.preferred_leaders` is off; turn it on";
+                    response.brakes.push(brake.to_owned());
+                }
+                response
+            });
+            described.await
+        })
+    }
 }
 
 async fn command(node: &Node, command: AutopilotCommand) -> Result<(), Error> {
     node.control.command(MetadataCommand::Autopilot(command)).await.map(drop)
 }
 
-async fn pause_here(node: &Node, request: pb::PauseAutopilotRequest) -> Result<pb::PauseAutopilotResponse, Error> {
-    command(node, AutopilotCommand::Pause { is_paused: request.paused }).await?;
-    tracing::info!("the autopilot is {}", if request.paused { "paused" } else { "resumed" });
-    Ok(pb::PauseAutopilotResponse {})
-}
-
-async fn maintain_here(node: &Node, request: pb::MaintainBrokerRequest) -> Result<pb::MaintainBrokerResponse, Error> {
-    let (broker, validate_only) = (BrokerId::new(request.broker_id), request.validate_only);
-    let duration = (!request.end).then(|| Duration::from_millis(request.duration_ms.try_into().unwrap_or(0)));
-    command(node, AutopilotCommand::Maintain { broker, duration, validate_only }).await?;
-    let stored = node.table.with(|table| table.autopilot().maintained.get(&broker).copied());
-    let until = duration.map(|it| stored.filter(|_| !validate_only).unwrap_or_else(|| clock::now().after(it)));
-    match duration {
-        _ if validate_only => {}
-        Some(duration) => tracing::info!(%broker, ?duration, "a broker is in maintenance"),
-        None => tracing::info!(%broker, "the maintenance of a broker has ended"),
+impl Runs<Pause> for Helm {
+    fn run<'a>(&'a self, _caller: &'a Caller, Pause(request): Pause) -> Running<'a, Pause> {
+        Box::pin(async move {
+            command(&self.node, AutopilotCommand::Pause { is_paused: request.paused }).await?;
+            tracing::info!("the autopilot is {}", if request.paused { "paused" } else { "resumed" });
+            Ok(pb::PauseAutopilotResponse {})
+        })
     }
-    Ok(pb::MaintainBrokerResponse { until_ms: until.map(Timestamp::get) })
 }
 
-async fn unpin_here(node: &Node, request: pb::UnpinPartitionsRequest) -> Result<pb::UnpinPartitionsResponse, Error> {
-    let pb::UnpinPartitionsRequest { topic, partition, validate_only } = request;
-    let before = node.table.with(|table| table.topic_named(&topic).cloned());
-    command(node, AutopilotCommand::Unpin { topic, partition, validate_only }).await?;
-    let pinned = before.iter().flat_map(|topic| topic.entries()).filter(|(_, entry)| entry.is_pinned());
-    let numbers = pinned.map(|(tp, _)| tp.partition.get()).filter(|number| partition.is_none_or(|it| it == *number));
-    Ok(pb::UnpinPartitionsResponse { partitions: numbers.collect() })
+impl Runs<Maintain> for Helm {
+    fn run<'a>(&'a self, _caller: &'a Caller, Maintain(request): Maintain) -> Running<'a, Maintain> {
+        Box::pin(async move {
+            let (broker, validate_only) = (BrokerId::new(request.broker_id), request.validate_only);
+            let duration = (!request.end).then(|| Duration::from_millis(request.duration_ms.try_into().unwrap_or(0)));
+            command(&self.node, AutopilotCommand::Maintain { broker, duration, validate_only }).await?;
+            let stored = self.node.table.with(|table| table.autopilot().maintained.get(&broker).copied());
+            let until = duration.map(|it| stored.filter(|_| !validate_only).unwrap_or_else(|| clock::now().after(it)));
+            match duration {
+                _ if validate_only => {}
+                Some(duration) => tracing::info!(%broker, ?duration, "a broker is in maintenance"),
+                None => tracing::info!(%broker, "the maintenance of a broker has ended"),
+            }
+            Ok(pb::MaintainBrokerResponse { until_ms: until.map(Timestamp::get) })
+        })
+    }
+}
+
+impl Runs<Unpin> for Helm {
+    fn run<'a>(&'a self, _caller: &'a Caller, Unpin(request): Unpin) -> Running<'a, Unpin> {
+        Box::pin(async move {
+            let pb::UnpinPartitionsRequest { topic, partition, validate_only } = request;
+            let before = self.node.table.with(|table| table.topic_named(&topic).cloned());
+            command(&self.node, AutopilotCommand::Unpin { topic, partition, validate_only }).await?;
+            let pinned = before.iter().flat_map(|topic| topic.entries()).filter(|(_, entry)| entry.is_pinned());
+            let numbers =
+                pinned.map(|(tp, _)| tp.partition.get()).filter(|number| partition.is_none_or(|it| it == *number));
+            Ok(pb::UnpinPartitionsResponse { partitions: numbers.collect() })
+        })
+    }
 }

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use flowstone_autopilot::{Autopilot, Status};
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::usage::{DiskUsage, Usage};
 use flowstone_protocol::{BrokerId, Error, Term};
 use parking_lot::Mutex;
 
-use crate::wire::{self, Joined, Partitions, ReportPart, Row, Unfinished};
+use crate::broker_calls::{LeadersChosen, ReportLoads};
+use crate::wire::{Joined, Partitions, Row, Unfinished};
 
 /// What the autopilot of one controller has in memory.
 #[derive(Debug)]
@@ -91,32 +93,29 @@ impl Helm {
         let (term, status) = self.seen.lock().clone()?;
         (self.term() == Some(term)).then_some(status)
     }
+}
 
-    /// Answers the call [`wire::REPORT`].
-    pub(crate) async fn take_report(&self, message: Bytes) -> Result<Bytes, Error> {
-        let taken = self.with(move |state, table, _| {
-            let part: ReportPart = wire::decode(message)?;
+impl Runs<ReportLoads> for Helm {
+    fn run<'a>(&'a self, _caller: &'a Caller, ReportLoads(part): ReportLoads) -> Running<'a, ReportLoads> {
+        Box::pin(self.with(move |state, table, _| {
             let broker = BrokerId::new(part.broker_id);
-            let is_accepted = table.broker(broker).is_some()
+            table.broker(broker).is_some()
                 && match state.unfinished.join(part, table.partition_count()) {
                     Joined::Whole(report) => state.autopilot.report(table, broker, report, Instant::now()),
                     Joined::NeedsMore => true,
                     Joined::Refused => false,
-                };
-            Ok(wire::encode(&is_accepted))
-        });
-        taken.await?
+                }
+        }))
     }
+}
 
-    /// Answers the call [`wire::LEADERS_CHOSEN`].
-    pub(crate) async fn take_chosen_leaders(&self, message: Bytes) -> Result<Bytes, Error> {
-        let Partitions { rows } = wire::decode(message)?;
-        let taken = self.with(move |state, table, _| {
+impl Runs<LeadersChosen> for Helm {
+    fn run<'a>(&'a self, _caller: &'a Caller, call: LeadersChosen) -> Running<'a, LeadersChosen> {
+        let LeadersChosen(Partitions { rows }) = call;
+        Box::pin(self.with(move |state, table, _| {
             for tp in rows.iter().filter_map(Row::tp).filter(|tp| table.partition(*tp).is_some()) {
                 state.autopilot.leader_transferred(tp, Instant::now());
             }
-            Bytes::new()
-        });
-        taken.await
+        }))
     }
 }

@@ -6,12 +6,14 @@
 //! | module | job |
 //! |---|---|
 //! | `meter`, `reporter`, `wire` | a partition's load; the task that sends it to the controller; the messages |
+//! | `broker_calls` | the calls between brokers |
 //! | `helm`, `driver` | the state machine while this broker is the controller; the task that steps it |
 //! | [`calls`], `shown`, `notes`, `metrics` | administrators' calls; the state for them, for the health and for Prometheus |
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
+mod broker_calls;
 pub mod calls;
 mod driver;
 mod helm;
@@ -26,14 +28,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use flowstone_broker_node::admin::balancer::{Balancer, RebalancePlan};
 use flowstone_broker_node::clock;
-use flowstone_broker_node::cluster::feature_calls::FeatureCalls;
 use flowstone_broker_node::node::Node;
 use flowstone_protocol::{Error, TopicPartition};
 use futures::future::{BoxFuture, FutureExt};
 
+pub use self::broker_calls::CALL_NAMES;
 use self::helm::Helm;
 use self::metrics::{Actions, Gauges};
 use self::reporter::ChosenLeaders;
@@ -52,7 +53,7 @@ impl Pilot {
         let helm = Arc::new(Helm::new(node));
         let pilot = Arc::new(Self { helm: Arc::clone(&helm), chosen: ChosenLeaders::default() });
         let weak = Arc::downgrade(&pilot);
-        node.feature_calls.add(weak.clone());
+        node.feature_calls.add(&helm, broker_calls::table());
         node.balancer.get_or_init(|| weak);
         node.metrics.watch(Gauges(Arc::downgrade(&helm)));
         let noted = Arc::downgrade(&helm);
@@ -66,17 +67,6 @@ impl Pilot {
 
     async fn report(&self) {
         reporter::run(&self.helm.node, &self.chosen).await;
-    }
-}
-
-impl FeatureCalls for Pilot {
-    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-        let helm = Arc::clone(&self.helm);
-        match method {
-            wire::REPORT => Some(Box::pin(async move { helm.take_report(request).await })),
-            wire::LEADERS_CHOSEN => Some(Box::pin(async move { helm.take_chosen_leaders(request).await })),
-            _ => calls::answer(helm, method, request),
-        }
     }
 }
 

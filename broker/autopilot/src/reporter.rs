@@ -17,6 +17,7 @@ use flowstone_protocol::{ErrorCode, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::broker_calls::{LeadersChosen, ReportLoads};
 use crate::meter::{Meter, Reading};
 use crate::wire::{self, Partitions, Row};
 
@@ -63,7 +64,7 @@ async fn report_chosen_leaders(node: &Node, chosen: &ChosenLeaders) {
     loop {
         chosen.added.notified().await;
         let rows = chosen.partitions.lock().drain().map(|tp| Row::new(tp, 0)).collect();
-        if let Err(error) = call_controller(node, wire::LEADERS_CHOSEN, wire::encode(&Partitions { rows })).await {
+        if let Err(error) = call_controller(node, &LeadersChosen(Partitions { rows })).await {
             tracing::debug!(%error, "cannot report transferred leaderships to the autopilot");
         }
     }
@@ -115,9 +116,9 @@ fn read(node: &Node, meter: &mut Meter, span_min: Duration) {
 }
 
 async fn send(node: &Node, report: &Report) -> Heard {
-    let messages: Vec<_> = wire::split(node.id, report).map(|part| wire::encode(&part)).collect();
-    for message in messages {
-        let pause_max = match call_controller(node, wire::REPORT, message).await.and_then(wire::decode::<bool>) {
+    let parts: Vec<_> = wire::split(node.id, report).collect();
+    for part in parts {
+        let pause_max = match call_controller(node, &ReportLoads(part)).await {
             Ok(true) => continue,
             Ok(false) => Duration::ZERO,
             // The controller runs an earlier release.

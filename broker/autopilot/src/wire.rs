@@ -5,13 +5,8 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use flowstone_autopilot::{PartitionReport, Report};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition};
+use flowstone_protocol::{BrokerId, TopicPartition};
 use prost::Message;
-
-/// Takes a [`ReportPart`], and answers with a `bool`: whether it was accepted.
-pub(crate) const REPORT: &str = "AutopilotReport";
-/// Takes [`Partitions`] whose leaders a person has chosen.
-pub(crate) const LEADERS_CHOSEN: &str = "AutopilotLeadersChosen";
 
 /// Number of rows in each list of one message. A row has at most 50 bytes.
 pub(crate) const ROWS_MAX: usize = 5_000;
@@ -122,18 +117,9 @@ impl Unfinished {
     }
 }
 
-pub(crate) fn encode(message: &impl Message) -> Bytes {
-    message.encode_to_vec().into()
-}
-
-/// Decodes a message from another broker.
-pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
-    let malformed = |error| format!("another broker's message for the autopilot is malformed: {error}");
-    M::decode(message).map_err(|error| Error::new(ErrorCode::InvalidRequest, malformed(error)))
-}
-
 #[cfg(test)]
 mod tests {
+    use flowstone_broker_node::cluster::broker_calls::Payload;
     use flowstone_protocol::{PartitionId, TopicId};
 
     use super::*;
@@ -150,9 +136,10 @@ mod tests {
         for partitions in [0, 1, 5_000, 60_001] {
             let (report, mut unfinished) = (report(partitions), Unfinished::default());
             let mut results = Vec::new();
-            for message in split(BrokerId::new(1), &report).map(|part| encode(&part)) {
+            for message in split(BrokerId::new(1), &report).map(|part| part.to_bytes()) {
                 assert!(message.len() < 512 << 10, "{}", message.len());
-                results.push(unfinished.join(decode(message).expect("as encoded"), partitions as usize));
+                results
+                    .push(unfinished.join(ReportPart::from_bytes(message).expect("as encoded"), partitions as usize));
             }
             assert!(results.pop() == Some(Joined::Whole(report)));
             assert!(results.iter().all(|result| *result == Joined::NeedsMore));
@@ -178,11 +165,11 @@ mod tests {
 
     #[test]
     fn message_with_any_byte_changed_is_refused_or_stays_within_its_size() {
-        let whole = encode(&split(BrokerId::new(1), &report(2)).next().expect("one part"));
+        let whole = split(BrokerId::new(1), &report(2)).next().expect("one part").to_bytes();
         for (at, byte) in (0..whole.len()).flat_map(|at| [0, 1, 0x7f, 0x80, 0xff].map(|byte| (at, byte))) {
             let mut message = whole.to_vec();
             message[at] = byte;
-            let Ok(part) = decode(message.into()) else { continue };
+            let Ok(part) = ReportPart::from_bytes(message.into()) else { continue };
             if let Joined::Whole(report) = Unfinished::default().join(part, 2) {
                 assert!(report.partitions.len() + report.copies.len() <= 2);
             }

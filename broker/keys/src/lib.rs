@@ -9,12 +9,14 @@
 //! | [`erasure`] | erasing a key, and how far that has got |
 //! | `placement` | whether a key has records in another partition than its own |
 //! | [`inspect`] | the state of indexes, and their verification |
+//! | `broker_calls` | the calls between brokers |
 //! | `metrics` | counters and gauges |
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
 mod appends;
+mod broker_calls;
 pub mod calls;
 pub mod erasure;
 mod indexes;
@@ -39,6 +41,7 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
+pub use self::broker_calls::CALL_NAMES;
 use self::metrics::{Counters, Gauges};
 
 /// Number of indexes that are verified at the same time. Further verifications wait.
@@ -85,9 +88,8 @@ impl Keys {
             verifications: Semaphore::new(VERIFICATIONS_MAX),
             placements: placement::Placements::default(),
         });
-        let weak = Arc::downgrade(&keys);
-        node.feature_calls.add(weak.clone());
-        node.metrics.watch(Gauges(weak));
+        node.feature_calls.add(&keys, broker_calls::table());
+        node.metrics.watch(Gauges(Arc::downgrade(&keys)));
         let task = Box::pin(indexes::Indexes::new(Arc::clone(&keys), data_dir, disk, env).run());
         (keys, task)
     }

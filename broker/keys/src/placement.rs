@@ -22,9 +22,8 @@ use futures::{StreamExt, stream};
 use parking_lot::{Mutex, RwLock};
 
 use self::known::{Age, Known};
-pub(crate) use self::question::{METHOD, answer};
-use self::question::{Question, Told};
 use crate::Keys;
+use crate::broker_calls::{Answers, KeyStrays, Question, Told};
 
 /// Time limits of a question without a key, and of one that may wait for an index.
 const ASKING_MAX: Duration = Duration::from_millis(500);
@@ -165,13 +164,15 @@ async fn ask(
 
 async fn ask_leader(keys: &Keys, leader: Option<BrokerId>, question: Question) -> Vec<(PartitionId, Told)> {
     let limit = if question.key.is_some() { SEARCHING_MAX } else { ASKING_MAX };
+    let call = KeyStrays(question);
     let answer = match leader {
-        Some(leader) => Some(feature_calls::call(&keys.node, leader, METHOD, question.encode(), limit).await),
+        Some(leader) => Some(feature_calls::call(&keys.node, leader, &call, limit).await),
         None => None,
     };
+    let KeyStrays(question) = call;
     let told = |(at, partition): (usize, &PartitionId)| {
         let told = match &answer {
-            Some(Ok(bytes)) => Told::decode(bytes.get(at).copied()),
+            Some(Ok(Answers(answers))) => answers.get(at).copied().unwrap_or(Told::Silent),
             // A leader of release 0.2.0 cannot tell. To refuse would stop all such calls until the upgrade is finished.
             Some(Err(error)) if error.code == ErrorCode::Unsupported => {
                 let here = keys.indexed(TopicPartition { topic: question.topic, partition: *partition });

@@ -3,20 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use flowstone_broker_node::cluster::feature_calls::{self, FeatureCalls};
+use bytes::Bytes;
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{Opaque, Running, Runs};
+use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::records::archived::no_archive;
 use flowstone_keys::Remote;
-use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, TopicId, TopicPartition};
+use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition};
 use flowstone_replication::ReadAnswer;
-use futures::future::{self, BoxFuture};
+use futures::future::BoxFuture;
 
-use crate::{Keys, placement};
+use crate::Keys;
+use crate::broker_calls::{KeyIndex, ToIndex};
 
-/// Name of the call between two indexes. Its request is the topic's id, the partition, and the index's own message.
-const METHOD: &str = "KeyIndex";
-/// Time limit of that call. The index gives up earlier.
+/// Time limit of a call between two indexes. The index gives up earlier.
 const CALL_MAX: Duration = Duration::from_secs(60);
 
 /// The surroundings of the index of `tp`.
@@ -39,32 +40,20 @@ impl Remote for Outside {
     }
 
     fn call(&self, broker: BrokerId, request: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
-        let request =
-            [&self.tp.topic.get().to_be_bytes()[..], &self.tp.partition.get().to_be_bytes(), &request].concat();
-        let node = Arc::clone(&self.node);
-        Box::pin(async move { feature_calls::call(&node, broker, METHOD, request.into(), CALL_MAX).await })
+        let (node, call) = (Arc::clone(&self.node), KeyIndex(ToIndex { tp: Some(self.tp), message: request }));
+        Box::pin(async move { Ok(feature_calls::call(&node, broker, &call, CALL_MAX).await?.0) })
     }
 }
 
-impl FeatureCalls for Keys {
-    fn answer(self: Arc<Self>, method: &str, mut request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-        if method == placement::METHOD {
-            return Some(placement::answer(self, request));
-        }
-        if method != METHOD {
-            return None;
-        }
-        Some(match take_partition(&mut request).and_then(|tp| self.indexed(tp)) {
-            Some(indexed) => indexed.index.serve(request),
-            None => {
+impl Runs<KeyIndex> for Keys {
+    fn run<'a>(&'a self, _caller: &'a Caller, KeyIndex(request): KeyIndex) -> Running<'a, KeyIndex> {
+        Box::pin(async move {
+            let Some(serving) = request.tp.and_then(|tp| self.indexed(tp)).map(|it| it.index.serve(request.message))
+            else {
                 let message = format!("broker {} has no key index of this partition", self.node.id);
-                Box::pin(future::err(Error::new(ErrorCode::IndexNotReady, message)))
-            }
+                return Err(Error::new(ErrorCode::IndexNotReady, message));
+            };
+            serving.await.map(Opaque)
         })
     }
-}
-
-fn take_partition(request: &mut Bytes) -> Option<TopicPartition> {
-    let topic = TopicId::new(request.try_get_u128().ok()?);
-    Some(TopicPartition { topic, partition: PartitionId::new(request.try_get_i32().ok()?) })
 }

@@ -7,12 +7,14 @@
 //! | `writers` | brings a promotion or a freeze from the metadata into the logs of the partitions |
 //! | [`offsets`] | passes copied offsets to their groups' coordinators |
 //! | [`reports`], [`status`], `metrics` | take copiers' reports at the controller, and show them |
+//! | `broker_calls` | the calls between brokers |
 //!
 //! The broker that receives a call checks the permissions. The brokers to which it passes the call check none.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
+mod broker_calls;
 mod heard;
 mod metrics;
 pub mod offsets;
@@ -26,14 +28,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
-use flowstone_broker_node::cluster::feature_calls::{FeatureCalls, call_controller};
+use flowstone_broker_node::cluster::broker_calls::BrokerCall;
+use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply, MirrorCommand, check_mirror_level};
 use flowstone_protocol::{Error, ErrorCode, TopicId};
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use prost::Message;
 
+pub use self::broker_calls::CALL_NAMES;
 use self::heard::Heard;
 
 /// One broker's state of mirroring.
@@ -53,9 +56,8 @@ impl Mirrors {
     /// Connects mirroring to `node`. Returns it with its task, which the caller spawns, and aborts at the end.
     pub fn start(node: &Arc<Node>) -> (Arc<Self>, BoxFuture<'static, ()>) {
         let mirrors = Arc::new(Self { node: Arc::clone(node), heard: Mutex::default() });
-        let weak = Arc::downgrade(&mirrors);
-        node.feature_calls.add(weak.clone());
-        node.metrics.watch(metrics::Gauges(weak));
+        node.feature_calls.add(&mirrors, broker_calls::table());
+        node.metrics.watch(metrics::Gauges(Arc::downgrade(&mirrors)));
         (mirrors, Box::pin(writers::follow(Arc::clone(node))))
     }
 
@@ -67,36 +69,15 @@ impl Mirrors {
         heard
     }
 
-    /// Sends the call `method` to the controller.
-    async fn at_controller<T: Message + Default>(&self, method: &str, request: &impl Message) -> Result<T, Error> {
+    /// Sends `call` to the controller.
+    async fn at_controller<C: BrokerCall>(&self, call: &C) -> Result<C::Response, Error> {
         self.node.table.with(check_mirror_level)?;
-        decode(call_controller(&self.node, method, request.encode_to_vec().into()).await?)
+        call_controller(&self.node, call).await
     }
 
     /// Submits `command` on the controller, and waits until it is committed.
     async fn decide(&self, command: MirrorCommand) -> Result<MetadataReply, Error> {
         self.node.control.command(MetadataCommand::Mirror(command)).await
-    }
-}
-
-impl FeatureCalls for Mirrors {
-    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-        macro_rules! run {
-            ($function:path) => {
-                Box::pin(async move { Ok($function(&self, decode(request)?).await?.encode_to_vec().into()) })
-            };
-        }
-        Some(match method {
-            topics::CREATE => run!(topics::run_create),
-            topics::CHANGE_SOURCE => run!(topics::run_change_source),
-            topics::END => run!(topics::run_end),
-            topics::FREEZE => run!(topics::run_freeze),
-            writers::SETTLE => run!(writers::run_settle),
-            offsets::COPY => run!(offsets::run_copy),
-            reports::REPORT => run!(reports::run_report),
-            status::LIST => run!(status::run_list),
-            _ => return None,
-        })
     }
 }
 
@@ -125,9 +106,4 @@ fn show_id(id: TopicId) -> Bytes {
 
 fn invalid(text: impl Into<String>) -> Error {
     Error::new(ErrorCode::InvalidRequest, text)
-}
-
-/// Decodes a message from another broker.
-fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
-    M::decode(message).map_err(|error| invalid(format!("another broker's message about mirrors is malformed: {error}")))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call;
 use flowstone_broker_node::coordinator_routing::{Known, locate};
 use flowstone_broker_node::coordinator_topics::ensured;
@@ -15,11 +16,9 @@ use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::commands::{check_mirror_level, unknown_topic_id};
 use flowstone_protocol::{BrokerId, Error, LeaderEpoch, Offset, PartitionId, Timestamp, pb};
 use futures::future::{BoxFuture, join_all};
-use prost::Message;
 
-use crate::{Mirrors, check_copier, decode, invalid, look_up, parse_id};
-
-pub(crate) const COPY: &str = "CopyOffsets";
+use crate::broker_calls::CopyOffsets;
+use crate::{Mirrors, check_copier, invalid, look_up, parse_id};
 
 const GROUPS_MAX: usize = 1_000;
 const OFFSETS_MAX: usize = 20_000;
@@ -104,8 +103,8 @@ async fn pass_on(
         }
     }
     let calls = by_broker.into_iter().map(|(broker, (numbers, groups))| async move {
-        let request = pb::CopyOffsetsRequest { groups, read_at_ms }.encode_to_vec().into();
-        (numbers, call(node, broker, COPY, request, ANSWER_MAX).await.and_then(decode::<pb::CopyOffsetsResponse>))
+        let request = pb::CopyOffsetsRequest { groups, read_at_ms };
+        (numbers, call(node, broker, &CopyOffsets(request), ANSWER_MAX).await)
     });
     for (numbers, answer) in join_all(calls).await {
         let answers = answer.map_or_else(|error| vec![failed(&error); numbers.len()], |response| response.results);
@@ -121,16 +120,18 @@ fn failed(error: &Error) -> pb::CopiedGroupResult {
     pb::CopiedGroupResult { error: Some(error.to_detail()), ..Default::default() }
 }
 
-pub(crate) async fn run_copy(
-    mirrors: &Mirrors,
-    request: pb::CopyOffsetsRequest,
-) -> Result<pb::CopyOffsetsResponse, Error> {
-    // A promotion that was answered before this call must be known.
-    mirrors.node.control.caught_up().await?;
-    let read_at = Timestamp::new(request.read_at_ms);
-    let copies = request.groups.into_iter().map(|group| copy_group(&mirrors.node, group, read_at));
-    let results = join_all(copies).await.into_iter().map(|result| result.unwrap_or_else(|error| failed(&error)));
-    Ok(pb::CopyOffsetsResponse { results: results.collect() })
+impl Runs<CopyOffsets> for Mirrors {
+    fn run<'a>(&'a self, _caller: &'a Caller, CopyOffsets(request): CopyOffsets) -> Running<'a, CopyOffsets> {
+        Box::pin(async move {
+            // A promotion that was answered before this call must be known.
+            self.node.control.caught_up().await?;
+            let read_at = Timestamp::new(request.read_at_ms);
+            let copies = request.groups.into_iter().map(|group| copy_group(&self.node, group, read_at));
+            let results =
+                join_all(copies).await.into_iter().map(|result| result.unwrap_or_else(|error| failed(&error)));
+            Ok(pb::CopyOffsetsResponse { results: results.collect() })
+        })
+    }
 }
 
 async fn copy_group(node: &Node, group: pb::CopiedGroup, read_at: Timestamp) -> Result<pb::CopiedGroupResult, Error> {

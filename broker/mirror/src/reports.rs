@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::clock::now;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_coordination::metadata::commands::MirrorCommand;
 use flowstone_coordination::metadata::mirror::{MirrorProgress, Trouble, if_ever};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, PartitionId, Timestamp, TopicId, pb};
 use futures::future::BoxFuture;
 
+use crate::broker_calls::ReportMirror;
 use crate::heard::{Heard, HeardCopier, HeardPartition, still_true};
 use crate::{Mirrors, check_copier, look_up};
-
-pub(crate) const REPORT: &str = "ReportMirror";
 
 const PROBLEMS_MAX: usize = 20;
 const TEXT_BYTES_MAX: usize = 1_000;
@@ -32,7 +32,7 @@ pub fn report<'a>(
                 request.topics.push(report);
             }
         }
-        mirrors.at_controller(REPORT, &request).await
+        mirrors.at_controller(&ReportMirror(request)).await
     })
 }
 
@@ -42,19 +42,20 @@ fn named<'a>(table: &'a MetadataTable, name: &str, report: &pb::MirrorTopicRepor
     topic.live_mirror().is_some_and(|mirror| mirror.name == name).then_some(topic)
 }
 
-pub(crate) async fn run_report(
-    mirrors: &Mirrors,
-    request: pb::ReportMirrorRequest,
-) -> Result<pb::ReportMirrorResponse, Error> {
-    let (table, at) = (&mirrors.node.table, now());
-    let reports = table.with(|table| {
-        let known = request.topics.iter().filter_map(|it| Some((named(table, &request.mirror, it)?.id, it)));
-        known.map(|(id, report)| (id, progress(table, id, report, at))).collect()
-    });
-    mirrors.decide(MirrorCommand::Report(reports)).await?;
-    let mut heard = mirrors.heard();
-    table.with(|table| remember(&mut heard, table, request, at));
-    Ok(pb::ReportMirrorResponse { clock_ms: now().get() })
+impl Runs<ReportMirror> for Mirrors {
+    fn run<'a>(&'a self, _caller: &'a Caller, ReportMirror(request): ReportMirror) -> Running<'a, ReportMirror> {
+        Box::pin(async move {
+            let (table, at) = (&self.node.table, now());
+            let reports = table.with(|table| {
+                let known = request.topics.iter().filter_map(|it| Some((named(table, &request.mirror, it)?.id, it)));
+                known.map(|(id, report)| (id, progress(table, id, report, at))).collect()
+            });
+            self.decide(MirrorCommand::Report(reports)).await?;
+            let mut heard = self.heard();
+            table.with(|table| remember(&mut heard, table, request, at));
+            Ok(pb::ReportMirrorResponse { clock_ms: now().get() })
+        })
+    }
 }
 
 fn progress(table: &MetadataTable, id: TopicId, report: &pb::MirrorTopicReport, now: Timestamp) -> MirrorProgress {

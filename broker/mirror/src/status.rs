@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_coordination::metadata::commands::{check_mirror_level, has_repairs_level};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, Timestamp, pb};
 use futures::future::BoxFuture;
 
+use crate::broker_calls::ListMirrors;
 use crate::heard::{Heard, still_true};
 use crate::{Mirrors, show_id};
-
-pub(crate) const LIST: &str = "ListMirrors";
 
 pub fn list<'a>(
     mirrors: &'a Mirrors,
@@ -21,7 +21,7 @@ pub fn list<'a>(
 ) -> BoxFuture<'a, Result<pb::ListMirrorsResponse, Error>> {
     Box::pin(async move {
         let mut response = match mirrors.node.table.with(check_mirror_level) {
-            Ok(()) => mirrors.at_controller(LIST, &request).await?,
+            Ok(()) => mirrors.at_controller(&ListMirrors(request)).await?,
             // The controller may not know the call, and there can be no mirror.
             Err(_) => pb::ListMirrorsResponse { clock_ms: now().get(), ..Default::default() },
         };
@@ -40,16 +40,17 @@ pub fn list<'a>(
     })
 }
 
-pub(crate) async fn run_list(
-    mirrors: &Mirrors,
-    request: pb::ListMirrorsRequest,
-) -> Result<pb::ListMirrorsResponse, Error> {
-    let control = &mirrors.node.control;
-    if !control.leads() {
-        return Err(control.not_controller());
+impl Runs<ListMirrors> for Mirrors {
+    fn run<'a>(&'a self, _caller: &'a Caller, ListMirrors(request): ListMirrors) -> Running<'a, ListMirrors> {
+        Box::pin(async move {
+            let control = &self.node.control;
+            if !control.leads() {
+                return Err(control.not_controller());
+            }
+            control.caught_up().await?;
+            Ok(listed(self, &request))
+        })
     }
-    control.caught_up().await?;
-    Ok(listed(mirrors, &request))
 }
 
 /// Describes the mirrors as this broker knows them. Only the controller has the latest reports.

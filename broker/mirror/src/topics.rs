@@ -8,18 +8,15 @@ use flowstone_broker_node::admin::creation::{Created, wait_for_leaders};
 use flowstone_broker_node::admin::describe::well_named;
 use flowstone_broker_node::admin::odd_answer;
 use flowstone_broker_node::admin::topics::{entries, fresh_id, refuse_given};
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_coordination::metadata::commands::{CreateTopic, MetadataReply, MirrorCommand, unknown_topic_id};
 use flowstone_coordination::metadata::mirror::MirrorSource;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::future::BoxFuture;
 
+use crate::broker_calls::{ChangeMirrorSource, CreateMirrorTopic, EndMirror, FreezeTopics};
 use crate::{COPIER, Mirrors, check_copier, invalid, look_up, parse_id, status, writers};
-
-pub(crate) const CREATE: &str = "CreateMirrorTopic";
-pub(crate) const CHANGE_SOURCE: &str = "ChangeMirrorSource";
-pub(crate) const END: &str = "EndMirror";
-pub(crate) const FREEZE: &str = "FreezeTopics";
 
 /// Maximum number of topics that one call promotes or freezes.
 const TOPICS_MAX: usize = 1_000;
@@ -45,7 +42,7 @@ pub fn create<'a>(
         if !reversed.is_empty() {
             writers::settle(&mirrors.node, &reversed).await?;
         }
-        let response: pb::CreateMirrorTopicResponse = mirrors.at_controller(CREATE, &request).await?;
+        let response = mirrors.at_controller(&CreateMirrorTopic(request.clone())).await?;
         if !reversed.is_empty() {
             writers::settle(&mirrors.node, &reversed).await?;
         } else if let Some(topic) = response.topic.as_ref().filter(|_| !request.validate_only) {
@@ -73,29 +70,35 @@ fn check_may_join(table: &MetadataTable, caller: &Caller, request: &pb::CreateMi
     Err(Error::new(ErrorCode::PermissionDenied, text))
 }
 
-pub(crate) async fn run_create(
-    mirrors: &Mirrors,
-    request: pb::CreateMirrorTopicRequest,
-) -> Result<pb::CreateMirrorTopicResponse, Error> {
-    let frozen = (!request.frozen_topic_id.is_empty()).then(|| parse_id(&request.frozen_topic_id)).transpose()?;
-    let topic = CreateTopic {
-        name: request.name,
-        partitions: request.partitions,
-        replication_factor: request.replication_factor,
-        configs: entries(request.configs),
-        topic_id: frozen.unwrap_or_else(fresh_id),
-        seed: rand::random(),
-        validate_only: request.validate_only,
-    };
-    let (mirror, source) = (request.mirror, parse_source(request.source)?);
-    let command = match frozen {
-        Some(_) => MirrorCommand::Reverse { topic, mirror, source },
-        None => MirrorCommand::Create { topic, mirror, source },
-    };
-    let MetadataReply::Topic(topic) = mirrors.decide(command).await? else { return Err(odd_answer()) };
-    let heard = mirrors.heard();
-    let topic = mirrors.node.table.with(|table| status::of_topic(table, &heard, &topic, false));
-    Ok(pb::CreateMirrorTopicResponse { topic })
+impl Runs<CreateMirrorTopic> for Mirrors {
+    fn run<'a>(
+        &'a self,
+        _caller: &'a Caller,
+        CreateMirrorTopic(request): CreateMirrorTopic,
+    ) -> Running<'a, CreateMirrorTopic> {
+        Box::pin(async move {
+            let frozen =
+                (!request.frozen_topic_id.is_empty()).then(|| parse_id(&request.frozen_topic_id)).transpose()?;
+            let topic = CreateTopic {
+                name: request.name,
+                partitions: request.partitions,
+                replication_factor: request.replication_factor,
+                configs: entries(request.configs),
+                topic_id: frozen.unwrap_or_else(fresh_id),
+                seed: rand::random(),
+                validate_only: request.validate_only,
+            };
+            let (mirror, source) = (request.mirror, parse_source(request.source)?);
+            let command = match frozen {
+                Some(_) => MirrorCommand::Reverse { topic, mirror, source },
+                None => MirrorCommand::Create { topic, mirror, source },
+            };
+            let MetadataReply::Topic(topic) = self.decide(command).await? else { return Err(odd_answer()) };
+            let heard = self.heard();
+            let topic = self.node.table.with(|table| status::of_topic(table, &heard, &topic, false));
+            Ok(pb::CreateMirrorTopicResponse { topic })
+        })
+    }
 }
 
 pub fn change_source<'a>(
@@ -109,13 +112,23 @@ pub fn change_source<'a>(
         let topic = mirrors.node.table.with(|table| table.topic(id).cloned()).ok_or_else(|| unknown_topic_id(id))?;
         check_copier(caller, &topic.name)?;
         caller.check_change(Operation::Alter, Resource::Topic(&topic.name), &request)?;
-        mirrors.at_controller(CHANGE_SOURCE, &request).await
+        mirrors.at_controller(&ChangeMirrorSource(request)).await
     })
 }
 
-pub(crate) async fn run_change_source(mirrors: &Mirrors, request: pb::ChangeMirrorSourceRequest) -> Result<(), Error> {
-    let (topic, from, to) = (parse_id(&request.topic_id)?, parse_source(request.from)?, parse_source(request.to)?);
-    mirrors.decide(MirrorCommand::ChangeSource { topic, from, to }).await.map(drop)
+impl Runs<ChangeMirrorSource> for Mirrors {
+    fn run<'a>(
+        &'a self,
+        _caller: &'a Caller,
+        ChangeMirrorSource(request): ChangeMirrorSource,
+    ) -> Running<'a, ChangeMirrorSource> {
+        Box::pin(async move {
+            let (topic, from, to) =
+                (parse_id(&request.topic_id)?, parse_source(request.from)?, parse_source(request.to)?);
+            self.decide(MirrorCommand::ChangeSource { topic, from, to }).await?;
+            Ok(pb::ChangeMirrorSourceResponse {})
+        })
+    }
 }
 
 pub fn end<'a>(
@@ -127,7 +140,7 @@ pub fn end<'a>(
         let pb::EndMirrorRequest { mirror, topics, validate_only } = &request;
         well_named(mirror).map_err(|_| invalid("no mirror has such a name; see `flowstone mirror list`"))?;
         check_all(caller, topics, format_args!("EndMirror {{ mirror: {mirror:?}, validate_only: {validate_only} }}"))?;
-        let response = mirrors.at_controller(END, &request).await?;
+        let response = mirrors.at_controller(&EndMirror(request.clone())).await?;
         if !validate_only {
             tracing::info!(%mirror, topics = topics.len(), by = %caller, "promoted mirror topics");
             writers::settle(&mirrors.node, topics).await?;
@@ -136,9 +149,14 @@ pub fn end<'a>(
     })
 }
 
-pub(crate) async fn run_end(mirrors: &Mirrors, request: pb::EndMirrorRequest) -> Result<(), Error> {
-    let pb::EndMirrorRequest { mirror, topics, validate_only } = request;
-    mirrors.decide(MirrorCommand::End { mirror, topics, validate_only }).await.map(drop)
+impl Runs<EndMirror> for Mirrors {
+    fn run<'a>(&'a self, _caller: &'a Caller, EndMirror(request): EndMirror) -> Running<'a, EndMirror> {
+        Box::pin(async move {
+            let pb::EndMirrorRequest { mirror, topics, validate_only } = request;
+            self.decide(MirrorCommand::End { mirror, topics, validate_only }).await?;
+            Ok(pb::EndMirrorResponse {})
+        })
+    }
 }
 
 pub fn freeze<'a>(
@@ -149,7 +167,7 @@ pub fn freeze<'a>(
     Box::pin(async move {
         let pb::FreezeTopicsRequest { topics, undo, validate_only } = &request;
         check_all(caller, topics, format_args!("FreezeTopics {{ undo: {undo}, validate_only: {validate_only} }}"))?;
-        let response = mirrors.at_controller(FREEZE, &request).await?;
+        let response = mirrors.at_controller(&FreezeTopics(request.clone())).await?;
         if !validate_only {
             tracing::info!(topics = topics.len(), by = %caller, "{} topics", if *undo { "unfroze" } else { "froze" });
             writers::settle(&mirrors.node, topics).await?;
@@ -158,9 +176,14 @@ pub fn freeze<'a>(
     })
 }
 
-pub(crate) async fn run_freeze(mirrors: &Mirrors, request: pb::FreezeTopicsRequest) -> Result<(), Error> {
-    let pb::FreezeTopicsRequest { topics, undo, validate_only } = request;
-    mirrors.decide(MirrorCommand::Freeze { topics, undo, validate_only }).await.map(drop)
+impl Runs<FreezeTopics> for Mirrors {
+    fn run<'a>(&'a self, _caller: &'a Caller, FreezeTopics(request): FreezeTopics) -> Running<'a, FreezeTopics> {
+        Box::pin(async move {
+            let pb::FreezeTopicsRequest { topics, undo, validate_only } = request;
+            self.decide(MirrorCommand::Freeze { topics, undo, validate_only }).await?;
+            Ok(pb::FreezeTopicsResponse {})
+        })
+    }
 }
 
 /// Checks that the caller may alter all `topics`. Only then writes the change `what` of each to the audit log.

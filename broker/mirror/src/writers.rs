@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::cluster::feature_calls::call;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition, pause_between_looks};
@@ -15,12 +16,10 @@ use flowstone_broker_node::records::copied::set_writers;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, ReplicaId, Term, TopicId, TopicPartition};
 use futures::future::join_all;
-use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Mirrors, decode, show_id};
-
-pub(crate) const SETTLE: &str = "SettleWriters";
+use crate::Mirrors;
+use crate::broker_calls::{Partitions, SettleWriters};
 
 /// Maximum time that a leader waits until its entries are committed.
 const WRITE_MAX: Duration = Duration::from_secs(2);
@@ -31,32 +30,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const ASKED_MAX: usize = 2_000;
 /// Number of partitions that an error names.
 const NAMED_MAX: usize = 5;
-
-/// The request and the response of [`SETTLE`]: the partitions to settle, and those that are.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Partitions {
-    #[prost(message, repeated, tag = "1")]
-    rows: Vec<Row>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Row {
-    #[prost(bytes = "bytes", tag = "1")]
-    topic_id: Bytes,
-    #[prost(int32, tag = "2")]
-    partition: i32,
-}
-
-impl Partitions {
-    fn of(partitions: impl IntoIterator<Item = TopicPartition>) -> Self {
-        let row = |tp: TopicPartition| Row { topic_id: show_id(tp.topic), partition: tp.partition.get() };
-        Self { rows: partitions.into_iter().map(row).collect() }
-    }
-
-    fn iter(&self) -> impl Iterator<Item = TopicPartition> {
-        self.rows.iter().filter_map(|row| TopicPartition::from_fields(&row.topic_id, row.partition))
-    }
-}
 
 fn led_here(node: &Node, tp: TopicPartition) -> Option<Arc<OpenPartition>> {
     let LocalReplica::Open(partition) = node.replicas.get(tp)? else { return None };
@@ -141,12 +114,12 @@ pub(crate) async fn settle(node: &Node, topics: &[String]) -> Result<(), Error> 
             by_leader.entry(leader).or_default().push(tp);
         }
         let calls = by_leader.into_iter().map(|(leader, partitions)| {
-            let request = Partitions::of(partitions.into_iter().take(ASKED_MAX)).encode_to_vec().into();
-            call(node, leader, SETTLE, request, WRITE_MAX + WRITE_MAX / 2)
+            let asked = Partitions::of(partitions.into_iter().take(ASKED_MAX));
+            call(node, leader, &SettleWriters(asked), WRITE_MAX + WRITE_MAX / 2)
         });
         let answers = join_all(calls).await;
         let before = open.len();
-        for settled in answers.into_iter().filter_map(|answer| answer.and_then(decode::<Partitions>).ok()) {
+        for settled in answers.into_iter().flatten() {
             for tp in settled.iter() {
                 open.remove(&tp);
             }
@@ -164,11 +137,15 @@ pub(crate) async fn settle(node: &Node, topics: &[String]) -> Result<(), Error> 
     }
 }
 
-pub(crate) async fn run_settle(mirrors: &Mirrors, asked: Partitions) -> Result<Partitions, Error> {
-    let node = &*mirrors.node;
-    node.control.caught_up().await?;
-    let writes: Vec<_> = asked.iter().map(|tp| settle_here(node, tp)).collect();
-    Ok(Partitions::of(join_all(writes).await.into_iter().flatten()))
+impl Runs<SettleWriters> for Mirrors {
+    fn run<'a>(&'a self, _caller: &'a Caller, SettleWriters(asked): SettleWriters) -> Running<'a, SettleWriters> {
+        Box::pin(async move {
+            let node = &*self.node;
+            node.control.caught_up().await?;
+            let writes: Vec<_> = asked.iter().map(|tp| settle_here(node, tp)).collect();
+            Ok(Partitions::of(join_all(writes).await.into_iter().flatten()))
+        })
+    }
 }
 
 async fn settle_here(node: &Node, tp: TopicPartition) -> Option<TopicPartition> {

@@ -12,11 +12,11 @@ use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, P
 use flowstone_coordination::schemas::commands::{SchemaCommand, SchemaReply};
 use flowstone_coordination::schemas::table::SchemaTable;
 use flowstone_protocol::internal::SchemaEntry;
-use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, TopicPartition};
+use flowstone_protocol::{BrokerId, Error, ErrorCode};
 
 use crate::coordinator_routing::{self, confirmed, known, led_here, submit};
 use crate::node::Node;
-use crate::partitions::open::{LocalReplica, OpenPartition};
+use crate::partitions::open::OpenPartition;
 
 /// The registry's coordinator on this broker. The broker may lose the leadership at any time; calls then fail with
 /// `NOT_COORDINATOR`.
@@ -45,16 +45,6 @@ pub fn coordinator(node: &Node) -> Result<SchemasCoordinator<'_>, Error> {
 pub fn coordinator_broker(node: &Node) -> Result<Option<BrokerId>, Error> {
     node.table.with(check_registry)?;
     known(node, Schemas).map(|_| coordinator_routing::coordinator_broker(node, Schemas, "")).transpose()
-}
-
-/// Returns the committed state of this broker's replica of `__schemas`, whether it leads or not. It may be behind by
-/// any amount, so it proves only that something was registered. `None` while the cluster is being restored.
-pub fn local_table(node: &Node) -> Option<Published<SchemaTable>> {
-    let (topic, _) = known(node, Schemas).filter(|_| !node.replicas.is_restoring())?;
-    match node.replicas.get(TopicPartition { topic, partition: PartitionId::new(0) })? {
-        LocalReplica::Open(partition) => table_of(&partition),
-        _ => None,
-    }
 }
 
 /// Stores entries of a backup in the registry of a cluster that is being restored. This broker must lead `__schemas`.

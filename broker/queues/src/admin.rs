@@ -8,7 +8,7 @@
 //! | `offsets` | asks the leaders for start offsets |
 //! | `gather`, `measure` | asks the leaders for a queue's state; a leader's answer |
 //! | `watch`, `stalls` | keep the gauges and the notes in the cluster's health current |
-//! | `calls` | the messages between brokers |
+//! | `calls` | what both ends of the calls between brokers share |
 //!
 //! The broker that receives a call checks the permissions. The brokers to which it passes the call check none.
 
@@ -27,11 +27,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use flowstone_broker_node::cluster::feature_calls::FeatureCalls;
-use flowstone_protocol::Error;
 use futures::future::BoxFuture;
-use prost::Message;
 
 pub use self::changes::{alter, create, delete};
 pub use self::copy::copy;
@@ -50,26 +46,7 @@ pub(crate) struct Admin {
 /// Connects the administration to the broker. Returns its task, which never ends.
 pub(crate) fn start(queues: &Arc<Queues>) -> BoxFuture<'static, ()> {
     let (node, weak) = (&queues.node, Arc::downgrade(queues));
-    node.feature_calls.add(weak.clone());
     node.metrics.watch(Collected(weak.clone()));
     node.health_notes.add(move |table| weak.upgrade().map(|it| it.admin.stalls.notes(table)).unwrap_or_default());
     Box::pin(watch::run(Arc::clone(queues)))
-}
-
-impl FeatureCalls for Queues {
-    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-        macro_rules! run {
-            ($function:path) => {
-                Box::pin(async move { Ok($function(&self, calls::decode(request)?).await?.encode_to_vec().into()) })
-            };
-        }
-        Some(match method {
-            calls::CHANGE => run!(controller::run_change),
-            calls::CHECK_NAME => run!(controller::run_check_name),
-            calls::OFFSETS => run!(offsets::run_look_up),
-            calls::STATES => run!(measure::run_states),
-            calls::STALLS => run!(stalls::run_report),
-            _ => return None,
-        })
-    }
 }

@@ -2,10 +2,6 @@
 //!
 //! As in Kafka, the letters of partition `p` go to the partition `p % partitions` of the dead-letter topic. They pass the
 //! same checks as a producer's records. If one fails, its records stay open and the queue's description has the error.
-//!
-//! ```text
-//!   call to the leader:  topic id: u128 | partition: i32 | batch
-//! ```
 
 mod batches;
 
@@ -13,10 +9,11 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::clock;
-use flowstone_broker_node::cluster::feature_calls::{self, FeatureCalls};
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
+use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::records::write::{Write, Writer};
@@ -24,16 +21,16 @@ use flowstone_coordination::config::queue::DEAD_LETTER_TOPIC;
 use flowstone_coordination::config::topic::{CompressionPolicy, TopicConfig};
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::transactions::state::TransactionVersion;
-use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicId, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicPartition};
 use flowstone_queues::Letter;
 use flowstone_replication::Acks;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use self::batches::{Limits, Origin, batches};
+use crate::Queues;
+use crate::broker_calls::{AppendDeadLetters, DeadLetters};
 
-const METHOD: &str = "AppendDeadLetters";
 /// Time for the write of one batch.
 const ATTEMPT_MAX: Duration = Duration::from_secs(15);
 /// Size of a batch that a call between brokers can always carry.
@@ -58,7 +55,7 @@ pub(crate) async fn write(node: &Node, queue: &Queue, source: &OpenPartition, le
         let copies = queue.settings.copies_dead_records;
         let origin = Origin { queue: &queue.name, topic: &source.topic, partition, copies };
         for batch in batches(&origin, letters, limits, clock::now())? {
-            send(node, tp, &batch.bytes).await.map_err(|error| error.with_topic(name).with_partition(tp.partition))?;
+            send(node, tp, batch.bytes).await.map_err(|error| error.with_topic(name).with_partition(tp.partition))?;
             written.offsets.extend(batch.offsets);
             written.shortened.extend(batch.shortened);
         }
@@ -96,38 +93,26 @@ fn target(node: &Node, name: &str, source: PartitionId) -> Result<(TopicPartitio
     Ok((TopicPartition::new(topic.id, partition), Limits { bytes_max, records_max: own.limits.records_per_batch }))
 }
 
-async fn send(node: &Node, tp: TopicPartition, batch: &[u8]) -> Result<(), Error> {
+async fn send(node: &Node, tp: TopicPartition, batch: Bytes) -> Result<(), Error> {
     let no_leader = || Error::new(ErrorCode::NoLeader, "the partition has no leader; see `flowstone cluster health`");
     let leader = node.leader(tp).by.ok_or_else(no_leader)?;
-    let mut request = Vec::with_capacity(size_of::<u128>() + size_of::<i32>() + batch.len());
-    request.put_u128(tp.topic.get());
-    request.put_i32(tp.partition.get());
-    request.put_slice(batch);
-    feature_calls::call(node, leader, METHOD, request.into(), ATTEMPT_MAX).await.map(drop)
+    feature_calls::call(node, leader, &AppendDeadLetters(DeadLetters { tp, batch }), ATTEMPT_MAX).await
 }
 
-/// Appends the dead letters of all brokers to the partitions that this broker leads.
-#[derive(Debug)]
-pub(crate) struct Appender(pub(crate) Arc<Node>);
-
-impl FeatureCalls for Appender {
-    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-        (method == METHOD).then(|| append(Arc::clone(&self.0), request).boxed())
+impl Runs<AppendDeadLetters> for Queues {
+    fn run<'a>(&'a self, _caller: &'a Caller, call: AppendDeadLetters) -> Running<'a, AppendDeadLetters> {
+        Box::pin(append(Arc::clone(&self.node), call.0))
     }
 }
 
-async fn append(node: Arc<Node>, mut request: Bytes) -> Result<Bytes, Error> {
-    let (Ok(topic), Ok(partition)) = (request.try_get_u128(), request.try_get_i32()) else {
-        return Err(Error::new(ErrorCode::InvalidRequest, "a call with dead letters is too short; report this bug"));
-    };
-    let tp = TopicPartition::new(TopicId::new(topic), PartitionId::new(partition));
+async fn append(node: Arc<Node>, DeadLetters { tp, batch }: DeadLetters) -> Result<(), Error> {
     let (caller, (sender, mut appended)) = (Caller::broker(node.id), oneshot::channel());
     let mut writer = Writer::new(node, caller, |sender: oneshot::Sender<_>, result| drop(sender.send(result)));
     let (transactional_id, version) = (String::new(), TransactionVersion::V2);
-    writer.write(Write { sender, tp, acks: Acks::Quorum, transactional_id, version, batch: request });
+    writer.write(Write { sender, tp, acks: Acks::Quorum, transactional_id, version, batch });
     let result = poll_fn(move |cx| {
         writer.drive(cx);
         appended.poll_unpin(cx)
     });
-    result.await.map_err(|_| Error::shutting_down())?.map(|_| Bytes::new()).map_err(|refused| refused.error)
+    result.await.map_err(|_| Error::shutting_down())?.map(drop).map_err(|refused| refused.error)
 }

@@ -11,12 +11,14 @@
 //! | `reads`, `memory` | reads records within `limits.queue_cache_bytes` |
 //! | `letters` | writes dead letters |
 //! | `sweeper` | removes the stored state of queues that no longer read a topic |
+//! | `broker_calls` | the calls between brokers |
 //! | `metrics` | counters and gauges |
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
 pub mod admin;
+mod broker_calls;
 mod inbox;
 mod letters;
 mod memory;
@@ -44,8 +46,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::broker_calls::CALL_NAMES;
 use self::inbox::{Event, Events, Inbox};
-use self::letters::Appender;
 use self::memory::Memory;
 pub use self::messages::{LocalPartition, LocalState, LocalWorker};
 use self::metrics::Metrics;
@@ -68,8 +70,6 @@ pub struct Queues {
     /// Number of workers that have ever joined.
     workers: AtomicU64,
     sweeper: Sweeper,
-    /// The node has only a weak reference to it.
-    appender: Arc<Appender>,
 }
 
 impl fmt::Debug for Queues {
@@ -91,10 +91,8 @@ impl Queues {
             new_inboxes,
             workers: AtomicU64::new(0),
             sweeper: Sweeper::default(),
-            appender: Arc::new(Appender(Arc::clone(node))),
         });
-        let appender = Arc::downgrade(&queues.appender);
-        node.feature_calls.add(appender);
+        node.feature_calls.add(&queues, broker_calls::table());
         let (own, administration) = (Arc::clone(&queues), admin::start(&queues));
         let task = async move {
             tokio::join!(

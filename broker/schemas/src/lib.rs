@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the broker's other crates use this one")]
 
+mod broker_calls;
 pub mod calls;
 mod candidate;
 mod compatibility;
@@ -14,4 +15,5 @@ mod sources;
 mod state;
 mod validation;
 
+pub use broker_calls::CALL_NAMES;
 pub use state::Schemas;

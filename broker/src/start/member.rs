@@ -9,7 +9,7 @@ use flowstone_broker_net::sockets::cpu_quota;
 use flowstone_broker_node::clock::ExpiryClock;
 use flowstone_broker_node::cluster::bootstrap::ThisBroker;
 use flowstone_broker_node::cluster::controller_client::{ControllerClient, MetadataRecovery};
-use flowstone_broker_node::cluster::feature_calls::FeatureHandlers;
+use flowstone_broker_node::cluster::feature_handlers::FeatureHandlers;
 use flowstone_broker_node::cluster::heartbeat::Heartbeats;
 use flowstone_broker_node::cluster::identity_file::{ClusterIdentity, IdentityFile};
 use flowstone_broker_node::cluster::joined_cluster::JoinedCluster;

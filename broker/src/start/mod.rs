@@ -9,6 +9,8 @@
 //!    partition's leader based on outdated metadata.
 //! 6. It serves clients. Probes report it as ready once its replicas are in sync (module `catching_up`).
 
+#[cfg(test)]
+mod call_names;
 mod catching_up;
 mod connection_limits;
 mod error;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flowstone_archive::backup::{Cluster, Led};
 use flowstone_archive::{Leader, Store};
+use flowstone_broker_node::cluster::broker_calls::Opaque;
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::LocalReplica;
@@ -18,10 +19,8 @@ use flowstone_replication::Reply;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
+use crate::broker_calls::BackupStep;
 use crate::marker;
-
-/// Name of the call with which the controller asks a broker for a step of a backup.
-pub(super) const STEP: &str = "BackupStep";
 
 pub(super) struct NodeCluster {
     pub(super) node: Arc<Node>,
@@ -102,6 +101,6 @@ impl Cluster for NodeCluster {
     }
 
     fn call(&self, to: BrokerId, request: Bytes, limit: Duration) -> BoxFuture<'_, Result<Bytes, Error>> {
-        Box::pin(feature_calls::call(&self.node, to, STEP, request, limit))
+        Box::pin(async move { Ok(feature_calls::call(&self.node, to, &BackupStep(Opaque(request)), limit).await?.0) })
     }
 }

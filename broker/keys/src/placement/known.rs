@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use flowstone_protocol::partitioner::KeyPartitioner;
 use flowstone_protocol::{Offset, PartitionId};
 
-use super::question::Told;
+use crate::broker_calls::Told;
 
 /// Age at which the leaders are asked again. Only a mirror, or a transaction from before the index, adds strays.
 const FRESH_FOR: Duration = Duration::from_secs(1);

@@ -1,10 +1,15 @@
-//! Calls that one broker forwards to another, mostly to the controller: their types, and their names on the wire.
+//! How a call between brokers is declared, and the calls of this crate. To add a call:
 //!
-//! Brokers of different releases forward calls to each other during a rolling upgrade. So the name of a call never
-//! changes, and neither do the meanings of its request and response.
+//! 1. Add a row to the table in the crate's `broker_calls.rs`; see [`broker_calls!`](crate::broker_calls).
+//! 2. Implement [`Runs`] for it. The crate does not compile without that.
+//! 3. Send it: in this crate with `send` or `ControllerClient::run`, in a feature with
+//!    [`feature_calls`](super::feature_calls).
+//! 4. Add its name to the test in `broker/src/start/call_names.rs`.
+//!
+//! Brokers of different releases call each other during a rolling upgrade. So the name of a call never changes, and
+//! neither do the meanings of its request and response. A broker answers a name that it does not know with
+//! `UNSUPPORTED`.
 
-use std::fmt::Debug;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +21,6 @@ use flowstone_protocol::peer::{
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, pb};
 use futures::future::BoxFuture;
-use parking_lot::RwLock;
 use prost::Message;
 
 use crate::access::Caller;
@@ -30,13 +34,16 @@ pub enum Again {
     Harmful,
 }
 
-/// A request that one broker can forward to another broker.
-pub trait BrokerCall: Clone + Send + Sync + Sized {
+/// A call that one broker can send to another. Only [`broker_calls!`](crate::broker_calls) implements this trait.
+pub trait BrokerCall: Clone + Send + Sync + Sized + 'static {
     /// Name that identifies this kind of broker-to-broker call on the wire, sent in [`ForwardRequest::method`].
     const NAME: &'static str;
     /// Whether the call may be sent again after its response was lost.
     const AGAIN: Again;
-    type Response: Response;
+    type Request: Payload;
+    type Response: Payload;
+
+    fn request(&self) -> &Self::Request;
 
     fn to_message(&self) -> ForwardRequest;
 
@@ -44,55 +51,68 @@ pub trait BrokerCall: Clone + Send + Sync + Sized {
     /// call's `NAME`.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` if the request is malformed.
+    /// The request is malformed.
     fn from_message(message: ForwardRequest) -> Result<Self, Error>;
+
+    /// Returns the error for a message of this call that cannot be decoded.
+    fn malformed(reason: String) -> Error;
 }
 
 /// Handler for the broker-to-broker call `C`, on the broker that executes the call.
 pub trait Runs<C: BrokerCall> {
     /// Executes `call` on this broker. `caller` is the client on whose behalf the call is made, or the calling broker
     /// if no client is involved.
-    ///
-    /// The future is boxed, so that it is not compiled again in the crate of each protocol.
-    fn run<'a>(&'a self, caller: &'a Caller, call: C) -> BoxFuture<'a, Result<C::Response, Error>>;
+    fn run<'a>(&'a self, caller: &'a Caller, call: C) -> Running<'a, C>;
 }
 
-/// Handler for the calls that crates above this one define.
-pub trait FeatureCalls: Debug + Send + Sync {
-    /// Executes the call with the name `method`. Returns `None` if no feature knows that name.
-    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>>;
+/// The execution of the call `C`. It is boxed, so that it is not compiled again in the crate of each protocol.
+pub type Running<'a, C> = BoxFuture<'a, Result<<C as BrokerCall>::Response, Error>>;
+
+/// The calls of one crate: each name, with the function by which `H` answers it.
+pub type Table<H> = Vec<(&'static str, Answer<H>)>;
+
+/// Decodes a call, executes it, and encodes its response.
+pub type Answer<H> = for<'a> fn(&'a H, &'a Caller, ForwardRequest) -> BoxFuture<'a, Result<Bytes, Error>>;
+
+/// The [`Answer`] to the call `C`.
+pub fn answer<'a, C: BrokerCall, H: Runs<C> + Sync>(
+    here: &'a H,
+    caller: &'a Caller,
+    message: ForwardRequest,
+) -> BoxFuture<'a, Result<Bytes, Error>> {
+    Box::pin(async move { Ok(here.run(caller, C::from_message(message)?).await?.to_bytes()) })
 }
 
-/// The handlers of all features. The references are weak, because each feature holds the node.
-#[derive(Debug, Default)]
-pub struct FeatureHandlers(RwLock<Vec<Weak<dyn FeatureCalls>>>);
-
-impl FeatureHandlers {
-    pub fn add(&self, handler: Weak<dyn FeatureCalls>) {
-        self.0.write().push(handler);
-    }
-
-    /// Returns the handlers; `None` while the broker starts or stops.
-    pub(super) fn all(&self) -> Option<Vec<Arc<dyn FeatureCalls>>> {
-        self.0.read().iter().map(Weak::upgrade).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
-    }
-}
-
-/// The response of a [`BrokerCall`].
-pub trait Response: Send + Sized {
+/// The request or the response of a [`BrokerCall`]. Every protobuf message is one.
+pub trait Payload: Send + Sized {
     fn to_bytes(&self) -> Bytes;
 
-    /// Decodes a response. The error says why the response is malformed.
+    /// Decodes a payload. The error says why it is malformed.
     fn from_bytes(bytes: Bytes) -> Result<Self, String>;
 }
 
-impl<M: Message + Default> Response for M {
+impl<M: Message + Default> Payload for M {
     fn to_bytes(&self) -> Bytes {
         self.encode_to_vec().into()
     }
 
     fn from_bytes(bytes: Bytes) -> Result<Self, String> {
         M::decode(bytes).map_err(|error| error.to_string())
+    }
+}
+
+/// A payload that is sent as it is. It serves crates that do not know the broker, and encode and decode their messages
+/// themselves.
+#[derive(Clone, Debug)]
+pub struct Opaque(pub Bytes);
+
+impl Payload for Opaque {
+    fn to_bytes(&self) -> Bytes {
+        self.0.clone()
+    }
+
+    fn from_bytes(bytes: Bytes) -> Result<Self, String> {
+        Ok(Self(bytes))
     }
 }
 
@@ -107,7 +127,7 @@ pub struct MetadataPosition {
 }
 
 /// Encodes a position in the metadata log as two big-endian 64-bit numbers: the field `recovery`, then the field `end`.
-impl Response for MetadataPosition {
+impl Payload for MetadataPosition {
     fn to_bytes(&self) -> Bytes {
         [self.recovery.to_be_bytes(), self.end.get().to_be_bytes()].concat().into()
     }
@@ -129,7 +149,7 @@ pub enum CoordinatorsAsked {
 }
 
 /// Encodes `Aborted` as the byte 1, and `NotIn` as the byte 0 followed by big-endian 32-bit numbers.
-impl Response for CoordinatorsAsked {
+impl Payload for CoordinatorsAsked {
     fn to_bytes(&self) -> Bytes {
         match self {
             Self::Aborted => Bytes::from_static(&[1]),
@@ -150,83 +170,87 @@ impl Response for CoordinatorsAsked {
     }
 }
 
-/// Declares types that implement `BrokerCall`. Each line gives a call's request type, its response type, whether it may
-/// be retried, and its name on the wire.
+/// Declares the calls of a crate.
 ///
-/// An optional `id = field` names a field of the request to send also as `ForwardRequest::request_id`. The controller
-/// uses that id to recognize a repeated request.
-macro_rules! declare {
-    ($(
-        $(#[$doc:meta])*
-        $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;
-    )*) => {$(
+/// ```text
+///   malformed = FUNCTION;
+///   Name(Request) -> Response, Harmless, "NameOnTheWire";
+/// ```
+///
+/// The function gets the name of a call and the reason why its message cannot be decoded, and returns the error. Each
+/// row becomes a [`BrokerCall`] that wraps its request. The third column is an [`Again`]. An optional last column
+/// `id = field` names a field of the request to send also as `ForwardRequest::request_id`. The controller uses that id
+/// to recognize a repeated request.
+///
+/// The macro also defines `CALL_NAMES`, and `table()`, which returns the [`Table`] for a type that [`Runs`] every call.
+#[macro_export]
+macro_rules! broker_calls {
+    (
+        malformed = $malformed:path;
+        $($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;)*
+    ) => {
+        $crate::broker_calls! {
+            @types malformed = $malformed;
+            $($(#[$doc])* $name($request) -> $response, $again, $wire $(, id = $id)?;)*
+        }
+
+        /// The names on the wire of the calls in this crate's table.
+        pub const CALL_NAMES: &[&str] = &[$($wire),*];
+
+        pub(crate) fn table<H>() -> $crate::cluster::broker_calls::Table<H>
+        where
+            H: Sync $(+ $crate::cluster::broker_calls::Runs<$name>)*,
+        {
+            use $crate::cluster::broker_calls::{Answer, answer};
+            vec![$(($wire, answer::<$name, H> as Answer<H>)),*]
+        }
+    };
+    (
+        @types malformed = $malformed:path;
+        $($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;)*
+    ) => {$(
         $(#[$doc])*
-        #[derive(Clone, Debug, PartialEq)]
+        #[derive(Clone, Debug)]
         pub(crate) struct $name(pub(crate) $request);
 
-        impl BrokerCall for $name {
+        impl $crate::cluster::broker_calls::BrokerCall for $name {
             const NAME: &'static str = $wire;
-            const AGAIN: Again = Again::$again;
+            const AGAIN: $crate::cluster::broker_calls::Again = $crate::cluster::broker_calls::Again::$again;
+            type Request = $request;
             type Response = $response;
 
-            fn to_message(&self) -> ForwardRequest {
-                ForwardRequest {
+            fn request(&self) -> &$request {
+                &self.0
+            }
+
+            fn to_message(&self) -> ::flowstone_protocol::peer::ForwardRequest {
+                ::flowstone_protocol::peer::ForwardRequest {
                     method: $wire.to_owned(),
-                    request: self.0.encode_to_vec().into(),
+                    request: $crate::cluster::broker_calls::Payload::to_bytes(&self.0),
                     $(request_id: self.0.$id.clone(),)?
-                    ..ForwardRequest::default()
+                    ..Default::default()
                 }
             }
 
-            fn from_message(message: ForwardRequest) -> Result<Self, Error> {
-                let request = <$request>::decode(message.request).map_err(|error| {
-                    Error::new(ErrorCode::InvalidRequest, format!("the forwarded request is malformed: {error}"))
-                })?;
+            fn from_message(
+                message: ::flowstone_protocol::peer::ForwardRequest,
+            ) -> Result<Self, ::flowstone_protocol::Error> {
+                let request = <$request as $crate::cluster::broker_calls::Payload>::from_bytes(message.request);
+                let request = request.map_err(Self::malformed)?;
                 $(let request = { let mut request = request; request.$id = message.request_id; request };)?
                 Ok(Self(request))
+            }
+
+            fn malformed(reason: String) -> ::flowstone_protocol::Error {
+                $malformed($wire, reason)
             }
         }
     )*};
 }
 
-/// Declares broker-to-broker calls, and generates the function `run_forwarded`, which passes a received call to its
-/// handler. A broker can execute these calls only after it has fully started.
-macro_rules! forwarded {
-    ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;)*) => {
-        declare! { $($(#[$doc])* $name($request) -> $response, $again, $wire $(, id = $id)?;)* }
-
-        /// Returns whether [`run_forwarded`] knows the call with this name.
-        pub(crate) fn is_forwarded(method: &str) -> bool {
-            matches!(method, $($wire)|*)
-        }
-
-        /// Executes a call that another broker has forwarded, and returns the encoded response. `me` is this broker's
-        /// id, and `here` has the handlers of all calls.
-        ///
-        /// # Errors
-        /// `UNSUPPORTED` if this release does not know the call; otherwise the error of the call.
-        pub(crate) async fn run_forwarded<N>(
-            here: &N,
-            me: BrokerId,
-            caller: &Caller,
-            message: ForwardRequest,
-        ) -> Result<Bytes, Error>
-        where
-            N: Sync $(+ Runs<$name>)*,
-        {
-            match message.method.as_str() {
-                $($wire => Box::pin(run::<$name, N>(here, caller, message)).await,)*
-                other => Err(Error::new(
-                    ErrorCode::Unsupported,
-                    format!("broker {me} does not support the call `{other}`; run one version of Flowstone on all \
-                        brokers"),
-                )),
-            }
-        }
-    };
-}
-
-forwarded! {
+// Calls that a broker answers only after it has fully started.
+broker_calls! {
+    malformed = malformed;
     /// Asks the controller up to which position the metadata is committed.
     MetadataEnd(()) -> MetadataPosition, Harmless, "MetadataEnd";
     /// Creates a topic. The request's field `request_id` must be set; it also becomes the id of the new topic.
@@ -280,8 +304,9 @@ forwarded! {
     AbortOfProducer(TransactionMarker) -> CoordinatorsAsked, Harmless, "AbortOfProducer";
 }
 
-// Calls that a broker answers before it serves clients.
-declare! {
+// Calls that a broker answers before it serves clients. There is no `Node` yet, so `PeerService` runs them itself.
+broker_calls! {
+    @types malformed = malformed;
     /// Relays the heartbeat of a broker that cannot reach the controller directly. The request names the original
     /// sender.
     HandOnHeartbeat(BrokerHeartbeatRequest) -> BrokerHeartbeatResponse, Harmless, "HandOnHeartbeat";
@@ -289,12 +314,19 @@ declare! {
     RecoverMetadata(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverMetadata";
 }
 
-async fn run<C: BrokerCall, N: Runs<C> + Sync>(
-    here: &N,
-    caller: &Caller,
-    message: ForwardRequest,
-) -> Result<Bytes, Error> {
-    Ok(here.run(caller, C::from_message(message)?).await?.to_bytes())
+/// Returns the names of all calls of this crate.
+pub fn node_call_names() -> impl Iterator<Item = &'static str> {
+    CALL_NAMES.iter().copied().chain([HandOnHeartbeat::NAME, RecoverMetadata::NAME])
+}
+
+fn malformed(_call: &str, reason: String) -> Error {
+    Error::new(ErrorCode::InvalidRequest, format!("the forwarded request is malformed: {reason}"))
+}
+
+/// Returns the answer of the broker `me` to a call whose name it does not know.
+pub(super) fn unsupported(me: BrokerId, name: &str) -> Error {
+    let text = format!("broker {me} does not support the call `{name}`; run one version of Flowstone on all brokers");
+    Error::new(ErrorCode::Unsupported, text)
 }
 
 /// Sends `call` to the broker `to`, which executes it, and returns the response.
@@ -324,7 +356,7 @@ pub(crate) async fn send_for<C: BrokerCall>(
 
 /// Forwards to broker `to` a message that this broker received from another broker. Unlike [`send`], passes the encoded
 /// request on unchanged. Decoding and encoding it again would drop fields that this release does not know.
-pub(crate) async fn pass_on<R: Response>(
+pub(crate) async fn pass_on<R: Payload>(
     peers: &PeerClient,
     to: BrokerId,
     message: ForwardRequest,
@@ -350,7 +382,7 @@ mod tests {
         assert_eq!((message.method.as_str(), &message.request_id), ("CreateTopic", &id));
         // Brokers of earlier releases send the id only in this field.
         let message = ForwardRequest { request: Bytes::new(), ..message };
-        assert_eq!(CreateTopic::from_message(message), Ok(call));
+        assert_eq!(CreateTopic::from_message(message).map(|it| it.0), Ok(call.0));
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! Calls between brokers that a crate above this one makes and answers. This crate passes them on by name, and does not
-//! know their content.
+//! Sends the calls that a crate above this one declares with [`broker_calls!`](crate::broker_calls).
 //!
 //! The caller is always a broker. A feature checks a client's permission before it forwards the client's request.
+//!
+//! Only encoding and decoding are compiled for each call. The rest works on encoded messages.
 
 use std::time::Duration;
 
@@ -10,46 +11,54 @@ use flowstone_protocol::peer::ForwardRequest;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use futures::future::BoxFuture;
 
-use super::broker_calls::Again;
+use super::broker_calls::{Again, BrokerCall, Payload};
 use super::controller_client::FORWARD_MAX;
 use crate::node::Node;
 
-pub use super::broker_calls::{FeatureCalls, FeatureHandlers};
+type Sending<'a> = BoxFuture<'a, Result<Bytes, Error>>;
 
-/// Sends the call `method` to the broker `to`, which may be this broker, and returns the response.
+/// Sends `call` to the broker `to`, which may be this broker, and returns the response.
 ///
 /// # Errors
 /// The error of the call. `NO_LEADER` if the broker cannot be reached, `TIMED_OUT` if it does not answer in time.
-pub async fn call(node: &Node, to: BrokerId, method: &str, request: Bytes, deadline: Duration) -> Result<Bytes, Error> {
-    if to == node.id {
-        let answered = tokio::time::timeout(deadline, answer(node, method, request)).await;
-        let late = || Error::new(ErrorCode::TimedOut, format!("broker {to} did not answer in time; try again"));
-        return answered.unwrap_or_else(|_| Err(late()));
-    }
-    let message = ForwardRequest { method: method.to_owned(), request, ..ForwardRequest::default() };
-    Ok(node.control.peers.forward(to, message, deadline).await?.response)
+pub fn call<'a, C: BrokerCall>(
+    node: &'a Node,
+    to: BrokerId,
+    call: &C,
+    deadline: Duration,
+) -> impl Future<Output = Result<C::Response, Error>> + Send + use<'a, C> {
+    decoded::<C>(send(node, to, call.to_message(), deadline))
 }
 
-/// Sends the call `method` to the controller. The call may be executed twice. A broker that is not the controller must
-/// answer it with `NOT_LEADER`.
+/// Sends `call` to the controller. If it is [`Again::Harmless`], it may be executed twice. A broker that is not the
+/// controller must answer it with `NOT_LEADER`.
 ///
 /// # Errors
 /// The controller's error, or an error saying that there is no controller.
-pub async fn call_controller(node: &Node, method: &str, request: Bytes) -> Result<Bytes, Error> {
-    let send = |to| -> BoxFuture<'_, _> { Box::pin(call(node, to, method, request.clone(), FORWARD_MAX)) };
-    node.control.at_controller(Again::Harmless, send).await
+pub fn call_controller<'a, C: BrokerCall>(
+    node: &'a Node,
+    call: &C,
+) -> impl Future<Output = Result<C::Response, Error>> + Send + use<'a, C> {
+    decoded::<C>(send_to_controller(node, C::AGAIN, call.to_message()))
 }
 
-/// Answers a call that this crate does not know.
-pub(super) async fn answer(node: &Node, method: &str, request: Bytes) -> Result<Bytes, Error> {
-    let me = node.id;
-    let Some(features) = node.feature_calls.all() else {
-        return Err(Error::new(ErrorCode::LeaderNotReady, format!("broker {me} is starting or stopping; try again")));
-    };
-    let Some(answered) = features.into_iter().find_map(|feature| feature.answer(method, request.clone())) else {
-        let text =
-            format!("broker {me} does not support the call `{method}`; run one version of Flowstone on all brokers");
-        return Err(Error::new(ErrorCode::Unsupported, text));
-    };
-    answered.await
+async fn decoded<C: BrokerCall>(sending: Sending<'_>) -> Result<C::Response, Error> {
+    C::Response::from_bytes(sending.await?).map_err(C::malformed)
+}
+
+#[inline(never)]
+fn send(node: &Node, to: BrokerId, message: ForwardRequest, deadline: Duration) -> Sending<'_> {
+    Box::pin(async move {
+        if to == node.id {
+            let answered = tokio::time::timeout(deadline, node.feature_calls.answer(to, to, message)).await;
+            let late = || Error::new(ErrorCode::TimedOut, format!("broker {to} did not answer in time; try again"));
+            return answered.unwrap_or_else(|_| Err(late()));
+        }
+        Ok(node.control.peers.forward(to, message, deadline).await?.response)
+    })
+}
+
+#[inline(never)]
+fn send_to_controller(node: &Node, again: Again, message: ForwardRequest) -> Sending<'_> {
+    Box::pin(node.control.at_controller(again, move |to| send(node, to, message.clone(), FORWARD_MAX)))
 }

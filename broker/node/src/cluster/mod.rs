@@ -8,7 +8,7 @@
 //! | [`registration`], [`heartbeat`] | register this broker with the controller, and send its heartbeats |
 //! | [`cluster_session`] | says whether the controller accepts the heartbeats; if not, clients are not served |
 //! | [`controller_client`], [`broker_calls`] | call the controller and other brokers |
-//! | [`feature_calls`] | passes on the calls of crates above this one |
+//! | [`feature_calls`], [`feature_handlers`] | send and answer the calls of crates above this one |
 //! | [`peer_service`], [`report`] | answer calls from other brokers |
 //! | `forwarded_clients`, [`token_keys`] | check forwarded calls of clients; exchange the keys of login tokens |
 //! | [`relay`] | connects the users of the HTTP port to the gRPC services of all brokers |
@@ -21,7 +21,7 @@
 
 pub mod addresses;
 pub mod bootstrap;
-pub(crate) mod broker_calls;
+pub mod broker_calls;
 pub mod broker_sessions;
 pub mod cluster_session;
 pub mod controller_client;
@@ -29,6 +29,7 @@ pub mod controller_loop;
 pub mod controller_state;
 pub mod copy_limit;
 pub mod feature_calls;
+pub mod feature_handlers;
 mod forwarded_clients;
 pub mod heartbeat;
 pub mod identity_file;

@@ -18,12 +18,12 @@ use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
 
 use super::broker_calls::{
-    BrokerCall, HandOnHeartbeat, MetadataEnd, MetadataPosition, RecoverMetadata, Response, Runs, is_forwarded, pass_on,
-    run_forwarded,
+    self, BrokerCall, HandOnHeartbeat, MetadataEnd, MetadataPosition, Payload, RecoverMetadata, Runs, Table, pass_on,
+    unsupported,
 };
 use super::controller_client::ControllerClient;
 use super::joined_cluster::JoinedCluster;
-use super::{broker_sessions, feature_calls, forwarded_clients, recovery};
+use super::{broker_sessions, forwarded_clients, recovery};
 use crate::access::Caller;
 use crate::node::Node;
 use crate::partitions::calls::transfer;
@@ -36,12 +36,19 @@ use crate::transactions::markers::answer_markers;
 pub struct PeerService {
     joined: Arc<JoinedCluster>,
     node: OnceLock<Arc<Node>>,
+    /// The calls that `node` answers.
+    calls: Table<Node>,
     pipes: OnceLock<Pipes>,
 }
 
 impl PeerService {
     pub fn new(joined: &Arc<JoinedCluster>) -> Arc<Self> {
-        Arc::new(Self { joined: Arc::clone(joined), node: OnceLock::new(), pipes: OnceLock::new() })
+        Arc::new(Self {
+            joined: Arc::clone(joined),
+            node: OnceLock::new(),
+            calls: broker_calls::table(),
+            pipes: OnceLock::new(),
+        })
     }
 
     /// Starts answering the calls that need a fully started broker. Until then, they return an error.
@@ -65,7 +72,7 @@ impl PeerService {
         &self,
         from: PeerIdentity,
         message: ForwardRequest,
-    ) -> Result<BrokerHeartbeatResponse, Error> {
+    ) -> Result<<HandOnHeartbeat as BrokerCall>::Response, Error> {
         let HandOnHeartbeat(heartbeat) = HandOnHeartbeat::from_message(message.clone())?;
         let of = PeerIdentity::from_caller(heartbeat.caller.as_ref())?;
         if of.cluster != from.cluster {
@@ -84,6 +91,14 @@ impl PeerService {
         };
         let message = ForwardRequest { caller: None, ..message };
         pass_on(&control.peers, controller, message, control.state.answer_max()).await
+    }
+
+    async fn recover_metadata(
+        &self,
+        message: ForwardRequest,
+    ) -> Result<<RecoverMetadata as BrokerCall>::Response, Error> {
+        let RecoverMetadata(request) = RecoverMetadata::from_message(message)?;
+        recovery::recover(&self.joined.control()?, request).await
     }
 
     /// Transfers leadership of a partition to replica `to`, or to the best other replica if `to` is `None`. This broker
@@ -190,17 +205,18 @@ impl PeerCalls for PeerService {
             HandOnHeartbeat::NAME => self.hand_on_heartbeat(from, request).await?.to_bytes(),
             // Accepted even while this broker is starting, because the start cannot finish while the metadata has no
             // majority.
-            RecoverMetadata::NAME => {
-                let RecoverMetadata(request) = RecoverMetadata::from_message(request)?;
-                recovery::recover(&self.joined.control()?, request).await?.to_bytes()
-            }
-            method if request.client.is_none() && !is_forwarded(method) => {
-                feature_calls::answer(self.node()?, method, request.request).await?
-            }
-            _ => {
+            RecoverMetadata::NAME => self.recover_metadata(request).await?.to_bytes(),
+            method => {
                 let node = self.node()?;
-                let caller = forwarded_clients::caller(node, from.broker, &request)?;
-                run_forwarded(&**node, node.id, &caller, request).await?
+                let own = self.calls.iter().find(|(name, _)| *name == method).map(|(_, answer)| *answer);
+                // Only brokers make the calls of features.
+                if own.is_none() && request.client.is_none() {
+                    node.feature_calls.answer(node.id, from.broker, request).await?
+                } else {
+                    let caller = forwarded_clients::caller(node, from.broker, &request)?;
+                    let answer = own.ok_or_else(|| unsupported(node.id, method))?;
+                    answer(node, &caller, request).await?
+                }
             }
         };
         Ok(ForwardResponse { error: None, response })

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
-use flowstone_broker_node::cluster::feature_calls::call_controller;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
+use flowstone_broker_node::cluster::feature_calls::{call, call_controller};
 use flowstone_broker_node::coordinator_routing::locate;
 use flowstone_broker_node::groups::calls::{describe, well_named};
 use flowstone_broker_node::names::repeated;
@@ -19,11 +20,11 @@ use flowstone_coordination::metadata::queues::Queue;
 use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
 use flowstone_protocol::{Error, ErrorCode};
 use futures::future::BoxFuture;
-use prost::Message;
 
-use super::calls::{CHANGE, CHECK_NAME, ask, show_id};
+use super::calls::show_id;
 use super::{gather, offsets};
 use crate::Queues;
+use crate::broker_calls::{ChangeQueue, CheckName};
 
 /// Maximum time to wait for the coordinator that knows whether a consumer group has a name.
 const COORDINATOR_MAX: Duration = Duration::from_secs(5);
@@ -97,7 +98,7 @@ pub(super) fn apply<'a>(
 /// Has the controller commit `request`, and waits until this broker's metadata has the change.
 pub(super) fn commit<'a>(node: &'a Node, request: &'a QueueRequest) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
-        call_controller(node, CHANGE, request.encode_to_vec().into()).await?;
+        call_controller(node, &ChangeQueue(request.clone())).await?;
         node.control.caught_up().await
     })
 }
@@ -113,7 +114,7 @@ pub(super) fn check_name<'a>(node: &'a Node, name: &'a str) -> BoxFuture<'a, Res
         let (Some(known), began) = (known, Instant::now()) else { return Ok(()) };
         loop {
             let checked = match locate(node, &Caller::broker(node.id), kind, known, name).1 {
-                Ok((to, _)) => ask(node, to, CHECK_NAME, name.to_owned().encode_to_vec(), COORDINATOR_MAX).await,
+                Ok((to, _)) => call(node, to, &CheckName(name.to_owned()), COORDINATOR_MAX).await,
                 Err(error) => Err(error),
             };
             match checked {
@@ -128,20 +129,27 @@ pub(super) fn check_name<'a>(node: &'a Node, name: &'a str) -> BoxFuture<'a, Res
     })
 }
 
-pub(super) async fn run_check_name(queues: &Queues, name: String) -> Result<(), Error> {
-    let node = &queues.node;
-    match describe::describe(node, &Caller::broker(node.id), &name).await {
-        Err(error) if error.code == ErrorCode::UnknownGroup => Ok(()),
-        Err(error) => Err(error),
-        Ok(_) => Err(Error::new(
-            ErrorCode::InvalidGroup,
-            format!(
-                "`{name}` is a consumer group, so no queue can have this name; choose another, or delete the group"
-            ),
-        )),
+impl Runs<CheckName> for Queues {
+    fn run<'a>(&'a self, _caller: &'a Caller, CheckName(name): CheckName) -> Running<'a, CheckName> {
+        Box::pin(async move {
+            let node = &self.node;
+            match describe::describe(node, &Caller::broker(node.id), &name).await {
+                Err(error) if error.code == ErrorCode::UnknownGroup => Ok(()),
+                Err(error) => Err(error),
+                Ok(_) => Err(Error::new(
+                    ErrorCode::InvalidGroup,
+                    format!(
+                        "`{name}` is a consumer group, so no queue can have this name; choose another, or delete the \
+                         group"
+                    ),
+                )),
+            }
+        })
     }
 }
 
-pub(super) async fn run_change(queues: &Queues, request: QueueRequest) -> Result<(), Error> {
-    queues.node.control.command(MetadataCommand::Queue(Box::new(request))).await.map(drop)
+impl Runs<ChangeQueue> for Queues {
+    fn run<'a>(&'a self, _caller: &'a Caller, ChangeQueue(request): ChangeQueue) -> Running<'a, ChangeQueue> {
+        Box::pin(async move { self.node.control.command(MetadataCommand::Queue(Box::new(request))).await.map(drop) })
+    }
 }

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_broker_node::cluster::feature_calls::call;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, pb};
 use flowstone_queues::QueueId;
 use futures::future::{BoxFuture, join_all};
-use prost::Message;
 
-use super::calls::{LedState, STATES, StatesRequest, StatesResponse, Wanted, applied, ask, no_leader};
+use super::calls::{Wanted, applied, no_leader};
 use super::measure::MEASURE_MAX;
+use crate::broker_calls::{LedState, MeasureQueues, StatesRequest, StatesResponse};
 
 /// Maximum time for one broker's answer.
 const ANSWER_MAX: Duration = MEASURE_MAX.saturating_add(Duration::from_secs(1));
@@ -110,7 +111,7 @@ async fn ask_all(
 ) -> Vec<(BrokerId, Result<StatesResponse, Error>)> {
     let calls = asked.into_iter().map(|(broker, queues)| async move {
         let request = StatesRequest { applied: applied(node), queues: Vec::from_iter(queues), jobs_max, with_lag };
-        (broker, ask(node, broker, STATES, request.encode_to_vec(), ANSWER_MAX).await)
+        (broker, call(node, broker, &MeasureQueues(request), ANSWER_MAX).await)
     });
     join_all(calls).await
 }

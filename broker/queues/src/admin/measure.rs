@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::records::first_batch::first_record_timestamp;
 use flowstone_coordination::metadata::commands::unknown_queue;
@@ -15,8 +17,9 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::calls::{LedState, StatesRequest, StatesResponse, Wanted, catch_up, no_leader};
+use super::calls::{Wanted, catch_up, no_leader};
 use super::offsets::at_leader;
+use crate::broker_calls::{LedState, MeasureQueues, StatesResponse};
 use crate::{LocalPartition, LocalWorker, Queues};
 
 /// Time after which a broker answers with the queues and partitions that it has measured so far.
@@ -51,13 +54,17 @@ impl Timestamps {
     }
 }
 
-pub(super) async fn run_states(queues: &Queues, request: StatesRequest) -> Result<StatesResponse, Error> {
-    let (until, wanted) =
-        (Instant::now() + MEASURE_MAX, Wanted { jobs_max: request.jobs_max, with_lag: request.with_lag });
-    catch_up(&queues.node, request.applied).await;
-    let states: Vec<_> = request.queues.iter().map(|id| state(queues, QueueId(*id), wanted, until)).collect();
-    let states: Vec<_> = stream::iter(states).buffer_unordered(AT_ONCE).collect().await;
-    Ok(StatesResponse { states: states.into_iter().flatten().collect() })
+impl Runs<MeasureQueues> for Queues {
+    fn run<'a>(&'a self, _caller: &'a Caller, MeasureQueues(request): MeasureQueues) -> Running<'a, MeasureQueues> {
+        Box::pin(async move {
+            let (until, wanted) =
+                (Instant::now() + MEASURE_MAX, Wanted { jobs_max: request.jobs_max, with_lag: request.with_lag });
+            catch_up(&self.node, request.applied).await;
+            let states: Vec<_> = request.queues.iter().map(|id| state(self, QueueId(*id), wanted, until)).collect();
+            let states: Vec<_> = stream::iter(states).buffer_unordered(AT_ONCE).collect().await;
+            Ok(StatesResponse { states: states.into_iter().flatten().collect() })
+        })
+    }
 }
 
 /// Returns a queue's state at this broker. A partition that is not measured by `until` has an error.

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use flowstone_broker_node::access::Caller;
 use flowstone_broker_node::clock::now;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
+use flowstone_broker_node::cluster::feature_calls::call;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::records::leader_epoch::Refusal;
 use flowstone_broker_node::records::offsets::{QUERIES_AT_ONCE, look_up_at_leader};
@@ -16,13 +18,10 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, Timestamp, Top
 use flowstone_replication::{FoundOffset, OffsetQuery};
 use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt, stream};
-use prost::Message;
 
-use super::calls::{
-    OFFSETS, OffsetAnswer, OffsetQuestion, OffsetsRequest, OffsetsResponse, applied, ask, catch_up, invalid, no_leader,
-    show_id,
-};
+use super::calls::{applied, catch_up, invalid, no_leader, show_id};
 use crate::Queues;
+use crate::broker_calls::{LookUpOffsets, OffsetAnswer, OffsetQuestion, OffsetsRequest, OffsetsResponse};
 
 /// Time for which partitions without a ready leader are asked again.
 const LEADERS_MAX: Duration = Duration::from_secs(5);
@@ -116,9 +115,9 @@ async fn ask_leaders(
     }
     let Reading { reads_committed, clamps } = reading;
     let calls = by_leader.into_iter().map(|(leader, (tps, queries))| async move {
-        let request = OffsetsRequest { applied: applied(node), queries, reads_committed, clamps }.encode_to_vec();
+        let request = OffsetsRequest { applied: applied(node), queries, reads_committed, clamps };
         let Some(leader) = leader else { return (tps, Err(no_leader())) };
-        (tps, ask::<OffsetsResponse>(node, leader, OFFSETS, request, ANSWER_MAX).await)
+        (tps, call(node, leader, &LookUpOffsets(request), ANSWER_MAX).await)
     });
     let mut results = Vec::new();
     for (tps, response) in join_all(calls).await {
@@ -140,12 +139,16 @@ fn start_of(partition: PartitionId, answer: &OffsetAnswer) -> Result<QueueStart,
     Ok(QueueStart { partition: partition.get(), generation: 0, offset: Some(answer.offset), leader_epoch })
 }
 
-pub(super) async fn run_look_up(queues: &Queues, request: OffsetsRequest) -> Result<OffsetsResponse, Error> {
-    catch_up(&queues.node, request.applied).await;
-    let lookups: Vec<_> = request.queries.iter().map(|query| look_up(&queues.node, query, &request)).collect();
-    let answers: Vec<_> = stream::iter(lookups).buffered(QUERIES_AT_ONCE).collect().await;
-    let failed = |error: Error| OffsetAnswer { error: Some(error.to_detail()), ..OffsetAnswer::default() };
-    Ok(OffsetsResponse { answers: answers.into_iter().map(|answer| answer.unwrap_or_else(failed)).collect() })
+impl Runs<LookUpOffsets> for Queues {
+    fn run<'a>(&'a self, _caller: &'a Caller, LookUpOffsets(request): LookUpOffsets) -> Running<'a, LookUpOffsets> {
+        Box::pin(async move {
+            catch_up(&self.node, request.applied).await;
+            let lookups: Vec<_> = request.queries.iter().map(|query| look_up(&self.node, query, &request)).collect();
+            let answers: Vec<_> = stream::iter(lookups).buffered(QUERIES_AT_ONCE).collect().await;
+            let failed = |error: Error| OffsetAnswer { error: Some(error.to_detail()), ..OffsetAnswer::default() };
+            Ok(OffsetsResponse { answers: answers.into_iter().map(|answer| answer.unwrap_or_else(failed)).collect() })
+        })
+    }
 }
 
 async fn look_up(node: &Node, query: &OffsetQuestion, request: &OffsetsRequest) -> Result<OffsetAnswer, Error> {

@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::health_notes::{Concerned, note};
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::{BrokerId, Error, PartitionId, pb};
+use flowstone_protocol::{BrokerId, PartitionId, pb};
 use flowstone_queues::QueueId;
 use parking_lot::Mutex;
 
-use super::calls::{StallReport, StalledTopic};
 use super::watch::PAUSE_MAX;
 use crate::Queues;
+use crate::broker_calls::{ReportStalls, StalledTopic};
 
 const KIND: &str = "queues";
 /// Time for which a report counts, unless its broker sends the next one.
@@ -24,12 +26,16 @@ const NOTES_MAX: usize = 20;
 #[derive(Debug, Default)]
 pub(super) struct Reports(Mutex<BTreeMap<BrokerId, (Instant, Vec<StalledTopic>)>>);
 
-pub(super) async fn run_report(queues: &Queues, report: StallReport) -> Result<(), Error> {
-    if !queues.node.control.leads() {
-        return Err(queues.node.control.not_controller());
+impl Runs<ReportStalls> for Queues {
+    fn run<'a>(&'a self, _caller: &'a Caller, ReportStalls(report): ReportStalls) -> Running<'a, ReportStalls> {
+        Box::pin(async move {
+            if !self.node.control.leads() {
+                return Err(self.node.control.not_controller());
+            }
+            self.admin.stalls.0.lock().insert(BrokerId::new(report.broker), (Instant::now(), report.stalls));
+            Ok(())
+        })
     }
-    queues.admin.stalls.0.lock().insert(BrokerId::new(report.broker), (Instant::now(), report.stalls));
-    Ok(())
 }
 
 impl Reports {

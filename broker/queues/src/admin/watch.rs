@@ -7,13 +7,13 @@ use flowstone_broker_node::cluster::feature_calls::call_controller;
 use flowstone_protocol::pb;
 use flowstone_queues::QueueId;
 use futures::future::join_all;
-use prost::Message;
 use tokio::time::{Instant, timeout};
 
-use super::calls::{LedState, STALLS, StallReport, StalledTopic, Wanted};
+use super::calls::Wanted;
 use super::describe::summed;
 use super::measure::{self, AT_ONCE, MEASURE_MAX};
 use crate::Queues;
+use crate::broker_calls::{LedState, ReportStalls, StallReport, StalledTopic};
 
 /// Minimum pause between two measurements. After a long one the pause is longer, up to [`PAUSE_MAX`], so that the broker
 /// spends about a tenth of its time on them.
@@ -30,10 +30,10 @@ pub(super) async fn run(queues: Arc<Queues>) {
         let stalls = look(&queues).await;
         let pause = (began.elapsed() * 9).clamp(PAUSE_MIN, PAUSE_MAX);
         if has_reported || !stalls.is_empty() {
-            let report = StallReport { broker: queues.node.id.get(), stalls };
-            let sent = call_controller(&queues.node, STALLS, report.encode_to_vec().into());
+            let report = ReportStalls(StallReport { broker: queues.node.id.get(), stalls });
+            let sent = call_controller(&queues.node, &report);
             let is_sent = matches!(timeout(MEASURE_MAX, sent).await, Ok(Ok(_)));
-            has_reported = !(is_sent && report.stalls.is_empty());
+            has_reported = !(is_sent && report.0.stalls.is_empty());
         }
         tokio::time::sleep(pause).await;
     }

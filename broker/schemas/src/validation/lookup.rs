@@ -3,68 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use flowstone_broker_node::cluster::broker_calls::BrokerCall;
 use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::schemas_routing::{coordinator, coordinator_broker};
 use flowstone_coordination::schemas::table::{LATEST, SchemaTable, Size};
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use flowstone_schemas::wire::SchemaId;
-use prost::Message;
 
 use super::cache::{Fact, Found, Question};
 use super::name_taken;
+use crate::broker_calls::{Answered, Asked, Request, ResolveSchemas, Response};
 use crate::parser::Parser;
 use crate::sources::Sources;
 
-pub(super) const METHOD: &str = "ResolveSchemas";
 /// Time limit of the call. The client's connection writes nothing meanwhile.
 const DEADLINE: Duration = Duration::from_secs(2);
 /// Size of the schemas in a response at which the remaining questions are left unanswered.
 const RESPONSE_BYTES: usize = 1 << 20;
-
-#[derive(Message)]
-struct Request {
-    #[prost(message, repeated, tag = "1")]
-    questions: Vec<Asked>,
-}
-
-/// A [`Question`]. Without `id` and `guid`, it is about the subject's latest version.
-#[derive(Message)]
-struct Asked {
-    #[prost(string, optional, tag = "1")]
-    subject: Option<String>,
-    #[prost(int32, optional, tag = "2")]
-    id: Option<i32>,
-    #[prost(bytes = "vec", tag = "3")]
-    guid: Vec<u8>,
-    #[prost(bool, tag = "4")]
-    parses: bool,
-    /// Identity of the schema that the caller has parsed already.
-    #[prost(bytes = "bytes", tag = "5")]
-    known: Bytes,
-}
-
-/// The answers to the first questions, in their order.
-#[derive(Message)]
-struct Response {
-    #[prost(message, repeated, tag = "1")]
-    answers: Vec<Answered>,
-}
-
-#[derive(Message)]
-struct Answered {
-    /// `None` if no schema answers the question.
-    #[prost(int32, optional, tag = "1")]
-    id: Option<i32>,
-    #[prost(bytes = "bytes", tag = "2")]
-    identity: Bytes,
-    #[prost(message, optional, tag = "3")]
-    sources: Option<Sources>,
-    /// Why the sources cannot be collected.
-    #[prost(string, optional, tag = "4")]
-    fault: Option<String>,
-}
 
 /// Returns the facts for the first questions, at least one. `known` has each question's cached schema.
 pub(super) async fn ask(
@@ -84,11 +40,10 @@ pub(super) async fn ask(
         parses: question.parses,
         known: known.as_ref().map(|found| found.identity.clone()).unwrap_or_default(),
     });
-    let request = Request { questions: asked.collect() }.encode_to_vec().into();
-    let response = feature_calls::call(node, to, METHOD, request, DEADLINE).await?;
-    let answers = Response::decode(response).map(|response| response.answers).unwrap_or_default();
+    let call = ResolveSchemas(Request { questions: asked.collect() });
+    let Response { answers } = feature_calls::call(node, to, &call, DEADLINE).await?;
     if answers.is_empty() {
-        return Err(malformed());
+        return Err(ResolveSchemas::malformed("it has no answer".to_owned()));
     }
     let must_parse = answers.iter().any(|answer| answer.sources.is_some());
     let facts = move || answers.into_iter().zip(known).map(|(answer, known)| fact(answer, known)).collect();
@@ -122,8 +77,7 @@ fn fact(Answered { id, identity, sources, fault }: Answered, known: Option<Arc<F
 }
 
 /// Answers the call on the coordinator, with all that was acknowledged before.
-pub(super) async fn answer(node: &Node, request: Bytes) -> Result<Bytes, Error> {
-    let Request { questions } = Request::decode(request).map_err(|_| malformed())?;
+pub(super) async fn answer(node: &Node, Request { questions }: Request) -> Result<Response, Error> {
     let coordinator = coordinator(node)?;
     coordinator.confirmed().await?;
     let (mut answers, mut bytes) = (Vec::new(), 0);
@@ -135,7 +89,7 @@ pub(super) async fn answer(node: &Node, request: Bytes) -> Result<Bytes, Error> 
             break;
         }
     }
-    Ok(Response { answers }.encode_to_vec().into())
+    Ok(Response { answers })
 }
 
 fn answered(table: &SchemaTable, question: &Asked) -> Answered {
@@ -166,9 +120,4 @@ fn id_of(table: &SchemaTable, Asked { subject, id, guid, .. }: &Asked) -> Option
 /// Returns the registry's size if this broker is its coordinator.
 pub(super) fn size_here(node: &Node) -> Option<Size> {
     Some(coordinator(node).ok()?.table().with(SchemaTable::size))
-}
-
-fn malformed() -> Error {
-    let text = format!("a message of the call `{METHOD}` is malformed; run one version of Flowstone on all brokers");
-    Error::new(ErrorCode::Internal, text)
 }

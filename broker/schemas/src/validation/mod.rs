@@ -21,8 +21,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use flowstone_broker_node::cluster::feature_calls::FeatureCalls;
+use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::records::batch_rules::check_aside;
 use flowstone_broker_node::records::schema_rules::{Failing, SchemaCheck, Unchecked};
@@ -36,6 +36,7 @@ use self::cache::{Answer, Cache, Question, REFRESH_EVERY};
 use self::metrics::Counters;
 use self::pace::Pace;
 use self::walk::{Outcome, QUESTIONS_MAX, Walk};
+use crate::broker_calls::{self, ResolveSchemas};
 use crate::parser::Parser;
 
 /// Time after which a batch begins no further lookup. The answers stay cached for its retry.
@@ -55,7 +56,7 @@ impl Validator {
         let (cache, pace, counters) = (Mutex::default(), Mutex::default(), Counters::watch(node));
         let validator = Arc::new(Self { node: Arc::clone(node), parser, cache, pace, counters });
         node.schema_check.get_or_init(|| Arc::downgrade(&validator) as Weak<dyn SchemaCheck>);
-        node.feature_calls.add(Arc::downgrade(&validator) as Weak<dyn FeatureCalls>);
+        node.feature_calls.add(&validator, broker_calls::table());
         validator
     }
 
@@ -152,12 +153,9 @@ impl SchemaCheck for Validator {
     }
 }
 
-impl FeatureCalls for Validator {
-    fn answer(self: Arc<Self>, method: &str, request: Bytes) -> Option<BoxFuture<'static, Result<Bytes, Error>>> {
-        if method != lookup::METHOD {
-            return None;
-        }
-        Some(Box::pin(async move { lookup::answer(&self.node, request).await }))
+impl Runs<ResolveSchemas> for Validator {
+    fn run<'a>(&'a self, _caller: &'a Caller, call: ResolveSchemas) -> Running<'a, ResolveSchemas> {
+        Box::pin(lookup::answer(&self.node, call.0))
     }
 }
 
