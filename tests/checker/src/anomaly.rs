@@ -173,8 +173,4 @@ impl Findings {
     pub(crate) fn into_parts(self) -> (Vec<Anomaly>, BTreeMap<Kind, u64>) {
         (self.kept.into_values().flatten().collect(), self.counts)
     }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.counts.is_empty()
-    }
 }
