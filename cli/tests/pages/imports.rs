@@ -11,6 +11,9 @@ use crate::packages::packages;
 use crate::page::root;
 
 /// The circles that have a reason: the first file of the crate, and all modules of the circle.
+///
+/// These lists may only shrink. Do not add a module or a circle: move what the files share into a file below them, or
+/// pass it as an argument. The test fails if a listed module has left its circle, until it is struck out here.
 const ALLOWED: [(&str, &str); 5] = [
     // `Log` holds the state of its segments, compaction, checkpoints and journal. The files of these parts add methods
     // to `Log`, or take its configuration, because one step of a log changes several parts.
@@ -46,6 +49,18 @@ const ALLOWED: [(&str, &str); 5] = [
     ),
 ];
 
+/// Number of modules in each circle of [`ALLOWED`]. Lower it when you strike out a module. Never raise it.
+const SIZES: [usize; 5] = [30, 12, 2, 2, 46];
+
+#[test]
+fn allowed_circles_have_not_grown() {
+    let sizes = ALLOWED.map(|(_, modules)| modules.split_whitespace().count());
+    assert_eq!(
+        sizes, SIZES,
+        "a circle may only shrink: add no module to `ALLOWED`, and lower `SIZES` for one that left"
+    );
+}
+
 /// Path of a module within the crate, such as `["groups", "led"]`.
 type Module = Vec<String>;
 type Sources = BTreeMap<Module, String>;
@@ -78,7 +93,8 @@ fn files_import_each_other_only_in_the_allowed_circles() {
     }
     assert!(
         problems.is_empty(),
-        "{}\nMove what the files share into a file below them. Remove from `ALLOWED` what has left a circle",
+        "{}\nMove what the files share into a file below them. `ALLOWED` may only shrink: add nothing to it, and \
+         remove what has left a circle",
         problems.join("\n")
     );
 }
