@@ -16,6 +16,8 @@ use super::values::{
     tls_mode, url_or_path, window,
 };
 
+const FIRST_VERSION: &str = "0.1.0";
+
 /// A configuration key of the broker, with its default and description. The reference in `docs/configuration.md` is
 /// generated from [`KEYS`].
 pub struct Key {
@@ -25,8 +27,18 @@ pub struct Key {
     pub default: &'static str,
     /// Description of the key, as shown in the configuration reference `docs/configuration.md`.
     pub doc: &'static str,
+    /// Version that added the key. The release with feature level 2 has no version of its own, and counts as 0.2.0.
+    since: &'static str,
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
     pub(super) show: fn(&Config) -> String,
+}
+
+impl Key {
+    /// Returns whether the key was added after release 0.1.0. `flowstone config explain -o name` omits such a key unless
+    /// it is set, so that scripts written for 0.1.0 see the same output.
+    pub fn is_new(&self) -> bool {
+        self.since != FIRST_VERSION
+    }
 }
 
 impl fmt::Debug for Key {
@@ -35,14 +47,18 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Creates a row of [`KEYS`]. The arguments are the key's name, its default, the field of `Config` that stores the
-/// value, the parser, the formatter and the description.
+/// Creates a row of [`KEYS`]. The arguments are the key's name, the version that added it, its default, the field of
+/// `Config` that stores the value, the parser, the formatter and the description. Only keys of 0.1.0 omit the version.
 macro_rules! key {
-    ($name:literal, $default:literal, $($field:ident).+, $read:expr, $show:expr, $doc:literal) => {
+    ($name:literal, $default:literal, $($rest:tt)+) => {
+        key!($name, since = FIRST_VERSION, $default, $($rest)+)
+    };
+    ($name:literal, since = $since:expr, $default:literal, $($field:ident).+, $read:expr, $show:expr, $doc:literal) => {
         Key {
             name: $name,
             default: $default,
             doc: $doc,
+            since: $since,
             set: |config, text| {
                 config.$($field).+ = $read(text)?;
                 Ok(())
@@ -51,71 +67,6 @@ macro_rules! key {
         }
     };
 }
-
-/// Configuration keys added after release 0.1.0. `flowstone config explain -o name` omits them unless they are set, so
-/// that scripts written for 0.1.0 see the same output.
-pub const NEW_KEYS: &[&str] = &[
-    "listen.kafka",
-    "advertise.kafka",
-    "kafka.auto_create_topics",
-    "cluster.dense_offsets",
-    "group.initial_delay",
-    "limits.kafka_connections",
-    "limits.kafka_connections_per_address",
-    "limits.kafka_fetch_sessions",
-    "limits.kafka_fetch_session_partitions",
-    "listen.local",
-    "storage.busy_poll",
-    "storage.journal_bytes",
-    "storage.journal_dir",
-    "storage.abandon_journal",
-    "tls.certificate",
-    "tls.key",
-    "tls.ca",
-    "tls.clients",
-    "tls.peers",
-    "tls.client_ca",
-    "tls.principal",
-    "tls.peer_names",
-    "oidc.issuer",
-    "oidc.audience",
-    "oidc.jwks",
-    "oidc.principal",
-    "oidc.ca",
-    "oidc.audience_claim",
-    "oidc.groups_claim",
-    "listen.http",
-    "advertise.http",
-    "http.trusted_proxies",
-    "http.allowed_origins",
-    "http.registry",
-    "http.registry_user",
-    "http.registry_password_file",
-    "http.registry_token_file",
-    "http.registry_ca",
-    "oidc.client_id",
-    "oidc.client_secret_file",
-    "oidc.scopes",
-    "limits.http_connections",
-    "limits.http_streams",
-    "limits.http_searches",
-    "limits.history_bytes",
-    "archive.url",
-    "archive.endpoint",
-    "archive.region",
-    "archive.virtual_hosted",
-    "archive.kms_key",
-    "archive.ca",
-    "archive.credentials",
-    "limits.archive_cache_bytes",
-    "limits.archive_upload_bytes",
-    "limits.archive_bytes_per_second",
-    "limits.key_index_bytes",
-    "cluster.upgrade_wait",
-    "limits.schemas",
-    "limits.schema_bytes",
-    "limits.queue_cache_bytes",
-];
 
 /// All configuration keys of the broker, except those that set topic defaults (`topic.retention.ms`, for example, is
 /// not listed).
@@ -135,6 +86,7 @@ pub const KEYS: &[Key] = &[
     key!("listen.admin", "127.0.0.1:7072", listen.admin, address, shown, "`/livez`, `/readyz`, `/metrics` (HTTP)."),
     key!(
         "listen.kafka",
+        since = "0.2.0",
         "[]",
         kafka.listen,
         listened,
@@ -143,6 +95,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "listen.http",
+        since = "0.2.0",
         "[]",
         http.listen,
         http_addresses,
@@ -151,6 +104,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "listen.local",
+        since = "0.2.0",
         "auto",
         local_socket,
         local_socket,
@@ -184,6 +138,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "advertise.kafka",
+        since = "0.2.0",
         "[]",
         kafka.advertise,
         told,
@@ -192,6 +147,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "advertise.http",
+        since = "0.2.0",
         "[]",
         http.advertise,
         list,
@@ -201,6 +157,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "http.trusted_proxies",
+        since = "0.2.0",
         "[]",
         http.trusted_proxies,
         list,
@@ -210,6 +167,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "http.allowed_origins",
+        since = "0.2.0",
         "[]",
         http.allowed_origins,
         origins,
@@ -219,6 +177,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "http.registry",
+        since = "0.3.0",
         "",
         http.registry,
         registry_url,
@@ -226,9 +185,10 @@ pub const KEYS: &[Key] = &[
         "URL of another schema registry, with which the HTTP API and the console decode and encode records instead of \
          the cluster's own."
     ),
-    key!("http.registry_user", "", http.registry_user, text, shown, "User at `http.registry`."),
+    key!("http.registry_user", since = "0.3.0", "", http.registry_user, text, shown, "User at `http.registry`."),
     key!(
         "http.registry_password_file",
+        since = "0.3.0",
         "",
         http.registry_password_file,
         optional_path,
@@ -237,6 +197,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "http.registry_token_file",
+        since = "0.3.0",
         "",
         http.registry_token_file,
         optional_path,
@@ -245,6 +206,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "http.registry_ca",
+        since = "0.3.0",
         "",
         http.registry_ca,
         optional_path,
@@ -253,6 +215,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "kafka.auto_create_topics",
+        since = "0.2.0",
         "false",
         kafka.auto_create_topics,
         parsed,
@@ -286,6 +249,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "cluster.dense_offsets",
+        since = "0.2.0",
         "auto",
         cluster.dense_offsets,
         choice,
@@ -294,6 +258,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "cluster.upgrade_wait",
+        since = "0.3.0",
         "1d",
         upgrade.wait,
         parse_duration,
@@ -311,6 +276,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "tls.certificate",
+        since = "0.2.0",
         "",
         tls.certificate,
         optional_path,
@@ -318,9 +284,18 @@ pub const KEYS: &[Key] = &[
         "PEM file with this broker's certificate, followed by any intermediate certificates. Turns TLS on for all \
          listeners. Changed files are reloaded every 10 s and on SIGHUP."
     ),
-    key!("tls.key", "", tls.key, optional_path, shown_path, "PEM file with the private key of `tls.certificate`."),
+    key!(
+        "tls.key",
+        since = "0.2.0",
+        "",
+        tls.key,
+        optional_path,
+        shown_path,
+        "PEM file with the private key of `tls.certificate`."
+    ),
     key!(
         "tls.ca",
+        since = "0.2.0",
         "",
         tls.ca,
         optional_path,
@@ -330,6 +305,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "tls.clients",
+        since = "0.2.0",
         "required",
         tls.clients,
         tls_mode,
@@ -339,6 +315,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "tls.peers",
+        since = "0.2.0",
         "required",
         tls.peers,
         tls_mode,
@@ -348,6 +325,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "tls.client_ca",
+        since = "0.2.0",
         "",
         tls.client_ca,
         optional_path,
@@ -357,6 +335,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "tls.principal",
+        since = "0.2.0",
         "cn",
         tls.principal,
         certificate_field,
@@ -365,6 +344,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "tls.peer_names",
+        since = "0.2.0",
         "[]",
         tls.peer_names,
         host_patterns,
@@ -375,15 +355,25 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "oidc.issuer",
+        since = "0.2.0",
         "",
         oidc.issuer,
         text,
         shown,
         "Identity provider whose tokens (JWTs) clients may log in with: the value of the claim `iss`."
     ),
-    key!("oidc.audience", "", oidc.audience, text, shown, "Value that the audience claim of a token must contain."),
+    key!(
+        "oidc.audience",
+        since = "0.2.0",
+        "",
+        oidc.audience,
+        text,
+        shown,
+        "Value that the audience claim of a token must contain."
+    ),
     key!(
         "oidc.audience_claim",
+        since = "0.2.0",
         "aud",
         oidc.audience_claim,
         text,
@@ -392,15 +382,25 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "oidc.jwks",
+        since = "0.2.0",
         "",
         oidc.jwks,
         url_or_path,
         shown,
         "Public keys of the identity provider: an `https://` URL, or the path of a file."
     ),
-    key!("oidc.principal", "sub", oidc.principal, text, shown, "Claim of a token that has the user's name."),
+    key!(
+        "oidc.principal",
+        since = "0.2.0",
+        "sub",
+        oidc.principal,
+        text,
+        shown,
+        "Claim of a token that has the user's name."
+    ),
     key!(
         "oidc.groups_claim",
+        since = "0.2.0",
         "groups",
         oidc.groups_claim,
         text,
@@ -409,6 +409,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "oidc.ca",
+        since = "0.2.0",
         "",
         oidc.ca,
         optional_path,
@@ -417,6 +418,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "oidc.client_id",
+        since = "0.2.0",
         "",
         http.oidc_client_id,
         text,
@@ -425,6 +427,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "oidc.client_secret_file",
+        since = "0.2.0",
         "",
         http.oidc_client_secret_file,
         optional_path,
@@ -433,6 +436,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "oidc.scopes",
+        since = "0.2.0",
         "openid profile email",
         http.oidc_scopes,
         scopes,
@@ -442,6 +446,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "archive.url",
+        since = "0.2.0",
         "",
         archive.url,
         archive_url,
@@ -451,15 +456,17 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "archive.endpoint",
+        since = "0.2.0",
         "",
         archive.endpoint,
         endpoint,
         shown,
         "URL of the bucket's server, if it is not the cloud's own."
     ),
-    key!("archive.region", "", archive.region, text, shown, "Region of an S3 bucket."),
+    key!("archive.region", since = "0.2.0", "", archive.region, text, shown, "Region of an S3 bucket."),
     key!(
         "archive.virtual_hosted",
+        since = "0.3.0",
         "false",
         archive.virtual_hosted,
         parsed,
@@ -468,6 +475,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "archive.kms_key",
+        since = "0.3.0",
         "",
         archive.kms_key,
         text,
@@ -476,6 +484,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "archive.ca",
+        since = "0.2.0",
         "",
         archive.ca,
         optional_path,
@@ -484,6 +493,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "archive.credentials",
+        since = "0.2.0",
         "",
         archive.credentials,
         credentials,
@@ -501,6 +511,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "storage.busy_poll",
+        since = "0.2.0",
         "true",
         storage.busy_poll,
         parsed,
@@ -511,6 +522,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "storage.journal_bytes",
+        since = "0.2.0",
         "128 MiB",
         storage.journal_bytes,
         journal_size,
@@ -521,6 +533,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "storage.journal_dir",
+        since = "0.3.0",
         "",
         storage.journal_dir,
         optional_path,
@@ -531,6 +544,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "storage.abandon_journal",
+        since = "0.3.0",
         "",
         storage.abandon_journal,
         text,
@@ -589,6 +603,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.kafka_connections",
+        since = "0.2.0",
         "auto",
         kafka.connections,
         connections,
@@ -598,6 +613,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.kafka_connections_per_address",
+        since = "0.2.0",
         "auto",
         kafka.connections_per_address,
         connections,
@@ -607,6 +623,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.kafka_fetch_sessions",
+        since = "0.2.0",
         "1000",
         kafka.fetch_sessions,
         parsed,
@@ -616,6 +633,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.kafka_fetch_session_partitions",
+        since = "0.2.0",
         "200000",
         kafka.fetch_session_partitions,
         positive,
@@ -624,6 +642,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.http_connections",
+        since = "0.2.0",
         "auto",
         http.connections,
         connections,
@@ -633,6 +652,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.http_streams",
+        since = "0.2.0",
         "1024",
         http.streams,
         positive,
@@ -641,6 +661,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.http_searches",
+        since = "0.2.0",
         "4",
         http.searches,
         positive,
@@ -649,6 +670,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.history_bytes",
+        since = "0.2.0",
         "8 MiB",
         history.bytes,
         size_or_zero,
@@ -657,6 +679,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.archive_cache_bytes",
+        since = "0.2.0",
         "256 MiB",
         archive.cache_bytes,
         size,
@@ -665,6 +688,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.archive_upload_bytes",
+        since = "0.2.0",
         "256 MiB",
         archive.upload_bytes,
         size,
@@ -673,6 +697,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.archive_bytes_per_second",
+        since = "0.2.0",
         "0",
         archive.bytes_per_second,
         parse_bytes,
@@ -839,6 +864,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.schemas",
+        since = "0.3.0",
         "100000",
         limits.schemas,
         positive,
@@ -847,6 +873,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.schema_bytes",
+        since = "0.3.0",
         "128 MiB",
         limits.schema_bytes,
         size,
@@ -938,6 +965,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.key_index_bytes",
+        since = "0.2.0",
         "128 MiB",
         key_index.bytes,
         size,
@@ -947,6 +975,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "limits.queue_cache_bytes",
+        since = "0.3.0",
         "64 MiB",
         queues.cache_bytes,
         size,
@@ -998,6 +1027,7 @@ pub const KEYS: &[Key] = &[
     ),
     key!(
         "group.initial_delay",
+        since = "0.2.0",
         "3s",
         group.initial_delay,
         parse_duration,

@@ -2,8 +2,8 @@
 //! `FLOWSTONE_SECTION__KEY` of the environment, and `--set section.key=value`. [`Config::explain`] shows the source of
 //! each value.
 //!
-//! Every key is one row of [`KEYS`], with its name, default, description, parser and formatter. The reference in
-//! `docs/configuration.md` is generated from this table.
+//! Every key is one row of [`KEYS`], with its name, first version, default, description, parser and formatter. The
+//! reference in `docs/configuration.md` is generated from this table.
 
 #![forbid(unsafe_code)]
 
@@ -34,7 +34,7 @@ pub use self::check_security::is_off_loopback;
 pub use self::clock::now;
 pub use self::connections::{ConnectionLimit, ConnectionLimits, LimitSource, ListenerLimits};
 pub use self::http::{HttpConfig, Network, WebAddress};
-pub use self::keys::{KEYS, Key, NEW_KEYS};
+pub use self::keys::{KEYS, Key};
 pub use self::machine::Machine;
 pub use self::origin::{ConfigError, Explained, Origin};
 pub use self::paths::{data_dir_warning, expand_home, resolve_data_dir};

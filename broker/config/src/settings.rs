@@ -1,4 +1,7 @@
 //! The broker's configuration, with one type for each section.
+//!
+//! The `Default` of a section has only zeros and empty values. The real defaults are in the table of keys, so [`Config`]
+//! itself has no `Default`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -69,7 +72,7 @@ pub struct Config {
 }
 
 /// Section `[node]` of the configuration: identity and data directory of a broker.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeConfig {
     /// Id of the broker, unique in the cluster.
     pub id: BrokerId,
@@ -81,7 +84,7 @@ pub struct NodeConfig {
 
 /// Sections `[listen]` and `[advertise]` of the configuration. Addresses have the form `host:port`, with IPv6 addresses
 /// in brackets.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Addresses {
     /// Address of the gRPC server for clients.
     pub client: String,
@@ -92,7 +95,7 @@ pub struct Addresses {
 }
 
 /// Settings for clients that speak Kafka's protocol.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct KafkaConfig {
     /// Addresses on which the broker accepts Kafka clients. An empty list disables the Kafka protocol.
     pub listen: Vec<KafkaAddress>,
@@ -168,7 +171,7 @@ pub struct QueuesConfig {
 }
 
 /// Section `[cluster]` of the configuration.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterConfig {
     /// Peer addresses (`host:port`) of the brokers that form the cluster. An empty list, or a list with only this
     /// broker's address, means a cluster with one broker.
@@ -185,7 +188,7 @@ pub struct ClusterConfig {
 }
 
 /// Section `[security]` of the configuration.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct SecurityConfig {
     /// Whether a listener may accept unencrypted connections and leave permissions unchecked, even if other machines
     /// can reach it.
@@ -264,7 +267,7 @@ pub struct OidcConfig {
 }
 
 /// Section `[storage]` of the configuration.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct StorageConfig {
     /// Number of threads that run replicas; 0 stands for half of the machine's cores.
     pub shards: usize,
@@ -287,7 +290,7 @@ pub struct StorageConfig {
 }
 
 /// Section `[limits]` of the configuration.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct LimitsConfig {
     /// Maximum number of client connections; 0 stands for `auto`. [`Config::connection_limits`] has the result.
     pub connections: usize,
@@ -365,7 +368,7 @@ pub struct LimitsConfig {
 }
 
 /// Section `[group]` of the configuration: consumer groups.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct GroupConfig {
     /// Session timeout of members that do not request one.
     pub session_timeout: Duration,
@@ -393,7 +396,7 @@ pub struct GroupConfig {
 }
 
 /// Section `[transaction]` of the configuration.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct TransactionConfig {
     /// Maximum transaction timeout that a producer may request.
     pub max_timeout: Duration,
@@ -404,14 +407,14 @@ pub struct TransactionConfig {
 }
 
 /// Section `[producer]` of the configuration.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProducerConfig {
     /// Time after which a partition forgets an idempotent producer that has stopped writing.
     pub id_expiration: Duration,
 }
 
 /// Section `[log]` of the configuration: the broker's log messages.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogConfig {
     /// Log level, such as `info`, optionally with levels for single modules, as in `info,flowstone_broker=debug`.
     pub level: String,
@@ -420,9 +423,10 @@ pub struct LogConfig {
 }
 
 /// Format of the broker's log messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
     /// Text if stderr is a terminal, otherwise JSON.
+    #[default]
     Auto,
     /// Human-readable text.
     Text,

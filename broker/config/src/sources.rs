@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use flowstone_coordination::config::topic::{self, TOPIC_KEYS, TopicOverrides};
 use flowstone_coordination::config::units::did_you_mean;
-use flowstone_protocol::BrokerId;
 
 use super::archive::ArchiveConfig;
 use super::file::read_file;
@@ -17,8 +16,8 @@ use super::origin::{ConfigError, Explained, Origin};
 use super::paths::data_dir_warning;
 use super::settings::{
     Addresses, ClusterConfig, Config, GroupConfig, HistoryConfig, KafkaConfig, KeyIndexConfig, LimitsConfig,
-    LocalSocket, LogConfig, LogFormat, NodeConfig, OidcConfig, ProducerConfig, QueuesConfig, SecurityConfig,
-    StorageConfig, TlsConfig, TransactionConfig, UpgradeConfig,
+    LocalSocket, LogConfig, NodeConfig, OidcConfig, ProducerConfig, QueuesConfig, SecurityConfig, StorageConfig,
+    TlsConfig, TransactionConfig, UpgradeConfig,
 };
 
 /// Prefix of environment variables that set configuration keys. After the prefix, `__` must separate the section from
@@ -143,104 +142,29 @@ impl Config {
     /// Returns the default configuration. The values are parsed from the table [`KEYS`], so they cannot differ from the
     /// documented defaults.
     pub(super) fn built_in() -> Config {
-        let nothing = || Addresses { client: String::new(), peer: String::new(), admin: String::new() };
         let mut config = Config {
-            node: NodeConfig { id: BrokerId::new(0), data_dir: PathBuf::new(), rack: String::new() },
-            listen: nothing(),
+            node: NodeConfig::default(),
+            listen: Addresses::default(),
             local_socket: LocalSocket::InDataDir,
-            advertise: nothing(),
-            kafka: KafkaConfig {
-                listen: Vec::new(),
-                advertise: Vec::new(),
-                auto_create_topics: false,
-                connections: 0,
-                connections_per_address: 0,
-                fetch_sessions: 0,
-                fetch_session_partitions: 0,
-            },
+            advertise: Addresses::default(),
+            kafka: KafkaConfig::default(),
             http: HttpConfig::default(),
             history: HistoryConfig::default(),
             archive: ArchiveConfig::default(),
             key_index: KeyIndexConfig::default(),
             queues: QueuesConfig::default(),
+            cluster: ClusterConfig::default(),
             upgrade: UpgradeConfig::default(),
-            cluster: ClusterConfig {
-                seeds: Vec::new(),
-                preferred_leaders: false,
-                internal_partitions: 0,
-                dense_offsets: None,
-            },
-            security: SecurityConfig { insecure: false },
+            security: SecurityConfig::default(),
             tls: TlsConfig::default(),
             oidc: OidcConfig::default(),
-            storage: StorageConfig {
-                shards: 0,
-                busy_poll: false,
-                journal_bytes: 0,
-                journal_dir: PathBuf::new(),
-                abandon_journal: String::new(),
-                flush_threads: 0,
-                read_threads: 0,
-                free_bytes_min: 0,
-                in_flight_bytes_max: 0,
-            },
-            limits: LimitsConfig {
-                connections: 0,
-                connections_per_address: 0,
-                streams_per_connection: 0,
-                request_bytes: 0,
-                admin_request_bytes: 0,
-                header_bytes: 0,
-                handshake_timeout: Duration::ZERO,
-                idle_timeout: Duration::ZERO,
-                connection_age: Duration::ZERO,
-                keepalive_interval: Duration::ZERO,
-                keepalive_timeout: Duration::ZERO,
-                stream_window_bytes: 0,
-                connection_window_bytes: 0,
-                pending_reset_streams: 0,
-                fetch_response_bytes: 0,
-                receiving_bytes: 0,
-                message_timeout: Duration::ZERO,
-                fetch_partitions: 0,
-                queries_per_request: 0,
-                decompressed_bytes: 0,
-                records_per_batch: 0,
-                schemas: 0,
-                schema_bytes: 0,
-                topics: 0,
-                partitions_per_topic: 0,
-                partitions: 0,
-                metrics_partitions: 0,
-                open_files: 0,
-                broker_session_timeout: Duration::ZERO,
-                pull_bytes_per_second: 0,
-                pulls_served: 0,
-                scrub_bytes_per_second: 0,
-                compaction_bytes_per_second: 0,
-                compaction_memory: 0,
-            },
-            group: GroupConfig {
-                session_timeout: Duration::ZERO,
-                session_timeout_min: Duration::ZERO,
-                session_timeout_max: Duration::ZERO,
-                heartbeat_interval: Duration::ZERO,
-                rebalance_timeout: Duration::ZERO,
-                initial_delay: Duration::ZERO,
-                assignor: String::new(),
-                members: 0,
-                groups_per_partition: 0,
-                offsets: 0,
-                offsets_retention: Duration::ZERO,
-            },
-            transaction: TransactionConfig {
-                max_timeout: Duration::ZERO,
-                id_expiration: Duration::ZERO,
-                ids_per_partition: 0,
-            },
-            producer: ProducerConfig { id_expiration: Duration::ZERO },
-            topic: TopicOverrides::new(),
-            log: LogConfig { level: String::new(), format: LogFormat::Auto },
+            storage: StorageConfig::default(),
+            limits: LimitsConfig::default(),
+            group: GroupConfig::default(),
+            transaction: TransactionConfig::default(),
+            producer: ProducerConfig::default(),
+            topic: TopicOverrides::default(),
+            log: LogConfig::default(),
             origins: Vec::new(),
             machine: Machine::UNKNOWN,
         };

@@ -1,10 +1,11 @@
 use std::path::Path;
+use std::time::Duration;
 
 use flowstone_protocol::BrokerId;
 use flowstone_security::authority::{Authority, Issued, Validity};
 use flowstone_storage::DECOMPRESSED_BYTES_MAX;
 
-use super::keys::{KEYS, NEW_KEYS};
+use super::keys::KEYS;
 use super::{Config, ConfigError};
 
 fn load(toml: &str, env: &[(&str, &str)], sets: &[&str]) -> Result<Config, ConfigError> {
@@ -79,9 +80,67 @@ fn shown_defaults_parse_back() {
 }
 
 #[test]
-fn new_keys_exist() {
-    for new in NEW_KEYS {
-        assert!(KEYS.iter().any(|key| key.name == *new), "{new}");
+fn only_keys_of_the_first_release_omit_since() {
+    assert_eq!(KEYS.iter().filter(|key| !key.is_new()).count(), 66, "the row of a new key needs `since`");
+}
+
+#[test]
+fn key_sets_its_field_and_no_other() {
+    let check = |key: &str, value: &str, change: fn(&mut Config)| {
+        let (mut config, mut wanted) = (Config::built_in(), Config::built_in());
+        config.set_key(key, value).expect(key);
+        config.origins.clear();
+        change(&mut wanted);
+        assert_eq!(config, wanted, "{key}");
+        assert_eq!(config.explain().iter().find(|row| row.key == key).expect(key).value, value);
+    };
+    check("advertise.admin", "b1.test:9", |it| it.advertise.admin = "b1.test:9".into());
+    check("http.registry_token_file", "/a/token", |it| it.http.registry_token_file = "/a/token".into());
+    check("http.registry_ca", "/a/ca.crt", |it| it.http.registry_ca = "/a/ca.crt".into());
+    check("storage.read_threads", "1", |it| it.storage.read_threads = 1);
+    check("limits.http_searches", "1", |it| it.http.searches = 1);
+    check("limits.archive_upload_bytes", "32 MiB", |it| it.archive.upload_bytes = 32 << 20);
+    check("limits.archive_bytes_per_second", "5 GiB", |it| it.archive.bytes_per_second = 5 << 30);
+    check("limits.connection_age", "7s", |it| it.limits.connection_age = Duration::from_secs(7));
+    check("limits.keepalive_timeout", "7s", |it| it.limits.keepalive_timeout = Duration::from_secs(7));
+    check("limits.fetch_response_bytes", "3 KiB", |it| it.limits.fetch_response_bytes = 3 << 10);
+    check("limits.schema_bytes", "3 KiB", |it| it.limits.schema_bytes = 3 << 10);
+    check("limits.pulls_served", "1", |it| it.limits.pulls_served = 1);
+    check("limits.scrub_bytes_per_second", "5 GiB", |it| it.limits.scrub_bytes_per_second = 5 << 30);
+    check("limits.compaction_bytes_per_second", "5 GiB", |it| it.limits.compaction_bytes_per_second = 5 << 30);
+    check("limits.compaction_memory", "5 GiB", |it| it.limits.compaction_memory = 5 << 30);
+    check("group.rebalance_timeout", "7s", |it| it.group.rebalance_timeout = Duration::from_secs(7));
+    check("group.groups_per_partition", "1", |it| it.group.groups_per_partition = 1);
+    check("transaction.ids_per_partition", "1", |it| it.transaction.ids_per_partition = 1);
+}
+
+#[test]
+fn value_at_bound_is_accepted_and_the_next_is_refused() {
+    let load = |key: &str, value: &str| Config::load(None, [], &[format!("{key}={value}")]);
+    for (key, accepted, refused, part) in [
+        ("advertise.admin", "b1.test:1", "b1.test:0", "port 0"),
+        ("storage.read_threads", "1", "0", "above 0"),
+        ("limits.http_searches", "1", "0", "above 0"),
+        ("limits.archive_upload_bytes", "33554432", "33554431", "at least 32 MiB"),
+        ("limits.archive_upload_bytes", "4294967295", "4294967296", "at most 4 GiB"),
+        ("limits.archive_bytes_per_second", "0", "-1", "not a size"),
+        ("limits.connection_age", "1ms", "0s", "above 0"),
+        ("limits.keepalive_timeout", "1ms", "0s", "above 0"),
+        ("limits.fetch_response_bytes", "1", "0", "above 0"),
+        ("limits.fetch_response_bytes", "4294967295", "4294967296", "at most 4 GiB"),
+        ("limits.schema_bytes", "1", "0", "above 0"),
+        ("limits.schema_bytes", "4294967295", "4294967296", "at most 4 GiB"),
+        ("limits.pulls_served", "1", "0", "above 0"),
+        ("limits.scrub_bytes_per_second", "0", "-1", "not a size"),
+        ("limits.compaction_bytes_per_second", "0", "-1", "not a size"),
+        ("limits.compaction_memory", "1", "0", "above 0"),
+        ("group.rebalance_timeout", "1ms", "0s", "above 0"),
+        ("group.groups_per_partition", "1", "0", "above 0"),
+        ("transaction.ids_per_partition", "1", "0", "above 0"),
+    ] {
+        load(key, accepted).expect(key);
+        let error = load(key, refused).expect_err(key).to_string();
+        assert!(error.contains(key) && error.contains(part), "wanted `{key}` and `{part}` in: {error}");
     }
 }
 

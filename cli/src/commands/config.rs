@@ -7,7 +7,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, List, Row};
 use clap::{Args, Subcommand};
 use flowstone_broker::Broker;
-use flowstone_broker::config::{ConnectionLimit, NEW_KEYS, this_machine};
+use flowstone_broker::config::{ConnectionLimit, KEYS, this_machine};
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -85,7 +85,8 @@ impl Row for Explained {
 /// if it is set, so that scripts for that release see the same names.
 pub(crate) fn is_new_key(key: &str) -> bool {
     let new_prefixes = ["archive.", "autopilot.", "backup.", "topic.local.retention.", "topic.remote.storage."];
-    NEW_KEYS.contains(&key) || new_prefixes.iter().any(|prefix| key.starts_with(prefix))
+    KEYS.iter().any(|known| known.name == key && known.is_new())
+        || new_prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
 
 pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
