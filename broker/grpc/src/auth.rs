@@ -36,8 +36,9 @@ fn login(parts: &Parts, call: Request<Body>, sizes: Sizes) -> BoxFuture<'_, Resp
     }))
 }
 
-async fn who_am_i(_: &Node, caller: &Caller, _: pb::WhoAmIRequest) -> Result<pb::WhoAmIResponse, Error> {
-    Ok(caller.describe())
+async fn who_am_i(node: &Node, caller: &Caller, _: pb::WhoAmIRequest) -> Result<pb::WhoAmIResponse, Error> {
+    let feature_level = node.table.with(|table| table.bootstrap_record().map_or(0, |record| record.feature_level));
+    Ok(pb::WhoAmIResponse { feature_level, ..caller.describe() })
 }
 
 /// State of one `Login` call.

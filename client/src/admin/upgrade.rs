@@ -1,4 +1,4 @@
-//! Shows, holds and finishes an upgrade of the cluster.
+//! Shows the feature level, and shows, holds and finishes an upgrade of the cluster.
 
 use flowstone_protocol::pb;
 use flowstone_protocol::unary::Unary;
@@ -74,6 +74,17 @@ pub struct BrokerRelease {
 }
 
 impl Admin {
+    /// Returns the cluster's feature level. Unlike [`Self::describe_cluster`], this needs no permission.
+    ///
+    /// Returns `None` if the broker that answers has release 0.3.0 or an older one. Nothing follows from that about the
+    /// level, which can be up to 4.
+    ///
+    /// # Errors
+    /// Only errors that every call may return, such as `TIMED_OUT`.
+    pub async fn feature_level(&self) -> Result<Option<i32>> {
+        level_of(self.cluster.call_admin(&pb::WhoAmIRequest {}).await)
+    }
+
     /// Returns the state of the cluster's upgrade.
     ///
     /// # Errors
@@ -127,6 +138,15 @@ impl Admin {
     }
 }
 
+fn level_of(answer: Result<pb::WhoAmIResponse>) -> Result<Option<i32>> {
+    match answer {
+        Ok(answer) => Ok(Some(answer.feature_level).filter(|level| *level > 0)),
+        // The release with feature level 1 lacks the call.
+        Err(error) if error.code() == ErrorCode::Unsupported => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 impl Upgrade {
     fn from_pb(status: Option<pb::UpgradeStatus>, warnings: Vec<String>) -> Result<Self> {
         let status =
@@ -158,5 +178,19 @@ impl Upgrade {
             remedy: if_not_empty(status.remedy),
             warnings,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn level_is_unknown_without_the_field_or_the_call() {
+        let told = |feature_level| level_of(Ok(pb::WhoAmIResponse { feature_level, ..Default::default() })).ok();
+        assert_eq!([told(0), told(1), told(4)], [Some(None), Some(Some(1)), Some(Some(4))]);
+        let failed = |code| level_of(Err(Error::new(code, "refused"))).map_err(|error| error.code());
+        assert_eq!(failed(ErrorCode::Unsupported), Ok(None));
+        assert_eq!(failed(ErrorCode::TimedOut), Err(ErrorCode::TimedOut));
     }
 }

@@ -4,6 +4,7 @@
 mod access;
 mod brokers;
 mod child;
+mod level;
 mod local_state;
 mod metrics;
 mod pauses;

@@ -360,6 +360,7 @@ impl Caller {
             method: client.identity.method().to_owned(),
             is_tls: client.origin.channel == Channel::Tls,
             access: client.mode(&rules).as_str().to_owned(),
+            ..pb::WhoAmIResponse::default()
         }
     }
 }

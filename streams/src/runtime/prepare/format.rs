@@ -10,6 +10,9 @@ use crate::layout::USUAL_RETENTION;
 use crate::plan::{Plan, manifest_topic};
 use crate::timestamp::millis;
 
+/// Minimum feature level for the format with corrections.
+const CORRECTIONS_LEVEL: i32 = 4;
+
 /// Why an app keeps the format without corrections.
 #[derive(Clone, Copy)]
 pub(super) enum Hindrance {
@@ -19,9 +22,16 @@ pub(super) enum Hindrance {
 }
 
 /// Returns `None` if the cluster has feature level 4.
-///
-/// An app may not describe the cluster. So it asks whether its own topic could get a setting of that level.
 pub(super) async fn hindrance(client: &Client, app: &str) -> Result<Option<Hindrance>> {
+    match client.admin().feature_level().await? {
+        Some(level) => Ok((level < CORRECTIONS_LEVEL).then_some(Hindrance::Level)),
+        None => hindrance_by_dry_run(client, app).await,
+    }
+}
+
+/// Asks whether the app's own topic could get a setting of level 4. This is for brokers of release 0.3.0, which can have
+/// that level, but report it only to a client that may describe the cluster.
+async fn hindrance_by_dry_run(client: &Client, app: &str) -> Result<Option<Hindrance>> {
     let change = AlterTopic::new(manifest_topic(app)).set("flowstone.key.partitioner", "murmur2").validate_only(true);
     match client.admin().alter_topic(change).await {
         Ok(_) => Ok(None),

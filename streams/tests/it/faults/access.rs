@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use flowstone_client::{Client, Login, Secret};
-use flowstone_streams::{App, ErrorKind};
+use flowstone_streams::ErrorKind;
 use flowstone_test_support::soon;
 
-use super::scene::{Scene, WORDS, assert_says, counting, long_words};
+use super::scene::{Scene, assert_says, counting, long_words};
 
 /// Creates the user `ann`, and returns a client of hers.
 async fn ann(scene: &Scene) -> Client {
@@ -16,7 +16,7 @@ async fn ann(scene: &Scene) -> Client {
 }
 
 /// Enforces permissions. The test's own client and its commands keep all of them.
-fn enforce(scene: &Scene) {
+pub(super) fn enforce(scene: &Scene) {
     scene.command("flowstone acl allow ANONYMOUS all --topic * --group * --transactional-id * --cluster");
     scene.command("flowstone user create ops --role admin");
     scene.command("flowstone cluster config set security.access=enforce");
@@ -49,12 +49,6 @@ async fn each_missing_acl_stops_the_app_and_is_printed() {
     let running = counting(scene.app("state")).start(&client).await.unwrap();
     scene.expect_of(&running, &scene.recount().await).await;
     running.stop().await.unwrap();
-
-    // This app may not ask for the feature level, so it keeps the earlier format.
-    scene.command("flowstone acl allow ann create read write describe-configs --topic young.*");
-    let app = App::new("young").state_dir(scene.brokers.path("young"));
-    app.stream(WORDS).count("seen").expire_after(Duration::from_secs(1));
-    assert_says(&app.start(&client).await.err().unwrap(), ErrorKind::Setup, &["`expire_after`", "feature level 4"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
