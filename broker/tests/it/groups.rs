@@ -485,10 +485,21 @@ async fn silent_member_is_removed_and_fenced() {
 
 #[tokio::test]
 async fn member_that_keeps_revoked_partitions_is_removed() {
-    let mut world = World::with(SHORT).await;
+    check_slow_member_is_removed(World::with(SHORT).await, 300).await;
+}
+
+#[tokio::test]
+async fn member_without_rebalance_timeout_gets_that_of_the_broker() {
+    let world = World::with(&[SHORT, &[("group.rebalance_timeout", "300ms")]].concat()).await;
+    let removal = tokio::time::timeout(Duration::from_secs(50), check_slow_member_is_removed(world, 0));
+    removal.await.expect("a removal before the default of a minute");
+}
+
+/// Checks that a member which joins with this timeout, and keeps revoked partitions, is removed.
+async fn check_slow_member_is_removed(mut world: World, rebalance_timeout_ms: i32) {
     world.create("orders", 2).await;
     found(&world).await;
-    let slow = pb::JoinGroup { rebalance_timeout_ms: 300, ..join("slow", &["orders"]) };
+    let slow = pb::JoinGroup { rebalance_timeout_ms, ..join("slow", &["orders"]) };
     let mut slow = Member::join(&world, slow).await;
     slow.until_owned(2).await;
     let mut other = Member::join(&world, join("other", &["orders"])).await;

@@ -9,6 +9,7 @@ mod logins;
 mod oidc;
 mod other_registry;
 mod provider;
+mod registry_login;
 mod websites;
 
 use crate::support::{Answer, Api};

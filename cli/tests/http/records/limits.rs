@@ -9,6 +9,7 @@ use http_body_util::BodyExt;
 use serde_json::json;
 
 use super::{cursor, name, next, read, topic, until_status};
+use crate::port::broker::Broker;
 use crate::support::{Api, Cluster, unique};
 
 /// Creates a user who may only read `topic`. Returns the name, and the user's API at broker 2.
@@ -52,6 +53,14 @@ async fn user_gets_half_of_the_searches_and_a_cancel_frees_one() {
 
     drop(first);
     until_within(Duration::from_secs(10), "a search is free", async || api.get(&small).await.status == 200).await;
+}
+
+#[tokio::test]
+async fn search_above_the_configured_limit_is_refused() {
+    let broker = Broker::start(&["limits.http_searches=1"]).await;
+    let search = format!("{}/records?filter=large", large_topic(broker.api()).await);
+    let _unread = broker.api().events(&search).await;
+    broker.api().get(&format!("{search}&from=end")).await.fails(503, "limit of 1 searches (limits.http_searches)");
 }
 
 #[tokio::test]

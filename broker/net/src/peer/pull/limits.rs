@@ -197,6 +197,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn served_requests_get_as_many_turns_as_configured() {
+        let mut config = flowstone_broker_config::Config::dev("unused", 0);
+        config.set_key("limits.pulls_served", "3").expect("a valid key");
+        assert_eq!(ServeLimits::new(&PeerConfig::new(&config.limits)).turns.available_permits(), 3);
+    }
+
+    #[test]
     fn rate_is_kept_and_pauses_allow_only_a_short_burst() {
         let (limit, start) = (CopyLimit::new(1_000), Instant::now());
         let take = |bytes: u32, at_ms: u64| {
