@@ -4,8 +4,8 @@
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let broker = flowstone_client::testkit::TestBroker::start().await?;
-//! # let client = broker.client().await?;
+//! # let world = flowstone_test_worlds::single::World::new().await;
+//! # let client = flowstone_client::Client::connect(world.address()).await?;
 //! use flowstone_client::{ErrorCode, Event, NewTopic};
 //!
 //! let topic = NewTopic::new("accounts").config("flowstone.key.index", "true").config("retention.ms", "-1");

@@ -3,8 +3,8 @@
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let broker = flowstone_client::testkit::TestBroker::start().await?;
-//! # let server = broker.address();
+//! # let world = flowstone_test_worlds::single::World::new().await;
+//! # let server = world.address();
 //! use flowstone_client::{Client, NewTopic, Record, StopAt};
 //!
 //! // `server` is HOST:PORT, or several addresses separated by commas.

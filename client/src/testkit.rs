@@ -10,7 +10,7 @@
 //! client.admin().create_topic(NewTopic::new("orders").partitions(2)).await?;
 //! let producer = client.producer().build().await?;
 //! let at = producer.send(Record::to("orders").key("17").value("2 apples")).await?.await?;
-//! assert_eq!(at.offset >= 0, true);
+//! assert!(at.offset >= 0);
 //! # broker.stop().await;
 //! # Ok(())
 //! # }
@@ -20,11 +20,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use flowstone_broker::{Broker, Config, RunningBroker};
+use flowstone_protocol::ErrorCode;
 use futures::future::BoxFuture;
 use tempfile::TempDir;
 
-use crate::client::Client;
-use crate::error::{Error, ErrorCode, Result};
+// The client's tests include this file, so it may use only public items.
+use crate::{Client, Error, Result};
 
 /// Grace period for requests in progress when the test broker stops.
 const STOP_MAX: Duration = Duration::from_secs(1);
@@ -55,9 +56,8 @@ impl TestBroker {
     /// # Errors
     /// The reason why the broker did not start, such as an unknown key.
     pub async fn with_config(settings: &[(&str, &str)]) -> Result<Self> {
-        let dir = tempfile::tempdir().map_err(|error| {
-            Error::new(ErrorCode::StorageFailed, format!("cannot create a temporary folder: {error}")).caused_by(error)
-        })?;
+        let dir = tempfile::tempdir()
+            .map_err(|error| failure(ErrorCode::StorageFailed, format!("cannot create a temporary folder: {error}")))?;
         let settings: Vec<(String, String)> =
             settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let running = launch(dir.path(), 0, &settings).await?;
@@ -109,10 +109,14 @@ impl TestBroker {
     }
 }
 
+fn failure(code: ErrorCode, message: String) -> Error {
+    flowstone_protocol::Error::new(code, message).into()
+}
+
 #[inline(never)]
 fn launch<'a>(dir: &'a Path, port: u16, settings: &'a [(String, String)]) -> BoxFuture<'a, Result<RunningBroker>> {
     Box::pin(async move {
-        let failed = |why: String| Error::new(ErrorCode::Internal, format!("the test broker did not start: {why}"));
+        let failed = |why: String| failure(ErrorCode::Internal, format!("the test broker did not start: {why}"));
         let mut config = Config::dev(dir, port);
         if port != 0 {
             // Clients need the old port. The other listeners can use any port.

@@ -44,7 +44,6 @@ impl TestArchive {
     /// Makes the broker use `store` from its next start.
     pub(crate) fn give(&self, world: &mut World, id: i32, store: &Arc<FaultyStore>) {
         world.set(id, "archive.url", &self.path().to_string_lossy());
-        world.set(id, "cluster.internal_partitions", "2");
         world.stores.insert(id, Arc::clone(store) as _);
     }
 

@@ -2,6 +2,7 @@
 //! Also checks that source files do not import each other in a circle. These tests do not use the network.
 
 mod commands;
+mod doc_tests;
 mod help;
 mod imports;
 mod links;

@@ -9,7 +9,7 @@ const SOURCES: [&str; 4] = ["broker", "coordination", "replication", "storage"];
 
 /// Appends the text of all Rust files under `folder` to `sources`, joining string literals that are continued with a
 /// backslash.
-fn read_sources(folder: &Path, sources: &mut String) {
+pub(crate) fn read_sources(folder: &Path, sources: &mut String) {
     for entry in std::fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {

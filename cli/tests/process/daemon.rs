@@ -2,7 +2,7 @@
 
 use crate::dev_cluster::until;
 use crate::running::{Ended, FLOWSTONE, HANG, Running};
-use flowstone_test_support::{Process, free_address};
+use flowstone_test_support::{LIGHT_SETTINGS, Process, free_address};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -32,7 +32,8 @@ impl Setup {
     /// Creates settings for a broker that listens on any free ports.
     pub(crate) fn new(data_dir: &Path) -> Setup {
         let (data_dir, client) = (data_dir.to_owned(), "127.0.0.1:0".to_owned());
-        Setup { data_dir, client, set: Vec::new(), arguments: Vec::new(), open_files: None }
+        let set = LIGHT_SETTINGS.map(|(key, value)| format!("{key}={value}")).into();
+        Setup { data_dir, client, set, arguments: Vec::new(), open_files: None }
     }
 
     /// Sets the `HOST:PORT` on which the broker listens for clients.

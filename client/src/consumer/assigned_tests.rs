@@ -4,18 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
+use flowstone_test_worlds::single::World;
 use futures::FutureExt;
 
 use super::Consumer;
 use crate::admin::NewTopic;
+use crate::client::Client;
 use crate::cluster::metadata::TopicInfo;
 use crate::record::Record;
-use crate::testkit::TestBroker;
 
 #[tokio::test]
 async fn removing_deleted_topic_keeps_new_topic_of_same_name() {
-    let broker = TestBroker::start().await.unwrap();
-    let mut consumer = Consumer::of_group(broker.client().await.unwrap().consumer()).unwrap();
+    let world = World::new().await;
+    let mut consumer = Consumer::of_group(Client::connect(world.address()).await.unwrap().consumer()).unwrap();
     let topic = |id: u8| {
         let topic_id = Bytes::copy_from_slice(&[id; 16]);
         TopicInfo::from_pb(&pb::TopicMetadata { name: "t".to_owned(), topic_id, ..Default::default() })
@@ -27,13 +28,13 @@ async fn removing_deleted_topic_keeps_new_topic_of_same_name() {
     assert_eq!(consumer.position("t", 0).unwrap(), 7);
     consumer.unassign(&new.id, 0);
     assert!(consumer.position("t", 0).is_err());
-    broker.stop().await;
+    world.stop().await;
 }
 
 #[tokio::test]
 async fn topic_briefly_missing_in_metadata_is_read_on() {
-    let broker = TestBroker::start().await.unwrap();
-    let client = broker.client().await.unwrap();
+    let world = World::new().await;
+    let client = Client::connect(world.address()).await.unwrap();
     client.admin().create_topic(NewTopic::new("t")).await.unwrap();
     let producer = client.producer().build().await.unwrap();
     let mut consumer = Consumer::of_group(client.consumer()).unwrap();
@@ -47,5 +48,5 @@ async fn topic_briefly_missing_in_metadata_is_read_on() {
         cluster.forget("t");
         assert!(consumer.next_record().now_or_never().is_none(), "it notices, and says nothing");
     }
-    broker.stop().await;
+    world.stop().await;
 }

@@ -25,8 +25,8 @@ impl<'a> RecordRef<'a> {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let broker = flowstone_client::testkit::TestBroker::start().await?;
-    /// # let client = broker.client().await?;
+    /// # let world = flowstone_test_worlds::single::World::new().await;
+    /// # let client = flowstone_client::Client::connect(world.address()).await?;
     /// # client.admin().create_topic(flowstone_client::NewTopic::new("orders")).await?;
     /// use flowstone_client::Record;
     /// use serde::{Deserialize, Serialize};

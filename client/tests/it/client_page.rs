@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use flowstone_client::security::{Acl, Operation, QuotaKind, Resource};
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
     AlterTopic, Client, Compression, Consumer, GroupConsumer, GroupEvent, Login, NewTopic, OffsetSpec, Producer,
     Record, RecordBatch, Secret, StartAt, Tls, TransactionalProducer,
 };
 use flowstone_test_support::soon;
 use serde::{Deserialize, Serialize};
+
+use crate::testkit::TestBroker;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Order {
@@ -217,6 +218,24 @@ async fn testing() -> Result {
     client.admin().create_topic(NewTopic::new("orders")).await?;
     broker.restart().await?; // in the middle of it: the client finds it again
     assert_eq!(client.partition_count("orders").await?, 1);
+    Ok(())
+}
+
+/// The example at the top of `src/testkit.rs`, whose documentation is tested only with the feature.
+#[tokio::test]
+async fn example_of_the_testkit_runs() -> Result {
+    let broker = TestBroker::start().await?;
+    let client = broker.client().await?;
+    client.admin().create_topic(NewTopic::new("orders").partitions(2)).await?;
+    let producer = client.producer().build().await?;
+    let at = producer.send(Record::to("orders").key("17").value("2 apples")).await?.await?;
+    assert!(at.offset >= 0);
+    broker.stop().await;
+
+    let lines = include_str!("../../src/testkit.rs").lines().filter_map(|line| line.strip_prefix("//! "));
+    let example: Vec<_> =
+        lines.skip_while(|it| !it.starts_with("let ")).take_while(|it| !it.starts_with('#')).collect();
+    assert!(example.len() > 3 && squeezed(include_str!("client_page.rs")).contains(&example.join(" ")), "{example:?}");
     Ok(())
 }
 

@@ -1,9 +1,10 @@
 //! Tests that `StartAt::FromEnd` and the lag of a group count only records that readers get.
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, NewTopic, Position, Record, StartAt, StopAt};
 use flowstone_test_support::soon;
 use futures::StreamExt;
+
+use crate::testkit::TestBroker;
 
 fn record(value: &str) -> Record<'_> {
     Record::to("t").partition(0).value(value)

@@ -5,7 +5,6 @@ mod ending;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
     AlterTopic, Assignor, Client, ErrorCode, GroupBuilder, GroupConsumer, GroupEvent, GroupState, NewTopic, OffsetSpec,
     OnOutOfRange, Position, Record, RecordBatch, Revocation, StartAt,
@@ -18,6 +17,7 @@ use tokio::sync::oneshot;
 
 use crate::support::proxy::Proxy;
 use crate::support::restartable;
+use crate::testkit::TestBroker;
 
 /// Settings for fast tests: few internal partitions, so that they are created quickly, and short session timeouts.
 const SETTINGS: &[(&str, &str)] = &[("cluster.internal_partitions", "2"), ("group.session_timeout_min", "100 ms")];

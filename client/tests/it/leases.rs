@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
     Assignor, Client, Cursor, ErrorCode, GroupBuilder, Lease, LeaseHolder, LeaseState, NewTopic, Record, StopAt,
 };
@@ -12,6 +11,7 @@ use futures::FutureExt;
 
 use crate::support::proxy::Proxy;
 use crate::support::restartable;
+use crate::testkit::TestBroker;
 
 const SETTINGS: &[(&str, &str)] = &[("cluster.internal_partitions", "2"), ("group.session_timeout_min", "100 ms")];
 const LEAVE_MAX: Duration = Duration::from_secs(30);

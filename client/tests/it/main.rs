@@ -4,6 +4,10 @@
 //! a fault at a certain moment uses the fake broker or the proxy of `support`. Other tests use a real `TestBroker`.
 
 mod support;
+// The code of the feature `testkit`, without the feature: `Cargo.toml` has the reason. It uses the names below.
+#[allow(unreachable_pub, reason = "it is public in the library")]
+#[path = "../../src/testkit.rs"]
+mod testkit;
 
 // Mostly against fake brokers.
 mod consuming;
@@ -25,3 +29,5 @@ mod transactions;
 // The examples of `docs/client.md`, and the check that all public futures are `Send`.
 mod client_page;
 mod send;
+
+use flowstone_client::{Client, Error, Result};

@@ -6,9 +6,10 @@ mod taking;
 mod working;
 
 use flowstone_client::admin::{QueueDescription, QueueProgress};
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, Job, NewQueue, NewTopic, Record, Worker};
 use flowstone_test_support::{soon, until};
+
+use crate::testkit::TestBroker;
 
 const LOCK: &str = "share.record.lock.duration.ms";
 

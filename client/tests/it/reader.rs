@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, Cursor, ErrorCode, Fetched, NewTopic, Reader, Record};
 use flowstone_test_support::{soon, until_within};
+
+use crate::testkit::TestBroker;
 
 const START: Cursor = Cursor { offset: 0, leader_epoch: -1 };
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
     AlterTopic, Client, Compression, ConfigSource, ErrorCode, NewTopic, OffsetSpec, OnOutOfRange, Record, StartAt,
     StopAt,
@@ -12,6 +11,7 @@ use futures::StreamExt;
 
 use crate::support::proxy::Proxy;
 use crate::support::restartable;
+use crate::testkit::TestBroker;
 
 async fn topic(broker: &TestBroker, partitions: i32) -> Client {
     let client = broker.client().await.unwrap();

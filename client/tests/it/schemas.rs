@@ -6,10 +6,11 @@ use flowstone_client::schemas::{
     AlterSettings, CheckSchema, Compatibility, DeleteVersions, Format, GetSchema, GetVersion, Guid, LATEST,
     ListSubjects, LookUpSchema, Mode, Reference, RegisterSchema, Source,
 };
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, ErrorCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
+
+use crate::testkit::TestBroker;
 
 /// A message of the broker at which its connection is cut, once.
 type Lost = Arc<Mutex<Option<&'static [u8]>>>;

@@ -12,12 +12,13 @@ use flowstone_client::schemas::{
     Schemas, Source,
 };
 use flowstone_client::security::{AccessTest, Acl, Operation, PrincipalChange, QuotaKind, Resource};
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
     Admin, AlterClusterConfig, AlterQueue, AlterTopic, Client, Condition, Consumer, Cursor, Event, GroupConsumer, Keys,
     NewQueue, NewTopic, OffsetSpec, Position, Producer, Record, Result, Secret, Security, SeekQueue, StartAt,
     TransactionalProducer,
 };
+
+use crate::testkit::TestBroker;
 
 const SOON: Duration = Duration::from_secs(1);
 
@@ -210,6 +211,7 @@ fn cluster(admin: Admin) {
         admin.cluster_health_without(1).await?;
         admin.cluster_config().await?;
         admin.alter_cluster_config(AlterClusterConfig::new()).await?;
+        admin.feature_level().await?;
         admin.describe_upgrade().await?;
         admin.hold_upgrade().await?;
         admin.resume_upgrade().await?;

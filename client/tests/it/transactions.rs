@@ -5,7 +5,6 @@ use std::error::Error as _;
 use std::num::ParseIntError;
 use std::time::Duration;
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
     Client, Error, ErrorCode, ErrorKind, GroupConsumer, Isolation, NewTopic, Record, Result, StartAt, StopAt,
     Transaction, TransactionState, TransactionalBuilder, TransactionalProducer,
@@ -14,6 +13,7 @@ use flowstone_test_support::{soon, until};
 use futures::{FutureExt, StreamExt};
 
 use crate::support::proxy::Proxy;
+use crate::testkit::TestBroker;
 
 async fn start(partitions: i32) -> (TestBroker, Client) {
     let broker = TestBroker::with_config(&[("cluster.internal_partitions", "2")]).await.unwrap();

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, ClientBuilder, Error, NewTopic, OffsetSpec, Record, StartAt, WaitFor};
 use flowstone_test_support::{soon, until};
 use tokio::net::TcpSocket;
@@ -12,6 +11,7 @@ use tokio::net::TcpSocket;
 use crate::support::fake_broker::FakeBroker;
 use crate::support::fake_cluster::FakeCluster;
 use crate::support::proxy::Proxy;
+use crate::testkit::TestBroker;
 
 /// A timeout longer than any test runs, for calls that are expected to return without timing out.
 const NEVER: Duration = Duration::from_secs(3600);

@@ -3,7 +3,7 @@
 use crate::broker::{Broker, LOOK_INTERVAL};
 use crate::failure::{Failure, Outcome};
 use crate::network::{Network, Node};
-use flowstone_test_support::{Process, flowstone_binary};
+use flowstone_test_support::{LIGHT_SETTINGS, Process, flowstone_binary};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -25,8 +25,15 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Creates options for a cluster with this number of brokers. The brokers get the ids from 1 on.
+    /// Creates options for a cluster with this number of brokers. The brokers get the ids from 1 on, and the
+    /// [`LIGHT_SETTINGS`] of tests.
     pub fn new(brokers: i32) -> Setup {
+        let settings = LIGHT_SETTINGS.map(|(key, value)| format!("{key}={value}")).into();
+        Setup { settings, ..Setup::with_defaults(brokers) }
+    }
+
+    /// Like [`Self::new`], but the brokers keep their defaults.
+    pub fn with_defaults(brokers: i32) -> Setup {
         Setup { brokers, settings: Vec::new(), flowstone: None, folder: None }
     }
 

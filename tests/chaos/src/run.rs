@@ -68,7 +68,7 @@ impl Report {
 /// # Errors
 /// The cluster or the workload cannot be started.
 pub fn run(settings: &Settings, tell: &mut dyn FnMut(Duration, &str)) -> Outcome<Report> {
-    let mut cluster = Setup::new(settings.brokers).start()?;
+    let mut cluster = Setup::with_defaults(settings.brokers).start()?;
     let began = Instant::now();
     let length = format!("{}ms", settings.length.as_millis());
     let (partitions, rate) = (settings.partitions.to_string(), settings.rate.to_string());

@@ -26,6 +26,11 @@ pub use self::process::Process;
 /// Maximum time for a wait that names no limit of its own. After it, the test fails.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Settings that the tests' brokers get before a test's own, because they save processor time. With the default of 50
+/// partitions, a first group on three brokers creates 528 files instead of 88. The brokers of `flowstone dev`, of
+/// `TestBroker` and of the program `chaos` keep the defaults.
+pub const LIGHT_SETTINGS: [(&str, &str); 2] = [("cluster.internal_partitions", "2"), ("storage.busy_poll", "false")];
+
 /// Result of one check of a condition.
 pub trait Look {
     /// Value that the wait returns.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use flowstone_client::{Client, Secret, Security};
-use flowstone_test_support::{Process, until};
+use flowstone_test_support::{LIGHT_SETTINGS, Process, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -78,6 +78,7 @@ impl Broker {
 fn spawn(folder: &Path, settings: &[String]) -> Process {
     let mut command = program();
     command.current_dir(folder).env("NO_PROXY", "*").args(["broker", "--config", "broker.toml"]);
+    command.args(LIGHT_SETTINGS.map(|(key, value)| format!("--set={key}={value}")));
     command.args(settings.iter().flat_map(|setting| ["--set", setting]));
     Process::logged(command.stdin(Stdio::null()).stdout(Stdio::null())).expect("it starts")
 }

@@ -107,7 +107,7 @@ fn refused_topics_are_named_by_line_and_nothing_changes() {
 #[test]
 fn standby_is_told_of_missing_users_and_apply_leaves_its_copies_alone() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
+    let setup = |name: &str| Setup::new(&folder.path().join(name));
     let kafka = free_address();
     let (primary, standby) = (setup("primary").set(&format!("listen.kafka={kafka}")).start(), setup("standby").start());
     primary.run(&["user", "create", "shop"]).ok();

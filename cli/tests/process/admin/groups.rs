@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// partitions.
 fn start(partitions: &str) -> (TempDir, Daemon) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let broker = Setup::new(&folder.path().join("data")).set("cluster.internal_partitions=2").start();
+    let broker = Setup::new(&folder.path().join("data")).start();
     broker.run(&["topic", "create", "t", "-p", partitions]).ok();
     (folder, broker)
 }
@@ -343,7 +343,6 @@ fn hanging_transaction_is_listed_and_aborted() {
 fn member_paused_beyond_session_reverts_no_commit() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broker = Setup::new(&folder.path().join("data"))
-        .set("cluster.internal_partitions=2")
         .set("group.session_timeout_min=500 ms")
         .set("group.session_timeout=5 s")
         .start();

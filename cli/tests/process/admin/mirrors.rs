@@ -33,7 +33,7 @@ fn wait_for_sync(centre: &Daemon, mirror: &str) {
 #[test]
 fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
+    let setup = |name: &str| Setup::new(&folder.path().join(name));
     let (centre, kafka) = (setup("centre").start(), free_address().to_string());
     let file = |name: &str, topics: &str| {
         let path = folder.path().join(format!("{name}-mirror.toml"));
@@ -120,7 +120,7 @@ fn mistake_in_the_file_or_the_flags_is_named_before_anything_starts() {
 #[test]
 fn forced_promotion_keeps_a_topic_apart_that_the_groups_have_passed() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
+    let setup = |name: &str| Setup::new(&folder.path().join(name));
     let (centre, kafka) = (setup("centre").start(), free_address().to_string());
     let edge = setup("edge").set(&format!("listen.kafka={kafka}")).start();
     let file = folder.path().join("m.toml");
@@ -154,7 +154,7 @@ fn forced_promotion_keeps_a_topic_apart_that_the_groups_have_passed() {
 #[test]
 fn commands_say_what_a_mirror_lacks() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
+    let setup = |name: &str| Setup::new(&folder.path().join(name));
     let (centre, kafka) = (setup("centre").start(), free_address().to_string());
     let edge = setup("edge").set(&format!("listen.kafka={kafka}")).start();
     let path = folder.path().join("m.toml");
@@ -203,7 +203,7 @@ fn commands_say_what_a_mirror_lacks() {
 #[test]
 fn missed_deletion_fails_the_dry_promotion_and_is_repaired_beside_another_stop() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let setup = |name: &str| Setup::new(&folder.path().join(name)).set("cluster.internal_partitions=2");
+    let setup = |name: &str| Setup::new(&folder.path().join(name));
     let (centre, kafka) = (setup("centre").start(), free_address().to_string());
     let edge = setup("edge").set(&format!("listen.kafka={kafka}")).start();
     let file = folder.path().join("m.toml");

@@ -6,7 +6,7 @@ use crate::dev_cluster::until;
 #[test]
 fn group_is_shifted_over_gaps_and_records_are_sent_again_once() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let broker = Setup::new(&folder.path().join("data")).set("cluster.internal_partitions=2").start();
+    let broker = Setup::new(&folder.path().join("data")).start();
     let run = |line: &str| broker.run(&line.split(' ').collect::<Vec<_>>());
     run("topic create t copy").ok();
     // Of the first 100 records, compaction leaves offsets 0 and 99.

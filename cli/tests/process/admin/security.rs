@@ -53,7 +53,6 @@ impl Home {
             .fold(Setup::new(&self.path("data")), |setup, (key, file)| {
                 setup.set(&format!("tls.{key}={}", self.path(file).display()))
             })
-            .set("cluster.internal_partitions=2")
     }
 
     /// Starts a broker that enforces permissions, and creates two CLI profiles: `local` for its Unix socket, which

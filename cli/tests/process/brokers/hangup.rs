@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 fn start() -> (TempDir, Daemon) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let broker = Setup::new(&folder.path().join("data")).set("cluster.internal_partitions=2").start();
+    let broker = Setup::new(&folder.path().join("data")).start();
     broker.run(&["topic", "create", "t"]).ok();
     (folder, broker)
 }

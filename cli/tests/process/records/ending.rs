@@ -71,7 +71,6 @@ fn until_offset_beyond_all_partitions_waits() {
 fn group_reads_to_end_after_member_is_killed() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broker = Setup::new(&folder.path().join("data"))
-        .set("cluster.internal_partitions=2")
         .set("group.session_timeout_min=500 ms")
         .set("group.session_timeout=2 s")
         .start();

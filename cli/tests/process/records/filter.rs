@@ -6,7 +6,7 @@ use crate::running::flowstone;
 #[test]
 fn filter_prints_and_counts_only_matches_and_commits_the_rest() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let broker = Setup::new(&folder.path().join("data")).set("cluster.internal_partitions=2").start();
+    let broker = Setup::new(&folder.path().join("data")).start();
     broker.run(&["topic", "create", "t", "-p", "1"]).ok();
     broker.feed(&["produce", "t"], b"{\"n\":1}\n{\"n\":20}\nDeclined\nplain\n{\"n\":30}\n{\"n\":4}\n").ok();
     let consume = |more: &[&str]| broker.run(&[&["consume", "t"], more].concat());

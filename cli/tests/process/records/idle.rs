@@ -108,7 +108,7 @@ async fn hold_offset(server: &str, group: &str, id: &str) {
 #[test]
 fn open_transaction_of_group_is_named_until_timeout() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let broker = Setup::new(&folder.path().join("data")).set("cluster.internal_partitions=2").start();
+    let broker = Setup::new(&folder.path().join("data")).start();
     broker.run(&["topic", "create", "t"]).ok();
     broker.feed(&["produce", "t"], b"1\n").ok();
     broker.run(&["consume", "t", "-g", "g", "-e"]).ok();

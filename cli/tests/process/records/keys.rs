@@ -8,7 +8,7 @@ use serde_json::json;
 #[test]
 fn commands_of_keys_keep_bytes_conditions_and_exit_codes() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let broker = Setup::new(&folder.path().join("data")).set("cluster.internal_partitions=2").start();
+    let broker = Setup::new(&folder.path().join("data")).start();
     broker.run(&["topic", "create", "t", "-p", "1", "-c", "flowstone.key.index=true", "-c", "retention.ms=-1"]).ok();
     broker.run(&["topic", "create", "plain"]).ok();
     text_and_json_are_appended_whole(&broker);

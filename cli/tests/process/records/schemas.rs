@@ -16,7 +16,7 @@ const ORDERS: &str = "{\"total\":3,\"note\":null}\n{\"total\":9007199254740993,\
 #[test]
 fn json_is_encoded_decoded_and_filtered() {
     let (folder, http) = (tempfile::tempdir().expect("a temporary folder"), free_address());
-    let setup = Setup::new(&folder.path().join("data")).set("cluster.internal_partitions=2");
+    let setup = Setup::new(&folder.path().join("data"));
     let broker = setup.set(&format!("listen.http={http}")).start();
     let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
     let (run, feed) = (|line| broker.run(&words(line)), |line, input: &[u8]| broker.feed(&words(line), input));

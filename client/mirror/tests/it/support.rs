@@ -13,7 +13,6 @@ pub(crate) async fn places(brokers: i32, settings: &[(&str, &str)]) -> World {
     for id in 1..=brokers {
         world.set(id, "listen.client", &free_address());
         world.set(id, "listen.kafka", &free_address());
-        world.set(id, "cluster.internal_partitions", "2");
         for (key, value) in settings {
             world.set(id, key, value);
         }

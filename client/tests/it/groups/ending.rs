@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, ErrorCode, NewTopic, Position, WaitFor};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::groups_client::GroupsClient;
@@ -13,6 +12,7 @@ use futures::FutureExt;
 
 use super::{SETTINGS, batch, member, produce, read, settle, start};
 use crate::support::proxy::Proxy;
+use crate::testkit::TestBroker;
 
 /// Imitates an application whose `main` returns an error while its consumer group member has an unprocessed batch.
 fn failing_program(address: String) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {

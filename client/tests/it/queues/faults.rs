@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flowstone_client::queue::{Outcome, Settled};
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, NewTopic};
 use flowstone_test_support::{PATIENCE, soon, until};
 use flowstone_test_worlds::cluster::World;
 
 use super::{LOCK, create, described, next, put, seen};
 use crate::support::proxy::Proxy;
+use crate::testkit::TestBroker;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_of_three_leaders_are_found_and_keep_their_locks_when_leaders_change() {

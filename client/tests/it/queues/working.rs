@@ -12,7 +12,7 @@ use super::{LOCK, create, described, mail, next, progress, put, seen};
 
 #[tokio::test]
 async fn each_outcome_has_its_effect() {
-    let broker = flowstone_client::testkit::TestBroker::start().await.unwrap();
+    let broker = crate::testkit::TestBroker::start().await.unwrap();
     let client = broker.client().await.unwrap();
     client.admin().create_topic(NewTopic::new("dead")).await.unwrap();
     create(&client, NewTopic::new("jobs"), &[("errors.deadletterqueue.topic.name", "dead")]).await;

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use flowstone_client::security::{Acl, Operation, Resource};
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
     AlterClusterConfig, Client, ClientBuilder, Consumer, Error, ErrorCode, ErrorKind, Login, NewTopic, Producer,
     Record, Result, Secret, Tls,
@@ -13,6 +12,8 @@ use flowstone_client::{
 use flowstone_security::authority::{Authority, Issued, Validity};
 use flowstone_test_support::soon;
 use tempfile::TempDir;
+
+use crate::testkit::TestBroker;
 
 pub(crate) const PASSWORD: &str = "correct horse";
 /// A timeout so long that it never expires in a test. This rules out the timeout as the cause of any error that a test

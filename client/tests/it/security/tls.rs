@@ -1,6 +1,5 @@
 //! Tests TLS: errors caused by wrong settings, client certificates, and changes to TLS files.
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, ErrorCode, Login, Secret, Tls};
 use flowstone_security::authority::Validity;
 use flowstone_security::tls::{self, ClientCertificates, Identity};
@@ -9,6 +8,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::secured::{Files, PASSWORD, Secured, fails, patient};
+use crate::testkit::TestBroker;
 
 /// Starts a server that only makes TLS handshakes, with a certificate for `host`. Returns its address.
 async fn handshake_server(files: &Files, host: &str, validity: Validity) -> String {

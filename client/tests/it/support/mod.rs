@@ -4,8 +4,9 @@ pub(crate) mod fake_broker;
 pub(crate) mod fake_cluster;
 pub(crate) mod proxy;
 
-use flowstone_client::testkit::TestBroker;
 use flowstone_test_support::free_address;
+
+use crate::testkit::TestBroker;
 
 /// Starts a real broker on a reserved port, which no other test can take while the broker restarts.
 pub(crate) async fn restartable(settings: &[(&str, &str)]) -> TestBroker {

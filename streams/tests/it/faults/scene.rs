@@ -25,7 +25,7 @@ pub(super) struct Scene {
 
 /// Returns the options for brokers that start quickly, and pass assignments on quickly.
 pub(super) fn setup(brokers: i32) -> Setup {
-    let settings = ["cluster.internal_partitions=1", "storage.shards=1", "storage.busy_poll=false"];
+    let settings = ["cluster.internal_partitions=1", "storage.shards=1"];
     settings.into_iter().fold(Setup::new(brokers), Setup::set).set("group.heartbeat_interval=200ms")
 }
 

@@ -19,7 +19,7 @@ use flowstone_protocol::{
 };
 use flowstone_storage::feature_level;
 use flowstone_test_channels::lazy_channel;
-use flowstone_test_support::{until_within, within};
+use flowstone_test_support::{LIGHT_SETTINGS, until_within, within};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -131,9 +131,9 @@ impl World {
             ("storage.shards", "1".to_owned()),
             ("storage.flush_threads", "4".to_owned()),
         ];
-        for (key, value) in
-            fixed.iter().map(|(key, value)| (*key, value)).chain(place.sets.iter().map(|(k, v)| (k.as_str(), v)))
-        {
+        let fixed = fixed.iter().map(|(key, value)| (*key, value.as_str()));
+        let own = place.sets.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        for (key, value) in LIGHT_SETTINGS.into_iter().chain(fixed).chain(own) {
             config.set_key(key, value).expect("a valid key");
         }
         config

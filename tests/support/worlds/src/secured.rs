@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_broker::{Broker, Config, RunningBroker};
+use flowstone_broker::{Broker, RunningBroker};
 use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::pb::security_client::SecurityClient;
@@ -37,7 +37,7 @@ impl Secured {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let authority = Authority::create("Test CA", Validity::days(2)).expect("a CA");
         let issued = authority.broker(&["127.0.0.1", "localhost"], Validity::days(2)).expect("a certificate");
-        let mut config = Config::dev(dir.path().join("data"), 0);
+        let mut config = crate::single::config(&dir, &[]);
         for (key, text) in [
             ("tls.certificate", issued.certificate.as_str()),
             ("tls.key", issued.key.expose()),

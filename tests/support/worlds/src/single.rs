@@ -8,6 +8,7 @@ use flowstone_protocol::pb::log_client::LogClient;
 use flowstone_protocol::{
     Compression, Error, ErrorCode, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, pb, record,
 };
+use flowstone_test_support::LIGHT_SETTINGS;
 pub use flowstone_test_support::{PATIENCE, soon, until};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,7 +28,7 @@ pub struct World {
 
 pub fn config(dir: &TempDir, sets: &[(&str, &str)]) -> Config {
     let mut config = Config::dev(dir.path().join("data"), 0);
-    for (key, value) in sets {
+    for (key, value) in LIGHT_SETTINGS.iter().chain(sets) {
         config.set_key(key, value).expect("a valid key");
     }
     config
@@ -83,6 +84,11 @@ impl World {
             dir,
             sets,
         }
+    }
+
+    /// Returns the `HOST:PORT` of the broker's client listener.
+    pub fn address(&self) -> String {
+        self.broker.client_addr.to_string()
     }
 
     /// Shuts the broker down cleanly, and returns the directory with its data.
