@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Runs and times the steps of .ci/run, in the foreground or in the background. On exit, it stops the background jobs
-# and prints the time of each step, and of the ten slowest tests in the file $test_times.
+# and prints the time of each step, and of the ten costliest tests in the file $test_times.
 
 records=$(mktemp -d)
 : >"$records/times"
@@ -94,8 +94,8 @@ finish() {
     printf '\n   min:s  step\n'
     cat "$records/times"
     if [[ -e ${test_times:-} ]]; then
-        printf '\n       s  slowest tests\n'
-        head -n 10 "$test_times"
+        echo
+        head -n 11 "$test_times"
     fi
     rm -rf "$records"
 }

@@ -8,8 +8,8 @@ use flowstone_archive::backup::{self, Loaded};
 use flowstone_client::{Position, Record};
 use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicPartition, pb};
 
-use crate::support::{Fault, FaultyStore, TestArchive, backup, calls, client, cluster_id, create, status};
-use crate::world::{World, error_of, soon, until};
+use crate::archive::support::{Fault, FaultyStore, TestArchive, backup, calls, client, cluster_id, create, status};
+use crate::archive::world::{World, error_of, soon, until};
 
 async fn load(world: &World, store: &FaultyStore, number: u64) -> Loaded {
     let manifest = backup::manifest(store, cluster_id(world).parse().expect("an id"), Some(number)).await;

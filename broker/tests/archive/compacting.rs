@@ -3,8 +3,8 @@
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{Compression, RecordBatchBuilder, pb, record};
 
-use crate::support::{TIERED, TestArchive, backup, calls, cluster_id, create, offloaded};
-use crate::world::{Topic, World, present, soon, until};
+use crate::archive::support::{TIERED, TestArchive, backup, calls, cluster_id, create, offloaded};
+use crate::archive::world::{Topic, World, present, soon, until};
 
 /// Produces one batch, and returns the offset after it. A retry may write it twice.
 async fn write(world: &World, topic: &Topic, records: &[(&str, Option<&str>)]) -> i64 {

@@ -2,8 +2,8 @@
 
 use flowstone_protocol::{ErrorCode, pb};
 
-use crate::support::{Fault, FaultyStore, TIERED, TestArchive, calls, create, enable, offloaded, status};
-use crate::world::{World, error_of, until};
+use crate::archive::support::{Fault, FaultyStore, TIERED, TestArchive, calls, create, enable, offloaded, status};
+use crate::archive::world::{World, error_of, until};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: waits for real timeouts, or writes much"]

@@ -7,11 +7,11 @@ use flowstone_client::archive::{Archive, RestoreCluster, RestoreTopic, VerifyBac
 use flowstone_protocol::{ErrorCode, TopicId, pb};
 use flowstone_test_worlds::single::get;
 
-use crate::support::{
+use crate::archive::support::{
     Fault, FaultyStore, TIERED, TestArchive, backup, calls, client, cluster_id, configure, create, enable, offloaded,
     status,
 };
-use crate::world::{World, until};
+use crate::archive::world::{World, until};
 
 async fn admin(world: &World) -> Archive {
     client(world).await.archive()

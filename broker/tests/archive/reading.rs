@@ -16,8 +16,8 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::support::{FaultyStore, TestArchive, enable};
-use crate::world::{Client, Topic, World, soon, until};
+use crate::archive::support::{FaultyStore, TestArchive, enable};
+use crate::archive::world::{Client, Topic, World, soon, until};
 
 /// Settings of a topic that uploads and offloads its segments as soon as they are full.
 const SMALL_SEGMENTS: [(&str, &str); 2] = [("segment.bytes", "65536"), ("local.retention.bytes", "1")];

@@ -12,8 +12,8 @@ use std::time::Duration;
 use flowstone_client::archive::{Restore, RestoreCluster};
 use flowstone_client::{Client, ConsumerRecord, ErrorCode, Record, StopAt};
 
-use crate::support::client;
-use crate::world::{World, soon};
+use crate::archive::support::client;
+use crate::archive::world::{World, soon};
 
 async fn restore(world: &World, request: RestoreCluster) -> flowstone_client::Result<Restore> {
     let archive = client(world).await.archive();

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 pub(crate) use self::faulty::{Fault, FaultyStore};
-use crate::world::{Topic, World, error_of, soon, until};
+use crate::archive::world::{Topic, World, error_of, soon, until};
 
 /// Settings of a topic whose records are uploaded and offloaded within seconds.
 pub(crate) const TIERED: [(&str, &str); 2] = [("segment.ms", "1000"), ("local.retention.ms", "1")];
@@ -88,7 +88,7 @@ pub(crate) fn calls(world: &World) -> ArchiveClient<Channel> {
 /// Returns a client of the client crate, which knows all running brokers.
 pub(crate) async fn client(world: &World) -> Client {
     let servers: Vec<_> = world.running.values().map(|broker| broker.client_addr.to_string()).collect();
-    let builder = Client::builder(servers.join(",")).request_timeout(crate::world::PATIENCE);
+    let builder = Client::builder(servers.join(",")).request_timeout(crate::archive::world::PATIENCE);
     builder.connect().await.expect("a broker answers")
 }
 

@@ -8,8 +8,8 @@ use flowstone_archive::{Store, names};
 use flowstone_protocol::{ClusterId, Error, Timestamp, TopicId, TopicPartition, pb};
 use flowstone_storage::ObjectName;
 
-use crate::support::{Fault, TestArchive, backup, calls, cluster_id, configure, create, status};
-use crate::world::{World, error_of, present, soon, until};
+use crate::archive::support::{Fault, TestArchive, backup, calls, cluster_id, configure, create, status};
+use crate::archive::world::{World, error_of, present, soon, until};
 
 /// Settings with which backups expire at once, and garbage lasts two seconds.
 const HASTY: [(&str, &str); 2] = [("backup.retention", "0s"), ("archive.sweep_interval", "1s")];
@@ -226,7 +226,7 @@ async fn hold_protects_a_restored_cluster_which_later_adopts_and_empties_the_old
     only(&archive, &format!("{old_id}/objects/"), &held).await;
     assert_eq!(sweeps(&new, 3).await.sweep_error, "");
     let restored = new.described(1, "events").await;
-    let topic = crate::world::Topic { name: restored.name, id: restored.topic_id };
+    let topic = crate::archive::world::Topic { name: restored.name, id: restored.topic_id };
     assert_eq!(new.values(&topic, 0).await, ["first"]);
 
     new.any().delete("events").await.expect("deleted");

@@ -1,7 +1,7 @@
 //! Uploads while the store fails, and while leaders change.
 
-use crate::support::{Fault, TIERED, TestArchive, backup, create, offloaded, status};
-use crate::world::until;
+use crate::archive::support::{Fault, TIERED, TestArchive, backup, create, offloaded, status};
+use crate::archive::world::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_stay_local_while_store_fails_and_deposed_leader_proposes_no_object() {

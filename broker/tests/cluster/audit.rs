@@ -6,8 +6,8 @@ use flowstone_protocol::pb;
 use flowstone_protocol::pb::security_client::SecurityClient;
 use serde_json::Value;
 
-use crate::secured::{change_of, local_channel};
-use crate::world::{Topic, World, until};
+use crate::cluster::secured::{change_of, local_channel};
+use crate::cluster::world::{Topic, World, until};
 
 /// Creates one user through each running broker, and waits until the topic `__audit` has an event for each creation.
 /// Each user is named `<round>-<broker id>`.

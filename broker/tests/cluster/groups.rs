@@ -14,7 +14,7 @@ use flowstone_test_channels::lazy_channel;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::world::*;
+use crate::cluster::world::*;
 
 const GROUP: &str = "readers";
 const PARTITIONS: i32 = 6;

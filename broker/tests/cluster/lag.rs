@@ -7,7 +7,7 @@ use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::*;
+use crate::cluster::world::*;
 
 const GROUP: &str = "readers";
 const PARTITIONS: i32 = 6;

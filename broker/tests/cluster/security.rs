@@ -8,8 +8,8 @@ use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_channels::lazy_channel;
 use tonic::transport::Channel;
 
-use crate::secured::{PASSWORD, allow, change_of, local_channel, login, user_with_password, with_token};
-use crate::world::{World, error_of, until};
+use crate::cluster::secured::{PASSWORD, allow, change_of, local_channel, login, user_with_password, with_token};
+use crate::cluster::world::{World, error_of, until};
 
 fn channel(world: &World, id: i32) -> Channel {
     lazy_channel(world.running[&id].client_addr)

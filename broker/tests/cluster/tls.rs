@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::world::{Topic, World, soon, until};
+use crate::cluster::world::{Topic, World, soon, until};
 
 fn authority(name: &str) -> Authority {
     Authority::create(name, Validity::days(2)).expect("a CA")

@@ -8,9 +8,9 @@ use flowstone_kafka::messages::*;
 use flowstone_protocol::pb::{self, AclOperation, ResourceType};
 use flowstone_security::scram::Hash;
 
-use crate::client::{Client, start};
-use crate::secured::allow;
-use crate::secured_client::{ROOT, start_secured};
+use crate::kafka::client::{Client, start};
+use crate::kafka::secured::allow;
+use crate::kafka::secured_client::{ROOT, start_secured};
 
 // Numbers of Kafka's protocol.
 const ANY: i8 = 1;

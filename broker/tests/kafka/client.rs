@@ -9,8 +9,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-use crate::cluster;
-use crate::world::{Topic, World, soon};
+use crate::kafka::cluster;
+use crate::kafka::world::{Topic, World, soon};
 
 /// Settings of every broker in these tests. The internal topics get only a few partitions, so that the coordinators
 /// start quickly.

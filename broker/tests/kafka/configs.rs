@@ -6,9 +6,9 @@ mod sizes;
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 
-use crate::client::{Client, start};
-use crate::topics::{configured, create};
-use crate::world::batch;
+use crate::kafka::client::{Client, start};
+use crate::kafka::topics::{configured, create};
+use crate::kafka::world::batch;
 
 /// A resource that has settings, such as a topic or a broker: Kafka's number for its type, and its name.
 type Resource = (i8, &'static str);
@@ -161,7 +161,7 @@ async fn incremental_changes_keep_other_settings_and_replacement_resets_them() {
 
     assert_eq!(replace(client, ORDERS, &[("max.message.bytes", "100")]).await, Code::NONE);
     assert_eq!(settings(client, ORDERS, FROM_TOPIC).await, ["max.message.bytes=100"]);
-    crate::world::until("the new limit", async || {
+    crate::kafka::world::until("the new limit", async || {
         let refused = world.produce(&topic, 0, batch(&[&"x".repeat(100)])).await.err();
         refused.filter(|error| error.code == flowstone_protocol::ErrorCode::BatchTooLarge)
     })

@@ -8,8 +8,8 @@ use flowstone_protocol::pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{Client, encoded, produce_request, start};
-use crate::world::{World, batch, get, soon, until};
+use crate::kafka::client::{Client, encoded, produce_request, start};
+use crate::kafka::world::{World, batch, get, soon, until};
 
 const CLOSED: &str = "flowstone_kafka_connections_closed_total";
 

@@ -16,11 +16,11 @@ use flowstone_protocol::batch::{split_batches, verify_crc};
 use flowstone_protocol::{Compression, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, pb};
 use uuid::Uuid;
 
-use crate::client::{Client, prepare_cluster, produce_request, start, topic_id};
-use crate::cluster;
-use crate::list_offsets::{EARLIEST, LATEST, list, list_request, trim, two_epochs};
-use crate::produce::produce;
-use crate::world::{World, batch, batch_at, build, get, next_offset, now, records, until};
+use crate::kafka::client::{Client, prepare_cluster, produce_request, start, topic_id};
+use crate::kafka::cluster;
+use crate::kafka::list_offsets::{EARLIEST, LATEST, list, list_request, trim, two_epochs};
+use crate::kafka::produce::produce;
+use crate::kafka::world::{World, batch, batch_at, build, get, next_offset, now, records, until};
 
 /// Last `Fetch` version that identifies topics by name instead of by id.
 const VERSION: i16 = 12;

@@ -9,12 +9,12 @@ use flowstone_protocol::pb;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use uuid::Uuid;
 
-use crate::client::{Client, prepare_cluster, start, topic_id};
-use crate::membership::{
+use crate::kafka::client::{Client, prepare_cluster, start, topic_id};
+use crate::kafka::membership::{
     GROUP, coordinator, coordinator_in, heartbeat, heartbeat_gets, join, owning, polling, started, subscribing, sync,
     targets_are_set,
 };
-use crate::world::{batch, channel, error_of, get, until};
+use crate::kafka::world::{batch, channel, error_of, get, until};
 
 /// Member id and generation that a client sends if it is not a member of the consumer group.
 const OUTSIDER: (&str, i32) = ("", -1);

@@ -7,8 +7,8 @@ use flowstone_kafka::messages::{
 use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::{Compression, RecordBatchBuilder, Timestamp, pb};
 
-use crate::client::{Client, start};
-use crate::world::{World, batch, batch_at, now, until};
+use crate::kafka::client::{Client, start};
+use crate::kafka::world::{World, batch, batch_at, now, until};
 
 pub(crate) const LATEST: i64 = -1;
 pub(crate) const EARLIEST: i64 = -2;

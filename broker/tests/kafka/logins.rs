@@ -13,11 +13,13 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::client::{Client, encoded, produce_request, start};
-use crate::membership::{coordinator, join};
-use crate::secured::{PASSWORD, Secured, allow};
-use crate::secured_client::{ROOT, create_topic, fetch_request, metadata_request, metric_becomes, start_secured};
-use crate::world::{batch, now, records, until};
+use crate::kafka::client::{Client, encoded, produce_request, start};
+use crate::kafka::membership::{coordinator, join};
+use crate::kafka::secured::{PASSWORD, Secured, allow};
+use crate::kafka::secured_client::{
+    ROOT, create_topic, fetch_request, metadata_request, metric_becomes, start_secured,
+};
+use crate::kafka::world::{batch, now, records, until};
 
 const CLOSED: &str = "flowstone_kafka_connections_closed_total";
 const DENIED: Code = Code::TOPIC_AUTHORIZATION_FAILED;

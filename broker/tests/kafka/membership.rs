@@ -10,9 +10,9 @@ use flowstone_kafka::messages::{
     LeaveGroupMember, LeaveGroupRequest, SyncGroupRequest, SyncGroupRequestAssignment, TopicIdPartitions,
 };
 
-use crate::client::{Client, keys_of_all_coordinators, prepare_cluster, start, topic_id};
-use crate::cluster;
-use crate::world::{Topic, World, until};
+use crate::kafka::client::{Client, keys_of_all_coordinators, prepare_cluster, start, topic_id};
+use crate::kafka::cluster;
+use crate::kafka::world::{Topic, World, until};
 
 pub(crate) const GROUP: &str = "readers";
 

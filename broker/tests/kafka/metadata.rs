@@ -8,8 +8,8 @@ use flowstone_kafka::{ApiKey, ErrorCode};
 use futures::FutureExt;
 use tokio::io::AsyncReadExt;
 
-use crate::client::{Client, prepare_cluster, start, start_cluster};
-use crate::world::{World, batch, until};
+use crate::kafka::client::{Client, prepare_cluster, start, start_cluster};
+use crate::kafka::world::{World, batch, until};
 
 fn about(names: &[&str]) -> MetadataRequest {
     let topic = |name: &&str| MetadataRequestTopic { name: Some((*name).into()), ..MetadataRequestTopic::default() };

@@ -12,11 +12,11 @@ use flowstone_protocol::pb::AclOperation::{
 use flowstone_protocol::pb::ResourceType::{self, Cluster, Group, Topic, TransactionalId};
 use uuid::Uuid;
 
-use crate::client::{Client, encoded, produce_request};
-use crate::secured::{PASSWORD, Secured, allow};
-use crate::secured_client::{ROOT, create_topic, fetch_request, metadata_request, start_secured};
-use crate::transactions::settled;
-use crate::world::{batch, until};
+use crate::kafka::client::{Client, encoded, produce_request};
+use crate::kafka::secured::{PASSWORD, Secured, allow};
+use crate::kafka::secured_client::{ROOT, create_topic, fetch_request, metadata_request, start_secured};
+use crate::kafka::transactions::settled;
+use crate::kafka::world::{batch, until};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";

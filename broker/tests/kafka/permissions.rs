@@ -7,12 +7,14 @@ use flowstone_protocol::pb;
 use flowstone_protocol::pb::AclOperation::{Create, Describe, Read, Write};
 use flowstone_protocol::pb::ResourceType::{Cluster, Group, Topic, TransactionalId};
 
-use crate::client::{Client, produce_request};
-use crate::secured::{Secured, allow};
-use crate::secured_client::{ROOT, create_topic, fetch_request, metadata_request, metric_becomes, start_secured};
-use crate::topics::{counted, create};
-use crate::transactions::settled;
-use crate::world::{batch, until};
+use crate::kafka::client::{Client, produce_request};
+use crate::kafka::secured::{Secured, allow};
+use crate::kafka::secured_client::{
+    ROOT, create_topic, fetch_request, metadata_request, metric_becomes, start_secured,
+};
+use crate::kafka::topics::{counted, create};
+use crate::kafka::transactions::settled;
+use crate::kafka::world::{batch, until};
 
 const DENIED: Code = Code::TOPIC_AUTHORIZATION_FAILED;
 /// Two names, each used for a topic, a group and a transactional id. The user `ada` may describe the resources with the

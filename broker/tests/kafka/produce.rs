@@ -9,9 +9,9 @@ use flowstone_protocol::{
     TimestampType,
 };
 
-use crate::client::{Client, produce_request, start, topic_id};
-use crate::fetch::read;
-use crate::world::{batch, batch_at, build, now, sequenced, until};
+use crate::kafka::client::{Client, produce_request, start, topic_id};
+use crate::kafka::fetch::read;
+use crate::kafka::world::{batch, batch_at, build, now, sequenced, until};
 
 // Positions of fields in the header of a batch.
 const MAGIC_AT: usize = 16;

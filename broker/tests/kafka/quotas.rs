@@ -8,10 +8,10 @@ use flowstone_protocol::pb::{self, AclOperation, ResourceType};
 use flowstone_security::{Secret, plain};
 use tokio::io::AsyncReadExt;
 
-use crate::client::{Client, encoded, produce_request};
-use crate::secured::{PASSWORD, Secured, allow};
-use crate::secured_client::{ROOT, create_topic, fetch_request, start_secured};
-use crate::world::{batch, until};
+use crate::kafka::client::{Client, encoded, produce_request};
+use crate::kafka::secured::{PASSWORD, Secured, allow};
+use crate::kafka::secured_client::{ROOT, create_topic, fetch_request, start_secured};
+use crate::kafka::world::{batch, until};
 
 /// Starts a broker with the topic `orders`, which all users may use. Sets the quota `key` to `value` for each of the
 /// users `ada` and `bob`.

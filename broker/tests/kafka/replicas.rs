@@ -3,10 +3,10 @@
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 
-use crate::client::{Client, prepare_cluster, start};
-use crate::cluster::{Topic, World, until};
-use crate::topics::{assigned, create, delete, grow, metadata, replicas};
-use crate::world::{batch, get};
+use crate::kafka::client::{Client, prepare_cluster, start};
+use crate::kafka::cluster::{Topic, World, until};
+use crate::kafka::topics::{assigned, create, delete, grow, metadata, replicas};
+use crate::kafka::world::{batch, get};
 
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
@@ -174,7 +174,7 @@ async fn log_dir_lists_the_sizes_of_the_wanted_replicas() {
     let topic = world.create("orders", 2).await;
     world.produce(&topic, 1, batch(&[&"x".repeat(50_000)])).await.expect("written");
     let client = &mut Client::of(&world).await;
-    let directory = crate::world::until("measured sizes", async || {
+    let directory = crate::kafka::world::until("measured sizes", async || {
         let directory = client.call(5, &DescribeLogDirsRequest { topics: None }).await.results.remove(0);
         (directory.total_bytes > 0 && directory.topics[0].partitions[1].partition_size > 50_000).then_some(directory)
     })

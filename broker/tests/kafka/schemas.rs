@@ -3,10 +3,10 @@
 use flowstone_client::schemas::{Format, RegisterSchema, Source};
 use flowstone_kafka::ErrorCode;
 
-use crate::client::{Client, produce_request, start};
-use crate::produce::produce;
-use crate::topics::{configured, create};
-use crate::world::{PATIENCE, sequenced};
+use crate::kafka::client::{Client, produce_request, start};
+use crate::kafka::produce::produce;
+use crate::kafka::topics::{configured, create};
+use crate::kafka::world::{PATIENCE, sequenced};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refusal_names_each_bad_record_and_the_producer_goes_on() {

@@ -12,9 +12,9 @@ use flowstone_security::{Secret, plain};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use uuid::Uuid;
 
-use crate::client::{Client, SETTINGS};
-use crate::secured::{Secured, change_of, connect_tls};
-use crate::world::{soon, until};
+use crate::kafka::client::{Client, SETTINGS};
+use crate::kafka::secured::{Secured, change_of, connect_tls};
+use crate::kafka::world::{soon, until};
 
 /// User name of the administrator on each broker that [`start_secured`] starts. This user logs in with a certificate
 /// and has no password.

@@ -16,10 +16,10 @@ use flowstone_protocol::pb::queues_client::QueuesClient;
 use tonic::transport::Channel;
 use uuid::Uuid;
 
-use crate::client::{Client, produce_request, topic_id};
-use crate::membership::{self, GROUP};
-use crate::transactions::settled;
-use crate::world::{World, batch, channel, records, until};
+use crate::kafka::client::{Client, produce_request, topic_id};
+use crate::kafka::membership::{self, GROUP};
+use crate::kafka::transactions::settled;
+use crate::kafka::world::{World, batch, channel, records, until};
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;

@@ -6,8 +6,8 @@ use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 use uuid::Uuid;
 
-use crate::client::{Client, start, start_cluster, topic_id};
-use crate::world::{Start, batch};
+use crate::kafka::client::{Client, start, start_cluster, topic_id};
+use crate::kafka::world::{Start, batch};
 
 pub(crate) fn counted(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {
     CreatableTopic { name: name.into(), num_partitions, replication_factor, ..Default::default() }
@@ -165,7 +165,7 @@ async fn number_of_partitions_can_only_grow() {
     assert_eq!(grow(client, "missing", 4, &[]).await, Code::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(grow(client, "orders", 4, &[]).await, Code::NONE);
     assert_eq!(metadata(client, "orders").await.partitions[3].leader_id, 1);
-    crate::world::until("a write", async || world.produce(&topic, 3, batch(&["a"])).await.ok()).await;
+    crate::kafka::world::until("a write", async || world.produce(&topic, 3, batch(&["a"])).await.ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,8 +10,8 @@ use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::decode_marker;
 use flowstone_protocol::{Compression, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence};
 
-use crate::client::{Client, keys_of_all_coordinators, prepare_cluster, produce_request, start};
-use crate::world::{World, batch, build, now, sequenced, until};
+use crate::kafka::client::{Client, keys_of_all_coordinators, prepare_cluster, produce_request, start};
+use crate::kafka::world::{World, batch, build, now, sequenced, until};
 
 const ID: &str = "payments";
 const TOPIC: &str = "orders";

@@ -6,8 +6,8 @@ use flowstone_protocol::pb::key_request::{Append, Call, Get};
 use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_test_worlds::secured::{Secured, allow};
 
-use crate::support::INDEX;
-use crate::world::{soon, until};
+use crate::keys::support::INDEX;
+use crate::keys::world::{soon, until};
 
 /// Bytes per second of the quotas. The value of the test is twice as large.
 const RATE: u64 = 50_000;

@@ -4,8 +4,8 @@ use flowstone_client::archive::RestoreTopic;
 use flowstone_client::{Client, ErrorCode, Event, NewTopic, Record};
 use tempfile::TempDir;
 
-use crate::support::*;
-use crate::world::{World, soon, until};
+use crate::keys::support::*;
+use crate::keys::world::{World, soon, until};
 
 async fn with_archive(brokers: i32) -> (TempDir, World, Client) {
     let archive = tempfile::tempdir().expect("a temporary folder");

@@ -7,8 +7,8 @@ use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_protocol::{Error, pb};
 use flowstone_test_channels::lazy_channel;
 
-use crate::support::*;
-use crate::world::soon;
+use crate::keys::support::*;
+use crate::keys::world::soon;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_appends_are_refused_and_store_nothing() {

@@ -4,8 +4,8 @@ use flowstone_client::keys::{HistoryPage, append_id};
 use flowstone_client::{Client, Condition, ErrorCode, Event, Record, Version};
 use flowstone_protocol::murmur2::partition_for_key;
 
-use crate::support::*;
-use crate::world::until;
+use crate::keys::support::*;
+use crate::keys::world::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn append_is_stored_only_while_its_version_holds() {

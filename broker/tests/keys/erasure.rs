@@ -10,8 +10,8 @@ use flowstone_protocol::pb::admin_client::AdminClient;
 use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_test_worlds::secured::{Secured, allow};
 
-use crate::support::*;
-use crate::world::{World, soon, until};
+use crate::keys::support::*;
+use crate::keys::world::{World, soon, until};
 
 const ADA: &str = "ada@example.org";
 const SECRET: &str = "the secret of Ada";
@@ -119,7 +119,7 @@ async fn key_leaves_every_replica_and_the_journal_while_other_keys_lose_nothing(
     assert!(!files_with(&world.places[&down].dir, SECRET).is_empty());
 
     world.start(down).await;
-    let client = crate::support::client(&world).await;
+    let client = crate::keys::support::client(&world).await;
     let (events, newest) = (client.keys("events"), client.keys("newest"));
     let (erasure, _) = tokio::join!(done(&events), done(&newest));
     assert_eq!((erasure.replicas.len(), erasure.tombstone), (3, ErasureState::Pending));
@@ -233,7 +233,7 @@ async fn misplaced_records_and_the_tombstone_go_too_and_unfit_topics_are_refused
 
     world.kill(1).await;
     world.start(1).await;
-    let keys = crate::support::client(&world).await.keys("events");
+    let keys = crate::keys::support::client(&world).await.keys("events");
     assert_eq!(values(&keys, ADA).await, Vec::<String>::new());
     erasure_where(&keys, "the tombstone's end", |erasure| erasure.tombstone == ErasureState::Done).await;
     assert_eq!(on_disks(&world, ADA), Vec::<PathBuf>::new());

@@ -6,8 +6,8 @@ use flowstone_protocol::pb;
 use flowstone_protocol::pb::keys_client::KeysClient;
 use flowstone_test_channels::lazy_channel;
 
-use crate::support::*;
-use crate::world::until;
+use crate::keys::support::*;
+use crate::keys::world::until;
 
 const SETTING: &str = "flowstone.key.partitioner";
 
@@ -82,7 +82,7 @@ async fn no_key_is_absent_and_no_history_complete_while_its_records_may_lie_on_a
     assert_eq!(value(&accounts, absent).await, None);
     world.stop(own).await;
     world.start(own).await;
-    let accounts = crate::support::client(&world).await.keys("accounts");
+    let accounts = crate::keys::support::client(&world).await.keys("accounts");
     let history = accounts.history(absent).await.expect("an answer");
     assert_eq!(history.doubt().map(|doubt| doubt.code()), Some(ErrorCode::IndexNotReady));
     let brief = accounts.clone().timeout(BRIEFLY / 4);

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use flowstone_client::{Condition, ErrorCode, Event, Keys, Record};
 
-use crate::support::*;
-use crate::world::{World, until};
+use crate::keys::support::*;
+use crate::keys::world::{World, until};
 
 /// Starts the only broker again, and returns its topic `t`.
 async fn start(world: &mut World) -> Keys {

@@ -8,7 +8,7 @@ use flowstone_client::keys::IndexStatus;
 use flowstone_client::{AlterTopic, Client, Condition, ErrorCode, Event, Keys, NewTopic, Record, Version};
 use flowstone_test_worlds::single::get;
 
-use crate::world::{PATIENCE, World, soon, until};
+use crate::keys::world::{PATIENCE, World, soon, until};
 
 pub(crate) const INDEX: &str = "flowstone.key.index";
 /// Time limit of calls that are expected to fail after waiting. It allows for one of the broker's waits for the index.

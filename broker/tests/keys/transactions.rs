@@ -2,7 +2,7 @@
 
 use flowstone_client::{Condition, ErrorCode, Event, Record};
 
-use crate::support::*;
+use crate::keys::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn open_transaction_hides_later_records_and_holds_conditions_on_their_keys() {

@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::support::*;
-use crate::world::{World, soon, until};
+use crate::keys::support::*;
+use crate::keys::world::{World, soon, until};
 
 /// Has 100 writers append to `key` with one version. Returns the value of the one that succeeded.
 async fn race(keys: &Keys, key: &str) -> String {
@@ -129,7 +129,8 @@ async fn append_whose_answer_is_lost_is_stored_once_and_gets_no_conflict() {
     let world: World = cluster(1, &[("advertise.client", &address)]).await;
     let (is_mute, mut proxy) = (watch::Sender::new(false), JoinSet::new());
     proxy.spawn(forward(listener, world.running[&1].client_addr, is_mute.subscribe()));
-    let client = Client::builder(address).request_timeout(crate::world::PATIENCE).connect().await.expect("connected");
+    let client =
+        Client::builder(address).request_timeout(crate::keys::world::PATIENCE).connect().await.expect("connected");
     let keys = create(&client, indexed("accounts", 1)).await;
     let version = put(&keys, "ada", "opened").await;
 

@@ -8,8 +8,8 @@ use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::secured::{Secured, allow};
 
-use crate::support::*;
-use crate::world::{self, Client, batch, until};
+use crate::queues::support::*;
+use crate::queues::world::{self, Client, batch, until};
 
 /// Starts a broker with the queue `mail`, on which all users may work. Returns it with a way to its topic.
 async fn secured_mail() -> (Secured, Client, world::Topic) {

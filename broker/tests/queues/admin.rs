@@ -7,11 +7,11 @@ mod seeking;
 use flowstone_client::{ErrorCode as ClientCode, Position};
 use flowstone_protocol::{Compression, Error, ErrorCode, RecordBatchBuilder, Timestamp, pb};
 
-use crate::support::{
+use crate::queues::support::{
     DEAD_LETTERS, LOCK, ORDERED, Worker, assert_refused, calls, client, cluster, create_queue, create_topic,
     delete_queue, described, entries, first_partition, mail, put, put_batch, values,
 };
-use crate::world::{World, error_of, present, soon, until};
+use crate::queues::world::{World, error_of, present, soon, until};
 
 const STARTS_AT: &str = "share.auto.offset.reset";
 

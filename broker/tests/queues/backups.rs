@@ -6,10 +6,10 @@ use flowstone_client::archive::{RestoreCluster, RestoreTopic};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::archive_client::ArchiveClient;
 
-use crate::support::{
+use crate::queues::support::{
     LOCK, Worker, channel, client, cluster, create_queue, create_topic, described, first_partition, put, values,
 };
-use crate::world::{Topic, World, soon, until};
+use crate::queues::world::{Topic, World, soon, until};
 
 async fn with_archive(archive: &Path) -> World {
     cluster(1, &[("archive.url", &archive.to_string_lossy())]).await

@@ -4,7 +4,7 @@ use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::single;
 
-use crate::support::*;
+use crate::queues::support::*;
 
 #[tokio::test]
 async fn wrong_first_or_later_request_ends_the_stream() {

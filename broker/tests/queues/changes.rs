@@ -4,8 +4,8 @@ use flowstone_client::Record;
 use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{ErrorCode, pb};
 
-use crate::support::*;
-use crate::world::{World, batch, until};
+use crate::queues::support::*;
+use crate::queues::world::{World, batch, until};
 
 fn change() -> pb::AlterQueueRequest {
     pb::AlterQueueRequest { name: "mail".into(), ..Default::default() }

@@ -4,8 +4,8 @@ use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{ErrorCode, Record};
 use flowstone_test_worlds::single::{batch_at, now};
 
-use crate::support::*;
-use crate::world::{World, batch, until};
+use crate::queues::support::*;
+use crate::queues::world::{World, batch, until};
 
 fn text(bytes: Option<&[u8]>) -> Option<&str> {
     bytes.map(|bytes| str::from_utf8(bytes).expect("text"))

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{ErrorCode, pb};
 
-use crate::support::*;
-use crate::world::{World, until};
+use crate::queues::support::*;
+use crate::queues::world::{World, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_and_accepts_outlive_a_moved_and_a_killed_leader() {

@@ -8,8 +8,8 @@ use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{Compression, ErrorCode, RecordBatchBuilder, pb};
 use flowstone_test_worlds::single::{build, now};
 
-use crate::support::*;
-use crate::world::{World, batch, until};
+use crate::queues::support::*;
+use crate::queues::world::{World, batch, until};
 
 #[tokio::test]
 async fn worker_above_the_limit_is_refused_until_another_leaves() {
@@ -43,7 +43,10 @@ async fn small_cache_delivers_many_partitions_and_batches_larger_than_itself() {
         }
         seen.len()
     };
-    assert_eq!(crate::world::soon("all records", async { tokio::join!(work("mail"), work("post")) }).await, (600, 600));
+    assert_eq!(
+        crate::queues::world::soon("all records", async { tokio::join!(work("mail"), work("post")) }).await,
+        (600, 600)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,10 +6,10 @@ use flowstone_protocol::pb::{self, JobOutcome};
 use flowstone_protocol::{Compression, RecordBatchBuilder, Timestamp};
 use flowstone_test_worlds::single::get;
 
-use crate::support::{
+use crate::queues::support::{
     DEAD_LETTERS, Worker, alter_queue, cluster, create_queue, create_topic, delete_queue, mail, metric, put, put_batch,
 };
-use crate::world::{World, present, until};
+use crate::queues::world::{World, present, until};
 
 /// Waits until a broker's series of the metric `flowstone_queue_` + `part` add up to `wanted`.
 async fn shows(world: &World, broker: i32, part: &[&str], wanted: u64) {

@@ -1,9 +1,5 @@
 //! Queues on offloaded, frozen and mirrored topics, and what their entries do to plain readers.
 
-#[path = "../archive/support/faulty.rs"]
-#[allow(dead_code, reason = "the tests of the archive use the rest")]
-mod faulty;
-
 use std::sync::Arc;
 
 use flowstone_client::{OffsetSpec, Position};
@@ -12,9 +8,9 @@ use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::single::now;
 
-use self::faulty::{Fault, FaultyStore};
-use crate::support::*;
-use crate::world::{World, batch, soon, until};
+use crate::archive::support::{Fault, FaultyStore};
+use crate::queues::support::*;
+use crate::queues::world::{World, batch, soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offloaded_records_are_delivered_and_a_hanging_archive_holds_no_other_partition_up() {

@@ -2,8 +2,8 @@
 
 use flowstone_protocol::pb::JobOutcome;
 
-use crate::support::*;
-use crate::world::{World, until};
+use crate::queues::support::*;
+use crate::queues::world::{World, until};
 
 async fn trim_all(world: &World) {
     client(world).await.admin().trim_to_end("jobs", 0).await.expect("trimmed");

@@ -16,7 +16,7 @@ use flowstone_test_worlds::single::get;
 use tonic::transport::Channel;
 
 pub(crate) use self::worker::{Worker, settle_jobs, values};
-use crate::world::{PATIENCE, Topic, World, batch, error_of, present, soon, until};
+use crate::queues::world::{PATIENCE, Topic, World, batch, error_of, present, soon, until};
 
 pub(crate) const LOCK: &str = "share.record.lock.duration.ms";
 pub(crate) const ATTEMPTS: &str = "share.delivery.count.limit";

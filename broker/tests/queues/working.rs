@@ -7,7 +7,7 @@ use flowstone_protocol::pb::JobOutcome;
 use flowstone_protocol::{Compression, RecordBatchBuilder, pb};
 use flowstone_test_worlds::single::{build, now};
 
-use crate::support::*;
+use crate::queues::support::*;
 
 #[tokio::test]
 async fn workers_share_a_compressed_batch_and_get_no_more_than_their_credit() {
@@ -124,7 +124,7 @@ async fn rust_workers_finish_a_backlog_on_all_brokers_and_get_each_record_once()
     let world = cluster(3, &[]).await;
     let jobs = create_topic(&world, "jobs", PARTITIONS as i32, &[]).await;
     for partition in 0..PARTITIONS as i32 {
-        put_batch(&world, &jobs, partition, crate::world::batch(&["job"; EACH])).await;
+        put_batch(&world, &jobs, partition, crate::queues::world::batch(&["job"; EACH])).await;
     }
     create_queue(&world, "mail", &["jobs"], &[(LOCK, "600000")]).await.expect("created");
     let client = client(&world).await;

@@ -19,16 +19,17 @@ pub const OPEN_MAX: usize = 20_000;
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryState {
-    /// Generation of the start from which the queue has read.
+    /// Identifies the queue's starting offset in this partition. Each seek sets a new start, with a higher generation.
     pub generation: Generation,
-    /// Number of the last applied entry.
+    /// Number of the last applied entry. Entries are numbered without gaps, so that a lost one is noticed.
     pub number: u64,
     /// First offset that the queue has not read.
     pub next: Offset,
     /// The records below `next` that are not finished.
     pub open: BTreeMap<Offset, OpenRecord>,
-    /// Whether a forced recovery has lost an entry, and no later one has replaced the state. That entry may have opened
-    /// records. So the state is only the lowest unfinished offset, and all records from there on come again.
+    /// Whether an entry is missing, as after a forced recovery. The missing entry may have opened records, so `open`
+    /// cannot be trusted. The state then keeps only the lowest unfinished offset, in `next`, and the queue delivers all
+    /// records from there again. The gap ends with the next entry that replaces the whole state.
     pub has_gap: bool,
 }
 

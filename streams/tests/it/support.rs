@@ -61,7 +61,8 @@ impl Brokers {
     }
 }
 
-/// `cargo test` builds the examples, unless one test program is selected.
+/// `cargo test` builds the examples, unless one test program is selected. `cargo test-all` builds those that
+/// `tests/runner/src/suite.rs` lists.
 pub(crate) fn example_path(name: &str) -> PathBuf {
     let this = std::env::current_exe().unwrap();
     let path = this.ancestors().nth(2).unwrap().join("examples").join(name);

@@ -30,6 +30,7 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = env::args_os().skip(1).collect();
     let ended = match &arguments[..] {
         [flag, program, arguments @ ..] if flag == parent::FLAG => parent::run(program, arguments),
+        [flag] if flag == "--no-run" => suite::build_programs().map(|_| ExitCode::SUCCESS),
         names => build_and_run(&names.iter().map(|name| name.to_string_lossy().into_owned()).collect::<Vec<_>>()),
     };
     ended.unwrap_or_else(|error| {
@@ -40,7 +41,9 @@ fn main() -> ExitCode {
 
 fn build_and_run(names: &[String]) -> io::Result<ExitCode> {
     if names.iter().any(|name| name.starts_with('-')) {
-        eprintln!("usage: cargo test-all [NAME...]\nFor options, such as `--nocapture`, use `cargo t`.");
+        eprintln!(
+            "usage: cargo test-all [NAME... | --no-run]\nFor other options, such as `--nocapture`, use `cargo t`."
+        );
         return Ok(ExitCode::from(2));
     }
     Ok(if run(Suite::build(names)?)? { ExitCode::SUCCESS } else { ExitCode::FAILURE })

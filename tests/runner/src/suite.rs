@@ -12,6 +12,20 @@ const SHARING: [&str; 1] = ["http"];
 /// Number of tests that run at once in such a process. A shared cluster ends whenever no test uses it.
 const SHARING_THREADS: usize = 4;
 
+/// The examples that tests start. The others are not built; clippy checks them.
+const EXAMPLES: [&str; 10] = [
+    "bank",
+    "change_capture",
+    "deliveries",
+    "hashtags_postgres",
+    "joins",
+    "large_state",
+    "queries",
+    "timers_and_patterns",
+    "windows",
+    "word_count",
+];
+
 /// What one process runs: one test, the tests of a program in [`SHARING`], or all tests of the documentation.
 #[derive(Debug)]
 pub(crate) struct Test {
@@ -33,7 +47,7 @@ pub(crate) struct Suite {
 }
 
 /// A test program that cargo has built.
-struct Program {
+pub(crate) struct Program {
     name: String,
     file: PathBuf,
     package: PathBuf,
@@ -96,10 +110,20 @@ impl Program {
 }
 
 /// Returns the test programs, and the path of the program `flowstone`.
-fn build_programs() -> io::Result<(Vec<Program>, PathBuf)> {
-    let flags = ["test", "--workspace", "--no-run", "--message-format", "json-render-diagnostics"];
+pub(crate) fn build_programs() -> io::Result<(Vec<Program>, PathBuf)> {
+    let mut command = cargo();
+    command.args([
+        "build",
+        "--workspace",
+        "--profile",
+        "test",
+        "--tests",
+        "--message-format",
+        "json-render-diagnostics",
+    ]);
+    command.args(EXAMPLES.map(|name| format!("--example={name}")));
     let (mut programs, mut flowstone) = (Vec::new(), None);
-    for line in output_of(cargo().args(flags))?.lines() {
+    for line in output_of(&mut command)?.lines() {
         let message: Value = serde_json::from_str(line)?;
         let (Some(file), Some(name), Some(manifest)) =
             (message["executable"].as_str(), message["target"]["name"].as_str(), message["manifest_path"].as_str())

@@ -10,8 +10,8 @@ use flowstone_test_worlds::single::{batch, records};
 use futures::future::join_all;
 
 use super::{SMALL_SEGMENTS, cache_bytes, fetcher, kafka_fetch, push_out, start};
-use crate::support::{Fault, FaultyStore, TestArchive, create, offloaded};
-use crate::world::{Topic, World, until};
+use crate::archive::support::{Fault, FaultyStore, TestArchive, create, offloaded};
+use crate::archive::world::{Topic, World, until};
 
 /// Longest wait of a Kafka fetch.
 const WAIT_MAX: Duration = Duration::from_secs(30);

@@ -12,8 +12,8 @@ use flowstone_protocol::{Compression, ProducerEpoch, ProducerId, RecordBatchBuil
 use flowstone_test_worlds::single::{build, next_offset, now, records};
 
 use super::{SMALL_SEGMENTS, cache_bytes, kafka, kafka_fetch, push_out, start};
-use crate::support::{Fault, TestArchive, create};
-use crate::world::{Topic, World, until};
+use crate::archive::support::{Fault, TestArchive, create};
+use crate::archive::world::{Topic, World, until};
 
 /// Returns the offset, timestamp and leader epoch with which Kafka's `ListOffsets` answers.
 async fn listed(world: &World, topic: &Topic, timestamp: i64) -> (i64, i64, i32) {

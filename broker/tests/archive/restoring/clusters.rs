@@ -7,8 +7,8 @@ use flowstone_protocol::pb;
 use flowstone_storage::small_file;
 
 use super::{assert_refused, kill_all, offsets, restore, send, setting, values};
-use crate::support::{Fault, FaultyStore, TestArchive, backup, client, cluster_id, configure, create, status};
-use crate::world::{Topic, World, batch, soon, until};
+use crate::archive::support::{Fault, FaultyStore, TestArchive, backup, client, cluster_id, configure, create, status};
+use crate::archive::world::{Topic, World, batch, soon, until};
 
 async fn logged_in(world: &World, user: &str, password: &str) -> flowstone_client::Result<Client> {
     let address = world.running.values().next().expect("one runs").client_addr;
@@ -170,7 +170,7 @@ async fn clients_wait_and_a_new_controller_finishes_the_restore() {
     let request = pb::FetchOffsetsRequest { group: "billing".to_owned(), ..Default::default() };
     let channel = flowstone_test_channels::lazy_channel(new.running[&controller].client_addr);
     let fetched = pb::groups_client::GroupsClient::new(channel).fetch_offsets(request).await;
-    let fetched = fetched.map(drop).map_err(crate::world::error_of);
+    let fetched = fetched.map(drop).map_err(crate::archive::world::error_of);
     for refused in [produced, fetched, asking.describe("unknown").await.map(drop)] {
         assert!(
             refused.as_ref().is_err_and(|it| it.is_retriable() && it.message.contains("being restored")),

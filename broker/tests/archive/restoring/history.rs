@@ -6,8 +6,8 @@ use flowstone_client::archive::{ListBackups, RestoreCluster, RestoreTopic};
 use flowstone_client::{ErrorCode, Position};
 
 use super::{assert_refused, kill_all, offsets, restore, send, values};
-use crate::support::{Fault, TestArchive, backup, client, cluster_id, create};
-use crate::world::soon;
+use crate::archive::support::{Fault, TestArchive, backup, client, cluster_id, create};
+use crate::archive::world::soon;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_topic_is_found_behind_a_new_one_of_its_name_and_brings_its_groups() {
@@ -78,7 +78,7 @@ async fn restore_whose_partition_does_not_open_says_so() {
     // The restore has read the broker's file when it writes its hold. The new replica reads that file again.
     store.strike(Fault::Hang, "/holds/");
     let break_file = async {
-        crate::world::until("the hold", async || {
+        crate::archive::world::until("the hold", async || {
             store.requests("/holds/").iter().any(|it| it.ends_with("put")).then_some(()).ok_or(String::new())
         })
         .await;
@@ -112,7 +112,7 @@ async fn options_that_an_older_broker_would_ignore_are_refused_below_their_level
     let (mut world, _) = archive.places(1).await;
     world.install(1, 3);
     world.start(1).await;
-    crate::support::enable(&world).await.expect("enabled");
+    crate::archive::support::enable(&world).await.expect("enabled");
     create(&world, "orders", 1, &[]).await.expect("created");
     assert!(!backup(&world).await.by_hand);
     let (archive, request) = (client(&world).await.archive(), RestoreTopic::new("orders").new_name("copy"));

@@ -8,8 +8,8 @@ use flowstone_client::archive::RestoreCluster;
 use flowstone_client::{Client, Record};
 
 use super::{kill_all, records, restore};
-use crate::support::{TIERED, TestArchive, backup, client, cluster_id, create, offloaded};
-use crate::world::{soon, until};
+use crate::archive::support::{TIERED, TestArchive, backup, client, cluster_id, create, offloaded};
+use crate::archive::world::{soon, until};
 
 /// Writes the two halves of numbered transfers, each in one transaction. Counts those that are committed.
 async fn transfer(client: Client, committed: Arc<AtomicU64>) -> flowstone_client::Result<()> {

@@ -9,9 +9,9 @@ use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::pb;
 
 use super::{assert_refused, kill_all, offsets, restore, send, values};
-use crate::reading::kafka_fetch;
-use crate::support::{TestArchive, backup, calls, client, cluster_id, configure, create, status};
-use crate::world::{Topic, World, soon, until};
+use crate::archive::reading::kafka_fetch;
+use crate::archive::support::{TestArchive, backup, calls, client, cluster_id, configure, create, status};
+use crate::archive::world::{Topic, World, soon, until};
 
 /// Takes a backup, and returns the one object that it has added.
 async fn new_object(archive: &TestArchive, world: &World, known: &mut Vec<PathBuf>) -> PathBuf {
@@ -82,7 +82,7 @@ async fn cluster_is_restored_around_holes_at_the_start_in_the_middle_and_at_the_
     let (described, leader) = (new.described(1, "clicks").await, new.leader(1, "clicks", 0).await);
     let (topic, mut next, mut records) = (Topic { name: described.name, id: described.topic_id }, 0, Vec::new());
     while next < 6 {
-        let answer = kafka_fetch((&new, leader), &topic, &[(0, next)], crate::world::PATIENCE).await.remove(0);
+        let answer = kafka_fetch((&new, leader), &topic, &[(0, next)], crate::archive::world::PATIENCE).await.remove(0);
         let before = next;
         for (header, _) in split_batches(answer.records.expect("never null")).flatten() {
             records.extend((header.data_records() > 0).then_some(header.base_offset.get()));

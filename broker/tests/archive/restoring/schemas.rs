@@ -7,9 +7,9 @@ use flowstone_protocol::pb;
 use flowstone_test_worlds::registry::{coordinator, name_of, register};
 
 use super::{assert_refused, kill_all, restore, send, values};
-use crate::reading::kafka;
-use crate::support::{TestArchive, backup, calls, client, cluster_id, configure, create, enable};
-use crate::world::{soon, until};
+use crate::archive::reading::kafka;
+use crate::archive::support::{TestArchive, backup, calls, client, cluster_id, configure, create, enable};
+use crate::archive::world::{soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_cluster_has_the_schemas_of_its_backup_and_gives_no_id_out_again() {

@@ -5,8 +5,8 @@ use flowstone_client::{AlterTopic, ErrorCode, NewTopic};
 use flowstone_protocol::pb;
 
 use super::{assert_refused, send, setting, values};
-use crate::support::{Fault, TestArchive, backup, calls, client, configure, create, status};
-use crate::world::{soon, until};
+use crate::archive::support::{Fault, TestArchive, backup, calls, client, configure, create, status};
+use crate::archive::world::{soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_topic_comes_back_and_outlives_its_backup() {
@@ -71,7 +71,7 @@ async fn partition_continues_from_the_backup_unless_the_survivor_has_more() {
         archive.give(&mut world, id, &store);
     }
     world.start_all(&[4, 5]).await;
-    crate::support::enable(&world).await.expect("enabled");
+    crate::archive::support::enable(&world).await.expect("enabled");
     let client = client(&world).await;
     let admin = client.admin();
     for (name, brokers) in [("behind", &[4, 5, 3][..]), ("ahead", &[1, 4]), ("alone", &[5])] {

@@ -6,7 +6,7 @@ use flowstone_protocol::pb;
 use flowstone_protocol::peer::SoftStateFile;
 use prost::Message;
 
-use crate::world::{Topic, World, batch, soon, until};
+use crate::cluster::world::{Topic, World, batch, soon, until};
 
 /// Bytes before and after the body of a small file in a data directory.
 const FRAME_BYTES: (usize, usize) = (16, 4);

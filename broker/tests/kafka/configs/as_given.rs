@@ -7,8 +7,8 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::client::prepare_cluster;
-use crate::world::{World, assert_refused, entries, until};
+use crate::kafka::client::prepare_cluster;
+use crate::kafka::world::{World, assert_refused, entries, until};
 
 const FROM_BROKER: i8 = 2;
 

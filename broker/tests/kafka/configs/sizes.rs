@@ -4,9 +4,9 @@ use flowstone_kafka::ErrorCode as Code;
 use flowstone_protocol::pb;
 
 use super::*;
-use crate::client::prepare_cluster;
-use crate::topics::{counted, replicas};
-use crate::world::{entries, until};
+use crate::kafka::client::prepare_cluster;
+use crate::kafka::topics::{counted, replicas};
+use crate::kafka::world::{entries, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_way_to_create_a_topic_without_a_size_uses_the_settings() {

@@ -6,12 +6,12 @@ use flowstone_protocol::pb::{self, AclOperation, ResourceType};
 use uuid::Uuid;
 
 use super::{Answer, PROMPTLY, VERSION, at, open_transaction, parked, request, values, waiting};
-use crate::client::{Client, prepare_cluster, produce_request, start, topic_id};
-use crate::cluster;
-use crate::list_offsets::trim;
-use crate::secured::allow;
-use crate::secured_client::{ROOT, create_topic, metric_becomes, start_secured};
-use crate::world::{Topic, World, batch, until};
+use crate::kafka::client::{Client, prepare_cluster, produce_request, start, topic_id};
+use crate::kafka::cluster;
+use crate::kafka::list_offsets::trim;
+use crate::kafka::secured::allow;
+use crate::kafka::secured_client::{ROOT, create_topic, metric_becomes, start_secured};
+use crate::kafka::world::{Topic, World, batch, until};
 
 const SESSIONS: &str = "flowstone_kafka_fetch_sessions";
 const PARTITIONS: &str = "flowstone_kafka_fetch_session_partitions";

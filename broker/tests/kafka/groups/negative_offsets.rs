@@ -8,10 +8,10 @@ use tonic::transport::Channel;
 use uuid::Uuid;
 
 use super::{OUTSIDER, codes, commit, commit_request, committed, fetch, fetch_request, producer};
-use crate::client::{Client, prepare_cluster};
-use crate::cluster;
-use crate::membership::{GROUP, coordinator_in, started};
-use crate::world::{batch, channel, get, until};
+use crate::kafka::client::{Client, prepare_cluster};
+use crate::kafka::cluster;
+use crate::kafka::membership::{GROUP, coordinator_in, started};
+use crate::kafka::world::{batch, channel, get, until};
 
 /// Deletes the first two records of partition 0 of `orders`.
 async fn trim(client: &mut Client) {
@@ -41,7 +41,7 @@ async fn negative_offsets_are_returned_as_committed_after_a_restart() {
     assert_eq!(codes(&client.call(9, &commit_request(OUTSIDER, "orders", &offsets)).await), [Code::NONE; 4]);
     let world = world.restart().await;
     let mut client = Client::of(&world).await;
-    crate::membership::coordinator(&mut client, GROUP).await;
+    crate::kafka::membership::coordinator(&mut client, GROUP).await;
     let named = fetch_request("orders", Uuid::nil(), &[0, 1, 2, 3]);
     for request in [OffsetFetchRequest { topics: None, ..named.clone() }, named] {
         assert_eq!(fetch(&mut client, 7, &request).await, offsets.map(|(_, offset)| (offset, Code::NONE)));

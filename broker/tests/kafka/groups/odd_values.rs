@@ -7,9 +7,9 @@ use flowstone_protocol::{ErrorCode, pb};
 use uuid::Uuid;
 
 use super::{OUTSIDER, codes, commit, commit_request, delete, delete_offset, describe, fetch, fetch_request, list};
-use crate::client::{Client, prepare_cluster};
-use crate::membership::{GROUP, coordinator, heartbeat_gets, join, owning, polling, started, subscribing, sync};
-use crate::world::{channel, error_of, until};
+use crate::kafka::client::{Client, prepare_cluster};
+use crate::kafka::membership::{GROUP, coordinator, heartbeat_gets, join, owning, polling, started, subscribing, sync};
+use crate::kafka::world::{channel, error_of, until};
 
 fn with_pattern(member: &str, pattern: &str) -> ConsumerGroupHeartbeatRequest {
     let subscribed_topic_regex = Some(pattern.into());

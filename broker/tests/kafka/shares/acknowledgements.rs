@@ -9,9 +9,9 @@ use flowstone_protocol::pb::queues_client::QueuesClient;
 use super::{
     ACCEPT, Ack, LOCK, REJECT, RELEASE, RENEW, Session, acquired, configure, describe, grpc, jobs, started, write,
 };
-use crate::client::topic_id;
-use crate::membership::{self, GROUP};
-use crate::world::{PATIENCE, entries, soon, until};
+use crate::kafka::client::topic_id;
+use crate::kafka::membership::{self, GROUP};
+use crate::kafka::world::{PATIENCE, entries, soon, until};
 
 #[tokio::test]
 async fn accepted_records_stay_finished_released_ones_come_again_and_rejected_ones_become_dead_letters() {

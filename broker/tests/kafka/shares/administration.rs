@@ -6,9 +6,9 @@ use flowstone_protocol::pb;
 use flowstone_protocol::pb::queues_client::QueuesClient;
 
 use super::{ACCEPT, LOCK, Session, beat, configure, create_group, grpc, jobs, joining, started, write};
-use crate::client::{Client, prepare_cluster, start, topic_id};
-use crate::membership::{self, GROUP};
-use crate::world::until;
+use crate::kafka::client::{Client, prepare_cluster, start, topic_id};
+use crate::kafka::membership::{self, GROUP};
+use crate::kafka::world::until;
 
 /// Returns name, protocol type, type and state of each listed group.
 async fn listed(client: &mut Client, types: &[&str], states: &[&str]) -> Vec<String> {

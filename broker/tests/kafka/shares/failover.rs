@@ -6,11 +6,11 @@ use tonic::transport::Channel;
 use uuid::Uuid;
 
 use super::{ACCEPT, Session, acquired, beat, codes, create_group, jobs, joining, workers_become, write};
-use crate::client::{Client, prepare_cluster};
-use crate::cluster::World;
-use crate::membership::coordinator_in;
-use crate::topics::{assigned, create};
-use crate::world::{channel, until};
+use crate::kafka::client::{Client, prepare_cluster};
+use crate::kafka::cluster::World;
+use crate::kafka::membership::coordinator_in;
+use crate::kafka::topics::{assigned, create};
+use crate::kafka::world::{channel, until};
 
 /// Starts three brokers, and a share group that reads `orders`. Its partitions have these replicas, and leader 1.
 async fn started(replicas: &[(i32, &[i32])]) -> (World, Uuid) {

@@ -4,10 +4,10 @@ use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
 
 use super::{Session, beat, jobs, joining, started, write};
-use crate::client::{Client, topic_id};
-use crate::membership::{self, GROUP, join, subscribing};
-use crate::topics::grow;
-use crate::world::until;
+use crate::kafka::client::{Client, topic_id};
+use crate::kafka::membership::{self, GROUP, join, subscribing};
+use crate::kafka::topics::grow;
+use crate::kafka::world::until;
 
 async fn described(client: &mut Client) -> DescribedShareGroup {
     let request = ShareGroupDescribeRequest { group_ids: vec![GROUP.into()], include_authorized_operations: true };

@@ -7,11 +7,11 @@ use flowstone_protocol::pb::AclOperation::{Describe, Read};
 use flowstone_protocol::pb::ResourceType::{Group, Topic};
 
 use super::{ACCEPT, Session, acquired, beat, codes, create_group, describe, jobs, joining, workers_become, write};
-use crate::client::{Client, produce_request};
-use crate::membership::{GROUP, coordinator};
-use crate::secured::{PASSWORD, Secured, allow};
-use crate::secured_client::{ROOT, create_topic, start_secured};
-use crate::world::batch;
+use crate::kafka::client::{Client, produce_request};
+use crate::kafka::membership::{GROUP, coordinator};
+use crate::kafka::secured::{PASSWORD, Secured, allow};
+use crate::kafka::secured_client::{ROOT, create_topic, start_secured};
+use crate::kafka::world::batch;
 
 /// Starts a broker with a share group that reads `orders`. Returns an administrator's connection, and a session of
 /// `ada`, who may read the group and the topic.

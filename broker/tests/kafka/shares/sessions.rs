@@ -9,9 +9,9 @@ use flowstone_protocol::pb::queues_client::QueuesClient;
 use uuid::Uuid;
 
 use super::{ACCEPT, Session, acquired, codes, configure, create_group, grpc, jobs, started, workers_become, write};
-use crate::client::{Client, encoded, topic_id};
-use crate::membership::{self, GROUP};
-use crate::world::{records, until};
+use crate::kafka::client::{Client, encoded, topic_id};
+use crate::kafka::membership::{self, GROUP};
+use crate::kafka::world::{records, until};
 
 #[tokio::test]
 async fn wrong_epoch_is_refused_and_leaves_the_session_as_it_is() {

@@ -2,7 +2,7 @@
 //! `DescribeQuorum`.
 
 use super::*;
-use crate::client::start_cluster;
+use crate::kafka::client::start_cluster;
 
 /// Sends a marker of `producer` with the given epoch to partition 0, and returns the final error code.
 async fn mark(client: &mut Client, producer: &Producer, producer_epoch: i16, commit: bool) -> Code {

@@ -8,7 +8,7 @@ use flowstone_protocol::record::cleaning::empty_batch;
 use flowstone_protocol::{LeaderEpoch, Marker, Offset, Timestamp, pb};
 
 use super::*;
-use crate::world::{channel, records};
+use crate::kafka::world::{channel, records};
 
 /// Kafka's code for `TOPIC_READ_ONLY`.
 const READ_ONLY: Code = Code::POLICY_VIOLATION;

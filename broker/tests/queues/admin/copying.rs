@@ -6,11 +6,11 @@ use futures::stream;
 
 use super::seeking::{seek, to_offset};
 use super::{alter, change, describe, set_keys};
-use crate::support::{
+use crate::queues::support::{
     DEAD_LETTERS, LOCK, ORDERED, Worker, assert_refused, channel, cluster, create_queue, create_topic, described,
     entries, values,
 };
-use crate::world::{Topic, World, batch, error_of, soon, until};
+use crate::queues::world::{Topic, World, batch, error_of, soon, until};
 
 /// Copies a queue with these offsets in the first partitions of topics. Returns whether it is the cluster's own.
 pub(super) async fn copy(

@@ -4,8 +4,8 @@ use flowstone_protocol::{ErrorCode, pb};
 
 use super::seeking::{seek, to_offset};
 use super::{STARTS_AT, delete, describe, list};
-use crate::support::{Worker, assert_refused, cluster, create_queue, delete_queue, described, put_batch};
-use crate::world::{batch, present};
+use crate::queues::support::{Worker, assert_refused, cluster, create_queue, delete_queue, described, put_batch};
+use crate::queues::world::{batch, present};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn description_sums_all_leaders_and_shows_a_dead_one_as_unknown() {

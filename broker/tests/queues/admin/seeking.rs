@@ -4,10 +4,10 @@ use flowstone_protocol::pb::queue_seek::To;
 use flowstone_protocol::{Compression, Error, ErrorCode, RecordBatchBuilder, Timestamp, pb};
 
 use super::describe;
-use crate::support::{
+use crate::queues::support::{
     Worker, assert_refused, calls, cluster, create_queue, create_topic, mail, put, put_batch, values,
 };
-use crate::world::{World, error_of, present, soon};
+use crate::queues::world::{World, error_of, present, soon};
 
 /// Returns a request that moves all partitions of the queue `mail`.
 pub(super) fn to(to: To) -> pb::SeekQueueRequest {

@@ -12,7 +12,7 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 use super::{channel, records_of};
-use crate::world::{World, error_of, soon};
+use crate::queues::world::{World, error_of, soon};
 
 /// A locked record.
 #[derive(Clone, Debug)]

@@ -1,5 +1,5 @@
-//! Brokers that run inside a test's process, and gRPC clients for them. The test programs in `broker/tests` share
-//! these.
+//! Brokers that run inside a test's process, and gRPC clients for them. The tests of the broker, the client
+//! and the copier share these.
 //!
 //! Each edit in the broker compiles this crate again. Keep it small: a helper that only one program needs belongs into
 //! that program.
