@@ -13,8 +13,9 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Polling interval of a test that waits for a condition.
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// Polling interval of a test that waits for a condition. Most checks start `flowstone` commands, each of which takes
+/// tens of milliseconds of processor time.
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A broker of a [`Cluster`](crate::Cluster). Its process may or may not be running. Dropping this value kills the
 /// process.
