@@ -20,7 +20,7 @@
 //! // Reads, decides and appends, and does so again if another writer was first.
 //! accounts.update("ada", |history| Ok([Event::new(format!("event {}", history.records().len()))])).await?;
 //! assert_eq!(accounts.get("ada").await?.record().unwrap().value_text(), "event 1");
-//! # broker.stop().await;
+//! # world.stop().await;
 //! # Ok(())
 //! # }
 //! ```

@@ -26,7 +26,7 @@
 //!     }
 //! }
 //! assert_eq!(values, ["2 apples"]);
-//! # broker.stop().await;
+//! # world.stop().await;
 //! # Ok(())
 //! # }
 //! ```

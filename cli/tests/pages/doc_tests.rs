@@ -1,5 +1,5 @@
-//! Tests that no example in a comment goes untested. Most libraries have `doctest = false`, because cargo takes seconds
-//! to find that a library has no examples.
+//! Tests that no example in a comment goes untested. Most libraries have `doctest = false`, because rustdoc has to read a
+//! whole library to find that it has no examples.
 
 use std::path::Path;
 

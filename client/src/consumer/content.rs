@@ -45,7 +45,7 @@ impl<'a> RecordRef<'a> {
     ///         assert_eq!(order.apples, 2);
     ///     }
     /// }
-    /// # broker.stop().await;
+    /// # world.stop().await;
     /// # Ok(())
     /// # }
     /// ```

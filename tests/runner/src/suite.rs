@@ -1,5 +1,6 @@
 //! Has cargo build the test programs, and lists their tests.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -47,16 +48,25 @@ pub(crate) struct Suite {
 }
 
 /// A test program that cargo has built.
-pub(crate) struct Program {
+struct Program {
     name: String,
     file: PathBuf,
     package: PathBuf,
 }
 
+/// What cargo has built.
+pub(crate) struct Built {
+    programs: Vec<Program>,
+    /// Path of the program `flowstone`.
+    flowstone: PathBuf,
+    /// Ids of our packages that have doc tests.
+    documented: BTreeSet<String>,
+}
+
 impl Suite {
     /// Builds all tests. Keeps those whose label contains one of `names`, or all if there are no names.
     pub(crate) fn build(names: &[String]) -> io::Result<Self> {
-        let (programs, flowstone) = build_programs()?;
+        let Built { programs, flowstone, documented } = build_programs()?;
         let is_wanted = |label: &str| names.is_empty() || names.iter().any(|name| label.contains(name));
         let (mut by_program, mut ignored) = (Vec::new(), 0);
         for program in &programs {
@@ -68,7 +78,10 @@ impl Suite {
         let mut tests = interleaved(by_program);
         if is_wanted("documentation") {
             let mut command = cargo();
-            command.args(["test", "--workspace", "--doc", "--no-fail-fast"]);
+            // With `--workspace`, cargo would also visit the libraries that have `doctest = false`.
+            command
+                .args(["test", "--doc", "--no-fail-fast"])
+                .args(documented.iter().map(|id| format!("--package={id}")));
             tests.insert(0, Test { program: "documentation".to_owned(), label: "documentation".to_owned(), command });
         }
         if tests.is_empty() {
@@ -109,8 +122,8 @@ impl Program {
     }
 }
 
-/// Returns the test programs, and the path of the program `flowstone`.
-pub(crate) fn build_programs() -> io::Result<(Vec<Program>, PathBuf)> {
+/// Builds the test programs, and the programs that they start.
+pub(crate) fn build_programs() -> io::Result<Built> {
     let mut command = cargo();
     command.args([
         "build",
@@ -122,9 +135,12 @@ pub(crate) fn build_programs() -> io::Result<(Vec<Program>, PathBuf)> {
         "json-render-diagnostics",
     ]);
     command.args(EXAMPLES.map(|name| format!("--example={name}")));
-    let (mut programs, mut flowstone) = (Vec::new(), None);
+    let (mut programs, mut flowstone, mut documented) = (Vec::new(), None, BTreeSet::new());
     for line in output_of(&mut command)?.lines() {
         let message: Value = serde_json::from_str(line)?;
+        if message["target"]["doctest"] == true {
+            documented.extend(message["package_id"].as_str().filter(|id| id.starts_with("path+")).map(str::to_owned));
+        }
         let (Some(file), Some(name), Some(manifest)) =
             (message["executable"].as_str(), message["target"]["name"].as_str(), message["manifest_path"].as_str())
         else {
@@ -138,7 +154,8 @@ pub(crate) fn build_programs() -> io::Result<(Vec<Program>, PathBuf)> {
         }
     }
     programs.sort_by(|a, b| a.file.cmp(&b.file));
-    Ok((programs, flowstone.ok_or_else(|| io::Error::other("cargo has not built the program `flowstone`"))?))
+    let flowstone = flowstone.ok_or_else(|| io::Error::other("cargo has not built the program `flowstone`"))?;
+    Ok(Built { programs, flowstone, documented })
 }
 
 fn cargo() -> Command {
