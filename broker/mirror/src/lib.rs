@@ -35,6 +35,7 @@ use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply,
 use flowstone_protocol::{Error, ErrorCode, TopicId};
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::RwLock;
 
 pub use self::broker_calls::CALL_NAMES;
 use self::heard::Heard;
@@ -44,6 +45,9 @@ pub struct Mirrors {
     node: Arc<Node>,
     /// Used only on the controller. The lock is never held across an `await`.
     heard: Mutex<Heard>,
+    /// A report holds this shared while it changes first the metadata and then `heard`. A list holds it alone, so that
+    /// it never shows a report's recovery point with the problems of the report before.
+    reporting: RwLock<()>,
 }
 
 impl fmt::Debug for Mirrors {
@@ -55,7 +59,7 @@ impl fmt::Debug for Mirrors {
 impl Mirrors {
     /// Connects mirroring to `node`. Returns it with its task, which the caller spawns, and aborts at the end.
     pub fn start(node: &Arc<Node>) -> (Arc<Self>, BoxFuture<'static, ()>) {
-        let mirrors = Arc::new(Self { node: Arc::clone(node), heard: Mutex::default() });
+        let mirrors = Arc::new(Self { node: Arc::clone(node), heard: Mutex::default(), reporting: RwLock::default() });
         node.feature_calls.add(&mirrors, broker_calls::table());
         node.metrics.watch(metrics::Gauges(Arc::downgrade(&mirrors)));
         (mirrors, Box::pin(writers::follow(Arc::clone(node))))

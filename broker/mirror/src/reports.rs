@@ -45,6 +45,7 @@ fn named<'a>(table: &'a MetadataTable, name: &str, report: &pb::MirrorTopicRepor
 impl Runs<ReportMirror> for Mirrors {
     fn run<'a>(&'a self, _caller: &'a Caller, ReportMirror(request): ReportMirror) -> Running<'a, ReportMirror> {
         Box::pin(async move {
+            let _reporting = self.reporting.read().await;
             let (table, at) = (&self.node.table, now());
             let reports = table.with(|table| {
                 let known = request.topics.iter().filter_map(|it| Some((named(table, &request.mirror, it)?.id, it)));

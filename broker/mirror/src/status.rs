@@ -48,6 +48,7 @@ impl Runs<ListMirrors> for Mirrors {
                 return Err(control.not_controller());
             }
             control.caught_up().await?;
+            let _between_reports = self.reporting.write().await;
             Ok(listed(self, &request))
         })
     }
