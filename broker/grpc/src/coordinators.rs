@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use flowstone_broker_node::access::Caller;
+use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::coordinator_routing::locate;
 use flowstone_broker_node::coordinator_topics::ensured;
 use flowstone_broker_node::metrics::Api;
@@ -37,6 +37,11 @@ async fn find_coordinators(
         );
         return Err(Error::new(ErrorCode::InvalidRequest, what));
     }
+    // The permission comes first, so that a denied client neither starts the creation of the topic nor waits for it.
+    let is_missing = node.table.with(|table| table.internal_topic(kind).is_none());
+    if is_missing && let Some(coordinators) = all_denied(caller, kind, &request.keys) {
+        return Ok(pb::FindCoordinatorsResponse { coordinators });
+    }
     let topic = ensured(node, kind).await?;
     let coordinators = request.keys.into_iter().map(|key| {
         let (partition, found) = locate(node, caller, kind, topic, &key);
@@ -47,4 +52,22 @@ async fn find_coordinators(
         pb::CoordinatorFound { key, broker, partition: partition.get(), error }
     });
     Ok(pb::FindCoordinatorsResponse { coordinators: coordinators.collect() })
+}
+
+/// Returns the refusal of each key, if there are keys and the caller may describe none.
+fn all_denied(caller: &Caller, kind: InternalTopic, keys: &[String]) -> Option<Vec<pb::CoordinatorFound>> {
+    let resource = |at: usize| match kind {
+        InternalTopic::Groups => Some(Resource::Group(&keys[at])),
+        InternalTopic::Transactions => Some(Resource::TransactionalId(&keys[at])),
+        InternalTopic::Schemas => None,
+    };
+    let is_denied = |at: usize| resource(at).is_some_and(|it| !caller.may(Operation::Describe, it));
+    if keys.is_empty() || !(0..keys.len()).all(is_denied) {
+        return None;
+    }
+    let refusal = |at: usize| {
+        let error = Some(caller.check(Operation::Describe, resource(at)?).err()?.to_detail());
+        Some(pb::CoordinatorFound { key: keys[at].clone(), broker: None, partition: -1, error })
+    };
+    (0..keys.len()).map(refusal).collect()
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::{Buf, BufMut, Bytes};
 use flowstone_protocol::pb::AclOperation::{self, *};
 use flowstone_protocol::pb::ResourceType::{self, Cluster, Group, Subject, Topic, TransactionalId};
+use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
 use flowstone_protocol::pb::mirrors_client::MirrorsClient;
 use flowstone_protocol::pb::queues_client::QueuesClient;
 use flowstone_protocol::{
@@ -506,6 +507,21 @@ async fn every_call_needs_exactly_its_permissions() {
             expect(&format!("all permissions but {missing:?}"), &others, None, Outcome::Denied).await;
         }
     }
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_search_for_a_coordinator_creates_no_internal_topic() {
+    let secured = Secured::start(&[]).await;
+    let mut coordinators = CoordinatorsClient::new(secured.channel(Some("stranger")).await);
+    for kind in [pb::CoordinatorKind::Group, pb::CoordinatorKind::Transaction] {
+        let request = pb::FindCoordinatorsRequest { kind: kind.into(), keys: vec![NAME.to_owned()] };
+        let found =
+            coordinators.find_coordinators(request).await.expect("an answer").into_inner().coordinators.remove(0);
+        assert_eq!(found.error.map(|error| error.code()), Some(ErrorCode::PermissionDenied));
+        assert_eq!(found.partition, -1, "the topic of {kind:?} was created");
+    }
+    drop(coordinators);
     secured.stop().await;
 }
 
