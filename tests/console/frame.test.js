@@ -141,6 +141,8 @@ test('polls repeat, pause while the tab is hidden, and end with their page', asy
 
 test('a redraw gives what a first draw gives, and keeps elements, focus and typed text', async ({ open }) => {
   const page = await open('#/nowhere');
+  // The page takes the focus when it first appears.
+  await settled(page);
   const differences = await page.evaluate(async () => {
     const { h, mount, redraw } = await import(new URL('kit/dom.js', document.baseURI));
     let seed = 7;

@@ -53,6 +53,7 @@ async fn write_transactions(client: &Client, topic: &str) -> TransactionalProduc
 #[tokio::test]
 async fn shift_and_resend_count_only_what_a_committed_reader_gets() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let (api, group) = (cluster.api(1), unique("shifted"));
     let topic = topic(&api, 2, json!({})).await;
     let _open = write_transactions(&cluster.client().await, &topic).await;
@@ -101,6 +102,7 @@ async fn shift_and_resend_count_only_what_a_committed_reader_gets() {
 #[tokio::test]
 async fn offsets_are_copied_from_a_group_that_exists() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let (api, old, new) = (cluster.api(2), unique("old"), unique("new"));
     let topic = filled_topic(&api, 3, 4).await;
     let at = |partition, offset| json!({"topic": topic, "partition": partition, "offset": offset});
@@ -126,6 +128,7 @@ async fn offsets_are_copied_from_a_group_that_exists() {
 #[tokio::test]
 async fn dead_letters_return_once_with_their_bytes_to_their_partitions() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let (api, other) = (cluster.api(1), cluster.api(2));
     let (orders, dead) = (topic(&api, 3, json!({})).await, topic(&api, 1, json!({})).await);
     let (preview, send) = (format!("topics/{dead}/resend/preview"), format!("topics/{dead}/resend"));
@@ -180,6 +183,7 @@ async fn dead_letters_return_once_with_their_bytes_to_their_partitions() {
 #[tokio::test]
 async fn ticket_goes_on_after_a_failure_without_duplicates() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let api = cluster.api(3);
     let limit = |bytes: &str| json!({"set": {"max.message.bytes": bytes}});
     let (source, target) = (topic(&api, 1, json!({})).await, topic(&api, 1, limit("2000")["set"].clone()).await);
@@ -211,6 +215,7 @@ async fn ticket_goes_on_after_a_failure_without_duplicates() {
 #[tokio::test]
 async fn no_key_moves_silently_when_it_is_sent_again() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let api = cluster.api(2);
     let crc32 = json!({"flowstone.key.partitioner": "crc32"});
     let (single, python) = (topic(&api, 1, json!({})).await, topic(&api, 4, crc32).await);

@@ -265,6 +265,7 @@ async fn any_bytes_are_a_key_and_mistakes_write_nothing() {
 #[tokio::test]
 async fn search_for_a_key_reads_only_its_records_unless_some_are_misplaced() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let api = cluster.api(1);
     let (topic, old) = (indexed(&api, 2).await, topic(&api, 2).await);
     let is_ready = async |topic: &str| {

@@ -34,6 +34,7 @@ async fn large_topic(api: &Api) -> String {
 #[tokio::test]
 async fn user_gets_half_of_the_searches_and_a_cancel_frees_one() {
     let cluster = Cluster::secure();
+    let _turn = cluster.turn_to_search().await;
     let topic = large_topic(&cluster.api(2)).await;
     let (user, api) = reader(&cluster, &topic).await;
     // A filter that only follows is no search.
@@ -66,6 +67,7 @@ async fn search_above_the_configured_limit_is_refused() {
 #[tokio::test]
 async fn routes_need_their_permission_and_open_reads_end_without_it() {
     let cluster = Cluster::secure();
+    let _turn = cluster.turn_to_search().await;
     let topic = large_topic(&cluster.api(2)).await;
     let (user, api) = reader(&cluster, &topic).await;
     let page = read(&api, &topic, "from=end").await;

@@ -55,6 +55,7 @@ async fn ranges_and_orders_select_the_records() {
 #[tokio::test]
 async fn search_finds_matches_and_counts_what_it_cannot_decode() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let (api, topic) = (cluster.api(3), topic(&cluster.api(3), 3).await);
     let record = |number: i64| {
         let value = if number == 700 { json!("not JSON") } else { json!({"total": number}) };
@@ -169,6 +170,7 @@ async fn aborted_and_open_transactions_are_left_out_unless_asked_for() {
 #[tokio::test]
 async fn range_of_times_counts_what_it_does_not_search_and_late_searches_it() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let (api, topic) = (cluster.api(1), topic(&cluster.api(1), 1).await);
     let records = [10, 99, 11, 1, 12].map(|ms| json!({"value": ms, "timestamp": ms}));
     api.post(&format!("{topic}/records"), json!({"records": records})).await.ok();

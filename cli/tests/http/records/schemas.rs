@@ -33,6 +33,7 @@ async fn offsets(api: &Api, topic: &str, filter: &str) -> Value {
 #[tokio::test]
 async fn records_are_encoded_decoded_and_filtered() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let api = cluster.api(1);
     let topic = topic_with(&api, 1, json!({"flowstone.key.index": "true", "retention.ms": "-1"})).await;
     let (id, records) = (register_order(&cluster, &topic).await, format!("{topic}/records"));
@@ -88,6 +89,7 @@ async fn records_are_encoded_decoded_and_filtered() {
 #[tokio::test]
 async fn filter_compares_decoded_times_and_finds_wrapped_values() {
     let cluster = Cluster::open();
+    let _turn = cluster.turn_to_search().await;
     let api = cluster.api(1);
     let topic = topic(&api, 1).await;
     let schema = r#"{"type":"record","name":"Timed","fields":[{"name":"u","type":["null","int","long"]},

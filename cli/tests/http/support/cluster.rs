@@ -14,10 +14,11 @@ use tempfile::TempDir;
 use super::request::Api;
 use super::running::{Ended, HANG, Running, program};
 
-/// Returns a name that no other test uses, for a topic, group or user in a shared cluster.
+/// Returns a name that no other test uses, for a topic, group or user in a shared cluster. All numbers have one
+/// length, so that a `match` for one name finds no other.
 pub(crate) fn unique(stem: &str) -> String {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
-    format!("{stem}-{}", COUNT.fetch_add(1, Ordering::Relaxed))
+    format!("{stem}-{:04}", COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
 pub(crate) struct Cluster {
@@ -25,6 +26,7 @@ pub(crate) struct Cluster {
     /// What `flowstone dev -o json` has printed.
     pub(crate) ready: Value,
     home: TempDir,
+    searching: tokio::sync::Mutex<()>,
 }
 
 impl Cluster {
@@ -59,7 +61,13 @@ impl Cluster {
         let mut dev = Process::logged(command.stdin(Stdio::null()).stdout(Stdio::piped())).expect("it starts");
         let printed = dev.until_printed(HANG, |text| serde_json::from_str::<Value>(text).is_ok());
         let ready = serde_json::from_str(&printed.unwrap_or_else(|error| panic!("{error}"))).expect("JSON");
-        Self { dev, ready, home }
+        Self { dev, ready, home, searching: tokio::sync::Mutex::default() }
+    }
+
+    /// Waits until no other test of a shared cluster filters records or sends them again. A broker refuses a user's
+    /// third search, and tests without a login are all one user.
+    pub(crate) async fn turn_to_search(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.searching.lock().await
     }
 
     /// Returns what the brokers have logged.
