@@ -3,8 +3,9 @@
 import assert from 'node:assert/strict';
 
 import { href } from '../../web/console/src/kit/address.js';
-import { healthCauses } from '../../web/console/src/pages/brokers/health.js';
-import { partitionCell, topicCell } from '../../web/console/src/pages/replicas/cells.js';
+import { healthCauses, movingFact } from '../../web/console/src/pages/brokers/health.js';
+import { lagging, partitionCell, topicCell } from '../../web/console/src/pages/replicas/cells.js';
+import { cancelSummary, orderedBy, timeLeft } from '../../web/console/src/pages/replicas/move-words.js';
 import { Cluster } from './support/cluster.js';
 import { WAYS, fill, finish, json, press } from './support/dialogs.js';
 import { audit, test, unique, unit, until, visit } from './support/harness.js';
@@ -19,6 +20,19 @@ unit('a cell of the map shows the worst that holds for it', () => {
   assert.deepEqual([1, 2, 3, 4].map((id) => topicCell({ brokers, leaderless: 0 }, id, false)), ['leader', 'behind', 'synced', 'none']);
 });
 
+unit('a new replica is behind only if the partition is under-replicated', () => {
+  const moving = { leader: 1, replicas: [1, 2, 4], in_sync: [1, 2], leaving: [3], under_replicated: false };
+  const healing = { ...moving, under_replicated: true };
+  assert.deepEqual([moving, healing].map((it) => [partitionCell(it, 4, false), lagging(it)]), [['joining', []], ['behind', [4]]]);
+});
+
+unit('a move says how long it takes and who ordered it, or that this is unknown', () => {
+  assert.deepEqual([{ left_ms: 48_200 }, { left_ms: null }, { stalled: true }].map(timeLeft), ['48 s', 'Unknown', 'Stalled']);
+  const orders = [{ order: 'autopilot', autopilot_rule: 'heal' }, { order: 'drain', user: 'User:ada' }, { order: null }];
+  assert.deepEqual(orders.map(orderedBy), ['Autopilot: heal', 'Drain: User:ada', 'Unknown']);
+  assert.equal(cancelSummary({ moves: [{ outcome: 'cancelled' }, { outcome: 'past_return' }] }), 'Cancelled 1 of 2 moves. Past return: 1.');
+});
+
 unit('a cause says that partitions work only if all have a leader, and a disk warns before it is full', () => {
   const brokers = [{ id: 1, disk_free_bytes: 5, disk_total_bytes: 100 }, { id: 3, disk_free_bytes: null, disk_total_bytes: null }];
   const health = { controller: 1, leaderless: 0, brokers, partitions: [], causes: [{ what: 'broker 3 is down', remedy: 'start it', broker: 3, partitions: 18 }] };
@@ -29,6 +43,12 @@ unit('a cause says that partitions work only if all have a leader, and a disk wa
     'bad: 2 partitions have no leader. They cannot be written or read.',
     'warn: Broker 3 is down. This affects 18 partitions. Start it.',
   ]);
+});
+
+unit('moves are a fact, not a cause', () => {
+  const health = { controller: 1, leaderless: 0, moving: 2, brokers: [], partitions: [], causes: [] };
+  assert.deepEqual(healthCauses(health), []);
+  assert.deepEqual([2, 1, 0, null].map((moving) => movingFact({ ...health, moving })), ['2 partitions are moving', '1 partition is moving', undefined, undefined]);
 });
 
 unit('without a controller, a broker that knows no partition does not suggest that records work', () => {

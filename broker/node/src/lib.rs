@@ -34,6 +34,7 @@ pub mod disk_space;
 pub mod disk_watch;
 pub mod groups;
 pub mod health_notes;
+pub mod lag_trend;
 pub mod log_names;
 mod log_output;
 pub mod metrics;

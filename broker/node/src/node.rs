@@ -15,12 +15,14 @@ use tokio::sync::{Semaphore, watch};
 use crate::access::Access;
 use crate::admin::archive_health::ArchiveWatch;
 use crate::admin::balancer::Balancer;
+use crate::admin::copy_pace::LatestPaces;
 use crate::clock::ExpiryClock;
 use crate::cluster::controller_client::ControllerClient;
 use crate::cluster::feature_handlers::FeatureHandlers;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::health_notes::NoteSources;
+use crate::lag_trend::LagSamples;
 use crate::metrics::Metrics;
 use crate::metrics::partitions::PartitionCounters;
 use crate::partitions::open::{LocalReplicas, OpenPartition};
@@ -75,12 +77,16 @@ pub struct Node {
     pub archive_watch: OnceLock<Weak<dyn ArchiveWatch>>,
     /// Supplies the notes of crates above this one for the cluster's health. Filled during the start.
     pub health_notes: NoteSources,
+    /// Lags in earlier reports of the cluster's health, which show whether replicas catch up.
+    pub lag_samples: LagSamples,
     /// Answers the calls that crates above this one make between brokers. Filled during the start.
     pub feature_calls: FeatureHandlers,
     /// Recovers partitions from backups. Set during the start.
     pub backup_recovery: OnceLock<Weak<dyn BackupRecovery>>,
     /// Loads offloaded records. Set during the start, if the broker has an archive.
     pub archived_reads: OnceLock<Box<dyn ArchivedReads>>,
+    /// How fast this broker's new replicas receive their logs.
+    pub paces: LatestPaces,
     /// Plans `partition rebalance`. Set during the start.
     pub balancer: OnceLock<Weak<dyn Balancer>>,
     /// Checks records against the schema registry. Set during the start.

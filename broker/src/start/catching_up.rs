@@ -3,18 +3,19 @@
 //!
 //! A partition without a leader is not waited for: its other brokers may be started only once this one is ready. A
 //! leader whose disk hangs counts as none. A broker that has caught up stays ready if it falls behind later.
+//! The copy for a move is not waited for either, because the partition lacks nothing without it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_backoff::Backoff;
-use flowstone_broker_node::admin::describe::in_sync;
 use flowstone_broker_node::cluster::report::Reports;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition};
 use flowstone_broker_node::readiness::Readiness;
-use flowstone_coordination::metadata::change::PartitionEntry;
+use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
+use flowstone_coordination::metadata::lacking::lacking;
 use flowstone_protocol::{BrokerId, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
 
@@ -51,7 +52,7 @@ pub(super) fn hold(node: Arc<Node>, readiness: Readiness) -> impl Future<Output 
 /// Returns the partitions that have a replica on this broker and one on another. The metadata decides that, not what is
 /// open: a broker with a new disk gets new replicas only a moment after it has registered.
 fn replicated(node: &Node) -> Vec<TopicPartition> {
-    let is_shared = |entry: &PartitionEntry| entry.replicas().len() > 1 && is_placed_on(entry, node.id);
+    let is_shared = |entry: &PartitionEntry| entry.places().count() > 1 && is_placed_on(entry, node.id);
     let mut partitions: BTreeSet<TopicPartition> = node
         .table
         .with(|table| table.entries().filter(|(_, _, entry)| is_shared(entry)).map(|(_, tp, _)| tp).collect());
@@ -60,7 +61,7 @@ fn replicated(node: &Node) -> Vec<TopicPartition> {
 }
 
 fn is_placed_on(entry: &PartitionEntry, broker: BrokerId) -> bool {
-    entry.replicas().iter().any(|place| place.broker == broker)
+    entry.places().any(|place| place.broker == broker)
 }
 
 /// Asks the leaders of `partitions`, and returns this broker's replicas that still have to catch up.
@@ -77,8 +78,13 @@ async fn still_behind(node: &Node, partitions: &[TopicPartition]) -> Vec<TopicPa
         }
         node.table.with(|table| {
             let Some(entry) = table.partition(tp).filter(|entry| is_placed_on(entry, node.id)) else { return false };
-            if let Some((leader, report)) = leaders.get(&tp) {
-                return !in_sync((tp, entry), *leader, report, &rows).contains(&node.id.get());
+            if let Some((_, report)) = leaders.get(&tp) {
+                let lacking = lacking(entry, |place| rows.is_in_sync(tp, place, report));
+                // An old replica in a directory that this broker no longer has cannot catch up.
+                let directory = table.broker(node.id).map(|broker| broker.directory);
+                let may_catch_up =
+                    |place: &ReplicaLocation| Some(place.directory) == directory || entry.replicas().contains(place);
+                return lacking.iter().any(|place| place.broker == node.id && may_catch_up(place));
             }
             // A replica that is not open yet, or is being copied, does not know its leader.
             let leader = match status.filter(|it| it.role != Role::Pulling) {

@@ -268,6 +268,8 @@ impl Starting {
             backup_recovery: std::sync::OnceLock::new(),
             feature_calls: FeatureHandlers::default(),
             health_notes: Default::default(),
+            lag_samples: Default::default(),
+            paces: Default::default(),
             balancer: std::sync::OnceLock::new(),
             schema_check: std::sync::OnceLock::new(),
             ready_since: Instant::now(),

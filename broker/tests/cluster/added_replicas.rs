@@ -44,6 +44,33 @@ async fn added_replica_is_listed_as_a_move_until_it_votes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn partition_is_healthy_while_its_move_waits_for_the_target() {
+    let mut world = World::places(3).await;
+    for id in 1..=3 {
+        world.set(id, "limits.broker_session_timeout", "10m");
+    }
+    world.start_all(&[1, 2, 3]).await;
+    let topic = world.any().create("orders", 1, 1).await.expect("created");
+    world.produce(&topic, 0, "record").await;
+    let holder = world.leader(1, "orders", 0).await;
+    let target = if holder == 3 { 2 } else { 3 };
+    world.kill(target).await;
+    let request = pb::MovePartitionRequest { topic: "orders".to_owned(), brokers: vec![target], ..Default::default() };
+    until("the move", async || {
+        let asked = soon("move", world.client(holder).admin.move_partition(request.clone())).await;
+        asked.map(drop).map_err(|status| error_of(status).to_string())
+    })
+    .await;
+    until("a move that is no problem", async || {
+        let health = world.client(holder).health().await.map_err(|error| error.to_string())?;
+        let is_healthy = health.partitions.iter().all(|partition| partition.topic != "orders");
+        let is_noted = health.notes.iter().any(|note| note.kind == "moves" && note.broker_id == target);
+        if is_healthy && is_noted && health.moving == Some(1) { Ok(()) } else { Err(format!("{health:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn dead_broker_is_one_cause_however_many_partitions_it_holds() {
     let mut world = World::of(3).await;
     world.any().create("orders", 20, 3).await.expect("created");

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use flowstone_broker_node::access::Resource;
-use flowstone_broker_node::admin::describe::in_sync;
 use flowstone_broker_node::cluster::report::Reports;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_kafka::ErrorCode;
@@ -141,8 +140,16 @@ async fn in_sync_replicas(call: &Call, parts: &[Part]) -> HashMap<TopicPartition
     let reports = Reports::of(node, leaders, &topics).await;
     let (leaders, rows) = (reports.leaders(), reports.rows());
     let known = entries().filter_map(|(tp, entry)| {
-        let (leader, report) = leaders.get(&tp)?;
-        Some((tp, in_sync((tp, entry), *leader, report, &rows)))
+        let (_, report) = leaders.get(&tp)?;
+        // As in Kafka, the replicas that a move will remove count until it has removed them.
+        let mut in_sync = Vec::new();
+        for place in entry.places().filter(|place| rows.is_in_sync(tp, place, report)) {
+            // A broker whose replica was lost has both a new replica and a leaving one.
+            if !in_sync.contains(&place.broker.get()) {
+                in_sync.push(place.broker.get());
+            }
+        }
+        Some((tp, in_sync))
     });
     known.collect()
 }

@@ -119,7 +119,8 @@ impl<'a> ClientView<'a> {
             && !self.hung.contains(&place.broker)
             && !self.lagging.contains(place.replica)
             && self.directories.get(&place.broker) == Some(&place.directory)
-            && entry.joining().all(|joining| joining != place)
+            // A replica that a move adds, or that a cancelled move had added, is a learner.
+            && (!entry.is_changing() || entry.before().contains(&place.replica))
     }
 
     fn partition(

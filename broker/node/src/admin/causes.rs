@@ -1,11 +1,16 @@
 //! Causes of an unhealthy cluster. Each cause is reported once, even if it affects many partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use flowstone_protocol::peer::DiskProbe;
 use flowstone_protocol::{BrokerId, pb};
+
+use crate::lag_trend::{SPAN_MIN, Trend};
 
 /// Maximum number of partitions that the text of a cause names.
 const NAMED_MAX: i32 = 20;
+/// The remedy for a link between brokers that is cut.
+pub(super) const CHECK_NETWORK: &str = "check the network, the firewalls and `advertise.peer`; `flowstone cluster health -o wide` shows the peer addresses";
 
 /// A cause of unhealthy partitions. The variants are ordered by severity, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,12 +25,18 @@ pub(super) enum Cause {
     Unreadable(BrokerId),
     /// The broker is down, and replicas are still assigned to it.
     Down(BrokerId),
+    /// The broker is down, and moves that replace its replicas are under way.
+    Replaced(BrokerId),
     /// A write to the broker's disk has not ended for ten seconds.
     DiskHangs(BrokerId),
     /// A write to the broker's disk has failed.
     DiskFails(BrokerId),
     /// The broker's disk accepts no more writes.
     DiskFull(BrokerId),
+    /// Neither of two live brokers reaches the other. The lower id comes first.
+    CutBothWays(BrokerId, BrokerId),
+    /// The first broker cannot reach the second, although both are alive.
+    Cut(BrokerId, BrokerId),
     /// The broker sends heartbeats, but does not answer requests of the controller.
     Unanswering(BrokerId),
     /// The broker's data directory is an older copy, and its replicas have not all caught up.
@@ -49,6 +60,16 @@ pub(super) enum Cause {
 }
 
 impl Cause {
+    /// Returns the cause for a disk in the state `disk`; `None` if it is not known to be faulty.
+    pub(super) fn of_disk(broker: BrokerId, disk: DiskProbe) -> Option<Self> {
+        match disk {
+            DiskProbe::Hangs => Some(Self::DiskHangs(broker)),
+            DiskProbe::Fails => Some(Self::DiskFails(broker)),
+            DiskProbe::Stalls => Some(Self::DiskStalls(broker)),
+            DiskProbe::Works | DiskProbe::Unspecified => None,
+        }
+    }
+
     /// Returns whether this cause can leave a partition without a leader.
     fn silences(&self) -> bool {
         !matches!(self, Self::Behind(_) | Self::Leaving(_) | Self::NoLeader)
@@ -60,6 +81,9 @@ impl Cause {
             | Self::FirstSegmentsMissing(broker)
             | Self::Unreadable(broker)
             | Self::Down(broker)
+            | Self::Replaced(broker)
+            | Self::CutBothWays(_, broker)
+            | Self::Cut(_, broker)
             | Self::Outdated(broker)
             | Self::DiskHangs(broker)
             | Self::DiskFails(broker)
@@ -77,7 +101,15 @@ impl Cause {
 
     /// Returns two texts for the operator: a description of the cause, and the action to take. `detail` describes the
     /// first affected partition, and `controller` is the controller's broker id; the description may quote them.
-    fn explained(&self, detail: &str, controller: BrokerId) -> (String, String) {
+    /// `trend` is that of the lag of the cause's broker, and `costs_majority` says whether the cause is among those that
+    /// leave a partition without a majority.
+    fn explained(
+        &self,
+        detail: &str,
+        controller: BrokerId,
+        trend: Option<Trend>,
+        costs_majority: bool,
+    ) -> (String, String) {
         let waiting = |what: String, until: &str| (what, format!("wait: {until}"));
         match self {
             Self::Diverged(broker, replicas) => (
@@ -107,7 +139,8 @@ impl Cause {
             Self::MajorityLost => (
                 "partitions have lost the disks of too many replicas, and waiting does not help".to_owned(),
                 "run `flowstone partition recover --all`, which shows first what is lost; for one partition, add its \
-                 topic and number with `--from BROKER` or `--from-backup` instead; or delete the topic"
+                 topic and number with `--from BROKER` or `--from-backup` instead; or delete the topic; stop \
+                 brokers whose disks fail first"
                     .to_owned(),
             ),
             Self::Outdated(broker) => (
@@ -117,6 +150,19 @@ impl Cause {
                      leader, or another broker is gone for good, stop broker {broker} and use `flowstone partition recover`"
                 ),
             ),
+            Self::Down(broker) if costs_majority => (
+                format!("broker {broker} is down"),
+                format!(
+                    "start it; only if it is gone for good, go on without its records in the partitions that have no \
+                     leader (`flowstone partition recover --all --dry-run`), and give its other replicas to another \
+                     broker: flowstone broker-admin replace {broker} NEW"
+                ),
+            ),
+            Self::Replaced(broker) => (
+                format!("broker {broker} is down, and its replicas are being replaced"),
+                "`flowstone partition list --moving` shows the progress; stop no other broker until then".to_owned(),
+            ),
+            Self::Cut(..) | Self::CutBothWays(..) => (detail.to_owned(), CHECK_NETWORK.to_owned()),
             Self::Down(broker) => (
                 format!("broker {broker} is down"),
                 format!(
@@ -166,12 +212,28 @@ impl Cause {
                 format!("broker {broker} is not part of the cluster any more"),
                 "move its partitions to other brokers: flowstone partition move".to_owned(),
             ),
+            Self::Emptied(broker) if costs_majority => (
+                format!("broker {broker} came back with another data directory"),
+                "start the brokers that are down: its replicas can be copied only once their partitions have a leader"
+                    .to_owned(),
+            ),
             Self::Emptied(broker) => waiting(
                 format!("broker {broker} came back with another data directory"),
                 "its replicas are copied again from the other brokers",
             ),
             Self::Behind(broker) => {
-                waiting(format!("replicas of broker {broker} are behind"), "they catch up by themselves")
+                let check = format!(
+                    "check the network, the disk and the log of broker {broker}, and `limits.pull_bytes_per_second`"
+                );
+                let remedy = match trend {
+                    Some(Trend::Shrinks) => "wait: their lag shrinks".to_owned(),
+                    Some(Trend::Stands) => format!("their lag does not shrink; {check}"),
+                    Some(Trend::Grows) => format!("their lag grows; {check}"),
+                    None => {
+                        format!("it is not known yet whether their lag shrinks; ask again in {} s", SPAN_MIN.as_secs())
+                    }
+                };
+                (format!("replicas of broker {broker} are behind"), remedy)
             }
             Self::Leaving(broker) => waiting(
                 format!("replaced replicas of broker {broker} still count as voters"),
@@ -186,12 +248,26 @@ impl Cause {
 #[derive(Debug, Default)]
 pub(super) struct Causes {
     found: BTreeMap<Cause, (i32, String)>,
+    /// Causes of the partitions that cannot elect a leader while their dead brokers stay away.
+    costly: BTreeSet<Cause>,
 }
 
 impl Causes {
     /// Records a reason why the cluster is unhealthy, without adding to that reason's count of affected partitions.
     pub(super) fn holds(&mut self, cause: Cause) {
         self.found.entry(cause).or_default();
+    }
+
+    /// Records that `causes` together leave a partition without a majority.
+    pub(super) fn cost_majority(&mut self, causes: impl Iterator<Item = Cause>) {
+        self.costly.extend(causes);
+    }
+
+    /// Returns whether a cause says that the broker `from` cannot reach the broker `to`.
+    pub(super) fn names_link(&self, (from, to): (BrokerId, BrokerId)) -> bool {
+        [Cause::Cut(from, to), Cause::CutBothWays(from.min(to), from.max(to))]
+            .iter()
+            .any(|it| self.found.contains_key(it))
     }
 
     /// Counts one more partition for `cause`, and adds `name` to the list in the cause's description.
@@ -224,8 +300,8 @@ impl Causes {
     }
 
     /// Converts the collected causes of bad cluster health to protobuf messages for clients. `controller` is the
-    /// controller's broker id, for use in the descriptions.
-    pub(super) fn told(mut self, controller: BrokerId) -> Vec<pb::HealthCause> {
+    /// controller's broker id, for use in the descriptions. `trends` has the brokers of whose lag the trend is known.
+    pub(super) fn told(mut self, controller: BrokerId, trends: &HashMap<BrokerId, Trend>) -> Vec<pb::HealthCause> {
         // A broker that starts on a full disk cannot store the metadata, and answers nothing until it can.
         let brokers: Vec<BrokerId> = self.found.keys().filter_map(Cause::broker).collect();
         for broker in brokers {
@@ -236,7 +312,8 @@ impl Causes {
             }
         }
         let told = self.found.into_iter().map(|(cause, (partitions, detail))| {
-            let (what, remedy) = cause.explained(&detail, controller);
+            let trend = cause.broker().and_then(|broker| trends.get(&broker).copied());
+            let (what, remedy) = cause.explained(&detail, controller, trend, self.costly.contains(&cause));
             pb::HealthCause { what, remedy, broker_id: cause.broker().map_or(-1, BrokerId::get), partitions }
         });
         told.collect()
@@ -264,7 +341,7 @@ mod tests {
         causes.holds(Cause::Unanswering(broker(2)));
         causes.names(Cause::Unreadable(broker(1)), "a/0");
         causes.names(Cause::Unreadable(broker(1)), "b/1");
-        let told = causes.told(broker(1));
+        let told = causes.told(broker(1), &HashMap::new());
         let told: Vec<_> = told.iter().map(|cause| (cause.what.as_str(), cause.broker_id, cause.partitions)).collect();
         let expected = [
             ("records on the disk of broker 1 are damaged, and cannot be read or copied: a/0, b/1", 1, 2),
@@ -274,5 +351,18 @@ mod tests {
             ("replicas of broker 2 are behind", 2, 1),
         ];
         assert_eq!(told, expected);
+    }
+
+    #[test]
+    fn waiting_is_advised_only_for_a_shrinking_lag_and_recovery_only_without_a_majority() {
+        let broker = BrokerId::new(2);
+        let remedy = |cause: Cause, trend, costs_majority| cause.explained("", broker, trend, costs_majority).1;
+        for trend in [None, Some(Trend::Shrinks), Some(Trend::Stands), Some(Trend::Grows)] {
+            assert_eq!(remedy(Cause::Behind(broker), trend, false).contains("wait"), trend == Some(Trend::Shrinks));
+        }
+        for costs_majority in [false, true] {
+            assert_eq!(remedy(Cause::Down(broker), None, costs_majority).contains("partition recover"), costs_majority);
+            assert_eq!(remedy(Cause::Emptied(broker), None, costs_majority).contains("wait"), !costs_majority);
+        }
     }
 }

@@ -1,28 +1,34 @@
 //! Reports the health of the cluster, as seen by the controller: brokers, unhealthy partitions, causes and notes.
 
+mod brokers;
+mod majority;
+mod partitions;
 mod racks;
 mod without;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::internal_topics::InternalTopic;
-use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
+use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable, Topic};
 use flowstone_coordination::metadata::upgrade;
-use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
+use flowstone_protocol::peer::DiskProbe;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
+use flowstone_storage::feature_level::JOINT_CHANGES;
 use futures::future::BoxFuture;
 
+use self::partitions::{Survey, is_moving};
 use self::without::Evidence;
 use super::causes::{Cause, Causes};
-use super::describe::in_sync;
 use super::mirror_health;
 use crate::access::{Caller, Operation, Resource};
 use crate::clock::now;
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::cluster::report::{Reports, Rows};
+use crate::health_notes::Concerned;
+use crate::lag_trend::Lags;
 use crate::node::Node;
 
 /// Maximum number of unhealthy partitions that one response lists.
@@ -80,9 +86,16 @@ impl Runs<calls::ClusterHealth> for Node {
                 mirror_problems: mirror_health::problems(&table, now()),
                 notes: notes(self, &table, &reports),
                 without: None,
+                moving: None,
             };
             let mut causes = Causes::default();
             let rows = reports.rows();
+            let cut = self.control.cut_links();
+            let is_joint = table.feature_level() >= JOINT_CHANGES.cast_signed();
+            let brokers = table.brokers().map(|broker| (broker.id, (broker.directory, broker.fenced))).collect();
+            let survey = Survey { brokers, reports: &reports, rows: &rows, cut: &cut, is_joint };
+            let (mut moving, mut lags) = (0, Lags::new());
+            let mut stalled: BTreeMap<(BrokerId, Cause), (String, Concerned)> = BTreeMap::new();
             for (topic, tp, entry) in table.entries() {
                 response.partitions_total += 1;
                 let leader = leaders.get(&tp).copied();
@@ -93,11 +106,21 @@ impl Runs<calls::ClusterHealth> for Node {
                     causes.concern([(Cause::DiskFull(broker), String::new())], false);
                 }
                 add_damage(&mut causes, &rows, topic, tp, entry);
-                let Some((unhealthy, why)) = partition_health(&table, &reports, &rows, topic, tp, entry, leader) else {
-                    continue;
-                };
+                moving += i32::from(is_moving(entry, leader.map(|(_, report)| report)));
+                if let Some((leader, _)) = leader {
+                    for (target, cause, why) in survey.stalled_targets((tp, entry), leader) {
+                        let (_, concerned) = stalled.entry((target, cause)).or_insert((why, Concerned::default()));
+                        concerned.add(&topic.name, tp.partition);
+                    }
+                }
+                let Some(problem) = survey.problem(&topic.name, (tp, entry), leader) else { continue };
+                lags.extend(problem.lags.iter().map(|(place, lag)| ((place.broker, place.replica), *lag)));
+                if problem.needs_dead_brokers {
+                    causes.cost_majority(problem.causes.iter().map(|(cause, _)| *cause));
+                }
+                let unhealthy = problem.health;
                 let is_leaderless = unhealthy.problem() == pb::PartitionProblem::Leaderless;
-                causes.concern(why, is_leaderless);
+                causes.concern(problem.causes, is_leaderless);
                 if is_leaderless && topic.coordinated() == Some(InternalTopic::Schemas) {
                     let what = "the schema registry does not answer, because `__schemas` has no leader";
                     let remedy = "start its brokers, or see `flowstone partition recover __schemas --dry-run`";
@@ -134,7 +157,7 @@ impl Runs<calls::ClusterHealth> for Node {
                     let disk = reports.disk(broker.id);
                     let is_silent = reports.silent.contains(&broker.id) && disk != DiskProbe::Hangs;
                     if let Some(cause) =
-                        disk_cause(broker.id, disk).filter(|_| !broker.fenced && disk != DiskProbe::Stalls)
+                        Cause::of_disk(broker.id, disk).filter(|_| !broker.fenced && disk != DiskProbe::Stalls)
                     {
                         causes.holds(cause);
                     }
@@ -147,11 +170,16 @@ impl Runs<calls::ClusterHealth> for Node {
                     broker_health(self, &table, broker, leaders, is_silent, disk, now)
                 })
                 .collect();
-            response.causes = causes.told(self.id);
+            response.moving = Some(moving);
+            let stalled =
+                stalled.into_iter().map(|((target, _), (why, concerned))| stalled_note(target, &why, concerned));
+            response.notes.extend(stalled);
+            response.notes.extend(brokers::link_notes(cut.iter().copied().filter(|link| !causes.names_link(*link))));
+            response.causes = causes.told(self.id, &self.lag_samples.trends(lags, now));
             if let Some(stopped) = stopped {
                 let full = table.brokers().filter(|broker| is_disk_full(self, broker, now));
                 let full: Vec<BrokerId> = full.map(|broker| broker.id).collect();
-                let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &full };
+                let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &full, is_joint };
                 response.without = Some(evidence.check(&table, stopped)?);
             }
             Ok(response)
@@ -162,6 +190,8 @@ impl Runs<calls::ClusterHealth> for Node {
 /// Returns what an operator should know, although it does not make the cluster unhealthy.
 fn notes(node: &Node, table: &MetadataTable, reports: &Reports) -> Vec<pb::HealthNote> {
     let mut notes = racks::notes(table);
+    let alive: Vec<&BrokerEntry> = table.brokers().map(|broker| &**broker).filter(|broker| !broker.fenced).collect();
+    notes.extend(brokers::setup_notes(&alive));
     let upgrade = upgrade::summary(table, &node.control.hung_brokers());
     notes.extend(upgrade.map(|it| crate::health_notes::note("upgrade", it.what, it.remedy)));
     notes.extend(crate::cluster::unfit::notes(&node.control, table));
@@ -176,6 +206,13 @@ fn notes(node: &Node, table: &MetadataTable, reports: &Reports) -> Vec<pb::Healt
     notes
 }
 
+/// Returns the note about moves that wait for the broker `target`, which has the fault `why`.
+fn stalled_note(target: BrokerId, why: &str, concerned: Concerned) -> pb::HealthNote {
+    let remedy = "repair that, or give the moves up with `flowstone partition cancel-move`";
+    let note = concerned.note("moves", |named| format!("{named} cannot move to broker {target}: {why}"), remedy);
+    pb::HealthNote { broker_id: target.get(), ..note }
+}
+
 /// Adds the causes for replicas of a partition that run, but cannot read all of its records.
 fn add_damage(causes: &mut Causes, rows: &Rows<'_>, topic: &Topic, tp: TopicPartition, entry: &PartitionEntry) {
     let (name, number) = (&topic.name, tp.partition);
@@ -188,16 +225,6 @@ fn add_damage(causes: &mut Causes, rows: &Rows<'_>, topic: &Topic, tp: TopicPart
             let named = format!("{name}/{number} below offset {}", row.log_start);
             causes.names(Cause::FirstSegmentsMissing(place.broker), &named);
         }
-    }
-}
-
-/// Returns the cause for a disk in the state `disk`; `None` if it is not known to be faulty.
-fn disk_cause(broker: BrokerId, disk: DiskProbe) -> Option<Cause> {
-    match disk {
-        DiskProbe::Hangs => Some(Cause::DiskHangs(broker)),
-        DiskProbe::Fails => Some(Cause::DiskFails(broker)),
-        DiskProbe::Stalls => Some(Cause::DiskStalls(broker)),
-        DiskProbe::Works | DiskProbe::Unspecified => None,
     }
 }
 
@@ -244,10 +271,15 @@ fn broker_health(
     }
     let load = table.load(broker.id);
     if broker.fenced && load.replicas == 0 && load.leaving == 0 {
-        detail.push(format!(
-            "holds no replicas: `flowstone broker-admin decommission {}` removes it from the cluster",
-            broker.id
-        ));
+        // A broker that was healed may return, as with its whole zone, and would be refused once it is decommissioned.
+        detail.push(if broker.draining {
+            format!(
+                "holds no replicas: `flowstone broker-admin decommission {}` removes it from the cluster",
+                broker.id
+            )
+        } else {
+            "is down and holds no replicas: it can return at any time".to_owned()
+        });
     }
     pb::BrokerHealth {
         broker_id: broker.id.get(),
@@ -264,153 +296,5 @@ fn broker_health(
         detail: detail.join("; "),
         maintenance_until_ms: table.autopilot().maintained.get(&broker.id).map(|until| until.get()),
         silent_ms: silence.map_or(-1, |silence| i64::try_from(silence.as_millis()).unwrap_or(i64::MAX)),
-    }
-}
-
-/// Returns the problem of an unhealthy partition, with its causes. Returns `None` if the partition is healthy.
-fn partition_health(
-    table: &MetadataTable,
-    reports: &Reports,
-    rows: &Rows<'_>,
-    topic: &Topic,
-    tp: TopicPartition,
-    entry: &PartitionEntry,
-    leader: Option<(BrokerId, &ReplicaReport)>,
-) -> Option<(pb::PartitionHealth, Vec<(Cause, String)>)> {
-    // A leader whose disk blocks its thread has not reported its followers, and they get no messages from it.
-    let is_blocked = |(broker, report): &(BrokerId, &ReplicaReport)| {
-        entry.replicas().len() > 1 && report.members.is_empty() && reports.disk(*broker) == DiskProbe::Stalls
-    };
-    let leader = leader.filter(|leader| !is_blocked(leader));
-    let mut burdens = Vec::new();
-    let (problem, in_sync) = match leader {
-        None => (pb::PartitionProblem::Leaderless, Vec::new()),
-        Some((leader, report)) => {
-            let in_sync = in_sync((tp, entry), leader, report, rows);
-            burdens = dead_leavers((tp, entry), report, rows);
-            if burdens.is_empty() && in_sync.len() >= entry.replicas().len() {
-                return None;
-            }
-            (pb::PartitionProblem::UnderReplicated, in_sync)
-        }
-    };
-    let is_hopeless = leader.is_none() && has_lost_majority(table, entry);
-    let lacking = entry.replicas().iter().filter(|place| !in_sync.contains(&place.broker.get())).map(|place| {
-        let broker = place.broker;
-        let said = rows.of(tp, place);
-        let disk = reports.disk(broker);
-        let behind = disk_cause(broker, disk).unwrap_or(Cause::Behind(broker));
-        match (table.broker(broker), said) {
-            (None, _) => {
-                (Cause::Decommissioned(broker), format!("broker {broker} is not part of the cluster any more"))
-            }
-            (Some(known), _) if known.fenced => (Cause::Down(broker), format!("broker {broker} is down")),
-            (Some(known), _) if known.directory != place.directory => {
-                let cause = if is_hopeless { Cause::MajorityLost } else { Cause::Emptied(broker) };
-                (cause, format!("broker {broker} came back with another data directory"))
-            }
-            (Some(_), _) if disk == DiskProbe::Hangs => {
-                (Cause::DiskHangs(broker), format!("the disk of broker {broker} hangs"))
-            }
-            (Some(_), None) => {
-                let is_silent = reports.silent.contains(&broker);
-                let cause = if is_silent { Cause::Unanswering(broker) } else { behind };
-                (cause, format!("broker {broker} does not report its replica"))
-            }
-            (Some(_), Some(row)) => match &row.error {
-                Some(error) => {
-                    let is_full = error.code() == ErrorCode::DiskFull;
-                    let cause = if is_full { Cause::DiskFull(broker) } else { Cause::Failed(broker) };
-                    (cause, format!("broker {broker}: {}", error.message))
-                }
-                None => (behind, format!("broker {broker} is {}", row.role)),
-            },
-        }
-    });
-    let burdens = burdens.into_iter().map(|place| {
-        let text = format!(
-            "replica {} of broker {} is being removed and is gone, but still counts as a voter",
-            place.replica, place.broker
-        );
-        (Cause::Leaving(place.broker), text)
-    });
-    let causes: Vec<(Cause, String)> = lacking.chain(burdens).collect();
-    let detail: Vec<&str> = causes.iter().map(|(_, detail)| detail.as_str()).collect();
-    let health = pb::PartitionHealth {
-        topic: topic.name.clone(),
-        partition: tp.partition.get(),
-        problem: problem.into(),
-        leader_id: leader.map_or(-1, |(leader, _)| leader.get()),
-        replicas: entry.replicas().iter().map(|place| place.broker.get()).collect(),
-        detail: detail.join("; "),
-        in_sync,
-    };
-    Some((health, causes))
-}
-
-/// Returns whether the voters that still have their data directories are no majority.
-fn has_lost_majority(table: &MetadataTable, entry: &PartitionEntry) -> bool {
-    let voters = entry.voters();
-    let is_kept =
-        |place: &&ReplicaLocation| table.broker(place.broker).is_some_and(|it| it.directory == place.directory);
-    voters.iter().filter(is_kept).count() <= voters.len() / 2
-}
-
-/// Returns the voters that are being removed from the partition and are out of sync or not running. They still count
-/// when the size of a majority is computed, so they reduce the number of broker failures that the partition tolerates.
-fn dead_leavers(
-    (tp, entry): (TopicPartition, &PartitionEntry),
-    report: &ReplicaReport,
-    rows: &Rows<'_>,
-) -> Vec<ReplicaLocation> {
-    let is_dead = |place: &&ReplicaLocation| {
-        let member = report.members.iter().find(|member| member.replica_id == place.replica.get());
-        member.is_some_and(|member| !member.is_learner && (!member.in_sync || rows.is_away(tp, place)))
-    };
-    entry.leaving().iter().filter(is_dead).copied().collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use flowstone_coordination::metadata::change::Assignment;
-    use flowstone_protocol::peer::{MemberReport, ReportResponse};
-    use flowstone_protocol::{PartitionId, TopicId};
-
-    use super::*;
-    use crate::cluster::report::tests::place;
-
-    #[test]
-    fn dead_leaving_replica_makes_partition_unhealthy_while_it_votes() {
-        let tp = TopicPartition { topic: TopicId::from_bytes([7; 16]), partition: PartitionId::new(0) };
-        let lost = place(2, 12);
-        let before = PartitionEntry::new(Assignment::new(vec![place(1, 11), lost, place(3, 13)]));
-        let entry = PartitionEntry::new(Assignment::replaced(&before, lost, place(2, 22)));
-        // The new replica has caught up and votes before the old one is removed.
-        let burdens = |old: MemberReport, of_broker_2: &[u64]| {
-            let member = |replica_id: u64| MemberReport { replica_id, in_sync: true, ..MemberReport::default() };
-            let members = vec![member(11), member(22), member(13), old];
-            let report = ReplicaReport { replica_id: 11, members, ..ReplicaReport::default() };
-            let row = |&replica_id: &u64| ReplicaReport {
-                topic_id: tp.topic.to_bytes().to_vec().into(),
-                replica_id,
-                role: "follower".to_owned(),
-                ..ReplicaReport::default()
-            };
-            let mut reports = Reports::default();
-            let answer =
-                ReportResponse { replicas: of_broker_2.iter().map(row).collect(), ..ReportResponse::default() };
-            reports.by_broker.insert(BrokerId::new(2), answer);
-            dead_leavers((tp, &entry), &report, &reports.rows())
-        };
-        let old = |in_sync: bool, is_learner: bool| MemberReport {
-            replica_id: 12,
-            in_sync,
-            is_learner,
-            ..MemberReport::default()
-        };
-        assert_eq!(burdens(old(false, false), &[12, 22]), [lost], "its leader does not hear of it");
-        assert_eq!(burdens(old(true, false), &[22]), [lost], "its broker says that it is gone");
-        assert_eq!(burdens(old(true, false), &[12, 22]), [], "it lives");
-        assert_eq!(burdens(old(false, true), &[22]), [], "it does not vote");
     }
 }

@@ -29,7 +29,7 @@ const MEASURE_MAX: Duration = Duration::from_secs(1);
 /// Role name reported for a replica whose log is being opened.
 const OPENING: &str = "opening";
 /// Role name reported for a replica that is receiving a snapshot transfer from another broker.
-const PULLING: &str = "pulling";
+pub(crate) const PULLING: &str = "pulling";
 /// Text shown in a status report in place of the Raft role if the replica could not be opened.
 const FAILED: &str = "failed";
 /// Maximum number of Raft groups whose status is requested in parallel.
@@ -150,10 +150,12 @@ async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) ->
         last_index: 0,
         unreadable_offset: partition.replica.unreadable().map(|offsets| offsets.start().get()),
         lacks_first_segments: partition.replica.lacks_first_segments(),
+        outgoing_replica_ids: Vec::new(),
     };
     // A recovery compares the log of such a replica with the newest backup.
     let may_survive = status.archive.is_some() && (status.leader.is_none() || status.role == Role::Learner);
-    if !may_survive && !matches!(status.role, Role::Leader | Role::Pulling) {
+    let may_be_blocked = status.is_voter && status.leader.is_none();
+    if !may_survive && !may_be_blocked && !matches!(status.role, Role::Leader | Role::Pulling) {
         return report;
     }
     if gives_up.is_some_and(|has_given_up| has_given_up.load(Ordering::Relaxed)) {
@@ -178,6 +180,9 @@ async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) ->
             })
             .collect();
         (report.pulled_bytes, report.pull_bytes_total) = view.pulled.unwrap_or_default();
+        if may_be_blocked {
+            report.outgoing_replica_ids = view.membership.outgoing.iter().map(|replica| replica.get()).collect();
+        }
         (report.last_term, report.last_index) = (view.last_term.get(), view.last.get());
     }
     report
@@ -345,6 +350,13 @@ impl Rows<'_> {
     /// Returns the reported status of the given replica. `None` if its broker did not report it.
     pub fn of(&self, tp: TopicPartition, place: &ReplicaLocation) -> Option<&ReplicaReport> {
         self.rows.get(&(place.broker, tp, place.replica.get())).copied()
+    }
+
+    /// Returns whether the given replica is the leader whose report is `leader`, or a voter that keeps up with it.
+    pub fn is_in_sync(&self, tp: TopicPartition, place: &ReplicaLocation, leader: &ReplicaReport) -> bool {
+        let id = place.replica.get();
+        let follows = |member: &MemberReport| member.replica_id == id && member.in_sync && !member.is_learner;
+        id == leader.replica_id || (leader.members.iter().any(follows) && !self.is_away(tp, place))
     }
 
     /// Returns whether the given replica is out of service according to its own broker: the replica is missing, is

@@ -131,9 +131,15 @@ impl BrokerCollector {
                 ),
                 (
                     "partitions_under_replicated",
-                    "Partitions led by this broker whose replicas are not all in sync",
+                    "Partitions led by this broker that lack an in-sync replica; a move alone does not count",
                     None,
                     self.exchange.under_replicated() as i64,
+                ),
+                (
+                    "partitions_moving",
+                    "Partitions led by this broker that are being moved",
+                    None,
+                    self.exchange.moving() as i64,
                 ),
                 ("partitions_read_only", "Partitions that refuse writes because the disk is full", None, totals.full),
                 ("partitions_failed", "Partitions whose log failed or is quarantined", None, totals.failed),
@@ -176,7 +182,7 @@ impl BrokerCollector {
             if !self.control.leads() || !table.brokers().any(|broker| broker.fenced) {
                 return 0;
             }
-            let unhosted = table.entries().filter(|(_, _, it)| it.replicas().iter().all(|it| is_fenced(it.broker)));
+            let unhosted = table.entries().filter(|(_, _, it)| it.places().all(|it| is_fenced(it.broker)));
             unhosted.count() as i64
         })
     }

@@ -24,9 +24,9 @@ const WAIT_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Exit codes: 0 healthy, 1 not healthy, 4 no broker answers. Notes, and problems with backups and mirrors, are shown but do
-not make a cluster unhealthy. `flowstone archive status` fails for those with backups. With --without, 0 means that the
-broker can be stopped, whether or not the cluster is healthy.
+Exit codes: 0 healthy, 1 not healthy, 4 no broker answers. Moves, notes, and problems with backups and mirrors are shown
+but do not make a cluster unhealthy. `flowstone archive status` fails for those with backups. With --without, 0 means
+that the broker can be stopped, whether or not the cluster is healthy.
 
 Examples:
   flowstone cluster health                # the causes, one line each, with what to do
@@ -252,6 +252,7 @@ impl Shown for ClusterHealth {
             ("under-replicated", self.under_replicated.to_string()),
             ("leaderless", self.leaderless.to_string()),
         ];
+        pairs.extend(self.moving.map(|moving| ("moving", moving.to_string())));
         pairs.extend(self.archive.iter().flat_map(archive::view::headline));
         pairs.extend(self.without.iter().map(|check| ("can stop", stop_answer(check))));
         let mut text = format!("{}\n{}", output::pairs(pairs), output::table_of(&self.brokers, wide));
@@ -414,12 +415,22 @@ fn changed(last: &ClusterHealth, now: &ClusterHealth) -> bool {
             .partitions
             .iter()
             .map(|partition| (Row::name(partition), partition.problem, partition.leader, partition.in_sync.clone()));
+        let remedies: Vec<String> = health.causes.iter().map(|cause| cause.remedy.clone()).collect();
         let causes = health.causes.iter().chain(&health.mirror_problems);
         let causes: Vec<_> = causes.map(|cause| (cause.what.clone(), cause.partitions)).collect();
         let archive = health.archive.as_ref().map(|archive| archive.problems.clone());
         let notes: Vec<_> = health.notes.iter().map(|note| (note.kind.clone(), note.broker, note.partitions)).collect();
         (
-            (health.controller, health.partitions_total, causes, archive, notes, health.without.clone()),
+            (
+                health.controller,
+                health.partitions_total,
+                health.moving,
+                causes,
+                remedies,
+                archive,
+                notes,
+                health.without.clone(),
+            ),
             brokers.collect::<Vec<_>>(),
             partitions.collect::<Vec<_>>(),
         )

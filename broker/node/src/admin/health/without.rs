@@ -46,6 +46,8 @@ pub(super) struct Evidence<'a> {
     pub(super) leaders: &'a HashMap<TopicPartition, (BrokerId, &'a ReplicaReport)>,
     /// Brokers whose disks are full.
     pub(super) full: &'a [BrokerId],
+    /// Whether moves swap their voters in one joint change.
+    pub(super) is_joint: bool,
 }
 
 impl Evidence<'_> {
@@ -91,8 +93,12 @@ impl Evidence<'_> {
         let member = |place: &ReplicaLocation| leader.members.iter().find(|it| it.replica_id == place.replica.get());
         let votes = |place: &ReplicaLocation| member(place).is_some_and(|member| !member.is_learner);
         let doubt = |place: &ReplicaLocation| {
-            // A learner gets a vote only once it is in sync.
-            let is_behind = votes(place) && member(place).is_some_and(|member| !member.in_sync);
+            // A learner gets a vote only once it is in sync. So a move that still copies cannot need a faulty target.
+            let keeps_up = member(place).is_some_and(|member| member.in_sync);
+            if !votes(place) && !keeps_up && !entry.may_remove() && entry.joining().any(|new| new == place) {
+                return None;
+            }
+            let is_behind = votes(place) && !keeps_up;
             let fault = self.fault(tp, place).or(is_behind.then_some(Fault::NotInSync));
             let is_older = self.reports.disk(place.broker) == DiskProbe::Unspecified;
             fault.map(|fault| Need::Fault(fault, place.broker)).or(is_older.then_some(Need::OlderRelease(place.broker)))
@@ -105,10 +111,21 @@ impl Evidence<'_> {
         let voters: Vec<ReplicaLocation> = entry.places().copied().filter(votes).collect();
         // A voter that the metadata does not list raises the majority too.
         let count = leader.members.iter().filter(|member| !member.is_learner).count();
-        // A move may go on between this answer and the stop: it adds one voter after another, then removes the old ones.
-        let grown = entry.replicas().iter().filter(|place| !votes(place)).map(|new| [&voters[..], &[*new]].concat());
-        let grown = grown.filter_map(|grown| lacks(&grown, count + 1));
-        lacks(&voters, count).into_iter().chain(grown).chain(lacks(entry.replicas(), entry.replicas().len())).min()
+        let mut needs = vec![lacks(&voters, count), lacks(entry.replicas(), entry.replicas().len())];
+        // A move may go on between this answer and the stop.
+        if self.is_joint && entry.is_changing() {
+            // The report does not tell a joint group from a large one. A joint group needs its old majority as well.
+            let old = entry.voters();
+            if old.iter().all(votes) {
+                needs.push(lacks(&old, old.len()));
+            }
+        } else {
+            // It adds one voter after another, then removes the old ones.
+            let grown =
+                entry.replicas().iter().filter(|place| !votes(place)).map(|new| [&voters[..], &[*new]].concat());
+            needs.extend(grown.map(|grown| lacks(&grown, count + 1)));
+        }
+        needs.into_iter().flatten().min()
     }
 
     /// Returns what keeps a replica from acknowledging records, by the report of its own broker.
@@ -176,6 +193,15 @@ mod tests {
     /// Returns why a partition needs the broker `stopped`. Its `voters` are to become `wanted`, and the first one leads.
     /// `spoil` changes the reports of brokers that all work.
     fn need(voters: &[i32], wanted: &[i32], stopped: i32, spoil: impl FnOnce(&mut Reports)) -> Option<Need> {
+        need_at(false, (voters, wanted), stopped, spoil)
+    }
+
+    fn need_at(
+        is_joint: bool,
+        (voters, wanted): (&[i32], &[i32]),
+        stopped: i32,
+        spoil: impl FnOnce(&mut Reports),
+    ) -> Option<Need> {
         let tp = TopicPartition { topic: TopicId::from_bytes([7; 16]), partition: PartitionId::new(0) };
         let places = |brokers: &[i32]| brokers.iter().map(|id| place(*id, *id as u64)).collect::<Vec<_>>();
         let before = PartitionEntry::new(Assignment::new(places(voters)));
@@ -199,7 +225,8 @@ mod tests {
         }
         spoil(&mut reports);
         let (rows, leaders) = (reports.rows(), reports.working_leaders());
-        let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &[BrokerId::new(9)] };
+        let evidence =
+            Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &[BrokerId::new(9)], is_joint };
         evidence.need(tp, &entry, BrokerId::new(stopped))
     }
 
@@ -229,6 +256,29 @@ mod tests {
         assert_eq!(need(&three, &three, 1, |_| {}), None);
         assert_eq!(need(&[1, 2, 9], &[1, 2, 9], 1, |_| {}), Some(Need::Fault(Fault::DiskFull, BrokerId::new(9))));
         assert_eq!(need(&three, &three, 2, |it| of(it, 1).replicas[0].members.clear()), Some(Need::NoLeader));
+    }
+
+    #[test]
+    fn target_that_still_copies_keeps_no_broker_from_stopping() {
+        let copying: Spoil = |it| "pulling".clone_into(&mut of(it, 4).replicas[0].role);
+        let dead: Spoil = |it| drop(it.by_broker.remove(&BrokerId::new(4)));
+        for is_joint in [false, true] {
+            for (spoil, stopped) in [(copying, 1), (copying, 3), (copying, 4), (dead, 2)] {
+                assert_eq!(need_at(is_joint, (&[1, 2, 3], &[1, 2, 4]), stopped, spoil), None);
+            }
+        }
+    }
+
+    #[test]
+    fn joint_group_needs_a_majority_of_its_old_and_of_its_new_voters() {
+        for (faulty, stopped, is_needed) in [(2, 3, true), (4, 5, true), (2, 4, false)] {
+            let found = need_at(true, (&[1, 2, 3], &[1, 4, 5]), stopped, |it| {
+                for member in &mut of(it, 1).replicas[0].members {
+                    (member.is_learner, member.in_sync) = (false, member.replica_id != faulty);
+                }
+            });
+            assert_eq!(found.is_some(), is_needed, "broker {faulty} is behind, and {stopped} is to stop");
+        }
     }
 
     #[test]

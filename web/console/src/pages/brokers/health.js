@@ -16,6 +16,11 @@ export function diskUse({ disk_free_bytes: free, disk_total_bytes: total }) {
   return total && free !== null ? 1 - Number(free) / Number(total) : undefined;
 }
 
+/** Returns the number of moves for a page's header, if there are any. @param {Health | undefined} health */
+export function movingFact(health) {
+  return health?.moving ? `${plural(health.moving, 'partition is', 'partitions are')} moving` : undefined;
+}
+
 /** Returns what is wrong with the cluster, the worst first. @param {Health} health @returns {Cause[]} */
 export function healthCauses(health) {
   /** @type {Cause[]} */

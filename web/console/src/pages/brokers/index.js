@@ -15,7 +15,7 @@ import { rebalanceButton } from '../replicas/dialogs.js';
 import { mapCard, pollSmallMap } from '../replicas/map.js';
 import { movesCard, pollMoves } from '../replicas/moves.js';
 import { brokerActions } from './changes.js';
-import { causesAt } from './health.js';
+import { causesAt, movingFact } from './health.js';
 import { BROKER_ROWS, brokerColumns, brokerState, disk, versions } from './table.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -39,7 +39,7 @@ function listPage(page, health) {
   return () => {
     const all = health.data?.brokers ?? [];
     return [
-      header('Brokers', { facts: all.length > 0 && [plural(all.length, 'broker'), versions(all)].filter(Boolean).join(' · ') }, updated(health), rebalanceButton()),
+      header('Brokers', { facts: all.length > 0 && [plural(all.length, 'broker'), versions(all), movingFact(health.data)].filter(Boolean).join(' · ') }, updated(health), rebalanceButton()),
       causes(causesAt(health.data, href(['brokers']))),
       card(null, loaded(health, (data) => localTable(page, data.brokers, {
         ...BROKER_ROWS,
@@ -51,7 +51,7 @@ function listPage(page, health) {
           { title: '', right: true, wide: true, cell: (broker) => menu('Actions', brokerActions(broker, all), { label: `Actions for broker ${broker.id}` }) },
         ],
       }), { need })),
-      movesCard(page, moves),
+      movesCard(page, moves, all.map((it) => it.id)),
       health.data && mapCard(map, all),
     ];
   };
@@ -76,7 +76,7 @@ function brokerPage(page, health, id) {
       causes(causesAt(data, href(['brokers', id]))),
       loaded(history, (series) => trafficCharts(page, series, id)),
       card('Details', loaded(health, () => details(broker, data), { need })),
-      movesCard(page, moves),
+      movesCard(page, moves, data.brokers.map((it) => it.id)),
       mapCard(map, data.brokers, h('a.link', { href: href(['replicas'], { broker: id, internal: true }) }, 'With internal topics')),
     ];
   };

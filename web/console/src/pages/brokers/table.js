@@ -41,7 +41,7 @@ export function brokerState(broker, health) {
   }
   const cause = health.causes.find((it) => it.broker === broker.id);
   const state = cause
-    ? flag('warn', cause.remedy.startsWith('wait') ? 'Catching up' : 'Needs attention')
+    ? flag('warn', cause.remedy.startsWith('wait') ? 'Catching up' : cause.what.endsWith('are behind') ? 'Behind' : 'Needs attention')
     : !broker.draining ? 'Ready' : broker.replicas ? 'Draining' : 'Drained';
   return [state, maintenance, broker.controller && h('span.dim.wide', ' · controller')];
 }

@@ -12,7 +12,7 @@ import { denied, empty, loaded } from '../../kit/states.js';
 import { table } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
 import { archiveCauses, summary } from '../backups/words.js';
-import { healthCauses, healthNotes } from '../brokers/health.js';
+import { healthCauses, healthNotes, movingFact } from '../brokers/health.js';
 import { BROKER_ROWS, brokerColumns, versions } from '../brokers/table.js';
 import { worstGroups } from '../groups/load.js';
 import { isTrouble } from '../groups/outlook.js';
@@ -49,7 +49,7 @@ function wholeCluster(page, groups) {
     const facts = [health.data && plural(health.data.brokers.length, 'broker'), map.data && plural(map.data.total, 'topic'), map.data && plural(map.data.partitions, 'partition')];
     const archive = health.data?.archive;
     return [
-      header('Overview', { facts: [...facts, archive && summary(archive)].filter(Boolean).join(' · ') },
+      header('Overview', { facts: [...facts, movingFact(health.data), archive && summary(archive)].filter(Boolean).join(' · ') },
         !isNew && history.data && lastStart(page, history.data),
         updated(health),
         !isNew && rangePicker(page, history.data)),
