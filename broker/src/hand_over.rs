@@ -4,9 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_broker_node::cluster::controller_client::ControllerClient;
+use flowstone_broker_node::cluster::unfit;
 use flowstone_broker_node::partitions::calls;
+use flowstone_broker_node::partitions::hand_over::heir;
 use flowstone_broker_node::partitions::open::{LocalReplica, LocalReplicas, OpenPartition};
 use flowstone_coordination::metadata::table::METADATA_PARTITION;
+use flowstone_coordination::metadata::unfit::UnfitBrokers;
 use flowstone_protocol::{BrokerId, Error};
 use flowstone_replication::Role;
 use futures::StreamExt;
@@ -19,7 +23,12 @@ const AT_ONCE: usize = 64;
 /// an election timeout. The leadership of the metadata log is transferred last. Gives up after the duration `within`;
 /// this broker then leads the remaining partitions until it stops. Leaves out partitions that would have no majority
 /// without the `lost` brokers, to which the connection has ended.
-pub(crate) async fn hand_over(replicas: &LocalReplicas, lost: &watch::Receiver<BTreeSet<BrokerId>>, within: Duration) {
+pub(crate) async fn hand_over(
+    control: &ControllerClient,
+    replicas: &LocalReplicas,
+    lost: &watch::Receiver<BTreeSet<BrokerId>>,
+    within: Duration,
+) {
     let led = |metadata: bool| -> Vec<Arc<OpenPartition>> {
         let open = replicas.all().into_iter().filter_map(|(tp, slot)| match slot {
             LocalReplica::Open(partition) if (tp == METADATA_PARTITION) == metadata => Some(partition),
@@ -30,11 +39,12 @@ pub(crate) async fn hand_over(replicas: &LocalReplicas, lost: &watch::Receiver<B
         };
         open.filter(leads).collect()
     };
+    let unfit = &unfit::brokers(control);
     let handing = async {
         for metadata in [false, true] {
             futures::stream::iter(led(metadata))
                 .for_each_concurrent(AT_ONCE, |partition| async move {
-                    if let Err(error) = transfer(&partition, lost.clone()).await {
+                    if let Err(error) = transfer(control, unfit, &partition, lost.clone()).await {
                         tracing::debug!(tp = %partition.tp, %error, "cannot transfer a leadership before shutdown");
                     }
                 })
@@ -52,15 +62,21 @@ pub(crate) async fn hand_over(replicas: &LocalReplicas, lost: &watch::Receiver<B
 
 /// Transfers the leadership of one partition. Gives up as soon as too few voters are left for a new leader to work,
 /// as when a whole cluster stops: the transfer would probably end only with its timeout.
-async fn transfer(partition: &OpenPartition, mut lost: watch::Receiver<BTreeSet<BrokerId>>) -> Result<(), Error> {
-    let voters = partition.brokers_of(&calls::group(&partition.replica).await?.membership.voters);
+async fn transfer(
+    control: &ControllerClient,
+    unfit: &UnfitBrokers,
+    partition: &OpenPartition,
+    mut lost: watch::Receiver<BTreeSet<BrokerId>>,
+) -> Result<(), Error> {
+    let view = calls::group(&partition.replica).await?;
+    let (voters, to) = (partition.brokers_of(&view.membership.voters), heir(control, partition.tp, &view, unfit));
     tokio::select! {
         biased;
         Ok(_) = lost.wait_for(|lost| too_few_are_left(&voters, lost)) => {
             tracing::debug!(tp = %partition.tp, "not transferring a leadership: too few voters can be reached");
             Ok(())
         }
-        result = calls::transfer(&partition.replica, None) => result,
+        result = calls::transfer(&partition.replica, to) => result,
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use flowstone_broker_net::peer::PeerNetwork;
 use flowstone_broker_net::tls::Certificates;
+use flowstone_broker_node::cluster::controller_client::ControllerClient;
 use flowstone_broker_node::metrics::Metrics;
 use flowstone_broker_node::partitions::open::LocalReplicas;
 use flowstone_broker_node::readiness::Readiness;
@@ -49,6 +50,7 @@ pub struct RunningBroker {
     /// Id of the cluster that this broker belongs to.
     pub cluster_id: ClusterId,
     pub(crate) life: BrokerTasks,
+    pub(crate) control: Weak<ControllerClient>,
     pub(crate) replicas: LocalReplicas,
     pub(crate) table: Published<MetadataTable>,
     pub(crate) metrics: Arc<Metrics>,
@@ -117,8 +119,8 @@ impl RunningBroker {
         let began = Instant::now();
         self.life.readiness.hold("shutdown", "the broker is draining");
         self.life.stopping.send_replace(true);
-        if let Some(network) = &self.life.network {
-            hand_over(&self.replicas, &network.lost(), HAND_OVER_MAX.min(deadline / 2)).await;
+        if let (Some(network), Some(control)) = (&self.life.network, self.control.upgrade()) {
+            hand_over(&control, &self.replicas, &network.lost(), HAND_OVER_MAX.min(deadline / 2)).await;
         }
         self.life.drain.send_replace(true);
         let mut serving = std::mem::take(&mut self.life.serving);

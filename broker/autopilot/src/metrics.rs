@@ -52,7 +52,11 @@ impl Collector for Gauges {
         let maintained = status.brokers.iter().filter(|it| it.maintained_until.is_some()).count();
         let unhealed = of_kind(ObstacleKind::CannotHeal);
         let planned = [
-            ("autopilot_cannot_heal", "Reasons why replicas stay on dead brokers until a person acts", unhealed),
+            (
+                "autopilot_cannot_heal",
+                "Reasons why replicas stay on dead brokers or faulty disks until a person acts",
+                unhealed,
+            ),
             ("autopilot_obstacles", "Things that the autopilot should do and cannot", obstacles),
             ("autopilot_brakes", "Reasons why the autopilot holds back", status.obstacles.len() - obstacles),
             ("autopilot_advice", "Changes that the autopilot would begin if it were active", status.advice.len()),

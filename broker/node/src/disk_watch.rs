@@ -1,4 +1,5 @@
-//! [`DiskWatch`]: notices that the disk of the data directory or of the journal hangs, also while no client writes.
+//! [`DiskWatch`]: notices that the disk of the data directory or of the journal hangs or fails, also while no
+//! client writes.
 //!
 //! A probe writes one byte and flushes it. The write blocks on a frozen file system, and the flush on a device that does
 //! not answer. The byte goes into the directory's lock file, whose content no release reads. A probe
@@ -9,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::peer::DiskProbe;
@@ -31,6 +32,8 @@ const STEP: Duration = Duration::from_secs(1);
 const HANG_STEPS: u32 = 10;
 /// Steps below which a probe ends a hang. The distance from [`HANG_STEPS`] keeps the state from changing back and forth.
 const RETURN_STEPS: u32 = HANG_STEPS / 2;
+/// Number of good probes in a row after which a failed disk counts as working again.
+const GOOD_PROBES_MIN: u32 = 5;
 /// Key of the reason in [`Readiness`].
 const CONCERN: &str = "disk";
 /// Key of the reason for a data directory that is gone.
@@ -45,6 +48,8 @@ struct Probes {
     latest: watch::Sender<Probed>,
     /// Changes only when a hang begins or ends.
     hangs: watch::Sender<bool>,
+    /// Number of good probes that must still follow the last failed one.
+    good_probes_due: AtomicU32,
     wanted: Notify,
     /// Whether the latest probe has come to the journal's own disk.
     is_at_journal: AtomicBool,
@@ -60,6 +65,11 @@ struct Probed {
 impl DiskWatch {
     pub fn hangs(&self) -> bool {
         *self.0.hangs.borrow()
+    }
+
+    /// Returns whether one of the last few probes has failed. A disk that works only now and then stays failed.
+    pub fn fails(&self) -> bool {
+        self.0.good_probes_due.load(Ordering::Relaxed) > 0
     }
 
     /// Returns a receiver that changes when a hang begins or ends.
@@ -111,6 +121,8 @@ impl DiskWatch {
                 // An error means that the runtime shuts down.
                 let Ok((opened, written)) = ended else { return };
                 files = opened;
+                let due = self.0.good_probes_due.load(Ordering::Relaxed).saturating_sub(1);
+                self.0.good_probes_due.store(if written.is_ok() { due } else { GOOD_PROBES_MIN }, Ordering::Relaxed);
                 if let Err(error) = &written
                     && self.state() != DiskProbe::Fails
                 {

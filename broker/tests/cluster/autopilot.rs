@@ -188,3 +188,22 @@ async fn autopilot_only_advises_below_feature_level_4() {
     let request = pb::RebalanceRequest { validate_only: false, leaders_only: false };
     soon("rebalance", world.any().admin.rebalance(request)).await.expect("planned");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broker_with_a_failed_disk_loses_its_leaderships_and_is_healed_while_it_runs() {
+    let mut world = World::of(3).await;
+    set(&world, &[("autopilot.window", "3s"), ("autopilot.dead_after", "1s"), ("autopilot.disk_max", "95%")]).await;
+    let topic = world.any().create("orders", 3, 3).await.expect("created");
+    world.produce(&topic, 0, "kept").await;
+    let id = described_once(&world, "leaders", |it| it.brokers.iter().all(|it| it.leaders > 0)).await.controller_id;
+    // The probe of the disk fails if this file is gone.
+    std::fs::remove_file(world.places[&id].dir.join("LOCK")).expect("removed");
+    described_once(&world, "no leadership", |it| it.controller_id != id && broker(it, id).leaders == 0).await;
+    noted(&world, "autopilot", &format!("cannot heal: the disk of broker {id} has been failing")).await;
+
+    world.add_place(4).await;
+    world.start(4).await;
+    let healed = described_once(&world, "healing", |it| broker(it, id).replicas == 0 && it.moves.is_empty()).await;
+    assert!(broker(&healed, id).alive, "{healed:?}");
+    assert_eq!(world.copy(4, &topic, 0).await, ["kept"]);
+}

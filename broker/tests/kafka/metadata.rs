@@ -5,6 +5,7 @@ use flowstone_kafka::messages::{
     MetadataRequestTopic, MetadataResponse,
 };
 use flowstone_kafka::{ApiKey, ErrorCode};
+use flowstone_protocol::pb;
 use futures::FutureExt;
 use tokio::io::AsyncReadExt;
 
@@ -112,8 +113,10 @@ async fn leader_without_the_listener_is_reported_with_the_code_that_the_version_
     let mut world = prepare_cluster(3).await;
     world.set(2, "listen.kafka", "other=127.0.0.1:0");
     world.start_all(&[1, 2, 3]).await;
-    world.client(1).create("orders", 1, 3).await.expect("created");
-    world.hand_over("orders", 0, 2).await;
+    // Such a broker leads only if no other replica can.
+    world.client(1).create("orders", 1, 1).await.expect("created");
+    let request = pb::MovePartitionRequest { topic: "orders".into(), brokers: vec![2], ..Default::default() };
+    world.client(1).admin.move_partition(request).await.expect("begun");
     let mut client = Client::of_broker(&world, 1).await;
     for (version, code) in [(6, ErrorCode::LISTENER_NOT_FOUND), (5, ErrorCode::LEADER_NOT_AVAILABLE)] {
         until("the error", async || {

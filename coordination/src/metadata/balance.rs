@@ -43,6 +43,7 @@ pub fn emptied(
             Some(chosen) => {
                 let mut to = from.clone();
                 to[order] = chosen.broker;
+                placement.order(&mut to);
                 emptied.moves.push(PlannedMove { topic: topic.name.clone(), tp, from, to });
             }
             None => emptied.stuck.push(tp),

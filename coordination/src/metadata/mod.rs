@@ -7,9 +7,12 @@
 //! - [`placement`] and [`balance`]: the replicas of new partitions, and the moves of a drain.
 //! - [`autopilot`]: the autopilot's pause, and the brokers in maintenance.
 //! - [`change`]: the steps in which a partition's replicas change.
+//! - [`order`] and [`past_actions`]: who has ordered a move, and what the autopilot has done.
+//! - [`lacking`]: whether a partition is under-replicated, also while it moves.
 //! - [`liveness`], [`upkeep`] and [`lost`]: commands that the controller issues on its own.
 //! - [`upgrade`]: when the feature level rises.
-//! - [`degraded`] and [`unfit`]: brokers that are much slower than their peers, and all brokers that must not lead.
+//! - [`unfit`]: the brokers that run, but should not serve. [`degraded`] finds the slow ones, [`links`] the unreachable
+//!   ones, [`trials`] those that fail again and again, and `listeners` those that some clients cannot use.
 //! - [`wanted_replica`] and [`group_goal`]: derive from the metadata which replicas a data directory should hold, and
 //!   which members a partition's Raft group should have.
 //!
@@ -23,16 +26,22 @@ pub mod chunked;
 pub mod commands;
 pub mod degraded;
 pub mod group_goal;
+pub mod lacking;
+pub mod links;
+mod listeners;
 pub mod liveness;
 pub mod losses;
 pub mod lost;
 pub mod mirror;
+pub mod order;
+pub mod past_actions;
 pub mod placement;
 pub mod queues;
 pub mod racks;
 pub mod ranking;
 mod records;
 pub mod table;
+pub mod trials;
 pub mod unfit;
 pub mod upgrade;
 pub mod upkeep;
@@ -48,6 +57,8 @@ mod command_tests;
 #[cfg(test)]
 mod mirror_tests;
 #[cfg(test)]
+mod order_tests;
+#[cfg(test)]
 mod queue_tests;
 #[cfg(test)]
 mod refusal_tests;
@@ -59,3 +70,5 @@ mod schemas_tests;
 mod table_tests;
 #[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod unfit_tests;

@@ -9,6 +9,7 @@ use flowstone_random::{Random, mix};
 use super::change::ReplicaLocation;
 use super::ranking::{BrokerCondition, Counts, Evenness, Prospect, Ranking};
 use super::table::{MetadataTable, Topic};
+use super::unfit::UnfitBrokers;
 use super::usage::Usage;
 
 /// A move of a partition's replicas.
@@ -105,12 +106,13 @@ impl Placement {
             let next = numbers.len();
             racks.insert(broker.id, *numbers.entry(&broker.rack).or_insert(next));
         }
+        let unfit = UnfitBrokers::default().with_metadata(table);
         let candidates = table.brokers().map(|broker| {
             let load = table.load(broker.id);
             Candidate {
                 broker: broker.id,
                 directory: broker.directory,
-                condition: BrokerCondition::of(table, broker),
+                condition: BrokerCondition::of(broker, &unfit),
                 busy: false,
                 free_bytes: u64::MAX,
                 spare_bytes: u64::MAX,
@@ -134,10 +136,11 @@ impl Placement {
                 *bytes = bytes.saturating_add(usage.bytes_of(tp));
             }
         }
-        let disk_max = table.autopilot_settings().disk_max();
+        let (disk_max, unfit) = (table.autopilot_settings().disk_max(), usage.unfit_brokers(table));
         for candidate in &mut self.candidates {
             let broker = candidate.broker;
-            candidate.condition = candidate.condition.knowing(usage, broker);
+            candidate.condition =
+                table.broker(broker).map_or(candidate.condition, |known| BrokerCondition::of(known, &unfit));
             candidate.busy = usage.measured.busy.contains(&broker);
             candidate.free_bytes = usage.free_bytes(broker);
             candidate.spare_bytes = usage.bytes_below(broker, disk_max);
@@ -155,6 +158,16 @@ impl Placement {
 
     pub(super) fn len(&self) -> usize {
         self.candidates.len()
+    }
+
+    /// Puts another of a partition's `brokers` first if the first one should stay a follower.
+    pub(super) fn order(&self, brokers: &mut [BrokerId]) {
+        let condition = |broker: BrokerId| self.candidates.iter().find(|it| it.broker == broker).map(|it| it.condition);
+        if condition(brokers[0]).is_some_and(BrokerCondition::stays_follower)
+            && let Some(other) = brokers.iter().position(|it| condition(*it).is_some_and(BrokerCondition::may_lead))
+        {
+            brokers.swap(0, other);
+        }
     }
 
     fn rack(&self, broker: BrokerId) -> Option<usize> {
@@ -246,6 +259,7 @@ impl Placement {
                 condition: it.condition,
                 lacks_space: bytes >= it.free_bytes,
                 passes_limit: minds_disk_max && bytes >= it.spare_bytes,
+                filling: 0.0,
                 in_rack: in_rack(it.rack),
                 evenness: Evenness {
                     added_cost: 0.0,

@@ -136,6 +136,14 @@ impl Cluster {
         self.try_register(id, directory.get()).expect("registered");
     }
 
+    /// Restarts broker `id` with Kafka listeners of these names.
+    pub(super) fn restart_with_listeners(&mut self, id: i32, names: &[&str]) {
+        let listener = |name: &&str| KafkaListener { name: (*name).to_owned(), address: "127.0.0.1:9092".to_owned() };
+        let kafka_listeners = names.iter().map(listener).collect();
+        let registration = Registration { kafka_listeners, ..registration(id, id as u128, "", self.draw()) };
+        self.run(MetadataCommand::RegisterBroker(registration)).expect("registered");
+    }
+
     pub(super) fn incarnation(&self, id: i32) -> u64 {
         self.table.broker(BrokerId::new(id)).expect("registered").incarnation
     }

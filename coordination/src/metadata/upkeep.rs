@@ -37,7 +37,9 @@ pub fn due(table: &MetadataTable, usage: &Usage, moves_max: usize, seed: u64) ->
         .collect();
     // Stalled changes do not count towards the limit, because they may wait for long: the new replica's broker is down,
     // there is no live replica to copy from, or the archive has lost some of the records.
-    let is_up = |place: &ReplicaLocation| table.broker(place.broker).is_some_and(|broker| !broker.fenced);
+    let is_up = |place: &ReplicaLocation| {
+        table.broker(place.broker).is_some_and(|broker| !broker.fenced) && usage.unfit.outage(place.broker).is_none()
+    };
     let is_copied = |entry: &PartitionEntry| {
         let joins = |place: &ReplicaLocation| entry.joining().any(|joining| joining.replica == place.replica);
         entry.joining().all(is_up) && entry.places().any(|place| !joins(place) && is_up(place))
@@ -74,7 +76,8 @@ pub fn maintenance_due(table: &MetadataTable, now: Timestamp) -> Option<Metadata
 /// Returns commands that raise the replication factor of internal topics to the default, or to the number of available
 /// brokers if that is lower. Changes at most `moves_left` partitions.
 fn raises(table: &MetadataTable, usage: &Usage, moves_left: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
-    let condition = |broker: &BrokerEntry| BrokerCondition::of(table, broker).knowing(usage, broker.id);
+    let unfit = usage.unfit_brokers(table);
+    let condition = |broker: &BrokerEntry| BrokerCondition::of(broker, &unfit);
     let able: Vec<_> = table.brokers().filter(|broker| Ranking::Raise.admits(condition(broker))).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);
     let names = InternalTopic::ALL.into_iter().map(InternalTopic::name).chain([AUDIT_TOPIC]);
@@ -82,7 +85,7 @@ fn raises(table: &MetadataTable, usage: &Usage, moves_left: usize, draws: &mut S
     let short =
         topics.flat_map(|topic| topic.entries().map(move |(tp, entry)| (topic, tp, entry))).filter(|(_, _, entry)| {
             let staying = entry.replicas().iter().filter(|place| able.iter().any(|broker| broker.id == place.broker));
-            // Partitions with a replica on a fenced or draining broker wait.
+            // Partitions with a replica on a broker that takes no replicas wait.
             !entry.is_changing() && entry.replicas().len() < wanted && staying.count() == entry.replicas().len()
         });
     let disk_max = table.autopilot_settings().disk_max();
@@ -101,6 +104,7 @@ fn raises(table: &MetadataTable, usage: &Usage, moves_left: usize, draws: &mut S
                     condition: condition(broker),
                     lacks_space: usage.free_bytes(broker.id) == 0,
                     passes_limit: usage.bytes_below(broker.id, disk_max) == 0,
+                    filling: 0.0,
                     in_rack: racks.iter().filter(|rack| **rack == broker.rack).count(),
                     evenness: Evenness { replicas, ..Evenness::default() },
                 };

@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use flowstone_protocol::{BrokerId, TopicPartition};
 
+use super::table::MetadataTable;
+use super::unfit::{Unfit, UnfitBrokers};
+
 /// The state of the brokers, as far as it is known. The default value knows nothing, and replicas are then placed by
 /// racks and counts alone.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +17,8 @@ pub struct Usage {
     pub disks: BTreeMap<BrokerId, DiskUsage>,
     /// Brokers that are too slow to lead, or whose disk hangs.
     pub degraded: BTreeSet<BrokerId>,
+    /// Brokers that are on trial or unreachable, or whose disk has failed or hangs.
+    pub unfit: UnfitBrokers,
     pub measured: Arc<Measured>,
 }
 
@@ -37,6 +42,14 @@ pub struct Measured {
 }
 
 impl Usage {
+    /// Returns all reasons against brokers: the measured ones, and those in the metadata.
+    pub fn unfit_brokers(&self, table: &MetadataTable) -> UnfitBrokers {
+        let mut unfit = self.unfit.clone().with_metadata(table);
+        unfit.extend(self.degraded.iter().map(|broker| (*broker, Unfit::Degraded)));
+        unfit.extend(self.disks.iter().filter(|(_, disk)| disk.is_full).map(|(broker, _)| (*broker, Unfit::FullDisk)));
+        unfit
+    }
+
     /// Returns the bytes that `broker` can still write: 0 if its disk is full, and `u64::MAX` if that is unknown.
     pub fn free_bytes(&self, broker: BrokerId) -> u64 {
         self.bytes_below(broker, 1.0)

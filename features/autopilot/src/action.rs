@@ -2,7 +2,8 @@
 
 use flowstone_coordination::metadata::change::{ReplicaLocation, Rule};
 use flowstone_coordination::metadata::commands::{AutopilotCommand, MetadataCommand};
-use flowstone_protocol::{BrokerId, TopicPartition};
+use flowstone_coordination::metadata::past_actions::{Outcome, StoredAction};
+use flowstone_protocol::{BrokerId, Timestamp, TopicPartition};
 
 /// A change of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +40,9 @@ pub enum ActionKind {
 }
 
 impl ActionKind {
-    /// Returns the name for metrics and output.
+    pub(crate) const ALL: [Self; 4] = [Self::Move, Self::Lead, Self::Cancel, Self::GiveUp];
+
+    /// Returns the name that is stored, and that metrics and output have.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Move => "move",
@@ -55,12 +58,25 @@ impl Action {
     /// controller refuses the command if the partition has changed since the plan.
     pub fn command(&self, seed: u64) -> MetadataCommand {
         let (tp, from) = (self.tp, self.from.clone());
-        MetadataCommand::Autopilot(match self.kind {
+        let command = MetadataCommand::Autopilot(match self.kind {
             ActionKind::Move | ActionKind::Lead => {
                 AutopilotCommand::Move { tp, from, to: self.to.clone(), rule: self.rule, seed }
             }
             ActionKind::Cancel | ActionKind::GiveUp => AutopilotCommand::Cancel { tp, to: from },
-        })
+        });
+        MetadataCommand::Acting { action: Box::new(self.to_stored()), command: Box::new(command) }
+    }
+
+    /// Returns the outcome at the moment at which the metadata accepts the action.
+    pub(crate) fn first_outcome(&self) -> Outcome {
+        if self.kind == ActionKind::Move { Outcome::UnderWay } else { Outcome::Done }
+    }
+
+    /// Returns the accepted action as the metadata stores it, without a time.
+    pub(crate) fn to_stored(&self) -> StoredAction {
+        let Self { kind, rule, topic, tp, from, to, bytes, reason } = self.clone();
+        let (at, kind, outcome) = (Timestamp::new(0), kind.as_str().to_owned(), self.first_outcome());
+        StoredAction { at, kind, rule, topic, tp, from, to, bytes, reason, outcome }
     }
 }
 
@@ -78,7 +94,7 @@ pub struct Obstacle {
 /// The kinds of [`Obstacle`], the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ObstacleKind {
-    /// A broker is dead for longer than `autopilot.dead_after`, and replicas stay on it until a person acts.
+    /// A broker or its disk is lost for longer than `autopilot.dead_after`, and replicas stay there until a person acts.
     CannotHeal,
     /// A disk is too full, and no replica can leave it.
     DiskFull,

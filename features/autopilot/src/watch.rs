@@ -1,4 +1,4 @@
-//! What this controller has seen happen, and when: deaths of brokers, and the progress and end of moves.
+//! What this controller has seen happen, and when: deaths of brokers and disks, and the progress of moves.
 //!
 //! None of it is stored. A new controller counts every time from its own start, so it acts later, but never earlier.
 
@@ -6,20 +6,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation, Rule};
-use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable};
+use flowstone_coordination::metadata::unfit::{Unfit, UnfitBrokers};
 use flowstone_protocol::{BrokerId, TopicPartition};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use crate::action::{Action, ActionKind, brokers};
 use crate::loads::Loads;
-use crate::times::Times;
+use crate::times::{Times, roughly};
 
 /// How long the disks' figures may lag behind a move that has ended. They arrive with the heartbeats.
 const DISK_LAG: Duration = Duration::from_secs(5);
+/// How long a disk must work before its fault is forgotten. A disk that works now and then is healed all the same.
+const FAULT_REMEMBERED_FOR: Duration = Duration::from_secs(120);
 
-/// Returns whether the replica's broker is alive, and still has the replica's data directory.
-pub(crate) fn is_up(table: &MetadataTable, place: &ReplicaLocation) -> bool {
+/// Returns whether the replica's broker is alive, can serve, and still has the replica's data directory.
+pub(crate) fn is_up(table: &MetadataTable, unfit: &UnfitBrokers, place: &ReplicaLocation) -> bool {
     table.broker(place.broker).is_some_and(|broker| !broker.fenced && broker.directory == place.directory)
+        && unfit.outage(place.broker).is_none()
 }
 
 /// Returns the replicas that a move keeps. The move cannot end while one of them is down.
@@ -27,17 +31,23 @@ pub(crate) fn kept(entry: &PartitionEntry) -> impl Iterator<Item = &ReplicaLocat
     entry.replicas().iter().filter(|place| entry.before().contains(&place.replica))
 }
 
-pub(crate) fn has_majority(table: &MetadataTable, entry: &PartitionEntry) -> bool {
+pub(crate) fn has_majority(table: &MetadataTable, unfit: &UnfitBrokers, entry: &PartitionEntry) -> bool {
     let voters = entry.voters();
-    voters.iter().filter(|place| is_up(table, place)).count() > voters.len() / 2
+    voters.iter().filter(|place| is_up(table, unfit, place)).count() > voters.len() / 2
 }
 
 /// Returns the numbers of dead brokers and of all brokers, if more than a third are dead. That is more likely a split
 /// of the network than a loss. Dead brokers without replicas do not count: a healed one need not be decommissioned.
-pub(crate) fn split(table: &MetadataTable) -> Option<(usize, usize)> {
-    let dead = table.brokers().filter(|broker| broker.fenced && holds_replicas(table, broker.id)).count();
-    let all = dead + table.brokers().filter(|broker| !broker.fenced).count();
+/// A broker with a faulty disk counts as dead, because disks may share a storage network.
+pub(crate) fn split(table: &MetadataTable, unfit: &UnfitBrokers) -> Option<(usize, usize)> {
+    let dead = table.brokers().filter(|broker| is_lost(broker, unfit) && holds_replicas(table, broker.id)).count();
+    let all = dead + table.brokers().filter(|broker| !is_lost(broker, unfit)).count();
     (dead * 3 > all && !is_injected(Bug::HealDuringSplit)).then_some((dead, all))
+}
+
+/// Returns whether the broker is healed if it stays as it is.
+pub(crate) fn is_lost(broker: &BrokerEntry, unfit: &UnfitBrokers) -> bool {
+    broker.fenced || unfit.cannot_store(broker.id)
 }
 
 fn holds_replicas(table: &MetadataTable, broker: BrokerId) -> bool {
@@ -65,10 +75,16 @@ impl Flight {
     }
 }
 
+/// The loss of a broker's process, or of its disk.
 #[derive(Clone, Copy, Debug)]
 struct Death {
     since: Instant,
     incarnation: u64,
+    /// The fault of the disk, if the broker had one at this or an earlier observation.
+    disk: Option<Unfit>,
+    is_fenced: bool,
+    /// Since when the broker seems to work again. Only a fault of the disk is remembered then.
+    works_since: Option<Instant>,
     /// Whether an earlier controller has begun to heal this broker, and so has already waited.
     was_overdue: bool,
 }
@@ -127,16 +143,18 @@ impl Watch {
     pub(crate) fn observe(
         &mut self,
         table: &MetadataTable,
+        unfit: &UnfitBrokers,
         loads: &Loads,
         times: &Times,
         now: Instant,
     ) -> Vec<(TopicPartition, bool)> {
         let is_first = self.known.is_none();
-        self.observe_brokers(table, now);
+        self.observe_deaths(table, unfit, now);
+        self.observe_brokers(table, unfit, now);
         if is_first {
             self.inherit(table);
         }
-        let is_split = split(table).is_some();
+        let is_split = split(table, unfit).is_some();
         if is_split {
             self.split_at = now;
             self.dead.values_mut().for_each(|death| death.was_overdue = false);
@@ -147,19 +165,35 @@ impl Watch {
         self.shunned.retain(|_, since| is_recent(since));
         self.landed.retain(|(_, _, at)| now.saturating_duration_since(*at) < DISK_LAG);
         let ended = self.land(table, now);
-        self.observe_progress(table, loads, is_split, now);
+        self.observe_progress(table, unfit, loads, is_split, now);
         ended
     }
 
-    fn observe_brokers(&mut self, table: &MetadataTable, now: Instant) {
+    fn observe_deaths(&mut self, table: &MetadataTable, unfit: &UnfitBrokers, now: Instant) {
         self.dead.retain(|broker, death| {
-            table.broker(*broker).is_some_and(|known| known.fenced && known.incarnation == death.incarnation)
+            table.broker(*broker).is_some_and(|known| match death.disk {
+                // A restart does not repair a disk.
+                Some(_) => death.works_since.is_none_or(|at| now.saturating_duration_since(at) < FAULT_REMEMBERED_FOR),
+                None => known.fenced && known.incarnation == death.incarnation,
+            })
         });
-        for broker in table.brokers().filter(|broker| broker.fenced) {
-            let death = Death { since: now, incarnation: broker.incarnation, was_overdue: false };
-            self.dead.entry(broker.id).or_insert(death);
+        for broker in table.brokers() {
+            if is_lost(broker, unfit) {
+                let (incarnation, is_fenced) = (broker.incarnation, broker.fenced);
+                let new =
+                    Death { since: now, incarnation, disk: None, is_fenced, works_since: None, was_overdue: false };
+                let death = self.dead.entry(broker.id).or_insert(new);
+                let disk = unfit.outage(broker.id).filter(|reason| reason.is_disk_fault()).or(death.disk);
+                *death = Death { disk, is_fenced, works_since: None, ..*death };
+            } else if let Some(death) = self.dead.get_mut(&broker.id) {
+                death.works_since.get_or_insert(now);
+            }
         }
-        let live = table.brokers().filter(|broker| !broker.fenced).map(|broker| (broker.id, broker.incarnation));
+    }
+
+    fn observe_brokers(&mut self, table: &MetadataTable, unfit: &UnfitBrokers, now: Instant) {
+        let live =
+            table.brokers().filter(|broker| !is_lost(broker, unfit)).map(|broker| (broker.id, broker.incarnation));
         let live: Vec<_> = live.collect();
         if live != self.live {
             (self.live, self.live_since) = (live, now);
@@ -198,7 +232,14 @@ impl Watch {
         ended
     }
 
-    fn observe_progress(&mut self, table: &MetadataTable, loads: &Loads, is_split: bool, now: Instant) {
+    fn observe_progress(
+        &mut self,
+        table: &MetadataTable,
+        unfit: &UnfitBrokers,
+        loads: &Loads,
+        is_split: bool,
+        now: Instant,
+    ) {
         for (tp, entry) in table.changing() {
             let flight = self.flights.entry(tp).or_insert_with(|| Flight {
                 joining: entry.joining().map(|place| place.broker).collect(),
@@ -207,7 +248,8 @@ impl Watch {
             });
             let copied = flight.joining.iter().map(|broker| loads.copied(*broker, tp)).fold(0, u64::saturating_add);
             // Another target would not help a move that waits for the partition's other replicas.
-            let is_held_up = is_split || !has_majority(table, entry) || kept(entry).any(|place| !is_up(table, place));
+            let is_held_up =
+                is_split || !has_majority(table, unfit, entry) || kept(entry).any(|place| !is_up(table, unfit, place));
             if copied > flight.copied || is_held_up {
                 flight.progress_at = now;
             } else if copied == 0 {
@@ -231,9 +273,33 @@ impl Watch {
         }
     }
 
-    /// Returns how long this controller has known the broker to be dead; `None` if it is alive.
+    /// Returns how long this controller has known the broker to be dead, or its disk to be faulty; `None` if it works.
     pub(crate) fn dead_for(&self, broker: BrokerId, now: Instant) -> Option<Duration> {
-        self.dead.get(&broker).map(|death| now.saturating_duration_since(death.since))
+        let death = self.dead.get(&broker).filter(|death| death.works_since.is_none())?;
+        Some(now.saturating_duration_since(death.since))
+    }
+
+    /// Returns the fault of the broker's disk, if that is why it is healed.
+    pub(crate) fn disk_fault(&self, broker: BrokerId) -> Option<Unfit> {
+        self.dead.get(&broker).filter(|death| !death.is_fenced)?.disk
+    }
+
+    /// Returns whether the broker's disk is faulty, or was a moment ago.
+    pub(crate) fn doubts_disk(&self, broker: BrokerId) -> bool {
+        self.dead.get(&broker).is_some_and(|death| death.disk.is_some())
+    }
+
+    /// Describes for people how and since when the broker is lost.
+    pub(crate) fn describe_loss(&self, broker: BrokerId, now: Instant) -> String {
+        let time = roughly(self.dead_for(broker, now).unwrap_or_default());
+        match self.disk_fault(broker) {
+            Some(Unfit::HungDisk) => format!("the disk of broker {broker} has been hanging for {time}"),
+            Some(_) => format!("the disk of broker {broker} has been failing for {time}"),
+            None if self.doubts_disk(broker) => {
+                format!("broker {broker} is down, and its disk began to fail {time} ago")
+            }
+            None => format!("broker {broker} has been dead for {time}"),
+        }
     }
 
     /// Returns the dead brokers that are not in maintenance, each with the time until it is healed.
@@ -243,7 +309,8 @@ impl Watch {
             true => Duration::ZERO,
             false => dead_after.saturating_sub(now.saturating_duration_since(death.since.max(self.split_at))),
         };
-        let dead = self.dead.iter().filter(|(broker, _)| !table.is_maintained(**broker));
+        let dead =
+            self.dead.iter().filter(|(broker, death)| death.works_since.is_none() && !table.is_maintained(**broker));
         dead.map(|(broker, death)| (*broker, left(death))).collect()
     }
 

@@ -18,6 +18,7 @@ use super::controller_client::ControllerClient;
 use super::controller_state::Lost;
 use super::joined_cluster::JoinedCluster;
 use super::recovery;
+use super::verdicts::listed_as_slow;
 
 /// Registers a broker in the metadata. Returns an error if this broker is not the controller.
 pub async fn register(
@@ -113,6 +114,11 @@ pub(crate) async fn heartbeat(
     };
     control.state.heard(from, incarnation, Instant::now(), Some(&request));
     control.verdicts.adopt(&request.degraded, Instant::now());
+    control.verdicts.adopt_trials(&request.trials, Instant::now());
+    control.table.with(|table| {
+        let is_alive = |broker| table.broker(broker).is_some_and(|known| !known.fenced);
+        control.verdicts.note_disk(from, request.disk_fails, is_alive);
+    });
     let directory_id = known.directory.to_bytes().to_vec().into();
     control.book.generations().note([Generation { broker_id: from.get(), directory_id, number: request.generation }]);
     // The controller's own list may be newer than that in its heartbeat.
@@ -158,9 +164,11 @@ pub(crate) async fn heartbeat(
         control.committed_end().await?;
     }
     let degraded = control.verdicts.to_messages(Instant::now());
-    // Brokers of older releases return no leadership to a broker that is listed as slow.
-    let as_slow: Vec<i32> = degraded.iter().filter(|it| it.left_ms > 0).map(|it| it.broker_id).collect();
-    Ok(control.table.with(|table| BrokerHeartbeatResponse {
+    let trials = control.verdicts.trial_messages(Instant::now());
+    let mut answer = control.table.with(|table| BrokerHeartbeatResponse {
+        trials,
+        failed_brokers: control.verdicts.failed().into_iter().map(BrokerId::get).collect(),
+        unreachable_brokers: control.verdicts.unreachable().into_iter().map(BrokerId::get).collect(),
         error: None,
         degraded,
         finds_degraded: true,
@@ -169,7 +177,7 @@ pub(crate) async fn heartbeat(
         register_again: false,
         metadata_recovery: table.recovery(),
         full_brokers: control.state.full(table).iter().map(|broker| broker.get()).collect(),
-        slow_brokers: control.state.slow(table).iter().map(|broker| broker.get()).chain(as_slow).collect(),
+        slow_brokers: control.state.slow(table).iter().map(|broker| broker.get()).collect(),
         generations: control.book.generations().all(),
         hung_brokers: control
             .lagging
@@ -178,7 +186,10 @@ pub(crate) async fn heartbeat(
             table.brokers().map(|broker| broker.id).filter(|&broker| broker != from && from != control.me),
             &request.lag_checksums,
         ),
-    }))
+    });
+    let as_slow = listed_as_slow(&answer);
+    answer.slow_brokers.extend(as_slow);
+    Ok(answer)
 }
 
 /// Writes the cluster's bootstrap record (id, initial voters and feature level) to the metadata log, unless the log

@@ -61,9 +61,9 @@ pub struct ControllerClient {
     pub state: ControllerState,
     /// Replicas that are not in sync. The lists travel with the heartbeats.
     pub lagging: LaggingReplicas,
-    /// Brokers that are degraded, or have a full or slow disk. The lists travel with the heartbeats.
+    /// Brokers that should not lead, by the controller's findings. The lists travel with the heartbeats.
     pub verdicts: KnownVerdicts,
-    /// State of this broker's disk. The heartbeats report whether it hangs.
+    /// State of this broker's disk. The heartbeats report whether it hangs or fails.
     pub disk: DiskWatch,
     /// Client for calls to other brokers.
     pub peers: PeerClient,
@@ -163,6 +163,12 @@ impl ControllerClient {
     pub fn hung_brokers(&self) -> Vec<BrokerId> {
         let others = self.lagging.hung().into_iter().filter(|broker| *broker != self.me);
         others.chain(self.disk.hangs().then_some(self.me)).collect()
+    }
+
+    /// Returns the sorted pairs of live brokers of which the first reports that it cannot reach the second. Only the
+    /// controller knows them. The caller must not hold the lock of the metadata table.
+    pub fn cut_links(&self) -> Vec<(BrokerId, BrokerId)> {
+        self.table.with(|table| self.state.with_links(|links| links.cut(table, Instant::now())))
     }
 
     /// Returns whether this broker failed to reach `broker` within the last [`UNREACHABLE_FOR`].

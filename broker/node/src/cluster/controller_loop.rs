@@ -53,6 +53,8 @@ async fn run_due_commands(control: &Arc<ControllerClient>, incarnation: u64) {
     // The checks run on a copy of the table. They may take long, and every reader needs the table's lock.
     let table = control.table.with(MetadataTable::clone);
     control.verdicts.with_degraded(|verdicts| control.state.find_degraded(&table, verdicts, now));
+    control.verdicts.with_trials(|trials| control.state.find_returns(&table, trials, now));
+    control.verdicts.set_unreachable(control.state.with_links(|links| links.unreachable(&table, now)));
     for command in control.state.due(&table, &control.usage(), &control.hung_brokers(), now) {
         carry_out(control, command).await;
     }

@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_coordination::metadata::degraded::{Detector, Verdicts};
+use flowstone_coordination::metadata::links::Links;
 use flowstone_coordination::metadata::liveness::Liveness;
 use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, ReportedLoss};
 use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_coordination::metadata::trials::{Returns, Trials};
 use flowstone_coordination::metadata::upgrade::Stopwatch;
 use flowstone_coordination::metadata::upkeep;
 use flowstone_coordination::metadata::usage::{DiskUsage, Measured, Usage};
@@ -45,6 +47,8 @@ struct BrokerReports {
     lost: LostReplicas,
     upgrade: Stopwatch,
     disks: HashMap<BrokerId, Disk>,
+    links: Links,
+    returns: Returns,
     measured: Arc<Measured>,
     /// Brokers that cannot reach the controller directly, each with the broker that relays its heartbeats and the time
     /// when relaying began.
@@ -114,6 +118,9 @@ impl ControllerState {
                 is_slow: heartbeat.disk_slow,
             };
             state.disks.insert(broker, disk);
+            let unreached = heartbeat.timings.iter().flat_map(|timings| &timings.unreached_brokers);
+            state.links.heard(broker, unreached.copied().map(BrokerId::new), now);
+            state.returns.heard(broker, incarnation, heartbeat.stopping);
         }
     }
 
@@ -180,6 +187,11 @@ impl ControllerState {
         Usage { disks: disks.collect(), measured: Arc::clone(&state.measured), ..Usage::default() }
     }
 
+    /// Runs `read` on the brokers' reports of which other brokers they cannot reach.
+    pub(super) fn with_links<T>(&self, read: impl FnOnce(&Links) -> T) -> T {
+        read(&self.state.lock().links)
+    }
+
     /// Stores the sizes and loads that the autopilot has measured, for the placement of replicas.
     pub fn set_measured(&self, measured: Arc<Measured>) {
         self.state.lock().measured = measured;
@@ -227,6 +239,11 @@ impl ControllerState {
     /// Updates `verdicts` from the brokers' latest timings.
     pub(super) fn find_degraded(&self, table: &MetadataTable, verdicts: &mut Verdicts, now: Instant) {
         self.detector.lock().judge(table, verdicts, now);
+    }
+
+    /// Adds the brokers that have returned since the last call to `trials`.
+    pub(super) fn find_returns(&self, table: &MetadataTable, trials: &mut Trials, now: Instant) {
+        self.state.lock().returns.observe(table, trials, now);
     }
 
     /// Returns the metadata commands that the controller must submit now, for example to fence silent brokers, replace

@@ -182,6 +182,8 @@ impl Heartbeats {
             lagging_replica_ids: self.control.lagging.of(self.control.me),
             lag_checksums: self.control.lagging.checksums(),
             disk_hangs: self.control.disk.hangs(),
+            disk_fails: self.control.disk.fails(),
+            trials: self.control.verdicts.trial_messages(now),
         };
         if !is_quiet {
             let is_all = leads.is_empty() && request.lost.is_empty() && !request.disk_full && !request.disk_slow;

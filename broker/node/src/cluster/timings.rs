@@ -1,10 +1,11 @@
 //! Measures this broker's flushes, and the round trips to a few other brokers. The heartbeats carry the results to the
-//! controller, which finds degraded brokers with them.
+//! controller, which finds degraded brokers with them. All other brokers are probed in turn, to find cut links.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::degraded::{SAMPLE_EVERY, Samples, Timings, median, probed_by};
+use flowstone_coordination::metadata::links::Probes;
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::BrokerId;
 use flowstone_protocol::peer::HelloRequest;
@@ -30,12 +31,16 @@ pub fn run(
         let mut ticks = tokio::time::interval(SAMPLE_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut samples, mut probes) = (Samples::default(), JoinSet::new());
+        let (mut links, mut measured) = (Probes::default(), Vec::new());
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
                     let probed = control.table.with(|table| {
                         samples.keep(table);
-                        probed_by(table, control.me)
+                        measured = probed_by(table, control.me);
+                        let mut probed = links.next_round(table, control.me);
+                        probed.extend(&measured);
+                        probed
                     });
                     for broker in probed {
                         probes.spawn(probe(Arc::clone(&control), broker));
@@ -44,19 +49,26 @@ pub fn run(
                         samples.flushed(took, Instant::now());
                     }
                 }
-                Some(ended) = probes.join_next() => {
-                    if let Ok(Some((broker, took))) = ended {
-                        samples.answered(broker, took, Instant::now());
+                Some(ended) = probes.join_next() => match ended {
+                    Ok((broker, Some(took))) => {
+                        links.answered(broker);
+                        if measured.contains(&broker) {
+                            samples.answered(broker, took, Instant::now());
+                        }
                     }
-                }
+                    Ok((broker, None)) => links.failed(broker, Instant::now()),
+                    Err(_) => {}
+                },
             }
-            results.send_replace(samples.timings(Instant::now()));
+            let now = Instant::now();
+            results.send_replace(Timings { unreached: links.unreached(now), ..samples.timings(now) });
         }
     })
 }
 
-async fn probe(control: Arc<ControllerClient>, broker: BrokerId) -> Option<(BrokerId, Duration)> {
+/// Returns `broker`, and the time that it took to answer; `None` if it did not.
+async fn probe(control: Arc<ControllerClient>, broker: BrokerId) -> (BrokerId, Option<Duration>) {
     let began = Instant::now();
-    control.peers.round_trip(broker, HelloRequest::default(), PROBE_MAX).await.ok()?;
-    Some((broker, began.elapsed()))
+    let answer = control.peers.round_trip(broker, HelloRequest::default(), PROBE_MAX).await;
+    (broker, answer.is_ok().then(|| began.elapsed()))
 }

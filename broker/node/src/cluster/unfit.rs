@@ -1,6 +1,6 @@
 //! Says which brokers must not lead now, and why. Every broker knows this, at most a heartbeat after the controller.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::degraded::{Evidence, Verdict};
 use flowstone_coordination::metadata::table::MetadataTable;
@@ -12,11 +12,27 @@ use crate::health_notes::note;
 
 /// Returns the brokers that must not lead now. The caller must not hold the lock of the metadata table.
 pub fn brokers(control: &ControllerClient) -> UnfitBrokers {
-    let mut unfit: UnfitBrokers = control.verdicts.disks().into_iter().collect();
-    unfit.extend(control.hung_brokers().into_iter().map(|broker| (broker, Unfit::HungDisk)));
+    let mut unfit = by_faults(control);
+    unfit.extend(control.verdicts.disks());
     unfit.extend(degraded(control).into_iter().map(|(broker, _)| (broker, Unfit::Degraded)));
-    control.table.with(|table| unfit.extend(table.autopilot().maintained.keys().map(|it| (*it, Unfit::Maintained))));
+    control.table.with(|table| unfit.with_metadata(table))
+}
+
+/// Returns the brokers that are on trial or unreachable, or whose disk has failed or hangs.
+pub(super) fn by_faults(control: &ControllerClient) -> UnfitBrokers {
+    // A broker knows best about its own disk.
+    let failed = control.verdicts.failed().into_iter().filter(|broker| *broker != control.me);
+    let failed = failed.chain(control.disk.fails().then_some(control.me));
+    let mut unfit: UnfitBrokers = failed.map(|broker| (broker, Unfit::FailedDisk)).collect();
+    unfit.extend(control.hung_brokers().into_iter().map(|broker| (broker, Unfit::HungDisk)));
+    unfit.extend(control.verdicts.unreachable().into_iter().map(|broker| (broker, Unfit::Unreachable)));
+    unfit.extend(trials(control).into_iter().map(|(broker, _)| (broker, Unfit::OnTrial)));
     unfit
+}
+
+/// Returns the brokers that are on trial, each with the time that is left.
+fn trials(control: &ControllerClient) -> Vec<(BrokerId, Duration)> {
+    control.verdicts.with_trials(|trials| trials.running(Instant::now()).collect())
 }
 
 /// Returns the degraded brokers, each with what was slow.
@@ -40,11 +56,12 @@ pub(crate) fn check_may_lead(control: &ControllerClient, broker: BrokerId, tp: T
     }
 }
 
-/// Returns a note for the cluster's health about each live degraded broker.
+/// Returns a note for the cluster's health about each live broker that is degraded or on trial.
 pub(crate) fn notes(control: &ControllerClient, table: &MetadataTable) -> Vec<pb::HealthNote> {
     let now = Instant::now();
     let mut verdicts = verdicts(control, now);
-    verdicts.retain(|(broker, _)| table.broker(*broker).is_some_and(|known| !known.fenced));
+    let is_live = |broker: BrokerId| table.broker(broker).is_some_and(|known| !known.fenced);
+    verdicts.retain(|(broker, _)| is_live(*broker));
     let noted = verdicts.into_iter().map(|(broker, verdict)| {
         let what = format!("broker {broker} is degraded and gives up its leaderships: {}", verdict.evidence);
         let remedy = format!(
@@ -53,5 +70,14 @@ pub(crate) fn notes(control: &ControllerClient, table: &MetadataTable) -> Vec<pb
         );
         pb::HealthNote { broker_id: broker.get(), ..note("degraded", what, remedy) }
     });
-    noted.collect()
+    let on_trial = trials(control).into_iter().filter(|(broker, _)| is_live(*broker)).map(|(broker, left)| {
+        let what = format!(
+            "broker {broker} has failed and returned again and again, and is on trial for {} s more: it gets no \
+             leaderships and no new replicas",
+            left.as_secs() + 1
+        );
+        let remedy = "check its log, its memory and its network, or drain it; each further failure prolongs the trial";
+        pb::HealthNote { broker_id: broker.get(), ..note("trial", what, remedy) }
+    });
+    noted.chain(on_trial).collect()
 }

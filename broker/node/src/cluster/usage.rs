@@ -6,6 +6,7 @@ use flowstone_coordination::metadata::unfit::Unfit;
 use flowstone_coordination::metadata::usage::Usage;
 
 use super::controller_client::ControllerClient;
+use super::unfit;
 
 impl ControllerClient {
     /// Returns the brokers' disks and loads. They are known only while this broker is the controller.
@@ -16,6 +17,7 @@ impl ControllerClient {
         self.verdicts.with_degraded(|verdicts| {
             usage.degraded.extend(verdicts.degraded(Instant::now()).map(|(broker, _)| broker));
         });
+        usage.unfit = unfit::by_faults(self);
         usage
     }
 }

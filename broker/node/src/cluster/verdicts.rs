@@ -1,11 +1,13 @@
-//! [`KnownVerdicts`]: this broker's copy of the controller's findings about the disks and the speed of all brokers.
+//! [`KnownVerdicts`]: this broker's copy of the controller's findings about all brokers.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::degraded::{Evidence, Measure, RoundTrip, Timings, Verdict, Verdicts};
+use flowstone_coordination::metadata::trials::{Record, Trials};
 use flowstone_coordination::metadata::unfit::Unfit;
 use flowstone_protocol::BrokerId;
-use flowstone_protocol::peer::{BrokerHeartbeatResponse, BrokerTimings, DegradedBroker, RoundTripTiming};
+use flowstone_protocol::peer::{BrokerHeartbeatResponse, BrokerTimings, DegradedBroker, RoundTripTiming, TrialRecord};
 use parking_lot::Mutex;
 
 /// What the answers to this broker's heartbeats have said about all brokers. The locks are never held across an
@@ -14,8 +16,12 @@ use parking_lot::Mutex;
 pub struct KnownVerdicts {
     /// Brokers with a full or slow disk.
     disks: Mutex<Vec<(BrokerId, Unfit)>>,
-    /// On the controller, these are the originals.
+    /// On the controller, this field and the following ones are the originals.
     degraded: Mutex<Verdicts>,
+    trials: Mutex<Trials>,
+    /// Brokers whose disks fail. A new controller begins with the list of the last one.
+    failed: Mutex<BTreeSet<BrokerId>>,
+    unreachable: Mutex<Vec<BrokerId>>,
 }
 
 impl KnownVerdicts {
@@ -29,6 +35,50 @@ impl KnownVerdicts {
 
     pub(super) fn with_degraded<T>(&self, call: impl FnOnce(&mut Verdicts) -> T) -> T {
         call(&mut self.degraded.lock())
+    }
+
+    pub(super) fn with_trials<T>(&self, call: impl FnOnce(&mut Trials) -> T) -> T {
+        call(&mut self.trials.lock())
+    }
+
+    pub(super) fn failed(&self) -> Vec<BrokerId> {
+        self.failed.lock().iter().copied().collect()
+    }
+
+    /// Records on the controller whether the disk of `broker` fails. Forgets the brokers for which `is_alive` does not
+    /// hold.
+    pub(super) fn note_disk(&self, broker: BrokerId, fails: bool, is_alive: impl Fn(BrokerId) -> bool) {
+        let mut failed = self.failed.lock();
+        failed.retain(|other| *other != broker && is_alive(*other));
+        failed.extend(fails.then_some(broker));
+    }
+
+    pub(super) fn unreachable(&self) -> Vec<BrokerId> {
+        self.unreachable.lock().clone()
+    }
+
+    pub(super) fn set_unreachable(&self, brokers: Vec<BrokerId>) {
+        *self.unreachable.lock() = brokers;
+    }
+
+    /// Returns the records of the trials for a heartbeat or its answer.
+    pub(super) fn trial_messages(&self, now: Instant) -> Vec<TrialRecord> {
+        let message = |(broker, record): (BrokerId, Record)| TrialRecord {
+            broker_id: broker.get(),
+            points: record.points,
+            left_ms: record.left_ms(now),
+        };
+        self.trials.lock().remembered(now).map(message).collect()
+    }
+
+    /// Takes over the newer records from a heartbeat or its answer.
+    pub(super) fn adopt_trials(&self, messages: &[TrialRecord], now: Instant) {
+        let mut trials = self.trials.lock();
+        for message in messages {
+            if let Some(record) = Record::ending_in(message.left_ms, message.points, now) {
+                trials.adopt(BrokerId::new(message.broker_id), record, now);
+            }
+        }
     }
 
     /// Returns the verdicts for a heartbeat or its answer.
@@ -54,20 +104,29 @@ impl KnownVerdicts {
 
     /// Stores the controller's answer to a heartbeat.
     pub(super) fn follow(&self, answer: &BrokerHeartbeatResponse, is_controller: bool, now: Instant) {
-        // Degraded brokers are listed as slow too, for the sake of older releases.
-        let is_degraded =
-            |id: i32| answer.degraded.iter().any(|verdict| verdict.broker_id == id && verdict.left_ms > 0);
-        let slow = answer.slow_brokers.iter().filter(|id| !is_degraded(**id)).map(|id| (*id, Unfit::SlowDisk));
+        let only_listed = listed_as_slow(answer);
+        let slow = answer.slow_brokers.iter().filter(|id| !only_listed.contains(id)).map(|id| (*id, Unfit::SlowDisk));
         let full = answer.full_brokers.iter().map(|id| (*id, Unfit::FullDisk));
         *self.disks.lock() = slow.chain(full).map(|(id, reason)| (BrokerId::new(id), reason)).collect();
         if is_controller {
             return;
         }
+        *self.failed.lock() = answer.failed_brokers.iter().copied().map(BrokerId::new).collect();
+        self.set_unreachable(answer.unreachable_brokers.iter().copied().map(BrokerId::new).collect());
+        self.adopt_trials(&answer.trials, now);
         let mut degraded = self.degraded.lock();
         for (broker, verdict) in answer.degraded.iter().filter_map(|message| verdict_of(message, now)) {
             degraded.follow(broker, verdict, now);
         }
     }
+}
+
+/// Returns the brokers that the answer lists as slow for the sake of older releases. These know no other reasons, and
+/// return no leadership to a slow broker.
+pub(super) fn listed_as_slow(answer: &BrokerHeartbeatResponse) -> Vec<i32> {
+    let degraded = answer.degraded.iter().filter(|it| it.left_ms > 0).map(|it| it.broker_id);
+    let on_trial = answer.trials.iter().filter(|it| it.left_ms > 0).map(|it| it.broker_id);
+    degraded.chain(on_trial).chain(answer.failed_brokers.iter().chain(&answer.unreachable_brokers).copied()).collect()
 }
 
 fn verdict_of(message: &DegradedBroker, now: Instant) -> Option<(BrokerId, Verdict)> {
@@ -88,6 +147,7 @@ pub(super) fn timings_to_message(timings: &Timings) -> BrokerTimings {
     BrokerTimings {
         flush_us: timings.flush.map_or(0, |flush| micros(flush).max(1)),
         round_trips: round_trips.collect(),
+        unreached_brokers: timings.unreached.iter().map(|broker| broker.get()).collect(),
     }
 }
 
@@ -98,7 +158,8 @@ pub(super) fn timings_of(message: &BrokerTimings) -> Timings {
         best: Duration::from_micros(trip.best_us),
     });
     let flush = (message.flush_us > 0).then_some(Duration::from_micros(message.flush_us));
-    Timings { flush, round_trips: round_trips.collect() }
+    let unreached = message.unreached_brokers.iter().copied().map(BrokerId::new).collect();
+    Timings { flush, round_trips: round_trips.collect(), unreached }
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -136,11 +197,31 @@ mod tests {
     }
 
     #[test]
+    fn failed_disks_and_trials_reach_the_next_controller() {
+        let (known, now) = (KnownVerdicts::default(), Instant::now());
+        let trials = vec![TrialRecord { broker_id: 1, points: 12, left_ms: 30_000 }];
+        let answer = BrokerHeartbeatResponse {
+            slow_brokers: vec![1, 2, 3],
+            trials: trials.clone(),
+            failed_brokers: vec![2],
+            unreachable_brokers: vec![3],
+            ..BrokerHeartbeatResponse::default()
+        };
+        let [first, second, third] = [1, 2, 3].map(BrokerId::new);
+        known.follow(&answer, false, now);
+        assert_eq!((known.disks(), known.unreachable(), known.trial_messages(now)), (vec![], vec![third], trials));
+        known.note_disk(first, false, |_| true);
+        assert_eq!(known.failed(), [second], "its own heartbeat has not arrived yet");
+        known.note_disk(second, false, |_| true);
+        assert_eq!(known.failed(), []);
+    }
+
+    #[test]
     fn timings_arrive_unchanged() {
         let trip =
             RoundTrip { to: BrokerId::new(2), recent: Duration::from_micros(900), best: Duration::from_micros(80) };
         for flush in [None, Some(Duration::from_micros(1))] {
-            let timings = Timings { flush, round_trips: vec![trip] };
+            let timings = Timings { flush, round_trips: vec![trip], unreached: vec![BrokerId::new(3)] };
             assert_eq!(timings_of(&timings_to_message(&timings)), timings);
         }
     }

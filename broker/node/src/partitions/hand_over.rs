@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use flowstone_coordination::metadata::group_goal::GroupGoal;
 use flowstone_coordination::metadata::table::METADATA_PARTITION;
 use flowstone_coordination::metadata::unfit::{Unfit, UnfitBrokers};
-use flowstone_protocol::Error;
-use flowstone_replication::Health;
+use flowstone_protocol::{Error, ReplicaId, TopicPartition};
+use flowstone_replication::{GroupStatus, Health};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
@@ -77,12 +77,41 @@ async fn hand_over(
     unfit: &UnfitBrokers,
 ) -> Result<(), Error> {
     let (tp, view) = (replica.tp(), group(replica).await?);
-    let goal = control.table.with(|table| Some(GroupGoal::of(table, tp, table.partition(tp)?)));
-    let Some(to) = goal.and_then(|goal| goal.successor(&view, reason, unfit)) else { return Ok(()) };
+    let Some(to) = successor(control, tp, &view, reason, unfit) else { return Ok(()) };
     transfer(replica, Some(to)).await?;
     match reason {
         Unfit::FullDisk => tracing::info!(%tp, "the disk is full: leadership moved to another broker"),
         _ => tracing::debug!(%tp, "moved a leadership off this broker, which {reason}"),
     }
     Ok(())
+}
+
+/// Returns the replica that should lead `tp` after this broker has stopped. Returns `None` if any voter will do, because
+/// no other one is unfit, or if none is in sync.
+pub fn heir(
+    control: &ControllerClient,
+    tp: TopicPartition,
+    view: &GroupStatus,
+    unfit: &UnfitBrokers,
+) -> Option<ReplicaId> {
+    let is_unfit = |broker| broker != control.me && unfit.reason(broker).is_some();
+    let has_unfit = control
+        .table
+        .with(|table| table.partition(tp).is_some_and(|it| it.places().any(|place| is_unfit(place.broker))));
+    has_unfit.then(|| successor(control, tp, view, Unfit::FailedDisk, unfit)).flatten()
+}
+
+/// Returns the best leader of `tp`, if it is better than one that is unfit for `reason`.
+fn successor(
+    control: &ControllerClient,
+    tp: TopicPartition,
+    view: &GroupStatus,
+    reason: Unfit,
+    unfit: &UnfitBrokers,
+) -> Option<ReplicaId> {
+    let goal = control.table.with(|table| Some(GroupGoal::of(table, tp, table.partition(tp)?)))?;
+    match tp == METADATA_PARTITION {
+        true => goal.successor(view, reason, &unfit.for_controller()),
+        false => goal.successor(view, reason, unfit),
+    }
 }

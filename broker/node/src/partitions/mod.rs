@@ -2,7 +2,7 @@
 
 pub(crate) mod added_transactions;
 pub mod calls;
-mod hand_over;
+pub mod hand_over;
 pub(crate) mod losses;
 pub mod membership;
 pub mod membership_exchange;

@@ -1,8 +1,10 @@
 //! Chooses a topic's default replication factor, and checks that the cluster has enough brokers for a requested one.
 
-use flowstone_protocol::{Error, ErrorCode};
+use flowstone_protocol::{BrokerId, Error, ErrorCode};
 
+use super::super::ranking::BrokerCondition;
 use super::super::table::{MetadataTable, Topic};
+use super::super::usage::Usage;
 use crate::config::cluster::{ClusterConfig, REPLICATION_FACTOR};
 
 /// Default number of replicas of a partition, if there are enough brokers.
@@ -26,9 +28,9 @@ pub fn automatic_replicas(table: &MetadataTable) -> u32 {
 /// Returns the requested number of replicas, or the default if `asked` is 0. Fails unless both conditions hold:
 ///
 /// - The cluster has one broker per replica. Fenced brokers count, and draining brokers do not.
-/// - Enough of these brokers are unfenced to run a majority of the replicas now.
-pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, Error> {
-    let able = table.brokers().filter(|broker| broker.takes_replicas()).count() as u32;
+/// - Enough of these brokers are up and can serve, to run a majority of the replicas now.
+pub(super) fn check_replicas(table: &MetadataTable, usage: &Usage, asked: i32) -> Result<u32, Error> {
+    let able = table.brokers().filter(|broker| !broker.draining && is_up(table, usage, broker.id)).count() as u32;
     let staying = staying(table);
     let replicas = match asked {
         0 => default_replicas(table),
@@ -45,6 +47,8 @@ pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, E
         }
         _ => format!("ask for 1 to {}", most_begun_by(able).min(staying)),
     };
+    let outage = first_outage(table, usage, table.brokers().map(|broker| broker.id));
+    let remedy = outage.filter(|_| (1..=staying).contains(&replicas)).unwrap_or(remedy);
     let remedy = match table.config().replication_factor() {
         Some(_) if asked == 0 => format!("{remedy}, or change the cluster's `{REPLICATION_FACTOR}`"),
         _ => remedy,
@@ -56,6 +60,30 @@ pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, E
              replica of a partition, and a new partition needs a majority of its replicas running; {remedy}"
         ),
     ))
+}
+
+/// Checks that a majority of the brokers that a person has `assigned` to each new partition can serve.
+pub(super) fn check_assigned(table: &MetadataTable, usage: &Usage, assigned: &[Vec<BrokerId>]) -> Result<(), Error> {
+    for brokers in assigned {
+        let up = brokers.iter().filter(|broker| is_up(table, usage, **broker)).count();
+        if let Some(outage) = first_outage(table, usage, brokers.iter().copied()).filter(|_| up <= brokers.len() / 2) {
+            let text = format!("a new partition needs a majority of its replicas running; {outage}");
+            return Err(Error::new(ErrorCode::InvalidReplicationFactor, text));
+        }
+    }
+    Ok(())
+}
+
+fn is_up(table: &MetadataTable, usage: &Usage, broker: BrokerId) -> bool {
+    table.broker(broker).is_some_and(|known| BrokerCondition::of(known, &usage.unfit).is_up())
+}
+
+/// Describes the first of `brokers` that runs, but cannot serve.
+fn first_outage(table: &MetadataTable, usage: &Usage, brokers: impl Iterator<Item = BrokerId>) -> Option<String> {
+    brokers.filter(|broker| table.broker(*broker).is_some_and(|known| !known.fenced)).find_map(|broker| {
+        let reason = usage.unfit.outage(broker)?;
+        Some(format!("broker {broker} {reason}: see `flowstone cluster health`"))
+    })
 }
 
 /// Returns the number of brokers that are not draining. Fenced brokers are included, so that a brief outage does not

@@ -16,7 +16,7 @@ use super::super::usage::Usage;
 use super::assigned::place_assigned;
 use super::config::{canonical, changed, check_config, check_stays_archived};
 use super::queues::dead_letters::check_stays_dead_letter_topic;
-use super::replica_count::{automatic_replicas, check_replicas, fewest_replicas};
+use super::replica_count::{automatic_replicas, check_assigned, check_replicas, fewest_replicas};
 use super::{
     AddPartitions, AlterTopic, CreateTopic, Decided, MetadataReply, internal_topic, unknown_topic, unknown_topic_id,
 };
@@ -75,7 +75,8 @@ pub(super) fn planned(
     let rules = table.rules();
     let partitions = if create.partitions == 0 { table.config().partitions() } else { create.partitions };
     let partitions = check_partitions(table, partitions, 0).map_err(in_topic)?;
-    let replicas = check_replicas(table, create.replication_factor).map_err(in_topic)?;
+    let replicas = check_replicas(table, usage, create.replication_factor).map_err(in_topic)?;
+    check_assigned(table, usage, assigned.unwrap_or_default()).map_err(in_topic)?;
     if table.topic_count() >= rules.topics_max {
         return Err(in_topic(Error::new(
             ErrorCode::InvalidRequest,
@@ -177,7 +178,7 @@ fn create_internal(
     seed: u64,
 ) -> Result<Decided, Error> {
     let InternalShape { name, partitions, overrides, control_format } = shape;
-    let replicas = check_replicas(table, automatic_replicas(table).max(1).cast_signed())
+    let replicas = check_replicas(table, usage, automatic_replicas(table).max(1).cast_signed())
         .map_err(|error| error.with_topic(name))?;
     let (mut placement, mut draws) = (Placement::of_new(table).knowing(table, usage), SeededRandom::from_seed(seed));
     let topic = Topic {
@@ -258,7 +259,8 @@ pub(super) fn add_partitions(table: &MetadataTable, usage: &Usage, add: &AddPart
     // Moves may have changed the number of replicas since the topic was created.
     let replicas = topic.partitions.get(0).map_or(topic.replication_factor, |first| first.replicas().len() as u32);
     let added = match &add.assigned {
-        Some(assigned) => place_assigned(table, assigned, count, replicas, &mut SeededRandom::from_seed(add.seed)),
+        Some(assigned) => check_assigned(table, usage, assigned)
+            .and_then(|()| place_assigned(table, assigned, count, replicas, &mut SeededRandom::from_seed(add.seed))),
         None => place_more(table, usage, topic, count, replicas, add.seed),
     };
     let mut altered = Topic::clone(topic);
@@ -288,7 +290,7 @@ fn place_more(
     replicas: u32,
     seed: u64,
 ) -> Result<Vec<PartitionEntry>, Error> {
-    let replicas = check_replicas(table, replicas as i32)?;
+    let replicas = check_replicas(table, usage, replicas as i32)?;
     let (mut placement, mut draws) = (Placement::of_new(table).knowing(table, usage), SeededRandom::from_seed(seed));
     placement.focus(topic);
     Ok((0..count).map(|_| place(&mut placement, replicas, &mut draws)).collect())

@@ -22,6 +22,8 @@ pub struct Timings {
     /// Duration of a flush; `None` if the broker had too few.
     pub flush: Option<Duration>,
     pub round_trips: Vec<RoundTrip>,
+    /// Brokers that do not answer at all; see [`crate::metadata::links`].
+    pub unreached: Vec<BrokerId>,
 }
 
 /// Time that another broker takes to answer.
@@ -62,7 +64,7 @@ impl Samples {
             .round_trips
             .iter()
             .filter_map(|(to, (window, best))| Some(RoundTrip { to: *to, recent: window.median(now)?, best: *best }));
-        Timings { flush: self.flushes.median(now), round_trips: round_trips.collect() }
+        Timings { flush: self.flushes.median(now), round_trips: round_trips.collect(), unreached: Vec::new() }
     }
 }
 

@@ -16,11 +16,12 @@ use crate::watch::split;
 /// Returns why nothing may move; nothing if the autopilot may act.
 pub(super) fn of_everything(facts: &Facts<'_>) -> Vec<Obstacle> {
     let table = facts.table;
-    let why = if let Some((dead, all)) = split(table) {
-        format!(
-            "{dead} of {all} brokers are dead, which may be a split of the network; start them, or use `flowstone \
-             broker-admin replace`"
-        )
+    let why = if let Some((dead, all)) = split(table, &facts.usage.unfit) {
+        let (what, remedy) = match table.brokers().any(|broker| facts.usage.unfit.cannot_store(broker.id)) {
+            true => ("have a faulty disk or are down, which may have one cause", "repair them, or stop them and"),
+            false => ("are dead, which may be a split of the network", "start them, or"),
+        };
+        format!("{dead} of {all} brokers {what}; {remedy} use `flowstone broker-admin replace`")
     } else if table.archive().is_restoring() {
         "the cluster is being restored from a backup; `flowstone archive status` shows the progress".to_owned()
     } else if upgrade::is_under_way(table) {
@@ -31,8 +32,8 @@ pub(super) fn of_everything(facts: &Facts<'_>) -> Vec<Obstacle> {
     let holders =
         table.brokers().map(|it| it.id).filter(|it| table.load(*it).replicas > 0 && !table.is_maintained(*it));
     let unhealed = holders.filter_map(|broker| {
-        let dead_for = facts.watch.dead_for(broker, facts.now).filter(|time| *time >= facts.settings.dead_after)?;
-        let text = format!("broker {broker} has been dead for {}, and is not healed: {why}", roughly(dead_for));
+        facts.watch.dead_for(broker, facts.now).filter(|time| *time >= facts.settings.dead_after)?;
+        let text = format!("{}, and is not healed: {why}", facts.watch.describe_loss(broker, facts.now));
         Some(Obstacle { kind: ObstacleKind::CannotHeal, broker: Some(broker), text })
     });
     let brake = Obstacle { kind: ObstacleKind::Brake, broker: None, text: format!("nothing moves: {why}") };

@@ -55,6 +55,7 @@ pub(super) fn model<'a>(
 
 fn add_hosts<'a>(model: &mut Model<'a>, facts: &Facts<'a>) {
     let mut racks: HashMap<&str, usize> = HashMap::new();
+    let unfit = facts.usage.unfit_brokers(facts.table);
     for broker in facts.table.brokers() {
         let rack = *racks.entry(&broker.rack).or_insert_with(|| {
             model.rack_names.push(&broker.rack);
@@ -69,8 +70,9 @@ fn add_hosts<'a>(model: &mut Model<'a>, facts: &Facts<'a>) {
             },
             None => Disk { is_uncertain: !model.is_manual, ..Disk::default() },
         };
-        let is_shunned = !model.is_manual && facts.watch.shunned.contains_key(&broker.id);
-        let condition = BrokerCondition::of(facts.table, broker).knowing(facts.usage, broker.id).shunned(is_shunned);
+        let is_shunned =
+            !model.is_manual && (facts.watch.shunned.contains_key(&broker.id) || facts.watch.doubts_disk(broker.id));
+        let condition = BrokerCondition::of(broker, &unfit).shunned(is_shunned);
         model.hosts.push(Host {
             id: broker.id,
             rack,
@@ -91,8 +93,9 @@ fn add_parts<'a>(model: &mut Model<'a>, facts: &Facts<'a>, sizes: Option<&HashMa
     let is_manual = model.is_manual;
     let ids = model.hosts.map(|host| host.id);
     // The data directory of each broker whose partitions may move.
-    let steady =
-        ids.map(|id| table.broker(*id).filter(|it| !it.fenced && !table.is_maintained(*id)).map(|it| it.directory));
+    let steady = model.hosts.map(|host| {
+        table.broker(host.id).filter(|_| host.condition.is_up() && !table.is_maintained(host.id)).map(|it| it.directory)
+    });
     // A person's plan has no forecast, and ignores loads of which some are unknown.
     let forecast = if is_manual { 0.0 } else { times.forecast.as_secs_f64() };
     let has_loads = !is_manual || loads.silent(table, &times, facts.now).is_none();
@@ -226,7 +229,7 @@ fn count_moves(model: &mut Model<'_>, facts: &Facts<'_>, sizes: Option<&HashMap<
     for (tp, entry) in facts.table.changing() {
         let joining: Vec<BrokerId> = entry.joining().map(|place| place.broker).collect();
         // A partition without a majority has no leader that could report its size, or send its records.
-        count(tp, &joining, &brokers(entry.leaving()), has_majority(facts.table, entry));
+        count(tp, &joining, &brokers(entry.leaving()), has_majority(facts.table, &facts.usage.unfit, entry));
     }
     for (tp, flight, _) in &facts.watch.landed {
         count(*tp, &flight.joining, &flight.leaving, false);

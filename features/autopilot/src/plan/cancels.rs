@@ -14,7 +14,10 @@ use crate::watch::{has_majority, is_up, kept};
 
 pub(super) fn due(facts: &Facts<'_>, until_overdue: &BTreeMap<BrokerId, Duration>) -> Vec<Action> {
     // Without a majority, the Raft group could not carry out a cancellation either.
-    let open = facts.table.changing().filter(|(_, entry)| !entry.may_remove() && has_majority(facts.table, entry));
+    let open = facts
+        .table
+        .changing()
+        .filter(|(_, entry)| !entry.may_remove() && has_majority(facts.table, &facts.usage.unfit, entry));
     let cancels = open.filter_map(|(tp, entry)| {
         let rule = entry.autopilot_rule()?;
         let (kind, reason) = why(facts, until_overdue, tp, entry)?;
@@ -41,7 +44,8 @@ fn why(
 ) -> Option<(ActionKind, String)> {
     let is_overdue = |place: &&ReplicaLocation| until_overdue.get(&place.broker).is_some_and(Duration::is_zero);
     if let Some(dead) = kept(entry).chain(entry.joining()).find(is_overdue) {
-        return Some((ActionKind::Cancel, format!("the move cannot end, because broker {} is dead", dead.broker)));
+        let fault = facts.watch.disk_fault(dead.broker).map_or_else(|| "is dead".to_owned(), |fault| fault.to_string());
+        return Some((ActionKind::Cancel, format!("the move cannot end, because broker {} {fault}", dead.broker)));
     }
     if entry.autopilot_rule() == Some(Rule::Heal) && is_needless(facts, tp, entry) {
         let back = entry.leaving().first()?.broker;
@@ -56,11 +60,14 @@ fn why(
 
 /// Returns whether the dead brokers are back, and the new replicas have reported less than half of the bytes since.
 fn is_needless(facts: &Facts<'_>, tp: TopicPartition, entry: &PartitionEntry) -> bool {
-    let Facts { table, loads, watch, .. } = *facts;
-    let stays = |place: &ReplicaLocation| table.broker(place.broker).is_some_and(|broker| !broker.draining);
+    let Facts { table, usage, loads, watch, .. } = *facts;
+    let stays = |place: &ReplicaLocation| {
+        table.broker(place.broker).is_some_and(|broker| !broker.draining) && !watch.doubts_disk(place.broker)
+    };
     let is_below_half = |place: &ReplicaLocation| {
         loads.heard(place.broker).is_some_and(|heard| heard.at >= watch.live_since)
             && loads.bytes(tp).is_some_and(|bytes| loads.copied(place.broker, tp) < bytes.div_ceil(2))
     };
-    entry.leaving().iter().all(|place| is_up(table, place) && stays(place)) && entry.joining().all(is_below_half)
+    entry.leaving().iter().all(|place| is_up(table, &usage.unfit, place) && stays(place))
+        && entry.joining().all(is_below_half)
 }

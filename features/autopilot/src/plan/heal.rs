@@ -1,4 +1,5 @@
-//! Rule 1: replaces the replicas of brokers that have been dead for `autopilot.dead_after`.
+//! Rule 1: replaces the replicas of brokers that have been dead for `autopilot.dead_after`, or whose disk has failed or
+//! hung for that long.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,14 +10,11 @@ use flowstone_coordination::metadata::ranking::Ranking;
 use flowstone_protocol::BrokerId;
 
 use super::Facts;
-use super::ids::HostId;
-use super::model::{Model, Part};
+use super::ids::{HostId, PartId};
+use super::model::{DISK_SHARE_MAX, Model, Part};
 use crate::action::{Obstacle, ObstacleKind};
 use crate::times::roughly;
 use crate::watch::is_up;
-
-/// Share of a disk up to which healing fills it if no disk has space below `autopilot.disk_max`.
-const DISK_SHARE_MAX: f64 = 0.95;
 
 /// Why a dead broker's replica stays where it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,8 +32,12 @@ enum Stays {
 }
 
 impl Stays {
-    fn explain(self, replicas: usize) -> (ObstacleKind, String) {
+    fn explain(self, replicas: usize, is_of_disk: bool) -> (ObstacleKind, String) {
         let (kind, why) = match self {
+            Self::NoMajority if is_of_disk => (
+                ObstacleKind::CannotHeal,
+                "their partitions have no majority: repair the disk, or stop the broker and see `flowstone partition recover`",
+            ),
             Self::NoMajority => (
                 ObstacleKind::CannotHeal,
                 "their partitions have no majority: start the broker, or see `flowstone partition recover`",
@@ -73,10 +75,7 @@ pub(super) fn apply(
     facts: &Facts<'_>,
     until_overdue: &BTreeMap<BrokerId, Duration>,
 ) -> Vec<Obstacle> {
-    let dead = |broker: BrokerId| {
-        let time = facts.watch.dead_for(broker, facts.now).unwrap_or_default();
-        format!("broker {broker} has been dead for {}", roughly(time))
-    };
+    let dead = |broker: BrokerId| facts.watch.describe_loss(broker, facts.now);
     let mut obstacles = Vec::new();
     let mut is_overdue = model.hosts.map(|_| false);
     let mut lost = Vec::new();
@@ -122,14 +121,25 @@ pub(super) fn apply(
                 let target = model.best_target(Ranking::Heal, index, position, allowed);
                 model.replace(index, position, target.expect("`hindrance` has counted the targets"));
             }
+            prefer_a_leader(model, index);
             model.explain(index, Rule::Heal, dead(broker));
         }
     }
     obstacles.extend(staying.into_iter().map(|((broker, stays), replicas)| {
-        let (kind, why) = stays.explain(replicas);
+        let (kind, why) = stays.explain(replicas, facts.watch.disk_fault(broker).is_some());
         Obstacle { kind, broker: Some(broker), text: format!("{}; {why}", dead(broker)) }
     }));
     obstacles
+}
+
+/// Makes another replica the preferred leader if the first one should stay a follower.
+fn prefer_a_leader(model: &mut Model<'_>, index: PartId) {
+    let places = model.places_of(&model.parts[index]);
+    if model.hosts[places[0]].condition.stays_follower()
+        && let Some(position) = places.iter().position(|host| model.hosts[*host].leads)
+    {
+        model.promote(index, position);
+    }
 }
 
 /// Returns the rank of a partition in the order of healing: the metadata, the coordinators, then all others.
@@ -150,7 +160,7 @@ fn takes(model: &Model<'_>, part: &Part<'_>, at: HostId, share_max: f64) -> bool
 /// Returns why the `overdue` replicas of `part` cannot be replaced now.
 fn hindrance(model: &Model<'_>, facts: &Facts<'_>, part: &Part<'_>, overdue: usize, limit: Limit) -> Option<Stays> {
     let (table, replicas) = (facts.table, part.entry.replicas());
-    let up = replicas.iter().filter(|place| is_up(table, place)).count();
+    let up = replicas.iter().filter(|place| is_up(table, &facts.usage.unfit, place)).count();
     let hosts = || model.hosts.ids();
     let others = || hosts().filter(|host| model.hosts[*host].is_member && !model.places_of(part).contains(host));
     // The metadata cannot tell learners from voters. A live leader shows that the voters have a majority.

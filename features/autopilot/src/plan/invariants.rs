@@ -7,20 +7,21 @@ use std::collections::HashSet;
 
 use flowstone_coordination::metadata::change::Rule;
 use flowstone_coordination::metadata::ranking::Ranking;
-use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
+use flowstone_coordination::metadata::table::METADATA_PARTITION;
 use flowstone_protocol::BrokerId;
 
+use super::Facts;
 use super::model::Model;
 use crate::action::{Action, ActionKind, brokers};
-use crate::watch::is_up;
+use crate::watch::{is_lost, is_up};
 
 /// Panics if the `actions` that were planned with `model` break an invariant. `copies_max` is the plan's limit on new
 /// replicas.
-pub(super) fn check(model: &Model<'_>, table: &MetadataTable, actions: &[Action], copies_max: usize) {
+pub(super) fn check(model: &Model<'_>, facts: &Facts<'_>, actions: &[Action], copies_max: usize) {
     let moves = || actions.iter().filter(|action| matches!(action.kind, ActionKind::Move | ActionKind::Lead));
     for action in moves() {
-        assert_eq!(keeps_data(table, action), Ok(()), "{action:?}");
-        debug_assert_eq!(obeys_rules(model, table, action), Ok(()), "{action:?}");
+        assert_eq!(keeps_data(facts, action), Ok(()), "{action:?}");
+        debug_assert_eq!(obeys_rules(model, facts, action), Ok(()), "{action:?}");
     }
     debug_assert!(moves().flat_map(added).count() <= copies_max, "more than {copies_max} copies: {actions:?}");
     debug_assert!(has_distinct_partitions(actions), "a partition has two actions: {actions:?}");
@@ -35,14 +36,16 @@ fn added(action: &Action) -> impl Iterator<Item = BrokerId> {
     action.to.iter().copied().filter(|broker| !action.from.contains(broker))
 }
 
-fn keeps_data(table: &MetadataTable, action: &Action) -> Result<(), &'static str> {
+fn keeps_data(facts: &Facts<'_>, action: &Action) -> Result<(), &'static str> {
+    let (table, unfit) = (facts.table, &facts.usage.unfit);
     let replicas = table.partition(action.tp).ok_or("the partition is unknown")?.replicas();
     ensure(action.to.len() == replicas.len(), "the number of replicas changes")?;
-    let up = replicas.iter().filter(|place| is_up(table, place)).count();
+    let up = replicas.iter().filter(|place| is_up(table, unfit, place)).count();
     ensure(up > replicas.len() / 2, "the partition has no majority")
 }
 
-fn obeys_rules(model: &Model<'_>, table: &MetadataTable, action: &Action) -> Result<(), &'static str> {
+fn obeys_rules(model: &Model<'_>, facts: &Facts<'_>, action: &Action) -> Result<(), &'static str> {
+    let (table, unfit) = (facts.table, &facts.usage.unfit);
     let Action { from, to, .. } = action;
     let entry = table.partition(action.tp).ok_or("the partition is unknown")?;
     ensure(*from == brokers(entry.replicas()), "the partition has other replicas")?;
@@ -56,10 +59,10 @@ fn obeys_rules(model: &Model<'_>, table: &MetadataTable, action: &Action) -> Res
     ensure(added(action).all(is_once), "a target gets two replicas")?;
 
     if action.rule == Rule::Heal {
-        let is_dead = |broker: &BrokerId| table.broker(*broker).is_some_and(|known| known.fenced);
+        let is_dead = |broker: &BrokerId| table.broker(*broker).is_some_and(|known| is_lost(known, unfit));
         return ensure(from.iter().all(|broker| to.contains(broker) || is_dead(broker)), "a live broker is healed");
     }
-    ensure(entry.replicas().iter().all(|place| is_up(table, place)), "a replica is down")?;
+    ensure(entry.replicas().iter().all(|place| is_up(table, unfit, place)), "a replica is down")?;
     ensure(model.is_manual || !entry.is_pinned(), "the partition is pinned")?;
     let fullest_rack = |brokers: &[BrokerId]| {
         let racks = || brokers.iter().map(|broker| host(*broker).map(|host| host.rack));
@@ -88,7 +91,7 @@ fn is_consistent(model: &Model<'_>) -> bool {
 mod tests {
     use flowstone_coordination::metadata::commands::MetadataCommand;
 
-    use super::super::{Facts, build};
+    use super::super::build;
     use super::*;
     use crate::loads::Loads;
     use crate::tests::world::World;
@@ -122,7 +125,7 @@ mod tests {
                 bytes: 0,
                 reason: String::new(),
             };
-            keeps_data(table, &action).and_then(|()| obeys_rules(&model, table, &action)).err()
+            keeps_data(&facts, &action).and_then(|()| obeys_rules(&model, &facts, &action)).err()
         };
         assert_eq!(fault("t", 0, Rule::Replicas, &[1, 2, 4]), None);
         assert_eq!(fault("t", 1, Rule::Heal, &[1, 2, 8]), None);

@@ -111,7 +111,7 @@ pub(crate) fn plan(facts: &Facts<'_>) -> Plan {
         }
     }
     actions.extend(pace::admitted(&model, &running));
-    invariants::check(&model, facts.table, &actions, LOOK_AHEAD);
+    invariants::check(&model, facts, &actions, LOOK_AHEAD);
     obstacles.sort_by_key(|obstacle| obstacle.kind);
     Plan { actions, obstacles, is_balancing, weighs_bytes: Some(model.weighs_bytes) }
 }
@@ -133,7 +133,7 @@ pub(crate) fn rebalance(
     actions.sort_by(|a, b| {
         (a.kind == ActionKind::Lead, &a.topic, a.tp).cmp(&(b.kind == ActionKind::Lead, &b.topic, b.tp))
     });
-    invariants::check(&model, facts.table, &actions, copies_max.unwrap_or(0));
+    invariants::check(&model, facts, &actions, copies_max.unwrap_or(0));
     let transfers = model.parts.iter().filter(|part| part.may_reorder).filter_map(|part| {
         let preferred = &model.hosts[model.places_of(part)[0]];
         let could_lead = preferred.leads && part.is_stored_on(preferred.id);

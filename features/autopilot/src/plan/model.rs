@@ -14,6 +14,8 @@ use crate::action::{Action, ActionKind, brokers};
 
 /// Share of a disk that a move must leave free below `autopilot.disk_max`, so that its target is not the next source.
 pub(super) const DISK_MARGIN: f64 = 0.05;
+/// Share of a disk up to which healing fills it if no disk has space below `autopilot.disk_max`.
+pub(super) const DISK_SHARE_MAX: f64 = 0.95;
 
 /// A broker.
 #[derive(Debug)]
@@ -227,11 +229,14 @@ impl Model<'_> {
             };
             let (of_topic, of_all_topics) = (host.siblings(part) as u32, host.held.len() as u32);
             let replicas = Counts { of_topic, of_all_topics, ..Counts::default() };
+            let growth = if part.is_metadata() { 0.0 } else { (host.disk.growth + part.growth).max(0.0) };
+            let filling = growth / (host.disk.space(DISK_SHARE_MAX) - part.bytes).max(1.0);
             Prospect {
                 broker: host.id,
                 condition: host.condition,
-                // No rule allows a host that lacks space.
-                lacks_space: false,
+                // No rule allows a host that lacks space now, but healing allows one that will within the forecast.
+                lacks_space: filling > 1.0,
+                filling,
                 passes_limit: !self.has_space(part, at),
                 in_rack: self.others_in_rack(part, position, host.rack),
                 evenness: Evenness { added_cost: cost(Load) + cost(Bytes), replicas, ..Evenness::default() },

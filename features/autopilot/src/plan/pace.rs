@@ -33,7 +33,7 @@ pub(super) struct Running {
 pub(super) fn running(facts: &Facts<'_>) -> Vec<Running> {
     let table = facts.table;
     let running = table.changing().filter(|(tp, entry)| {
-        entry.replicas().iter().all(|place| is_up(table, place))
+        entry.replicas().iter().all(|place| is_up(table, &facts.usage.unfit, place))
             && !facts.watch.is_stalled(*tp, &facts.times, facts.now)
             && !waits_for_archive(table, *tp, entry)
     });

@@ -11,6 +11,7 @@ use flowstone_coordination::metadata::commands::{
     MoveProgress, Registration,
 };
 use flowstone_coordination::metadata::table::{FEATURE_LEVEL, MetadataTable};
+use flowstone_coordination::metadata::unfit::UnfitBrokers;
 use flowstone_coordination::metadata::usage::{DiskUsage, Usage};
 use flowstone_protocol::{
     BrokerId, ClusterId, DirectoryId, Error, LeaderEpoch, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition,
@@ -43,6 +44,7 @@ pub(crate) struct World {
     pub(crate) cores: BTreeMap<i32, u32>,
     pub(crate) full: BTreeSet<i32>,
     pub(crate) degraded: BTreeSet<i32>,
+    pub(crate) unfit: UnfitBrokers,
     /// Brokers that send no reports, and brokers on which no copy advances.
     pub(crate) silent: BTreeSet<i32>,
     pub(crate) stuck: BTreeSet<i32>,
@@ -88,6 +90,7 @@ impl World {
             cores: BTreeMap::new(),
             full: BTreeSet::new(),
             degraded: BTreeSet::new(),
+            unfit: UnfitBrokers::default(),
             silent: BTreeSet::new(),
             stuck: BTreeSet::new(),
             copy_rate: u64::MAX,
@@ -268,25 +271,26 @@ impl World {
             (BrokerId::new(id), DiskUsage { free_bytes, total_bytes, is_full: self.full.contains(&id) })
         });
         let degraded = self.degraded.iter().copied().map(BrokerId::new).collect();
-        Usage { disks: disks.collect(), degraded, measured: self.autopilot.measured() }
+        Usage { disks: disks.collect(), degraded, unfit: self.unfit.clone(), measured: self.autopilot.measured() }
     }
 
     /// Lets each move copy for a minute, and ends those that are complete, as their leaders would.
     pub(crate) fn copy(&mut self) {
         let changing: Vec<_> = self.table.changing().map(|(tp, entry)| (tp, entry.clone())).collect();
         for (tp, entry) in changing {
-            if !has_majority(&self.table, &entry) {
+            if !has_majority(&self.table, &self.unfit, &entry) {
                 continue;
             }
             let bytes = self.truth.get(&tp).map_or(0, |truth| truth.bytes);
-            let works =
-                |place: &ReplicaLocation| is_up(&self.table, place) && !self.stuck.contains(&place.broker.get());
+            let works = |place: &ReplicaLocation| {
+                is_up(&self.table, &self.unfit, place) && !self.stuck.contains(&place.broker.get())
+            };
             for place in entry.joining().filter(|place| works(place)) {
                 let copied = self.copies.entry(place.replica).or_default();
                 *copied = bytes.min(copied.saturating_add(self.copy_rate));
             }
             let is_in_sync = entry.joining().all(|place| works(place) && self.copied(place) == bytes)
-                && entry.replicas().iter().all(|place| is_up(&self.table, place));
+                && entry.replicas().iter().all(|place| is_up(&self.table, &self.unfit, place));
             if is_in_sync || entry.may_remove() {
                 let (removed, wanted) = (ids(entry.leaving()), ids(entry.replicas()));
                 let progress = MoveProgress { tp, may_remove: true, removed, wanted, seed: self.random.bits() };
@@ -298,9 +302,10 @@ impl World {
     /// Gives each partition with a majority the first of its live voters as its leader.
     pub(crate) fn elect(&mut self) {
         let due = |entry: &PartitionEntry| {
-            let votes =
-                |place: &&ReplicaLocation| entry.joining().all(|new| new != *place) && is_up(&self.table, place);
-            let next = *entry.places().find(votes).filter(|_| has_majority(&self.table, entry))?;
+            let votes = |place: &&ReplicaLocation| {
+                entry.joining().all(|new| new != *place) && is_up(&self.table, &self.unfit, place)
+            };
+            let next = *entry.places().find(votes).filter(|_| has_majority(&self.table, &self.unfit, entry))?;
             let epoch = entry.leader().map_or(1, |leader| leader.epoch.get() + 1);
             entry.leader().is_none_or(|leader| leader.broker != next.broker).then_some((next, LeaderEpoch::new(epoch)))
         };
