@@ -2,6 +2,7 @@
 
 mod ask;
 mod autopilot;
+mod cancel;
 mod cluster_config;
 pub(crate) mod fields;
 mod groups;
@@ -34,6 +35,7 @@ use self::fields::{if_not_empty, uuid};
 pub use crate::offsets::{OffsetInfo, OffsetSpec};
 pub use ask::BrokerAnswer;
 pub use autopilot::{Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode, AutopilotObstacle, AutopilotStep};
+pub use cancel::{CancelOutcome, CancelledMove, CancelledMoves, WhichMoves};
 pub use cluster_config::AlterClusterConfig;
 pub use groups::{
     Boundary, CommittedOffset, GroupDescription, GroupMember, GroupState, GroupSummary, MemberPartition, OffsetChange,
@@ -42,8 +44,8 @@ pub use groups::{
 pub use health::{HealthNote, NotedTopic, StopCheck};
 pub use history::{BrokerStart, History, HistoryItem, HistoryOf, HistorySpan};
 pub use operations::{
-    BrokerHealth, BrokerState, ClusterHealth, HealthCause, MoveDescription, PartitionHealth, PartitionProblem,
-    PlannedMove, RebalancePlan,
+    BrokerHealth, BrokerState, ClusterHealth, HealthCause, MoveDescription, MovePhase, PartitionHealth,
+    PartitionProblem, PlannedMove, RebalancePlan,
 };
 pub use queues::{
     AlterQueue, NewQueue, OpenJob, OpenJobCounts, OpenJobState, QueueDefinition, QueueDescription, QueueFigures,
@@ -183,6 +185,9 @@ pub struct PartitionDescription {
     pub in_sync: Vec<i32>,
     /// Ids of the brokers whose replica is being removed.
     pub leaving: Vec<i32>,
+    /// Whether the cluster's health counts the partition as under-replicated. A new replica that a move is still
+    /// copying is not in `in_sync`, but does not make it so. False while the partition has an `error`.
+    pub under_replicated: bool,
     /// Whether a person has placed the partition, so that the autopilot moves it only off a dead broker.
     pub pinned: bool,
     /// First readable offset of the partition.
@@ -677,6 +682,10 @@ fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> 
         return Err(Error::new(ErrorCode::Internal, "the broker answered without the topic; report this"));
     };
     let partitions = topic.partitions.into_iter().map(|partition| PartitionDescription {
+        // The health of an older broker counts every replica that is not in sync.
+        under_replicated: partition.leader_id >= 0
+            && partition.error.is_none()
+            && partition.under_replicated.unwrap_or(partition.in_sync.len() < partition.replicas.len()),
         partition: partition.partition,
         leader: (partition.leader_id >= 0).then_some(partition.leader_id),
         leader_epoch: partition.leader_epoch,

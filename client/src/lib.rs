@@ -118,13 +118,13 @@ mod waiting;
 pub use admin::{
     Admin, AlterClusterConfig, AlterQueue, AlterTopic, Autopilot, AutopilotAction, AutopilotBroker, AutopilotMode,
     AutopilotObstacle, AutopilotStep, Boundary, BrokerAnswer, BrokerDescription, BrokerHealth, BrokerRelease,
-    BrokerStart, BrokerState, ClusterDescription, ClusterHealth, CommittedOffset, ConfigSource, ConfigValue, Gathered,
-    GroupDescription, GroupMember, GroupState, GroupSummary, HealthCause, HealthNote, History, HistoryItem, HistoryOf,
-    HistorySpan, MemberPartition, MoveDescription, NewQueue, NewTopic, NotedTopic, OffsetChange, OffsetInfo,
-    OffsetSpec, PartitionDescription, PartitionHealth, PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove,
-    RebalancePlan, RecoveredPartition, RecoveryOutcome, ResetTo, RetentionLoss, SeekPlan, SeekQueue, SeekTo, StopCheck,
-    TopicDescription, TopicLag, TopicSummary, TransactionDescription, TransactionState, TransactionSummary, Upgrade,
-    UpgradeState,
+    BrokerStart, BrokerState, CancelOutcome, CancelledMove, CancelledMoves, ClusterDescription, ClusterHealth,
+    CommittedOffset, ConfigSource, ConfigValue, Gathered, GroupDescription, GroupMember, GroupState, GroupSummary,
+    HealthCause, HealthNote, History, HistoryItem, HistoryOf, HistorySpan, MemberPartition, MoveDescription, MovePhase,
+    NewQueue, NewTopic, NotedTopic, OffsetChange, OffsetInfo, OffsetSpec, PartitionDescription, PartitionHealth,
+    PartitionLag, PartitionProblem, PartitionRecovery, PlannedMove, RebalancePlan, RecoveredPartition, RecoveryOutcome,
+    ResetTo, RetentionLoss, SeekPlan, SeekQueue, SeekTo, StopCheck, TopicDescription, TopicLag, TopicSummary,
+    TransactionDescription, TransactionState, TransactionSummary, Upgrade, UpgradeState, WhichMoves,
 };
 pub use archive::Archive;
 pub use client::{Client, ClientBuilder};

@@ -164,6 +164,7 @@ def cluster() -> None:
     call("resumeAutopilot")
     for operation in ("describeUpgrade", "holdUpgrade", "resumeUpgrade", "finishUpgrade"):
         call(operation)
+    call("cancelMoves", to=1, dry_run=True)
     # These need a move, a spare broker, or a dead one.
     call("cancelMove", "orders", 0, status=400)
     call("drainBroker", 9, status=404)

@@ -37,12 +37,18 @@ async fn step(helm: &Helm, counted: &Actions) -> Result<(), Error> {
     let stepped = helm.with(|state, table, usage| {
         let now = Instant::now();
         let actions = state.autopilot.step(table, usage, now);
-        (state.term, actions, state.autopilot.status(table, usage, now), state.autopilot.measured())
+        let status = state.autopilot.status(table, usage, now);
+        (state.term, actions, status, state.autopilot.measured(), state.autopilot.take_unstored())
     });
-    let (term, actions, status, measured) = stepped.await?;
+    let (term, actions, status, measured, unstored) = stepped.await?;
     node.control.state.set_measured(measured);
     warn_of_new_obstacles(helm.last_seen().as_deref(), &status);
     helm.publish(term, Arc::new(status));
+    if let Some(command) = unstored
+        && let Err(error) = node.control.command(command).await
+    {
+        tracing::info!(%error, "cannot store earlier actions in the autopilot's history; this log has them");
+    }
     if actions.is_empty() {
         return Ok(());
     }

@@ -3,7 +3,7 @@
 
 use flowstone_broker_history::Recorder;
 use flowstone_broker_node::access::Caller;
-use flowstone_broker_node::admin::{brokers, config, describe, health, partitions, topics, upgrade};
+use flowstone_broker_node::admin::{brokers, config, describe, health, move_list, partitions, topics, upgrade};
 use flowstone_broker_node::metrics::Api;
 use flowstone_protocol::{Error, pb};
 
@@ -30,7 +30,7 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     ReplaceBrokerRequest => brokers::replace,
     MovePartitionRequest => partitions::move_partition,
     CancelMoveRequest => partitions::cancel_move,
-    ListMovesRequest => partitions::list_moves,
+    ListMovesRequest => move_list::list_moves,
     TransferLeaderRequest => partitions::transfer_leader,
     RebalanceRequest => partitions::rebalance,
     RecoverPartitionRequest => partitions::recover_partition,

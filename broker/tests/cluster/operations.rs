@@ -205,6 +205,13 @@ async fn stuck_move_is_cancelled() {
     let moves = world.client(2).moves().await.expect("told");
     assert_eq!(moves.len(), 1, "{moves:?}");
     assert_eq!((moves[0].adding.as_slice(), moves[0].removing.as_slice()), (&[4][..], &before[2..]), "{moves:?}");
+    assert_eq!((moves[0].phase.as_str(), moves[0].order.as_str(), moves[0].left_ms), ("copying", "move", None));
+    assert!(moves[0].user.starts_with("User:"), "{moves:?}");
+    until("the verdict that a move is no fault", async || {
+        let partition = world.any().describe("orders").await.map_err(|error| error.to_string())?.partitions.remove(0);
+        if partition.under_replicated == Some(false) { Ok(()) } else { Err(format!("{partition:?}")) }
+    })
+    .await;
     world.produce(&topic, 0, "meanwhile").await;
     let request = pb::CancelMoveRequest { topic: "orders".to_owned(), partition: 0 };
     soon("cancel", world.client(3).admin.cancel_move(request)).await.map_err(error_of).expect("there is a way back");

@@ -1,5 +1,6 @@
 //! `flowstone partition`: shows, moves and repairs partitions, and changes their leaders.
 
+mod cancel;
 mod pins;
 mod rebalance;
 mod recover;
@@ -28,7 +29,7 @@ pub(crate) enum PartitionCommand {
 Examples:
   flowstone partition list                  # all topics
   flowstone partition list orders 'eu-.*'
-  flowstone partition list --moving         # which replicas are being added or removed, and the progress")]
+  flowstone partition list --moving         # each move with its rate, the time left, and who ordered it")]
     List(ListArgs),
     /// Move a partition to other brokers, or give it more or fewer replicas; this pins it there
     #[command(after_help = "\
@@ -39,9 +40,15 @@ Examples:
   flowstone partition move orders 0 --to 1,2,3 --dry-run    # only show what would be copied
   flowstone partition move orders --unpin                   # the autopilot may move all its partitions again")]
     Move(MoveArgs),
-    /// Cancel a move: the partition stays on the brokers that had it
-    #[command(after_help = "Example:\n  flowstone partition cancel-move orders 0")]
-    CancelMove(PlaceArgs),
+    /// Cancel one move or many: each partition stays on the brokers that had it
+    #[command(after_help = "\
+A move that is past return, or that only adds replicas, goes on. The autopilot and drains may begin moves again.
+
+Examples:
+  flowstone partition cancel-move orders 0
+  flowstone partition cancel-move --all --dry-run
+  flowstone partition cancel-move --to 4      # the moves that give broker 4 a replica")]
+    CancelMove(cancel::CancelArgs),
     /// Make another broker the leader of a partition; that broker must have a replica of it
     #[command(after_help = "\
 Examples:
@@ -137,6 +144,9 @@ struct Listed {
     bytes: u64,
     error: Option<String>,
     pinned: bool,
+    under_replicated: bool,
+    #[serde(skip)]
+    state: String,
 }
 
 impl Row for Listed {
@@ -151,7 +161,7 @@ impl Row for Listed {
             output::or_none(self.leader),
             output::numbers(&self.replicas),
             output::numbers(&self.in_sync),
-            self.error.clone().unwrap_or_else(|| "ok".to_owned()),
+            self.state.clone(),
             self.leader_epoch.to_string(),
             output::numbers(&self.leaving),
             output::bytes(self.bytes),
@@ -194,11 +204,7 @@ pub(crate) async fn run(command: PartitionCommand, common: &Common) -> Outcome {
     match command {
         PartitionCommand::List(args) => list(&client, &args, common.output).await,
         PartitionCommand::Move(args) => move_partition(&admin, &args, common.output).await,
-        PartitionCommand::CancelMove(PlaceArgs { topic, partition }) => {
-            let back = admin.cancel_move(&topic, partition).await?;
-            say(format_args!("{topic}/{partition} stays where it was, on brokers {}", output::numbers(&back.to)));
-            output::print_done(common.output, &List(vec![back]))
-        }
+        PartitionCommand::CancelMove(args) => cancel::run(&admin, &args, common.output).await,
         PartitionCommand::TransferLeader(TransferArgs { place: PlaceArgs { topic, partition }, to }) => {
             let leader = admin.transfer_leader(&topic, partition, to).await?;
             match leader {
@@ -235,6 +241,8 @@ async fn list(client: &Client, args: &ListArgs, format: Format) -> Outcome {
             Err(error) => return Err(error.into()),
         };
         listed.extend(topic.partitions.into_iter().map(|partition| Listed {
+            state: moves::partition_state(&partition),
+            under_replicated: partition.under_replicated,
             topic: topic.name.clone(),
             partition: partition.partition,
             leader: partition.leader,

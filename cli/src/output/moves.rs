@@ -4,7 +4,8 @@ use crate::failure::{Exit, Failure, Outcome};
 use crate::output::status::LongWait;
 use crate::output::stdio::say;
 use crate::output::{self, Format, List, Row};
-use flowstone_client::{Admin, MoveDescription, PlannedMove};
+use crate::values::moment;
+use flowstone_client::{Admin, MoveDescription, PartitionDescription, PlannedMove};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ impl Row for PlannedMove {
 
 impl Row for MoveDescription {
     const HEADINGS: &'static [&'static str] =
-        &["TOPIC", "PARTITION", "ADDING", "REMOVING", "DONE", "OF", "STATE", "AUTOPILOT"];
-    const NARROW: usize = 7;
+        &["TOPIC", "PARTITION", "ADDING", "REMOVING", "DONE", "OF", "RATE", "LEFT", "ORDERED-BY", "STATE", "AUTOPILOT"];
+    const NARROW: usize = 10;
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -46,6 +47,9 @@ impl Row for MoveDescription {
             output::numbers(&self.removing),
             output::bytes(self.bytes_done),
             output::bytes(self.bytes_total),
+            self.bytes_per_second.map_or_else(|| "-".to_owned(), |rate| format!("{}/s", output::bytes(rate))),
+            time_left(self.stalled, self.left_ms),
+            ordered_by(self.order.as_deref(), self.autopilot_rule.as_deref().or(self.user.as_deref())),
             self.state.clone(),
             self.autopilot_rule.clone().unwrap_or_else(|| "-".to_owned()),
         ]
@@ -54,6 +58,35 @@ impl Row for MoveDescription {
     fn name(&self) -> String {
         format!("{}/{}", self.topic, self.partition)
     }
+}
+
+fn time_left(is_stalled: bool, left_ms: Option<i64>) -> String {
+    match left_ms {
+        _ if is_stalled => "stalled".to_owned(),
+        Some(left) => moment::span(left.max(1_000)),
+        None => "unknown".to_owned(),
+    }
+}
+
+/// `detail` is the autopilot's rule, or the user.
+fn ordered_by(order: Option<&str>, detail: Option<&str>) -> String {
+    match (order, detail) {
+        (Some(order), Some(detail)) => format!("{order} ({})", detail.escape_debug()),
+        (order, _) => order.unwrap_or("unknown").to_owned(),
+    }
+}
+
+/// Returns the state of a partition for a table. It agrees with the cluster's health.
+pub(crate) fn partition_state(partition: &PartitionDescription) -> String {
+    let is_moving = !partition.leaving.is_empty() || partition.in_sync.len() < partition.replicas.len();
+    match &partition.error {
+        Some(error) => error.as_str(),
+        None if partition.leader.is_none() => "no leader",
+        None if partition.under_replicated => "under-replicated",
+        None if is_moving => "ok (moving)",
+        None => "ok",
+    }
+    .to_owned()
 }
 
 /// Formats planned moves, with the reason for each as the last column.
@@ -303,6 +336,14 @@ mod tests {
         assert_eq!(progress(2, (1 << 20, 5 << 20), 0), "2 partitions on the move, 1.0 MiB of 5.0 MiB");
         assert_eq!(progress(1, (0, 1024), 0), "1 partition on the move, 0 B of 1.0 KiB");
         assert_eq!(progress(0, (0, 0), 7), "0 partitions on the move, 0 B of 0 B, 7 replicas left on the broker");
+    }
+
+    #[test]
+    fn unknown_time_and_order_are_shown_as_unknown() {
+        let left = [(false, Some(185_000)), (false, None), (true, None)].map(|(stalled, ms)| time_left(stalled, ms));
+        assert_eq!(left, ["3m05s", "unknown", "stalled"]);
+        assert_eq!(ordered_by(Some("drain"), Some("User:ada")), "drain (User:ada)");
+        assert_eq!([ordered_by(Some("lost_replica"), None), ordered_by(None, None)], ["lost_replica", "unknown"]);
     }
 
     #[test]

@@ -84,6 +84,7 @@ DELETE autopilot/pause                  | | cluster alter | 200
 DELETE topics/guarded/pins              | | cluster alter | 200
 GET    moves                            | | cluster describe | 200
 POST   moves?dry_run=true               | {"topic":"guarded","partition":0,"brokers":[1]} | cluster alter | 200
+DELETE moves?all=true&dry_run=true      | | cluster alter | 200
 DELETE moves/guarded/0                  | | cluster alter & topic describe | 400
 POST   leaders                          | {"topic":"guarded","partition":0,"to":1} | cluster alter | 200
 GET    cluster                          | | cluster describe | 200

@@ -62,7 +62,7 @@ pub struct Autopilot {
     pub obstacles: Vec<AutopilotObstacle>,
     /// For people: why the autopilot holds back at the moment.
     pub brakes: Vec<String>,
-    /// The last 200 actions of this controller, the latest first. The brokers' logs have earlier ones.
+    /// The last 200 actions, the latest first. Below feature level 5, only those of this controller.
     pub actions: Vec<AutopilotAction>,
     /// Number of partitions that the autopilot moves only off a dead broker.
     pub pinned_partitions: u32,

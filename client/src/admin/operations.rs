@@ -29,6 +29,8 @@ pub struct ClusterHealth {
     pub under_replicated: i32,
     /// Number of partitions without a leader, which accept no records.
     pub leaderless: i32,
+    /// Number of partitions that are being moved, which alone is no problem; `None` if the cluster did not say.
+    pub moving: Option<i32>,
     /// Partitions with a problem, sorted by topic and partition; at most 1000.
     pub partitions: Vec<PartitionHealth>,
     /// State of the backups; `None` if the archive is not enabled. Its problems do not make the cluster unhealthy.
@@ -178,6 +180,38 @@ pub struct MoveDescription {
     pub state: String,
     /// The [rule](super::AutopilotStep::rule) by which the autopilot moves the partition; `None` if somebody else does.
     pub autopilot_rule: Option<String>,
+    /// How far the move is, and so whether it can be cancelled.
+    pub phase: MovePhase,
+    /// Bytes that the slowest new replica has lately received per second; `None` if that is not known.
+    pub bytes_per_second: Option<u64>,
+    /// Milliseconds that the copy still takes at this rate, without what is written meanwhile. `None` if that is not
+    /// known, or if the move is stalled.
+    pub left_ms: Option<i64>,
+    /// Whether the move waits for a leader, a broker or disk space, or a new replica has received nothing for a while.
+    pub stalled: bool,
+    /// What has begun the move: `autopilot`, `move`, `kafka_reassignment`, `drain`, `replace`, `rebalance`,
+    /// `replication_factor`, `lost_replica`, or `cancel` for the way back. Later releases may add others. Below feature
+    /// level 5, it is `None` unless it is the autopilot.
+    pub order: Option<String>,
+    /// The principal that has given the order; `None` if it is unknown, or the cluster has acted by itself.
+    pub user: Option<String>,
+}
+
+/// How far a move is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MovePhase {
+    /// The move can be cancelled.
+    Copying,
+    /// The move only adds replicas. It cannot be cancelled; another move takes them away again.
+    Adding,
+    /// The move only goes forward: its new replicas have caught up, or replace lost ones.
+    PastReturn,
+    /// The move was cancelled, and the replicas that it had added are being removed.
+    Cancelled,
+    /// The broker runs an older or a newer release.
+    Unknown,
 }
 
 /// The replica moves and leader transfers that balance the load across brokers, either started or just planned.
@@ -239,6 +273,7 @@ impl Admin {
                 partitions_total: health.partitions_total,
                 under_replicated: health.under_replicated,
                 leaderless: health.leaderless,
+                moving: health.moving,
                 partitions: health.partitions.into_iter().map(PartitionHealth::from_pb).collect(),
                 notes: health.notes.into_iter().map(HealthNote::from_pb).collect(),
                 without: health.without.map(StopCheck::from_pb),
@@ -592,10 +627,30 @@ impl PlannedMove {
 }
 
 impl MoveDescription {
-    fn from_pb(described: pb::MoveDescription) -> Self {
-        let pb::MoveDescription { topic, partition, adding, removing, bytes_done, bytes_total, state, autopilot_rule } =
-            described;
-        let autopilot_rule = if_not_empty(autopilot_rule);
-        Self { topic, partition, adding, removing, bytes_done, bytes_total, state, autopilot_rule }
+    pub(super) fn from_pb(described: pb::MoveDescription) -> Self {
+        let phase = match described.phase.as_str() {
+            "copying" => MovePhase::Copying,
+            "past_return" => MovePhase::PastReturn,
+            "cancelled" => MovePhase::Cancelled,
+            _ if described.removing.is_empty() => MovePhase::Adding,
+            _ => MovePhase::Unknown,
+        };
+        let autopilot_rule = if_not_empty(described.autopilot_rule);
+        Self {
+            topic: described.topic,
+            partition: described.partition,
+            adding: described.adding,
+            removing: described.removing,
+            bytes_done: described.bytes_done,
+            bytes_total: described.bytes_total,
+            state: described.state,
+            phase,
+            bytes_per_second: described.bytes_per_second,
+            left_ms: described.left_ms,
+            stalled: described.stalled,
+            order: if_not_empty(described.order).or_else(|| autopilot_rule.as_ref().map(|_| "autopilot".to_owned())),
+            user: if_not_empty(described.user),
+            autopilot_rule,
+        }
     }
 }

@@ -228,6 +228,7 @@ fn cluster(admin: Admin) {
         admin.shift_partition(&name, 0, &[1]).await?;
         admin.cancel_move(&name, 0).await?;
         admin.list_moves().await?;
+        admin.cancel_moves(flowstone_client::WhichMoves::All).await?;
         admin.describe_autopilot().await?;
         admin.pause_autopilot().await?;
         admin.resume_autopilot().await?;

@@ -7,12 +7,12 @@
 //!             replicas  leaving  before   may_remove
 //!  at rest    a b c     -        -        no
 //!  wanted     d b c     a        a b c    no           d copies the log; the change can be cancelled
-//!  caught up  d b c     a        a b c    yes          d votes, a is removed from the group; too late to cancel
+//!  caught up  d b c     a        a b c    yes          d replaces a as a voter; too late to cancel
 //!  at rest    d b c     -        -        no           a's broker deletes its files
 //! ```
 //!
 //! The controller decides which replicas a partition should have. The partition's leader changes the Raft group
-//! accordingly, one member at a time, and reports its progress. All functions here are pure. See
+//! accordingly, and reports its progress. All functions here are pure. See
 //! `docs/internals/replication.md`.
 
 use std::collections::BTreeSet;
@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId};
 
 use super::archive::CutSource;
+use super::order::Order;
 
 /// Location of a replica: its broker, its data directory and its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +136,9 @@ pub struct Assignment {
     /// Whether a person has chosen the brokers. The autopilot then moves only the replicas of dead brokers.
     pub is_pinned: bool,
     pub mover: Mover,
+    /// Who has ordered the reassignment, unless the autopilot has. It stays after one that only adds replicas, because
+    /// the metadata does not see when these have caught up.
+    pub order: Option<Order>,
 }
 
 /// State of a partition in the metadata. It is small while no reassignment is in progress, because a cluster has
@@ -160,16 +164,22 @@ struct Unsettled {
     restored: Option<Box<CutSource>>,
     is_pinned: bool,
     mover: Mover,
+    order: Option<Box<Order>>,
 }
 
 impl PartitionEntry {
     pub fn new(assignment: Assignment) -> Self {
-        let Assignment { replicas, initial_voters, leaving, before, may_remove, recovered, restored, is_pinned, mover } =
-            assignment;
-        let (leaving, before) = (leaving.into_boxed_slice(), before.into_boxed_slice());
-        let restored = restored.map(Box::new);
-        let unsettled =
-            Unsettled { initial_voters, leaving, before, may_remove, recovered, restored, is_pinned, mover };
+        let unsettled = Unsettled {
+            initial_voters: assignment.initial_voters,
+            leaving: assignment.leaving.into_boxed_slice(),
+            before: assignment.before.into_boxed_slice(),
+            may_remove: assignment.may_remove,
+            recovered: assignment.recovered,
+            restored: assignment.restored.map(Box::new),
+            is_pinned: assignment.is_pinned,
+            mover: assignment.mover,
+            order: assignment.order.map(Box::new),
+        };
         let at_rest = unsettled.initial_voters == InitialVoters::Replicas
             && unsettled.leaving.is_empty()
             && unsettled.before.is_empty()
@@ -178,7 +188,7 @@ impl PartitionEntry {
             && unsettled.restored.is_none()
             && !unsettled.is_pinned;
         let unsettled = if at_rest { None } else { Some(Box::new(unsettled)) };
-        Self { replicas: replicas.into_boxed_slice(), leader: Leader::NONE, unsettled }
+        Self { replicas: assignment.replicas.into_boxed_slice(), leader: Leader::NONE, unsettled }
     }
 
     #[must_use]
@@ -238,6 +248,16 @@ impl PartitionEntry {
         }
     }
 
+    /// Returns who has ordered the reassignment; `None` if that is unknown, or the autopilot has.
+    pub fn order(&self) -> Option<&Order> {
+        self.unsettled.as_ref()?.order.as_deref()
+    }
+
+    /// Returns whether the reassignment in progress was cancelled, so that only replicas that it had added still leave.
+    pub fn is_cancelled(&self) -> bool {
+        self.may_remove() && self.replicas.iter().map(|place| &place.replica).eq(self.before())
+    }
+
     pub fn recovered(&self) -> Option<Recovered> {
         self.unsettled.as_ref().and_then(|unsettled| unsettled.recovered)
     }
@@ -294,8 +314,9 @@ impl PartitionEntry {
         if old.is_empty() { self.replicas.to_vec() } else { old }
     }
 
-    /// Returns all voter sets that the Raft group could currently have. There are several during a reassignment,
-    /// because the controller does not know the leader's exact progress.
+    /// Returns all voter sets of which the Raft group may need a majority, [`Self::voters`] first. There are several
+    /// during a reassignment, because the controller does not know the leader's exact progress. Old and new replicas
+    /// form one set only if the reassignment began below feature level 5.
     pub fn possible_voter_sets(&self) -> Vec<Vec<ReplicaLocation>> {
         let before = self.voters();
         let mut possible_voter_sets = vec![before.clone()];
@@ -323,19 +344,18 @@ impl PartitionEntry {
         let replicas = self.replicas.to_vec();
         match self.unsettled.as_deref().cloned() {
             None => Assignment::new(replicas),
-            Some(Unsettled { initial_voters, leaving, before, may_remove, recovered, restored, is_pinned, mover }) => {
-                Assignment {
-                    replicas,
-                    initial_voters,
-                    leaving: leaving.into_vec(),
-                    before: before.into_vec(),
-                    may_remove,
-                    recovered,
-                    restored: restored.map(|cut| *cut),
-                    is_pinned,
-                    mover,
-                }
-            }
+            Some(unsettled) => Assignment {
+                replicas,
+                initial_voters: unsettled.initial_voters,
+                leaving: unsettled.leaving.into_vec(),
+                before: unsettled.before.into_vec(),
+                may_remove: unsettled.may_remove,
+                recovered: unsettled.recovered,
+                restored: unsettled.restored.map(|cut| *cut),
+                is_pinned: unsettled.is_pinned,
+                mover: unsettled.mover,
+                order: unsettled.order.map(|order| *order),
+            },
         }
     }
 }
@@ -362,6 +382,7 @@ impl Assignment {
             restored: None,
             is_pinned: false,
             mover: Mover::Other,
+            order: None,
         }
     }
 
@@ -382,6 +403,16 @@ impl Assignment {
         self.mover = if mover == Mover::Person && self.is_pinned { Mover::Other } else { mover };
         self.is_pinned |= mover == Mover::Person;
         self.normal()
+    }
+
+    /// Notes who has ordered this change of `entry`. An earlier order stays if no replica is added or removed, and if
+    /// the change only amends a reassignment in progress.
+    #[must_use]
+    pub fn ordered(mut self, entry: &PartitionEntry, order: Option<Order>) -> Self {
+        if !entry.is_changing() && sorted(&self.replicas) != sorted(entry.replicas()) {
+            self.order = order;
+        }
+        self
     }
 
     /// Returns the assignment that cancels the current reassignment and restores the previous replicas.
@@ -419,12 +450,13 @@ impl Assignment {
         if next.leaving.len() == entry.leaving().len() && next.may_remove == entry.may_remove() {
             return None;
         }
+        next.order.take_if(|_| next.leaving.is_empty());
         Some(next.normal())
     }
 
     /// Returns the assignment in which the new replica `fresh` replaces `lost`, a replica that has lost data.
     ///
-    /// If `lost` was a voter, the leader may remove `lost` immediately, before `fresh` becomes a voter. If `lost` was a
+    /// If `lost` was a voter, the leader may remove it without asking the controller again. If `lost` was a
     /// learner that a reassignment was still adding, it did not count toward the majority. That reassignment then
     /// continues as before.
     #[must_use]

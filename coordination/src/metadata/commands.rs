@@ -9,6 +9,7 @@ mod brokers;
 mod config;
 mod copied_access;
 mod mirrors;
+mod named_brokers;
 mod partitions;
 mod queues;
 mod replica_count;
@@ -28,6 +29,8 @@ use flowstone_protocol::{
 
 use super::archive::BackupId;
 use super::change::Mover;
+use super::order::OrderKind;
+use super::past_actions::{StoredAction, show_acted};
 use super::table::{KafkaListener, MetadataTable, ReplicaLocation, Topic};
 use super::usage::Usage;
 use crate::access::{self, AccessCommand, Authority};
@@ -125,10 +128,16 @@ pub enum MetadataCommand {
     Autopilot(AutopilotCommand),
     /// Carries out `command`, which places replicas, with the brokers' disks and loads in mind.
     Knowing { usage: Box<Usage>, command: Box<MetadataCommand> },
+    /// Carries out `command`, which begins or cancels moves, and stores who has ordered them.
+    Ordered { by: Orderer, command: Box<MetadataCommand> },
+    /// Carries out `command` for the autopilot. If that succeeds, adds `action` to its history, with the present time.
+    Acting { action: Box<StoredAction>, command: Box<MetadataCommand> },
+    /// Adds actions to the autopilot's history that [`Self::Acting`] has not stored. Does nothing below feature level 5.
+    NoteActions(Vec<StoredAction>),
 }
 
 impl MetadataCommand {
-    /// Adds the result of `usage` to the command, if the controller chooses brokers for it.
+    /// Adds the result of `usage` to the command, if the controller chooses or checks brokers for it.
     #[must_use]
     pub fn knowing(self, usage: impl FnOnce() -> Usage) -> Self {
         match self {
@@ -139,13 +148,30 @@ impl MetadataCommand {
             | Self::EnsureAuditTopic { .. }
             | Self::DrainBroker { .. }
             | Self::ReplaceBroker(_)
+            | Self::MovePartition(_)
+            | Self::CreateAssignedTopic { .. }
             | Self::Restore(RestoreCommand::Topic(_))
             | Self::Mirror(MirrorCommand::Create { .. }) => {
                 Self::Knowing { usage: Box::new(usage()), command: Box::new(self) }
             }
+            Self::Ordered { by, command } => Self::Ordered { by, command: Box::new(command.knowing(usage)) },
             other => other,
         }
     }
+
+    /// Adds the principal that orders the command. `kind` is as in [`Orderer`].
+    #[must_use]
+    pub fn ordered_by(self, user: &str, kind: Option<OrderKind>) -> Self {
+        Self::Ordered { by: Orderer { user: user.to_owned(), kind }, command: Box::new(self) }
+    }
+}
+
+/// Who orders a command. The default stands for the cluster itself.
+#[derive(Clone, Debug, Default)]
+pub struct Orderer {
+    pub user: String,
+    /// The kind of order of a `MovePartition` or `ShiftPartition`; `None` if it follows from the change.
+    pub kind: Option<OrderKind>,
 }
 
 /// Data with which a broker registers when it starts.
@@ -323,17 +349,28 @@ type Decided = (Vec<Kind>, MetadataReply);
 /// Evaluates `command` against the current cluster metadata in `table`. Returns the records to append to the metadata
 /// log, and the reply for the caller.
 pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -> Result<Decided, Error> {
-    decide_knowing(table, &Usage::default(), command, now)
+    decide_knowing(table, &Usage::default(), &Orderer::default(), command, now)
 }
 
 fn decide_knowing(
     table: &MetadataTable,
     usage: &Usage,
+    by: &Orderer,
     command: MetadataCommand,
     now: Timestamp,
 ) -> Result<Decided, Error> {
+    named_brokers::check(table, usage, &command)?;
     match command {
-        MetadataCommand::Knowing { usage, command } => decide_knowing(table, &usage, *command, now),
+        MetadataCommand::Knowing { usage, command } => decide_knowing(table, &usage, by, *command, now),
+        MetadataCommand::Ordered { by, command } => decide_knowing(table, usage, &by, *command, now),
+        MetadataCommand::Acting { action, command } => {
+            let (mut records, reply) = decide_knowing(table, usage, by, *command, now)?;
+            records.extend(show_acted([&StoredAction { at: now, ..*action }]).filter(|_| table.stores_past_actions()));
+            Ok((records, reply))
+        }
+        MetadataCommand::NoteActions(actions) => {
+            Ok((Vec::from_iter(show_acted(&actions).filter(|_| table.stores_past_actions())), MetadataReply::Done))
+        }
         MetadataCommand::CreateTopic(_)
         | MetadataCommand::CreateAssignedTopic { .. }
         | MetadataCommand::AddPartitions(_)
@@ -359,12 +396,12 @@ fn decide_knowing(
             brokers::undo_drain(table, broker, validate_only)
         }
         MetadataCommand::DrainBroker { broker, undo: false, seed, validate_only } => {
-            brokers::drain(table, usage, broker, seed, validate_only)
+            brokers::drain(table, usage, broker, &by.user, seed, validate_only)
         }
         MetadataCommand::DecommissionBroker { broker, validate_only } => {
             brokers::decommission(table, broker, validate_only)
         }
-        MetadataCommand::ReplaceBroker(replace) => brokers::replace(table, usage, &replace),
+        MetadataCommand::ReplaceBroker(replace) => brokers::replace(table, usage, &replace, &by.user),
         MetadataCommand::AlterClusterConfig(alter) => config::alter(table, &alter),
         MetadataCommand::Access(command) => {
             access::check_level(table.feature_level(), "users, roles, ACLs and quotas")?;
@@ -389,10 +426,10 @@ fn decide_knowing(
         MetadataCommand::EnsureAuditTopic { topic_id, seed } => topics::ensure_audit(table, usage, topic_id, seed),
         MetadataCommand::DeleteTopic { name } => topics::delete(table, &name),
         MetadataCommand::DeleteTopicById(id) => topics::delete_by_id(table, id),
-        MetadataCommand::MovePartition(wanted) => partitions::move_to(table, &wanted, Mover::Person),
-        MetadataCommand::ShiftPartition(wanted) => partitions::move_to(table, &wanted, Mover::Other),
+        MetadataCommand::MovePartition(wanted) => partitions::move_for(table, &wanted, Mover::Person, by),
+        MetadataCommand::ShiftPartition(wanted) => partitions::move_for(table, &wanted, Mover::Other, by),
         MetadataCommand::Autopilot(command) => autopilot::decide(table, command, now),
-        MetadataCommand::CancelMove { topic, partition } => partitions::cancel_move(table, &topic, partition),
+        MetadataCommand::CancelMove { topic, partition } => partitions::cancel_for(table, &topic, partition, &by.user),
         MetadataCommand::ReplaceReplica { tp, replica, seed } => partitions::replace(table, tp, replica, seed),
         MetadataCommand::MoveProgress(progress) => Ok(partitions::progress(table, &progress)),
         MetadataCommand::LeadersChanged { broker, leaders } => Ok(partitions::leaders_changed(table, broker, &leaders)),

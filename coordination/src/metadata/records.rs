@@ -15,6 +15,8 @@ use flowstone_protocol::{
 
 use super::archive::{CutSource, Origin};
 use super::change::{Assignment, InitialVoters, Leader, Mover, PartitionEntry, Recovered};
+use super::order::Order;
+use super::past_actions::show_acted;
 use super::table::{
     BrokerEntry, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Recovery, ReplicaLocation, Topic,
 };
@@ -36,7 +38,7 @@ impl MetadataTable {
         let removed = self.removed_directories().map(|(directory, broker)| show_removed(broker, directory));
         let brokers = self.brokers().flat_map(|broker| {
             let fenced = broker.fenced.then(|| show_fenced(broker.id, true));
-            let draining = broker.draining.then(|| show_draining(broker.id, true));
+            let draining = broker.draining.then(|| show_draining(broker.id, true, self.drained_by(broker.id)));
             [Some(show_broker(broker)), fenced, draining].into_iter().flatten()
         });
         let metadata = self.partition(METADATA_PARTITION).map(|entry| {
@@ -56,6 +58,7 @@ impl MetadataTable {
             .chain(self.autopilot().checkpoint_record())
             .chain(metadata)
             .chain(topics)
+            .chain(show_acted(self.past_actions().iter()))
             .chain(self.access().checkpoint_records())
             .chain(self.archive().checkpoint_records())
             .chain(self.queue_table().checkpoint_records())
@@ -120,6 +123,7 @@ impl MetadataTable {
             may_remove: shown.may_remove,
             is_pinned: shown.is_pinned,
             mover: Mover::parse(shown.mover),
+            order: shown.order.as_ref().and_then(Order::parse),
             recovered,
             restored: restored.map_err(|field| malformed(at, field))?,
         };
@@ -218,6 +222,7 @@ fn show_assignment_with(
         may_remove: assignment.may_remove,
         is_pinned: assignment.is_pinned,
         mover: assignment.mover.show(),
+        order: assignment.order.as_ref().map(Order::show),
         founders_gone,
         before: ids(&assignment.before),
         recovered_replica: assignment.recovered.map_or(0, |recovered| recovered.replica.get()),
@@ -281,8 +286,9 @@ pub(super) fn show_fenced(broker: BrokerId, fenced: bool) -> Kind {
     Kind::BrokerFenced(BrokerFenced { broker_id: broker.get(), fenced })
 }
 
-pub(super) fn show_draining(broker: BrokerId, draining: bool) -> Kind {
-    Kind::BrokerDraining(BrokerDraining { broker_id: broker.get(), draining })
+/// `user` must be empty below feature level 5.
+pub(super) fn show_draining(broker: BrokerId, draining: bool, user: &str) -> Kind {
+    Kind::BrokerDraining(BrokerDraining { broker_id: broker.get(), draining, user: user.to_owned() })
 }
 
 pub(super) fn show_removed(broker: BrokerId, directory: DirectoryId) -> Kind {

@@ -17,6 +17,8 @@ use super::autopilot::AutopilotState;
 use super::change::PartitionEntry;
 use super::chunked::Chunked;
 use super::mirror::Mirror;
+use super::order::{Order, OrderKind};
+use super::past_actions::PastActions;
 use super::queues::{Queue, QueueTable};
 use crate::access::AccessRules;
 use crate::config::autopilot::{Mode, Settings};
@@ -234,6 +236,9 @@ pub struct MetadataTable {
     access: Arc<AccessRules>,
     archive: Arc<ArchiveState>,
     autopilot: Arc<AutopilotState>,
+    past_actions: Arc<PastActions>,
+    /// The principals that have ordered the drains in progress, as far as they are known.
+    drained_by: BTreeMap<BrokerId, Arc<str>>,
     queues: Arc<QueueTable>,
     brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
     /// Data directories of decommissioned brokers. No broker may register with one of these directories again.
@@ -282,6 +287,8 @@ impl MetadataTable {
             access: Arc::default(),
             archive: Arc::default(),
             autopilot: Arc::default(),
+            past_actions: Arc::default(),
+            drained_by: BTreeMap::new(),
             queues: Arc::default(),
             brokers: BTreeMap::new(),
             removed: BTreeMap::new(),
@@ -353,6 +360,27 @@ impl MetadataTable {
     /// Returns whether the feature level lets the autopilot act, and the cluster store pins and maintenance.
     pub fn has_autopilot(&self) -> bool {
         self.feature_level() >= flowstone_storage::feature_level::AUTOPILOT.cast_signed()
+    }
+
+    /// Returns the autopilot's history. It is empty unless [`Self::stores_past_actions`] holds.
+    pub fn past_actions(&self) -> &PastActions {
+        &self.past_actions
+    }
+
+    /// Returns whether the feature level lets the cluster store the autopilot's history.
+    pub fn stores_past_actions(&self) -> bool {
+        self.feature_level() >= flowstone_storage::feature_level::AUTOPILOT_HISTORY.cast_signed()
+    }
+
+    /// Returns the order to store with a move; `None` if the feature level does not allow that.
+    pub(super) fn order(&self, kind: OrderKind, user: &str) -> Option<Order> {
+        let is_stored = self.feature_level() >= flowstone_storage::feature_level::MOVE_ORDERS.cast_signed();
+        is_stored.then(|| Order::new(kind, user))
+    }
+
+    /// Returns the principal that has ordered the drain of `broker`; empty if it is unknown.
+    pub(super) fn drained_by(&self, broker: BrokerId) -> &str {
+        self.drained_by.get(&broker).map_or("", |user| user)
     }
 
     /// Returns the autopilot's mode while `autopilot.mode` is unset: `on` if the cluster was formed with an autopilot.

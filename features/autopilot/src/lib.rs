@@ -6,6 +6,7 @@
 //! 1. [`Autopilot::report`] takes the sizes and loads that a broker has measured.
 //! 2. [`Autopilot::step`] returns the [`Action`]s that are due. Each is one command for the metadata.
 //! 3. [`Autopilot::done`] takes the result of that command.
+//! 4. [`Autopilot::take_unstored`] returns a command that stores the rest of the history.
 //!
 //! The autopilot stores no plan, and uses only the moves that a person could begin. It never cancels somebody else's
 //! move, decommissions a broker or recovers a partition.
@@ -31,10 +32,11 @@ mod tests;
 pub use action::{Action, ActionKind, Obstacle, ObstacleKind};
 pub use flowstone_coordination::config::autopilot::Mode;
 pub use flowstone_coordination::metadata::change::Rule;
+pub use flowstone_coordination::metadata::past_actions::Outcome;
 pub use loads::{PartitionReport, Report};
 pub use machine::Autopilot;
 pub use plan::Rebalance;
-pub use status::{BrokerStatus, MoveStatus, Outcome, PastAction, Status};
+pub use status::{BrokerStatus, MoveStatus, PastAction, Status};
 pub use times::report_interval;
 
 /// Distance from the mean at which balancing starts, as a share of the mean.

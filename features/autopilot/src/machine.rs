@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 
 use flowstone_coordination::config::autopilot::{Mode, Settings};
 use flowstone_coordination::metadata::change::{PartitionEntry, Rule};
+use flowstone_coordination::metadata::commands::MetadataCommand;
+use flowstone_coordination::metadata::past_actions::{HISTORY_MAX, Outcome};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::usage::{Measured, Usage};
 use flowstone_protocol::{BrokerId, Error, Offset, Timestamp, TopicPartition};
 
-use crate::action::{Action, ActionKind, Obstacle, brokers};
+use crate::action::{Action, Obstacle, ObstacleKind, brokers};
 use crate::loads::{Loads, Report};
 use crate::plan::{self, Facts, Plan, Rebalance};
 use crate::shares::{self, Share};
-use crate::status::{BrokerStatus, MoveStatus, Outcome, PastAction, Status};
+use crate::status::{BrokerStatus, MoveStatus, PastAction, Status};
 use crate::times::Times;
 use crate::watch::Watch;
 
-/// Number of actions that are remembered.
-const HISTORY_MAX: usize = 200;
 /// Shortest time between two plans, unless the report interval is shorter. A plan reads every partition.
 const REPLAN_AFTER: Duration = Duration::from_secs(1);
 
@@ -37,8 +37,10 @@ pub struct Autopilot {
     /// Empty if a live broker had sent no recent report at the last plan.
     shares: BTreeMap<BrokerId, Share>,
     measured: Arc<Measured>,
-    /// Oldest first.
+    /// The actions that the metadata lacks, the oldest first: all below feature level 5, and else the refused ones.
     history: VecDeque<PastAction>,
+    /// Whether the metadata stored accepted actions at the last step.
+    is_history_stored: bool,
 }
 
 /// The facts whose change calls for a plan before the next report interval.
@@ -64,6 +66,7 @@ impl Autopilot {
             shares: BTreeMap::new(),
             measured: Arc::default(),
             history: VecDeque::new(),
+            is_history_stored: false,
         }
     }
 
@@ -89,9 +92,10 @@ impl Autopilot {
     #[must_use]
     pub fn step(&mut self, table: &MetadataTable, usage: &Usage, now: Instant) -> Vec<Action> {
         let (settings, times) = (table.autopilot_settings(), Times::of(table));
+        self.is_history_stored = table.stores_past_actions();
         self.loads.forget_removed_copies(table);
         self.loads.sample(table, &times, now);
-        for (tp, has_arrived) in self.watch.observe(table, &self.loads, &times, now) {
+        for (tp, has_arrived) in self.watch.observe(table, &usage.unfit, &self.loads, &times, now) {
             self.has_news = true;
             for past in self.history.iter_mut().filter(|past| past.action.tp == tp && past.outcome == Outcome::UnderWay)
             {
@@ -151,7 +155,10 @@ impl Autopilot {
             Ok(()) => {
                 self.watch.carried_out(&action, now);
                 self.has_news = true;
-                if action.kind == ActionKind::Move { Outcome::UnderWay } else { Outcome::Done }
+                if self.is_history_stored {
+                    return;
+                }
+                action.first_outcome()
             }
             Err(error) => Outcome::Refused(error.message.clone()),
         };
@@ -159,6 +166,14 @@ impl Autopilot {
             self.history.pop_front();
         }
         self.history.push_back(PastAction { at, action, outcome });
+    }
+
+    /// Returns the command that stores the actions that the metadata lacks, and forgets them. Returns `None` if there
+    /// are none, or below feature level 5. Submit it before the actions of the same step.
+    #[must_use]
+    pub fn take_unstored(&mut self) -> Option<MetadataCommand> {
+        let is_due = self.is_history_stored && !self.history.is_empty();
+        is_due.then(|| MetadataCommand::NoteActions(self.history.drain(..).map(|past| past.to_stored()).collect()))
     }
 
     /// Plans `partition rebalance`, in any mode and at any feature level. `sizes` has the present size of each
@@ -199,23 +214,56 @@ impl Autopilot {
             }
         });
         let advises = settings.mode == Mode::Advise || (settings.mode == Mode::On && is_paused);
+        let stored = table.past_actions().iter().rev().filter_map(PastAction::from_stored);
+        let history: Vec<_> = self.history.iter().rev().cloned().chain(stored).take(HISTORY_MAX).collect();
         Status {
             settings,
             is_paused,
             plan_age: self.planned.as_ref().map(|(at, _)| now.saturating_duration_since(*at)),
             brokers: brokers.collect(),
-            moves: table.changing().filter_map(|(tp, entry)| self.own_move(table, tp, entry)).collect(),
+            moves: table.changing().filter_map(|(tp, entry)| self.own_move(table, tp, entry, &history)).collect(),
             advice: if advises { self.advice.clone() } else { Vec::new() },
-            obstacles: if settings.mode == Mode::Off { Vec::new() } else { self.obstacles.clone() },
-            history: self.history.iter().rev().cloned().collect(),
+            obstacles: self.shown_obstacles(table, now),
+            history,
         }
     }
 
-    fn own_move(&self, table: &MetadataTable, tp: TopicPartition, entry: &PartitionEntry) -> Option<MoveStatus> {
+    /// Returns the obstacles of the last plan. The plan assumes that the autopilot acts, so its waits announce what
+    /// comes afterwards. They are left out or reworded while it does not act.
+    fn shown_obstacles(&self, table: &MetadataTable, now: Instant) -> Vec<Obstacle> {
+        let is_paused = table.autopilot().is_paused;
+        let why = match table.autopilot_settings().mode {
+            Mode::Off => return Vec::new(),
+            Mode::On if !is_paused => return self.obstacles.clone(),
+            Mode::On => "is paused",
+            Mode::Advise => "only advises",
+        };
+        let mut to_heal = self.watch.until_overdue(table, now);
+        let (waits, mut shown): (Vec<_>, Vec<_>) =
+            self.obstacles.iter().cloned().partition(|obstacle| obstacle.kind == ObstacleKind::Waiting);
+        let is_about_healing = |wait: &Obstacle| wait.broker.is_some_and(|broker| to_heal.contains_key(&broker));
+        let others = waits.into_iter().filter(|wait| !is_paused && !is_about_healing(wait));
+        shown.extend(others.map(|wait| Obstacle { text: format!("the advice is incomplete: {}", wait.text), ..wait }));
+        to_heal.retain(|broker, _| table.load(*broker).replicas > 0);
+        shown.extend(to_heal.into_keys().map(|broker| Obstacle {
+            kind: ObstacleKind::Waiting,
+            broker: Some(broker),
+            text: format!("{}; it is not healed while the autopilot {why}", self.watch.describe_loss(broker, now)),
+        }));
+        shown
+    }
+
+    fn own_move(
+        &self,
+        table: &MetadataTable,
+        tp: TopicPartition,
+        entry: &PartitionEntry,
+        history: &[PastAction],
+    ) -> Option<MoveStatus> {
         let rule = entry.autopilot_rule()?;
-        let begun = self.history.iter().rev().find(|past| past.action.tp == tp && past.outcome == Outcome::UnderWay);
+        let begun = history.iter().find(|past| past.action.tp == tp && past.outcome == Outcome::UnderWay);
         let general = match rule {
-            Rule::Heal => "a broker was dead for too long",
+            Rule::Heal => "a broker or its disk was out of service for too long",
             Rule::Disks => "a disk was too full",
             Rule::Racks => "too many of its replicas were in one rack",
             Rule::Leaders | Rule::Replicas => "the brokers were out of balance",

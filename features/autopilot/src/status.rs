@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use flowstone_coordination::config::autopilot::Settings;
 use flowstone_coordination::metadata::change::Rule;
+use flowstone_coordination::metadata::past_actions::{Outcome, StoredAction};
 use flowstone_coordination::metadata::usage::DiskUsage;
 use flowstone_protocol::{BrokerId, Timestamp, TopicPartition};
 
-use crate::action::{Action, Obstacle};
+use crate::action::{Action, ActionKind, Obstacle};
 
 /// The state of the autopilot.
 #[derive(Clone, Debug)]
@@ -26,7 +27,7 @@ pub struct Status {
     pub advice: Vec<Action>,
     /// What the last plan could not do, the most urgent first. Empty in the mode `off`.
     pub obstacles: Vec<Obstacle>,
-    /// The last 200 actions of this controller, the newest first.
+    /// The last 200 actions, the newest first. Below feature level 5, only those of this controller.
     pub history: Vec<PastAction>,
 }
 
@@ -44,7 +45,7 @@ pub struct BrokerStatus {
     pub bytes: Option<u64>,
     /// Its disk, from its last heartbeat.
     pub disk: Option<DiskUsage>,
-    /// How long this controller has known it to be dead.
+    /// How long this controller has known it to be dead, or its disk to be faulty.
     pub dead_for: Option<Duration>,
     /// End of its maintenance.
     pub maintained_until: Option<Timestamp>,
@@ -67,7 +68,7 @@ pub struct MoveStatus {
     pub bytes_done: u64,
     /// Bytes that all new replicas need; `None` if the partition's size is not known yet.
     pub bytes_total: Option<u64>,
-    /// As [`Action::reason`]. It is a general one if an earlier controller has begun the move.
+    /// As [`Action::reason`]. It is a general one if the history lacks the move.
     pub reason: String,
 }
 
@@ -82,27 +83,15 @@ pub struct PastAction {
     pub outcome: Outcome,
 }
 
-/// What has become of an action.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The move has not ended yet.
-    UnderWay,
-    /// The move has reached its target, or the metadata has accepted another kind of action.
-    Done,
-    /// The move was cancelled, or its topic deleted.
-    Cancelled,
-    /// The command has failed with this message.
-    Refused(String),
-}
+impl PastAction {
+    pub(crate) fn to_stored(&self) -> StoredAction {
+        StoredAction { at: self.at, outcome: self.outcome.clone(), ..self.action.to_stored() }
+    }
 
-impl Outcome {
-    /// Returns the name for metrics and output.
-    pub fn as_str(&self) -> &'static str {
-        match self {
-            Self::UnderWay => "under_way",
-            Self::Done => "done",
-            Self::Cancelled => "cancelled",
-            Self::Refused(_) => "refused",
-        }
+    /// Returns `None` for a kind of action that this release does not know.
+    pub(crate) fn from_stored(stored: &StoredAction) -> Option<Self> {
+        let StoredAction { at, kind, rule, topic, tp, from, to, bytes, reason, outcome } = stored.clone();
+        let kind = ActionKind::ALL.into_iter().find(|known| known.as_str() == kind)?;
+        Some(Self { at, action: Action { kind, rule, topic, tp, from, to, bytes, reason }, outcome })
     }
 }

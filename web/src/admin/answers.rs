@@ -79,7 +79,7 @@ impl Totals {
             bytes: is_known.then(|| partitions.iter().map(|it| it.log_bytes).sum()),
             records: is_known.then(|| partitions.iter().map(|it| it.records).sum()),
             leaderless: partitions.len() - serving().count(),
-            under_replicated: serving().filter(|it| it.in_sync.len() < it.replicas.len()).count(),
+            under_replicated: serving().filter(|it| it.under_replicated).count(),
         }
     }
 }

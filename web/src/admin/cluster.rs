@@ -198,6 +198,7 @@ fn unknown_health(controller: Option<i32>, surveyed: Option<Surveyed>) -> Value 
         "partitions_total": null,
         "under_replicated": null,
         "leaderless": null,
+        "moving": null,
         "partitions": [],
         "archive": null,
         "mirror_problems": [],

@@ -85,6 +85,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::DELETE, "topics/{topic}/pins", &["dry_run", "partition"], autopilot::unpin),
         Route::new(Method::GET, "moves", list![], moves::list),
         Route::new(Method::POST, "moves", DRY_RUN, moves::start),
+        Route::new(Method::DELETE, "moves", &["all", "to", "from", "broker", "dry_run"], moves::cancel_many),
         Route::new(Method::DELETE, "moves/{topic}/{partition}", NONE, moves::cancel),
         Route::new(Method::POST, "leaders", NONE, moves::transfer_leader),
         Route::new(Method::GET, "cluster", NONE, cluster::describe),

@@ -1,7 +1,7 @@
 //! Moves replicas and leaders between brokers.
 
-use flowstone_client::MoveDescription;
 use flowstone_client::security::{Operation, Resource};
+use flowstone_client::{MoveDescription, WhichMoves};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -10,6 +10,7 @@ use super::asking::{Id, given, if_known, not_empty, read};
 use super::cluster::no_controller;
 use super::list::{Listed, Listing};
 use crate::call::Call;
+use crate::failure::Failure;
 use crate::route::Answer;
 
 #[derive(Deserialize)]
@@ -73,6 +74,23 @@ pub(super) async fn cancel(call: Call) -> Answer {
     let Id(partition) = call.parsed("partition")?;
     call.needs(Operation::Alter, &Resource::Cluster)?;
     plan(&[call.admin()?.cancel_move(call.name("topic"), partition).await?], 0, false)
+}
+
+pub(super) async fn cancel_many(call: Call) -> Answer {
+    call.has_no_body().await?;
+    let (admin, dry_run) = (call.admin()?, call.is_dry_run()?);
+    let broker = |name: &str| call.query.get::<Id>(name).map(|id| id.map(|id| id.0));
+    let given = [
+        call.query.flag("all")?.then_some(WhichMoves::All),
+        broker("to")?.map(WhichMoves::To),
+        broker("from")?.map(WhichMoves::From),
+        broker("broker")?.map(WhichMoves::ToOrFrom),
+    ];
+    let [which] = given.into_iter().flatten().collect::<Vec<_>>()[..] else {
+        return Err(Failure::invalid("give exactly one of the parameters `all=true`, `to`, `from` and `broker`"));
+    };
+    call.needs(Operation::Alter, &Resource::Cluster)?;
+    ok(&if dry_run { admin.plan_cancel_moves(which).await } else { admin.cancel_moves(which).await }?)
 }
 
 pub(super) async fn transfer_leader(call: Call) -> Answer {

@@ -52,8 +52,9 @@ impl Row {
                 let share = shares.entry(broker).or_insert(Share { broker, ..Share::default() });
                 share.replicas += 1;
                 share.leaders += usize::from(partition.leader == Some(broker));
-                share.behind +=
-                    usize::from(!partition.in_sync.contains(&broker) && !partition.leaving.contains(&broker));
+                let lags = !partition.in_sync.contains(&broker) && !partition.leaving.contains(&broker);
+                // The new replica of a healthy partition is work, not a fault.
+                share.behind += usize::from(lags && (partition.under_replicated || partition.error.is_some()));
             }
         }
         let Totals { leaderless, under_replicated, .. } = Totals::of(&partitions);

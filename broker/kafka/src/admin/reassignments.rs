@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use bytestring::ByteString;
 use flowstone_broker_node::access::{Operation, Resource};
-use flowstone_broker_node::admin::partitions::list_moves;
+use flowstone_broker_node::admin::move_list::list_moves;
 use flowstone_broker_node::admin::reassignments::{NotReassigned, Reassignment, cancel, reassign};
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{

@@ -81,7 +81,7 @@ pub async fn drain(
 impl Runs<calls::DrainBroker> for Node {
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::DrainBroker(request): calls::DrainBroker,
     ) -> BoxFuture<'a, Result<pb::DrainBrokerResponse, Error>> {
         Box::pin(async move {
@@ -91,6 +91,7 @@ impl Runs<calls::DrainBroker> for Node {
                 seed: rand::random(),
                 validate_only: request.validate_only,
             };
+            let command = command.ordered_by(caller.principal(), None);
             let MetadataReply::Moves { moves, .. } = self.control.command(command).await? else {
                 return Err(odd_answer());
             };
@@ -139,7 +140,7 @@ pub async fn replace(
 impl Runs<calls::ReplaceBroker> for Node {
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::ReplaceBroker(request): calls::ReplaceBroker,
     ) -> BoxFuture<'a, Result<pb::ReplaceBrokerResponse, Error>> {
         Box::pin(async move {
@@ -151,6 +152,7 @@ impl Runs<calls::ReplaceBroker> for Node {
                     seed: rand::random(),
                     validate_only: request.validate_only,
                 });
+                let command = command.ordered_by(caller.principal(), None);
                 let MetadataReply::Moves { moves, more } = self.control.command(command).await? else {
                     return Err(odd_answer());
                 };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use flowstone_coordination::config::topic::{listed_keys, partitioner_for_clients};
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{being_restored, unknown_topic};
+use flowstone_coordination::metadata::lacking::lacking;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::peer::ReplicaReport;
 use flowstone_protocol::{
@@ -112,7 +113,7 @@ fn without_configs(
             description.archived_bytes = report.archived_bytes;
             description.unreadable_offset = report.unreadable_offset;
             description.error = report.error.clone().or_else(|| {
-                (!confirmed(report)).then(|| {
+                (!confirmed(report) && !has_both_majorities(entry, report)).then(|| {
                     stale(format!(
                         "broker {leader} leads the partition, but no majority of its replicas responds: another broker \
                          may be the leader by now; the figures are from broker {leader}"
@@ -120,6 +121,7 @@ fn without_configs(
                 })
             });
             description.in_sync = in_sync((tp, entry), *leader, report, rows);
+            description.under_replicated = Some(is_under_replicated((tp, entry), report, rows));
             description
         }
         None => partition_here(node, tp, entry),
@@ -212,6 +214,7 @@ fn empty(tp: TopicPartition, entry: &PartitionEntry, led: Led) -> pb::PartitionD
         archived_bytes: 0,
         pinned: entry.is_pinned(),
         unreadable_offset: None,
+        under_replicated: None,
     }
 }
 
@@ -244,6 +247,31 @@ pub fn in_sync(
     let is_in_sync =
         |place: &&ReplicaLocation| place.broker == leader || follows(place.replica) && !rows.is_away(tp, place);
     entry.replicas().iter().filter(is_in_sync).map(|place| place.broker.get()).collect()
+}
+
+/// Returns whether the health counts a partition as under-replicated: it lacks a replica, or a leaving replica that is
+/// out of sync still votes.
+fn is_under_replicated(
+    (tp, entry): (TopicPartition, &PartitionEntry),
+    leader: &ReplicaReport,
+    rows: &Rows<'_>,
+) -> bool {
+    let is_in_sync = |place: &ReplicaLocation| rows.is_in_sync(tp, place, leader);
+    let votes = |place: &ReplicaLocation| {
+        leader.members.iter().any(|member| member.replica_id == place.replica.get() && !member.is_learner)
+    };
+    !lacking(entry, is_in_sync).is_empty() || entry.leaving().iter().any(|place| votes(place) && !is_in_sync(place))
+}
+
+/// Returns whether the leader is in contact with a majority of the old voters and one of the new ones. A joint group
+/// works with these, although they may be only half of all its voters.
+fn has_both_majorities(entry: &PartitionEntry, leader: &ReplicaReport) -> bool {
+    let is_active = |place: &&ReplicaLocation| {
+        let member = leader.members.iter().find(|member| member.replica_id == place.replica.get());
+        member.is_some_and(|it| !it.is_learner && (it.is_active || it.replica_id == leader.replica_id))
+    };
+    let has_majority = |voters: &[ReplicaLocation]| voters.iter().filter(is_active).count() > voters.len() / 2;
+    entry.may_remove() && has_majority(&entry.voters()) && has_majority(entry.replicas())
 }
 
 /// Returns whether a partition's leader is in contact with a majority of the voters, according to the leader's own

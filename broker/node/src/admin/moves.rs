@@ -12,7 +12,7 @@ use futures::future::join_all;
 use crate::cluster::report::Reports;
 use crate::node::Node;
 use crate::partitions::calls::group;
-use crate::partitions::open::LocalReplica;
+use crate::partitions::open::{LocalReplica, OpenPartition};
 
 /// Timeout for asking a replica how much it has received. Its disk may hang.
 const PROGRESS_MAX: Duration = Duration::from_secs(1);
@@ -23,16 +23,21 @@ pub async fn copies(node: &Node) -> Vec<(TopicPartition, u64)> {
         let joining = table.changing().filter(|(_, entry)| entry.joining().any(|place| place.broker == node.id));
         joining.map(|(tp, _)| tp).collect()
     });
-    let received = joining.into_iter().map(|tp| async move {
+    let sizes = joining.into_iter().map(|tp| async move {
         let LocalReplica::Open(partition) = node.replicas.get(tp)? else { return None };
-        let status = partition.replica.status();
-        let pulled = match status.role {
-            Role::Pulling => tokio::time::timeout(PROGRESS_MAX, group(&partition.replica)).await.ok()?.ok()?.pulled,
-            _ => None,
-        };
-        Some((tp, status.size_bytes.max(pulled.map_or(0, |(bytes, _)| bytes))))
+        Some((tp, received(&partition).await?))
     });
-    join_all(received).await.into_iter().flatten().collect()
+    join_all(sizes).await.into_iter().flatten().collect()
+}
+
+/// Returns the bytes that a new replica has received; `None` if it does not answer.
+pub(super) async fn received(partition: &OpenPartition) -> Option<u64> {
+    let status = partition.replica.status();
+    let pulled = match status.role {
+        Role::Pulling => tokio::time::timeout(PROGRESS_MAX, group(&partition.replica)).await.ok()?.ok()?.pulled,
+        _ => None,
+    };
+    Some(status.size_bytes.max(pulled.map_or(0, |(bytes, _)| bytes)))
 }
 
 /// Converts planned replica moves to protobuf messages for clients. Each message includes an upper bound on the bytes

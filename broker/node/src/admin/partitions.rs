@@ -1,15 +1,16 @@
 //! Calls of the gRPC service `Admin` that decide which brokers have the replicas and leaders of partitions.
 
+use std::sync::Weak;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
+use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{
     MetadataCommand, MetadataReply, MovePartition, PlannedMove, unknown_partition,
 };
+use flowstone_coordination::metadata::order::OrderKind;
 use flowstone_coordination::metadata::table::{METADATA_TOPIC, MetadataTable, Topic};
-use flowstone_protocol::peer::{InstructRequest, ReplicaReport, instruct_request};
+use flowstone_protocol::peer::{InstructRequest, instruct_request};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, ReplicaId, TopicPartition, pb};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
@@ -20,7 +21,6 @@ use super::odd_answer;
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::cluster::recovery;
-use crate::cluster::report::Reports;
 use crate::node::Node;
 use crate::partitions::calls::transfer as transfer_here;
 use crate::partitions::open::LocalReplica;
@@ -58,18 +58,24 @@ pub async fn move_partition(
 impl Runs<calls::MovePartition> for Node {
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::MovePartition(request): calls::MovePartition,
     ) -> BoxFuture<'a, Result<pb::MovePartitionResponse, Error>> {
         Box::pin(async move {
-            let moves = begin_move(self, request).await?;
+            let moves = begin_move(self, caller, None, request).await?;
             Ok(pb::MovePartitionResponse { r#move: show_moves(self, &moves).await.pop() })
         })
     }
 }
 
-/// Starts moving a partition's replicas to the brokers in `request`. This broker must be the controller.
-pub(super) async fn begin_move(node: &Node, request: pb::MovePartitionRequest) -> Result<Vec<PlannedMove>, Error> {
+/// Starts moving a partition's replicas to the brokers in `request`. This broker must be the controller. `order`
+/// is the kind of order to store; `None` if it follows from the request.
+pub(super) async fn begin_move(
+    node: &Node,
+    caller: &Caller,
+    order: Option<OrderKind>,
+    request: pb::MovePartitionRequest,
+) -> Result<Vec<PlannedMove>, Error> {
     let command = MovePartition {
         topic: request.topic,
         partition: request.partition,
@@ -78,7 +84,9 @@ pub(super) async fn begin_move(node: &Node, request: pb::MovePartitionRequest) -
         validate_only: request.validate_only,
     };
     let kind = if request.keep_pin { MetadataCommand::ShiftPartition } else { MetadataCommand::MovePartition };
-    let MetadataReply::Moves { moves, .. } = node.control.command(kind(command)).await? else {
+    let MetadataReply::Moves { moves, .. } =
+        node.control.command(kind(command).ordered_by(caller.principal(), order)).await?
+    else {
         return Err(odd_answer());
     };
     Ok(moves)
@@ -96,124 +104,19 @@ pub async fn cancel_move(
 impl Runs<calls::CancelMove> for Node {
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::CancelMove(request): calls::CancelMove,
     ) -> BoxFuture<'a, Result<pb::CancelMoveResponse, Error>> {
         Box::pin(async move {
             let command = MetadataCommand::CancelMove { topic: request.topic, partition: request.partition };
-            let MetadataReply::Moves { moves, .. } = self.control.command(command).await? else {
+            let MetadataReply::Moves { moves, .. } =
+                self.control.command(command.ordered_by(caller.principal(), None)).await?
+            else {
                 return Err(odd_answer());
             };
             // Cancelling copies no data, because the previous replicas still have it.
             Ok(pb::CancelMoveResponse { r#move: moves.first().map(|planned| show_move(planned, 0)) })
         })
-    }
-}
-
-#[inline(never)]
-pub fn list_moves<'a>(
-    node: &'a Node,
-    caller: &'a Caller,
-    _request: pb::ListMovesRequest,
-) -> BoxFuture<'a, Result<pb::ListMovesResponse, Error>> {
-    Box::pin(async move {
-        caller.check(Operation::Describe, Resource::Cluster)?;
-        // Waits for the newest metadata, because a move may have been started a moment ago through another broker.
-        drop(tokio::time::timeout(FOLLOW_UP_MAX, node.control.caught_up()).await);
-        // Copies the table, so that the loop over all partitions does not hold the table's lock, which every reader
-        // needs.
-        let table = node.table.with(MetadataTable::clone);
-        let candidates: Vec<(&Arc<Topic>, TopicPartition, &PartitionEntry)> =
-            table.entries().filter(|(_, _, entry)| entry.is_changing() || may_grow(entry)).collect();
-        if candidates.is_empty() {
-            return Ok(pb::ListMovesResponse { moves: Vec::new() });
-        }
-        let mut topics: Vec<_> = candidates.iter().map(|(_, tp, _)| tp.topic).collect();
-        topics.dedup();
-        let alive = table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
-        let reports = Reports::of(node, alive, &topics).await;
-        let leaders = reports.leaders();
-        let is_down = |broker: BrokerId| table.broker(broker).is_none_or(|known| known.fenced);
-        let moves = candidates.into_iter().filter_map(|(topic, tp, entry)| {
-            let leader = leaders.get(&tp).map(|(_, report)| *report);
-            let joining = match entry.is_changing() {
-                true => entry.joining().copied().collect(),
-                false => learning(entry, leader?),
-            };
-            if !entry.is_changing() && joining.is_empty() {
-                return None;
-            }
-            let down = joining.iter().map(|place| place.broker).find(|broker| is_down(*broker));
-            Some(describe_move(&topic.name, tp, entry, &joining, down, leader, &reports))
-        });
-        Ok(pb::ListMovesResponse { moves: moves.collect() })
-    })
-}
-
-/// Returns whether an increase of the partition's replication factor may still be in progress. Can also return true
-/// after the increase has finished, because the metadata does not show when the new replicas become voters.
-fn may_grow(entry: &PartitionEntry) -> bool {
-    entry.replicas().iter().any(|place| !entry.is_initial_voter(place.replica))
-}
-
-/// Returns the partition's replicas that are not voters yet. `leader` is the status that the partition's leader has
-/// reported. Returns an empty list if that status does not list the members of the Raft group.
-fn learning(entry: &PartitionEntry, leader: &ReplicaReport) -> Vec<ReplicaLocation> {
-    if leader.members.is_empty() {
-        return Vec::new();
-    }
-    let votes = |place: &&ReplicaLocation| {
-        let is_it = |replica_id: u64| replica_id == place.replica.get();
-        is_it(leader.replica_id) || leader.members.iter().any(|member| is_it(member.replica_id) && !member.is_learner)
-    };
-    entry.replicas().iter().filter(|place| !votes(place)).copied().collect()
-}
-
-fn describe_move(
-    topic: &str,
-    tp: TopicPartition,
-    entry: &PartitionEntry,
-    joining: &[ReplicaLocation],
-    down: Option<BrokerId>,
-    leader: Option<&ReplicaReport>,
-    reports: &Reports,
-) -> pb::MoveDescription {
-    let total = leader.map_or(0, |leader| leader.log_bytes);
-    let done = |replica: ReplicaId| {
-        let Some((_, _, row)) = reports.replicas().find(|(_, of, row)| *of == tp && row.replica_id == replica.get())
-        else {
-            return 0;
-        };
-        if row.role == "pulling" && row.pull_bytes_total > 0 {
-            return (u128::from(total) * u128::from(row.pulled_bytes) / u128::from(row.pull_bytes_total)) as u64;
-        }
-        row.log_bytes.min(total)
-    };
-    let bytes_done = joining.iter().map(|place| done(place.replica)).min().unwrap_or(total);
-    let failure = |place: &ReplicaLocation| {
-        let (_, _, row) = reports.replicas().find(|(_, of, row)| *of == tp && row.replica_id == place.replica.get())?;
-        let error = row.error.as_ref().filter(|error| error.code() == ErrorCode::DiskFull)?;
-        Some(format!("waits for broker {}: {}", place.broker, error.message))
-    };
-    let state = match (leader, entry.may_remove(), down) {
-        (None, _, _) => "waits for a leader".to_owned(),
-        (Some(_), _, Some(broker)) => {
-            format!("waits for broker {broker}, which is down: start it, or cancel the move and begin another")
-        }
-        (Some(_), false, None) => {
-            joining.iter().find_map(failure).unwrap_or_else(|| "new replicas are catching up".to_owned())
-        }
-        (Some(_), true, None) => "old replicas are being removed".to_owned(),
-    };
-    pb::MoveDescription {
-        topic: topic.to_owned(),
-        partition: tp.partition.get(),
-        adding: joining.iter().map(|place| place.broker.get()).collect(),
-        removing: entry.leaving().iter().map(|place| place.broker.get()).collect(),
-        bytes_done,
-        bytes_total: total,
-        state,
-        autopilot_rule: entry.autopilot_rule().map(|rule| rule.as_str().to_owned()).unwrap_or_default(),
     }
 }
 
@@ -325,7 +228,7 @@ pub async fn rebalance(
 impl Runs<calls::Rebalance> for Node {
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::Rebalance(request): calls::Rebalance,
     ) -> BoxFuture<'a, Result<pb::RebalanceResponse, Error>> {
         Box::pin(async move {
@@ -341,7 +244,7 @@ impl Runs<calls::Rebalance> for Node {
                 let mut begun = Vec::with_capacity(plan.moves.len());
                 for together in plan.moves.chunks(MOVES_PER_FLUSH) {
                     let beginning: Vec<_> =
-                        together.iter().map(|planned| begin_planned(self, planned.clone())).collect();
+                        together.iter().map(|planned| begin_planned(self, caller, planned.clone())).collect();
                     begun.extend(futures::future::join_all(beginning).await.into_iter().flatten());
                 }
                 plan.moves = begun;
@@ -376,11 +279,12 @@ impl Runs<calls::Rebalance> for Node {
 
 /// Starts one move of a rebalance, which pins nothing, and returns it. Returns `None` if the controller refuses it, for example because the
 /// partition was deleted or is already being moved. The other moves are still useful then.
-async fn begin_planned(node: &Node, planned: (PlannedMove, String)) -> Option<(PlannedMove, String)> {
+async fn begin_planned(node: &Node, caller: &Caller, planned: (PlannedMove, String)) -> Option<(PlannedMove, String)> {
     let PlannedMove { topic, tp, to, .. } = planned.0.clone();
     let command =
         MovePartition { topic, partition: tp.partition.get(), brokers: to, seed: rand::random(), validate_only: false };
-    let begun = node.control.command(MetadataCommand::ShiftPartition(command)).await;
+    let command = MetadataCommand::ShiftPartition(command).ordered_by(caller.principal(), Some(OrderKind::Rebalance));
+    let begun = node.control.command(command).await;
     begun.inspect_err(|error| tracing::debug!(%tp, %error, "cannot start a planned move")).ok().map(|_| planned)
 }
 

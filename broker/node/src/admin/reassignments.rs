@@ -1,6 +1,7 @@
 //! Starts and cancels partition reassignments, as in Kafka's `AlterPartitionReassignments`. A client may safely submit
 //! the same assignment again.
 
+use flowstone_coordination::metadata::order::OrderKind;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use futures::future::BoxFuture;
@@ -66,10 +67,10 @@ pub async fn reassign(
 impl Runs<calls::BeginMove> for Node {
     fn run<'a>(
         &'a self,
-        _caller: &'a Caller,
+        caller: &'a Caller,
         calls::BeginMove(request): calls::BeginMove,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move { begin_move(self, request).await.map(drop) })
+        Box::pin(async move { begin_move(self, caller, Some(OrderKind::KafkaReassignment), request).await.map(drop) })
     }
 }
 

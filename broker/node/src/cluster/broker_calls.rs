@@ -24,6 +24,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 
 use crate::access::Caller;
+use crate::admin::copy_pace::Paces;
 
 /// Whether a call may be sent again after its response was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -274,6 +275,8 @@ broker_calls! {
     /// copy, because an estimate needs a request to every broker.
     BeginMove(pb::MovePartitionRequest) -> (), Harmful, "BeginMove";
     CancelMove(pb::CancelMoveRequest) -> pb::CancelMoveResponse, Harmful, "CancelMove";
+    /// Asks a broker how fast its new replicas receive their logs.
+    CopyPaces(()) -> Paces, Harmless, "CopyPaces";
     Rebalance(pb::RebalanceRequest) -> pb::RebalanceResponse, Harmful, "Rebalance";
     RecoverPartition(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverPartition";
     /// Raises the feature level to the newest that all brokers support.

@@ -45,7 +45,7 @@ pub(crate) async fn run(args: AutopilotArgs, common: &Common) -> Outcome {
             admin.pause_autopilot().await?;
             say(format_args!(
                 "the autopilot is paused: it begins nothing, not even for a dead broker, until `flowstone autopilot \
-                 resume`; moves under way continue"
+                 resume`; moves under way continue, unless you run `flowstone partition cancel-move --all`"
             ));
             "paused"
         }

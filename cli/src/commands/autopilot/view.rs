@@ -72,10 +72,8 @@ fn summary(it: &Autopilot, wide: bool) -> Vec<(&'static str, String)> {
     };
     pairs.push(("planned", planned));
     pairs.push(("mean load", percent(it.mean_load)));
-    pairs.push((
-        "mean disk",
-        format!("{}; replicas leave a disk above {}%", percent(it.mean_disk), it.disk_max_percent),
-    ));
+    let limit = if it.mode == AutopilotMode::On && !it.paused { "replicas leave a disk above" } else { "the limit is" };
+    pairs.push(("mean disk", format!("{}; {limit} {}%", percent(it.mean_disk), it.disk_max_percent)));
     if wide {
         pairs.push(("window", moment::span(it.window_ms)));
         pairs.push(("dead after", moment::span(it.dead_after_ms)));

@@ -53,7 +53,7 @@ impl Row for PartitionDescription {
             figure(self.high_watermark.to_string()),
             figure(self.records.to_string()),
             figure(output::bytes(self.log_bytes)),
-            self.error.clone().unwrap_or_else(|| "ok".to_owned()),
+            output::moves::partition_state(self),
             self.leader_epoch.to_string(),
             figure(self.end_offset.to_string()),
             output::numbers(&self.replicas),

@@ -37,6 +37,10 @@ async fn leader_and_replicas_move() {
     let planned = api.post("moves?dry_run=true", json!({"topic": topic, "partition": 0, "brokers": [2]})).await.ok();
     assert_eq!(planned["moves"][0]["from"], before["items"][0]["cells"][0]["replicas"]);
     api.delete(&format!("moves/{topic}/0")).await.fails(400, "move");
+    api.delete("moves").await.fails(400, "exactly one");
+    api.delete("moves?to=1&from=2").await.fails(400, "exactly one");
+    api.delete("moves?to=99&dry_run=true").await.fails(400, "no broker 99");
+    assert_eq!(api.delete("moves?all=true&dry_run=true").await.ok()["dry_run"], true);
     move_to(&api, &topic, &[2]).await;
     let shares = json!([{"broker": 2, "replicas": 1, "leaders": 1, "behind": 0}]);
     assert_eq!(api.get(&map).await.ok()["items"][0]["brokers"], shares);

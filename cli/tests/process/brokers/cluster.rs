@@ -215,6 +215,8 @@ fn operator_commands_move_partitions_and_report_health() {
     cluster.run(&["partition", "move", "t", "7", "--to", "1"]).fails(3, &["partition"]);
     cluster.run(&["partition", "move", "nowhere", "0", "--to", "1"]).fails(3, &["nowhere"]);
     cluster.run(&["partition", "cancel-move", "t", "0"]).fails(1, &["not being moved"]);
+    cluster.run(&["partition", "cancel-move", "--to", "9"]).fails(1, &["no broker 9"]);
+    cluster.run(&["partition", "cancel-move", "--all", "--to", "1"]).fails(2, &["--all"]);
     cluster.run(&["partition", "recover", "t", "0", "--from", "1"]).fails(1, &["majority", "cluster health"]);
     cluster.run(&["topic", "create", "u", "-r", "4"]).fails(2, &["4"]);
     // The address of any single broker is enough for all commands.

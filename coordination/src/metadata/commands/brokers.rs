@@ -7,6 +7,7 @@ use flowstone_storage::feature_level;
 
 use super::super::balance;
 use super::super::change::Assignment;
+use super::super::order::OrderKind;
 use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{
     show_broker, show_config, show_draining, show_fenced, show_place, show_reassigned, show_removed,
@@ -150,9 +151,14 @@ pub(super) fn fence(table: &MetadataTable, broker: BrokerId, incarnation: u64, f
     (meant.map(|_| show_fenced(broker, fenced)).into_iter().collect(), MetadataReply::Done)
 }
 
+/// Returns the record that begins the drain of `broker`, which `user` has ordered.
+fn draining(table: &MetadataTable, broker: BrokerId, user: &str) -> Kind {
+    show_draining(broker, true, &table.order(OrderKind::Drain, user).map(|order| order.user).unwrap_or_default())
+}
+
 pub(super) fn undo_drain(table: &MetadataTable, broker: BrokerId, validate_only: bool) -> Result<Decided, Error> {
     let known = table.broker(broker).ok_or_else(|| unknown_broker(table, broker))?;
-    let records = if known.draining && !validate_only { vec![show_draining(broker, false)] } else { Vec::new() };
+    let records = if known.draining && !validate_only { vec![show_draining(broker, false, "")] } else { Vec::new() };
     Ok((records, MetadataReply::Moves { moves: Vec::new(), more: false }))
 }
 
@@ -160,6 +166,7 @@ pub(super) fn drain(
     table: &MetadataTable,
     usage: &Usage,
     broker: BrokerId,
+    user: &str,
     seed: u64,
     validate_only: bool,
 ) -> Result<Decided, Error> {
@@ -172,7 +179,7 @@ pub(super) fn drain(
         return Err(Error::new(
             ErrorCode::InvalidRequest,
             format!(
-                "broker {broker} cannot be drained: no other broker that is alive and not draining could take its \
+                "broker {broker} cannot be drained: no other broker that accepts new replicas could take its \
                  replica of topic `{}` partition {} (on {}), nor those of {} more partition(s); add a broker, or move the \
                  partition to fewer replicas, first",
                 topic.name,
@@ -182,7 +189,7 @@ pub(super) fn drain(
             ),
         ));
     }
-    let records = if known.draining || validate_only { Vec::new() } else { vec![show_draining(broker, true)] };
+    let records = if known.draining || validate_only { Vec::new() } else { vec![draining(table, broker, user)] };
     let more = emptied.moves.len() > PARTITIONS_MAX;
     let moves = emptied.moves.into_iter().take(PARTITIONS_MAX).collect();
     Ok((records, MetadataReply::Moves { moves, more }))
@@ -218,7 +225,12 @@ pub(super) fn decommission(table: &MetadataTable, broker: BrokerId, validate_onl
     Ok((records, MetadataReply::Done))
 }
 
-pub(super) fn replace(table: &MetadataTable, usage: &Usage, replace: &ReplaceBroker) -> Result<Decided, Error> {
+pub(super) fn replace(
+    table: &MetadataTable,
+    usage: &Usage,
+    replace: &ReplaceBroker,
+    user: &str,
+) -> Result<Decided, Error> {
     let ReplaceBroker { old, new, seed, validate_only } = *replace;
     let refuse = |text: String| Err(Error::new(ErrorCode::InvalidRequest, text));
     let old_broker = table.broker(old).ok_or_else(|| unknown_broker(table, old))?;
@@ -242,7 +254,7 @@ pub(super) fn replace(table: &MetadataTable, usage: &Usage, replace: &ReplaceBro
     let (mut placement, mut draws) = (Placement::of(table).knowing(table, usage), SeededRandom::from_seed(seed));
     let mut records = Vec::new();
     if !old_broker.draining {
-        records.push(show_draining(old, true));
+        records.push(draining(table, old, user));
     }
     let mut moves = Vec::new();
     let held = table.entries().filter_map(|(topic, tp, entry)| {
@@ -270,7 +282,7 @@ pub(super) fn replace(table: &MetadataTable, usage: &Usage, replace: &ReplaceBro
             ));
         };
         let (fresh, registered) = fresh_place(table, tp, target, &mut draws);
-        let next = Assignment::replaced(entry, lost, fresh);
+        let next = Assignment::replaced(entry, lost, fresh).ordered(entry, table.order(OrderKind::Replace, user));
         moves.push(planned(topic, tp, entry, &next.replicas));
         records.extend(registered);
         records.push(show_reassigned(tp, &next));

@@ -6,13 +6,14 @@ use flowstone_protocol::internal::{LeadersChanged, PartitionLeader};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, Timestamp, TopicPartition};
 
 use super::super::change::{Assignment, Mover, NotCancelled, PartitionEntry};
+use super::super::order::{Order, OrderKind};
 use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{show_broker, show_fenced, show_reassigned, show_recovered, show_topic};
 use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, Recovery, ReplicaLocation, Topic};
 use super::config::check_config;
 use super::{
-    Decided, Leadership, MetadataReply, MovePartition, MoveProgress, PlannedMove, RecoverPartition, unknown_broker,
-    unknown_partition, unknown_topic,
+    Decided, Leadership, MetadataReply, MovePartition, MoveProgress, Orderer, PlannedMove, RecoverPartition,
+    unknown_broker, unknown_partition, unknown_topic,
 };
 
 /// Maximum number of partition leader changes in one `LeadersChanged` metadata record. The limit keeps the record below
@@ -69,7 +70,39 @@ pub(super) fn find<'a>(
     Ok((topic, tp, entry))
 }
 
+/// Begins a move that no user has ordered.
 pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition, mover: Mover) -> Result<Decided, Error> {
+    move_for(table, wanted, mover, &Orderer::default())
+}
+
+/// Returns the order to store with a move of `entry` to the brokers `to`.
+fn order_of(
+    table: &MetadataTable,
+    entry: &PartitionEntry,
+    to: &[BrokerId],
+    mover: Mover,
+    by: &Orderer,
+) -> Option<Order> {
+    let mut leaving = entry.replicas().iter().map(|place| place.broker).filter(|broker| !to.contains(broker));
+    let drained = leaving.find(|broker| table.broker(*broker).is_some_and(|known| known.draining));
+    match (mover, by.kind, drained) {
+        (Mover::Autopilot(_), ..) => None,
+        (_, Some(kind), _) => table.order(kind, &by.user),
+        (Mover::Other, ..) if to.len() != entry.replicas().len() => table.order(OrderKind::ReplicationFactor, &by.user),
+        // The controller begins the moves of a drain later, a few at a time.
+        (Mover::Other, _, Some(broker)) if by.user.is_empty() => {
+            table.order(OrderKind::Drain, table.drained_by(broker))
+        }
+        _ => table.order(OrderKind::Move, &by.user),
+    }
+}
+
+pub(super) fn move_for(
+    table: &MetadataTable,
+    wanted: &MovePartition,
+    mover: Mover,
+    by: &Orderer,
+) -> Result<Decided, Error> {
     let (topic, tp, entry) = find(table, &wanted.topic, wanted.partition)?;
     let in_partition = |error: Error| error.with_topic(topic.name.as_str()).with_partition(tp.partition);
     let refuse = |text: String| Err(in_partition(Error::new(ErrorCode::InvalidRequest, text)));
@@ -122,7 +155,8 @@ pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition, mover: Move
     let mover = if table.has_autopilot() { mover } else { Mover::Other };
     // A person who names the present brokers pins the partition there.
     if places != entry.replicas() || (mover == Mover::Person && !entry.is_pinned()) {
-        records.push(show_reassigned(tp, &Assignment::moved(entry, places).by(mover)));
+        let order = order_of(table, entry, &wanted.brokers, mover, by);
+        records.push(show_reassigned(tp, &Assignment::moved(entry, places).by(mover).ordered(entry, order)));
     }
     if wanted.validate_only {
         records.clear();
@@ -130,19 +164,28 @@ pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition, mover: Move
     Ok((records, MetadataReply::Moves { moves, more: false }))
 }
 
+/// Cancels a move without a user's order.
 pub(super) fn cancel_move(table: &MetadataTable, name: &str, partition: i32) -> Result<Decided, Error> {
+    cancel_for(table, name, partition, "")
+}
+
+pub(super) fn cancel_for(table: &MetadataTable, name: &str, partition: i32, user: &str) -> Result<Decided, Error> {
     let (topic, tp, entry) = find(table, name, partition)?;
     let why = match Assignment::cancelled(entry) {
-        Ok(next) => {
+        Ok(mut next) => {
+            next.order = table.order(OrderKind::Cancel, user).filter(|_| !next.leaving.is_empty());
             let moves = vec![planned(topic, tp, entry, &next.replicas)];
             return Ok((vec![show_reassigned(tp, &next)], MetadataReply::Moves { moves, more: false }));
         }
         Err(NotCancelled::AtRest) => {
             "is not being moved: there is nothing to cancel; list the current moves: flowstone partition list --moving"
         }
+        Err(NotCancelled::PastReturn) if entry.is_cancelled() => {
+            "has a move that is cancelled already, and whose new replicas are being removed; wait until that is done"
+        }
         Err(NotCancelled::PastReturn) => {
-            "has a move that can no longer be cancelled: its new replicas have caught up, and old ones are being \
-             removed; wait until that is done, then move it back"
+            "has a move that can no longer be cancelled: its new replicas have caught up or replace lost ones, and old \
+             ones are being removed; wait until that is done, then move it back"
         }
     };
     let error = Error::new(ErrorCode::InvalidRequest, format!("topic `{}` partition {partition} {why}", topic.name));
@@ -257,7 +300,8 @@ pub(super) fn replace(
         return Err(error.with_topic(topic.name.as_str()).with_partition(tp.partition));
     }
     let (fresh, mut records) = fresh_place(table, tp, broker, &mut draws);
-    records.push(show_reassigned(tp, &Assignment::replaced(entry, *lost, fresh)));
+    let next = Assignment::replaced(entry, *lost, fresh).ordered(entry, table.order(OrderKind::LostReplica, ""));
+    records.push(show_reassigned(tp, &next));
     Ok((records, MetadataReply::Done))
 }
 

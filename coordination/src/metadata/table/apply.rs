@@ -237,7 +237,15 @@ impl MetadataTable {
         if changing {
             self.changing.insert(tp);
         }
+        self.end_past_moves();
         Ok(())
+    }
+
+    /// Sets the outcomes of the autopilot's moves that have ended.
+    fn end_past_moves(&mut self) {
+        for (position, outcome) in self.past_actions.ended(|tp| self.partition(tp)) {
+            Arc::make_mut(&mut self.past_actions).set_outcome(position, outcome);
+        }
     }
 
     fn add_partitions(&mut self, id: TopicId, added: Vec<PartitionEntry>, at: Offset) -> Result<(), Error> {
@@ -347,6 +355,7 @@ impl MetadataTable {
             self.count(tp, entry, false);
         }
         self.changed.remove(&(topic.changed_at, id));
+        self.end_past_moves();
         self.deletions.push_back((at, id));
         if self.deletions.len() > DELETIONS_MAX {
             self.deletions_forgotten = self.deletions.pop_front().map(|(at, _)| at);
@@ -362,12 +371,17 @@ impl MetadataTable {
                 self.change_broker(record.broker_id, at, |broker| broker.fenced = record.fenced)
             }
             Kind::BrokerDraining(record) => {
+                self.drained_by.remove(&BrokerId::new(record.broker_id));
+                if !record.user.is_empty() {
+                    self.drained_by.insert(BrokerId::new(record.broker_id), record.user.as_str().into());
+                }
                 self.change_broker(record.broker_id, at, |broker| broker.draining = record.draining)
             }
             Kind::BrokerRemoved(record) => {
                 let id = BrokerId::new(record.broker_id);
                 // In a checkpoint this record only contributes the directory: the broker is not in the table.
                 self.brokers.remove(&id);
+                self.drained_by.remove(&id);
                 Arc::make_mut(&mut self.autopilot).maintained.remove(&id);
                 let directory =
                     DirectoryId::from_slice(&record.directory_id).ok_or_else(|| malformed(at, "directory_id"))?;
@@ -390,6 +404,11 @@ impl MetadataTable {
             }
             Kind::AutopilotChanged(record) => {
                 self.autopilot = Arc::new(AutopilotState::parse(&record));
+                Ok(())
+            }
+            Kind::AutopilotActed(record) => {
+                Arc::make_mut(&mut self.past_actions).add(record).map_err(|field| malformed(at, field))?;
+                self.end_past_moves();
                 Ok(())
             }
             Kind::SchemaLossesRaised(record) => {

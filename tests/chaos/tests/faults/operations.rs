@@ -102,7 +102,7 @@ fn running_move_reports_its_progress() {
     let setup = Setup::new(2).set("limits.pull_bytes_per_second=1 MiB");
     let mut cluster = setup.start().expect("two brokers form a cluster");
     cluster.ok(&["topic", "create", "t", "-r", "1"]).expect("a topic");
-    cluster.ok(&["bench", "produce", "--topic", "t", "--records", "8000", "--size", "1000"]).expect("some megabytes");
+    cluster.ok(&["bench", "produce", "--topic", "t", "--records", "20000", "--size", "1000"]).expect("some megabytes");
     let (old, new) = if cluster.leader("t", 0).expect("asked") == Some(1) { (1, 2) } else { (2, 1) };
     // After a clean stop, there is a checkpoint at the end of the log. So the whole log is copied as files, at the
     // configured rate.
@@ -120,10 +120,20 @@ fn running_move_reports_its_progress() {
         let bytes = |key: &str| moving[key].as_u64().expect("a number");
         let (done, total) = (bytes("bytes_done"), bytes("bytes_total"));
         assert!(done <= total && total > 8_000_000 && began.elapsed() < HANG, "{moving}");
-        if done > 0 && done < total {
+        if done > 0 && done < total && moving["left_ms"].is_i64() {
+            assert!(bytes("bytes_per_second") > 0 && moving["order"] == "move", "{moving}");
             break;
         }
     }
+    let cancel = |which: &[&str]| cluster.json(&[&["partition", "cancel-move"], which].concat()).expect("asked");
+    let of_t = |result: serde_json::Value| {
+        let moves = result["moves"].as_array().expect("a list").iter().filter(|it| it["topic"] == "t");
+        moves.map(|it| it["outcome"].clone()).collect::<Vec<_>>()
+    };
+    assert!(of_t(cancel(&["--from", &new.to_string()])).is_empty());
+    assert_eq!(of_t(cancel(&["--all", "--dry-run"])), ["cancelled"]);
+    assert_eq!(of_t(cancel(&["--to", &new.to_string()])), ["cancelled"]);
+    assert!(of_t(cancel(&["--all"])).is_empty(), "the way back is no move to cancel");
 }
 
 #[test]

@@ -1,10 +1,10 @@
 // Decides what each cell of the map of replicas shows.
 
 /** @import { Schemas } from '../../kit/api.js' */
-/** @typedef {'leader' | 'synced' | 'behind' | 'leaving' | 'down' | 'unavailable' | 'leaderless' | 'none'} Cell */
+/** @typedef {'leader' | 'synced' | 'behind' | 'joining' | 'leaving' | 'down' | 'unavailable' | 'leaderless' | 'none'} Cell */
 
 /** @param {Schemas['Partition']} partition @param {number} broker @param {boolean} isDown @returns {Cell} */
-export function partitionCell({ leader, replicas, in_sync: inSync, leaving, error }, broker, isDown) {
+export function partitionCell({ leader, replicas, in_sync: inSync, leaving, error, under_replicated: isShort }, broker, isDown) {
   if (!replicas.includes(broker) && !leaving.includes(broker)) return 'none';
   if (isDown) return 'down';
   if (leader === null) return 'leaderless';
@@ -12,7 +12,8 @@ export function partitionCell({ leader, replicas, in_sync: inSync, leaving, erro
   if (error) return 'unavailable';
   if (leader === broker) return 'leader';
   if (leaving.includes(broker)) return 'leaving';
-  return inSync.includes(broker) ? 'synced' : 'behind';
+  if (inSync.includes(broker)) return 'synced';
+  return isShort === false ? 'joining' : 'behind';
 }
 
 /** Returns the worst state of a topic's replicas on a broker. @param {Schemas['TopicReplicas']} topic @param {number} broker @param {boolean} isDown @returns {Cell} */
@@ -25,7 +26,12 @@ export function topicCell({ brokers, leaderless }, broker, isDown) {
   return own.leaders > 0 ? 'leader' : 'synced';
 }
 
-/** Returns the brokers whose replica lacks records. @param {Schemas['Partition']} partition */
-export function lagging({ replicas, in_sync: inSync }) {
-  return replicas.filter((id) => !inSync.includes(id));
+/** Returns the brokers whose replica lacks records, unless it only joins a healthy partition. @param {Schemas['Partition']} partition */
+export function lagging({ replicas, in_sync: inSync, under_replicated: isShort }) {
+  return isShort === false ? [] : replicas.filter((id) => !inSync.includes(id));
+}
+
+/** Says whether a partition that serves has replicas that join or leave. @param {Schemas['Partition']} partition */
+export function isMoving({ replicas, in_sync: inSync, leaving }) {
+  return leaving.length > 0 || inSync.length < replicas.length;
 }

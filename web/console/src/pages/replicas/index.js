@@ -9,7 +9,7 @@ import { cardWith, causes, flag, header, updated } from '../../kit/layout.js';
 import { localTable } from '../../kit/table.js';
 import { shown } from '../../kit/text.js';
 import { causesAt } from '../brokers/health.js';
-import { lagging } from './cells.js';
+import { isMoving, lagging } from './cells.js';
 import { partitionActions, rebalanceButton } from './dialogs.js';
 import { mapCard, topicProblems } from './map.js';
 import { movesCard, pollMoves } from './moves.js';
@@ -49,7 +49,7 @@ export default function replicas(page) {
         filterBox(page, { placeholder: 'Part of a topic’s name' }),
         select('Broker', [['', 'On all brokers'], ...brokers], page.get('broker'), (broker) => page.set({ broker })),
         button('Internal topics', () => page.set({ internal: !internal }), { pressed: internal })),
-      movesCard(page, moves),
+      movesCard(page, moves, data?.brokers ?? []),
       mapCard(map, health.data?.brokers ?? [], topic && h('a.link', { href: href(['topics', topic]) }, 'Records')),
       data && data.items.length > 0 && (data.by === 'topic' ? topicsCard(page, data) : partitionsCard(page, data)),
     ];
@@ -61,7 +61,7 @@ function partitionsCard(page, map) {
   const only = page.get('partition');
   const rows = map.items.flatMap(({ topic, cells }) => (cells ?? []).map((partition) => ({ ...partition, topic })))
     .filter(({ partition }) => only === '' || String(partition) === only);
-  const severity = (/** @type {Placed} */ row) => (row.leader === null ? Infinity : lagging(row).length);
+  const severity = (/** @type {Placed} */ row) => (row.leader === null ? Infinity : lagging(row).length + Number(row.under_replicated ?? false));
   return cardWith('Partitions', only !== '' && h('a.link', { href: page.href({ partition: null }) }, 'Show all'), localTable(page, rows, {
     label: 'Partitions',
     prefix: PREFIX,
@@ -84,7 +84,9 @@ function partitionState(row) {
   if (row.leader === null) return flag('bad', 'No leader');
   if (row.error) return h('div.wrap', flag('warn', 'Not available'), why);
   const behind = lagging(row);
-  return behind.length > 0 ? flag('warn', `Behind on ${behind.join(', ')}`) : h('span.dim', 'In sync');
+  if (behind.length > 0) return flag('warn', `Behind on ${behind.join(', ')}`);
+  if (row.under_replicated) return flag('warn', 'Short of a replica');
+  return h('span.dim', isMoving(row) ? 'In sync, moving' : 'In sync');
 }
 
 /** @param {Page} page @param {Schemas['ReplicaMap']} map */

@@ -27,6 +27,7 @@ const LEGEND = [
   ['leader', 'Leader'],
   ['synced', 'In sync'],
   ['behind', 'Behind'],
+  ['joining', 'Joining'],
   ['leaving', 'Leaving'],
   ['down', 'Broker down'],
   ['unavailable', 'Not available'],

@@ -93,10 +93,11 @@ function leaderCell({ leader, error }) {
 }
 
 /** @param {Schemas['Partition']} partition */
-function replicasCell({ replicas, in_sync: inSync, leaving, error }) {
+function replicasCell({ replicas, in_sync: inSync, leaving, error, under_replicated: isShort }) {
+  const lacking = (/** @type {number} */ broker) => (isShort === false ? [broker, h('span.dim', ' joining')] : flag('warn', `${broker} behind`));
   return replicas.map((broker, at) => [
     at > 0 && ', ',
-    error !== null || inSync.includes(broker) ? broker : flag('warn', `${broker} behind`),
+    error !== null || inSync.includes(broker) ? broker : lacking(broker),
     leaving.includes(broker) && h('span.dim', ' leaving'),
   ]);
 }
