@@ -543,11 +543,9 @@ impl OpenJob {
     }
 }
 
-/// Encodes the members of a new Raft group. They are sorted, so that all replicas store the same bytes.
+/// Encodes the members of a new Raft group.
 fn first_members(voters: &[ReplicaId]) -> Bytes {
-    let mut voters = voters.to_vec();
-    voters.sort_unstable();
-    Membership { voters, learners: Vec::new() }.encode()
+    Membership::of_voters(voters.to_vec()).encode()
 }
 
 /// Whether a replica may have acknowledged unflushed data (relaxed flush mode): never, since the host last booted, or

@@ -12,6 +12,8 @@
 //! - As leader, the crate builds messages for every heartbeat. The adapter instead keeps the leader's clock itself, and
 //!   handles the heartbeats of idle groups without a full `Replica::step` ([`RaftAdapter::quick_ticks`],
 //!   [`RaftAdapter::quick_message`]).
+//! - The crate can miss the automatic end of a joint change, and a leader that it removes does not step down. So the
+//!   leader's plan hands over first, and then proposes the end itself (`membership_plan`).
 //! - The crate sends a snapshot once and waits forever. The adapter repeats the request to copy the snapshot.
 
 mod bridge;
@@ -81,7 +83,7 @@ pub(crate) struct RaftAdapter {
     ticks_since_heartbeat: u64,
     /// Clock tick at which this leader last told lagging followers to copy a snapshot.
     offered_at: u64,
-    /// Ids of the voters, in ascending order.
+    /// Ids of the voters, old and new, in ascending order.
     voters: Vec<u64>,
     /// Current election timeout, in ticks. It is recomputed when one of these changes: the term, the leader, or whether
     /// the leader's process is known to have exited. The field `timeout_of` stores the values that were last used.
@@ -356,6 +358,11 @@ impl RaftAdapter {
         self.call(|node| node.read_index(request.to_be_bytes().to_vec()))
     }
 
+    /// Tells Raft that its log is committed up to `index`. Called right after the replica was opened.
+    pub(crate) fn know_committed(&mut self, index: RaftIndex) -> Result<(), Panicked> {
+        self.call(|node| node.raft.raft_log.commit_to(index.get()))
+    }
+
     /// Returns whether the log has a membership change that is not applied yet.
     pub(crate) fn has_pending_change(&self) -> bool {
         self.node.raft.has_pending_conf()
@@ -384,12 +391,14 @@ impl RaftAdapter {
     }
 
     /// Chooses the replica that should take over leadership. Candidates are the other active voters that have
-    /// acknowledged at least one entry after `index`. The candidate with the longest log wins.
+    /// acknowledged at least one entry after `index`. The candidate with the longest log wins. A voter that a joint
+    /// change removes comes last.
     pub(crate) fn best_successor_beyond(&self, index: RaftIndex) -> Option<ReplicaId> {
-        let members = self.members();
+        let (members, staying) = (self.members(), self.node.raft.prs().conf().to_conf_state().voters);
+        let stays = |member: &MemberStatus| staying.contains(&member.replica.get());
         let fit = members.into_iter().filter(|member| !member.is_learner && member.replica.get() != self.id);
         fit.filter(|member| member.is_active && member.matched > index)
-            .max_by_key(|member| (member.matched, std::cmp::Reverse(member.replica)))
+            .max_by_key(|member| (stays(member), member.matched, std::cmp::Reverse(member.replica)))
             .map(|member| member.replica)
     }
 
@@ -469,7 +478,7 @@ impl RaftAdapter {
         self.call(|node| node.advance_apply_to(index.get()))
     }
 
-    pub(crate) fn change_membership(&mut self, change: MembershipChange) -> Result<Membership, Panicked> {
+    pub(crate) fn change_membership(&mut self, change: &MembershipChange) -> Result<Membership, Panicked> {
         let change = change.to_raft();
         let state = self
             .call(|node| node.apply_conf_change(&change))?
@@ -493,7 +502,7 @@ impl RaftAdapter {
 }
 
 fn sorted(membership: &Membership) -> Vec<u64> {
-    let mut voters: Vec<_> = membership.voters.iter().map(|voter| voter.get()).collect();
+    let mut voters: Vec<_> = membership.all_voters().map(ReplicaId::get).collect();
     voters.sort_unstable();
     voters
 }

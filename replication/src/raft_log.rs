@@ -333,7 +333,7 @@ pub(crate) fn body_to_raft(body: EntryBody) -> Entry {
             entry.set_entry_type(EntryType::EntryConfChangeV2);
             // A change that cannot be decoded changes nothing, on any replica.
             if let Ok(change) = MembershipChange::decode(&payload) {
-                entry.data = encode_change(change);
+                entry.data = encode_change(&change);
             }
             entry.context = payload;
         }
@@ -345,7 +345,7 @@ pub(crate) fn body_to_raft(body: EntryBody) -> Entry {
     entry
 }
 
-fn encode_change(change: MembershipChange) -> bytes::Bytes {
+fn encode_change(change: &MembershipChange) -> bytes::Bytes {
     use protobuf::Message as _;
     // Writing to memory cannot fail. The crate reads empty bytes as an empty change.
     change.to_raft().write_to_bytes().unwrap_or_default().into()

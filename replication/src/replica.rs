@@ -165,7 +165,7 @@ impl<M: Machine> Replica<M> {
         // Opening runs on a pool, so it may block on the disk.
         let records = ReadableRecords::open(&mut log);
         disk_jobs::delete_trimmed(&mut log);
-        let raft = RaftAdapter::open(
+        let mut raft = RaftAdapter::open(
             config.replica,
             log,
             hard_state,
@@ -175,6 +175,11 @@ impl<M: Machine> Replica<M> {
             config.campaigns_first,
         )
         .map_err(|Panicked(message)| CannotOpen(message))?;
+        // This replica will ask the new voters for their votes. One with a longer log refuses, and may not know that it
+        // is a voter itself. It learns that from the commit index in the request.
+        if let Some(index) = members.joint_committed_at() {
+            raft.know_committed(index).map_err(|Panicked(message)| CannotOpen(message))?;
+        }
         Ok(Self {
             feature_level: 1,
             is_clock_doubted: false,
@@ -307,7 +312,7 @@ impl<M: Machine> Replica<M> {
             Event::Trim { to, reply } => self.trim(to, reply, fx),
             Event::Marker { marker, appended, reply } => self.marker(&marker, appended, reply, now, fx),
             Event::Writers { request, permit, reply } => self.writers_request(request, permit, reply, fx),
-            Event::ChangeMembership { change, reply } => self.propose_membership(change, reply, fx),
+            Event::ChangeMembership { change, reply } => self.propose_membership(&change, reply, fx),
             Event::ReadIndex { reply } => self.linearize(Linearizable::Read { reply }, fx),
             Event::Group { reply } => fx.answers.push(Answer::Group { reply, result: Ok(self.group()) }),
             Event::Archive(request) => self.archive_request(request, fx),

@@ -422,6 +422,8 @@ pub struct GroupStatus {
     /// A removed replica's files may be deleted only after this flag is true. Until then, a restarted voter may not
     /// know about the removal, and may still request the removed replica's vote.
     pub change_is_known: bool,
+    /// Index of the last membership entry that this replica has applied since it was opened; 0 if there is none.
+    pub changed_at: RaftIndex,
     /// Progress of a snapshot transfer to this replica: entries copied so far, and total entries. `None` if no transfer
     /// is running.
     pub pulled: Option<(u64, u64)>,

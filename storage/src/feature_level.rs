@@ -7,7 +7,7 @@
 //! To add a format, define a constant below with the next release's level, and check it where the data is written.
 
 /// Highest feature level that this release supports.
-pub const NEWEST: u32 = 4;
+pub const NEWEST: u32 = 5;
 
 /// Lowest feature level for which an upgraded cluster waits, so that its brokers can go back to the older release.
 pub const FIRST_WITH_WAIT: u32 = 4;
@@ -113,3 +113,13 @@ pub const QUEUES: u32 = 4;
 
 /// Minimum feature level at which the journal may be outside the data directory. An older release would not find it.
 pub const JOURNAL_DIR: u32 = 4;
+
+/// Minimum feature level at which a Raft group changes all its voters in one joint change. Older brokers cannot read
+/// such an entry, nor a checkpoint of a joint group.
+pub const JOINT_CHANGES: u32 = 5;
+
+/// Minimum feature level at which the metadata stores who has ordered a move. Older brokers would drop it.
+pub const MOVE_ORDERS: u32 = 5;
+
+/// Minimum feature level at which the metadata stores the autopilot's history of actions. Older brokers cannot read it.
+pub const AUTOPILOT_HISTORY: u32 = 5;

@@ -156,6 +156,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     tasks.into_iter().for_each(|task| starting.spawn(task));
     let (mirrors, task) = Mirrors::start(&node);
     starting.spawn(task);
+    starting.spawn(flowstone_broker_node::admin::copy_watch::run(Arc::clone(&node)));
     Pilot::start(&node).into_iter().for_each(|task| starting.spawn(task));
     let (keys, task) = Keys::start(&node, Arc::clone(&data_dir), disk, Arc::new(Runtime::current()));
     // A shutdown waits for this task, which then writes the indexes' tables.
@@ -183,6 +184,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     let cluster = node.cluster;
     tracing::debug!(%client_addr, %admin_addr, %cluster, took = ?starting.began.elapsed(), "the broker is ready");
     Ok(RunningBroker {
+        control: Arc::downgrade(&node.control),
         client_addr,
         peer_addr,
         admin_addr,

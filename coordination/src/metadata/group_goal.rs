@@ -4,23 +4,27 @@
 use std::collections::HashSet;
 
 use flowstone_protocol::{BrokerId, LeaderEpoch, ReplicaId, TopicPartition};
-use flowstone_replication::GroupStatus;
-use flowstone_replication::membership_plan::{PlanStep, next_step};
+use flowstone_replication::membership_plan::{PlanStep, Target, forced_step};
+use flowstone_replication::{GroupStatus, MembershipChange};
+use flowstone_storage::feature_level;
 
 use super::change::PartitionEntry;
+use super::lacking::lacking;
 use super::table::{METADATA_PARTITION, MetadataTable};
 use super::unfit::{Unfit, UnfitBrokers};
 
 /// Members that a partition's Raft group should have according to the metadata.
 #[derive(Clone, Debug)]
 pub struct GroupGoal {
+    entry: PartitionEntry,
     wanted: Vec<ReplicaId>,
-    /// Replicas on live brokers that could take over from an unfit leader, each with its broker.
+    /// Replicas on live brokers, each with its broker. The leaving ones are last.
     successors: Vec<(ReplicaId, BrokerId)>,
     leaving: Vec<ReplicaId>,
     /// Replicas that should be in the Raft group as permanent learners: they are never promoted to voters.
     observers: Vec<ReplicaId>,
     may_remove: bool,
+    may_be_joint: bool,
     is_changing: bool,
     /// Leader epoch of the partition in the metadata from which this `GroupGoal` was derived. If the leader's own epoch
     /// differs, that metadata may be stale, and the leader must not change the Raft group's members based on it. `None`
@@ -39,16 +43,15 @@ impl GroupGoal {
             let broker = table.broker(place.broker)?;
             broker.takes_replicas().then_some((place.broker, place.replica))
         });
-        // A leaving replica may lead until its removal is permitted, because no wanted one may have a vote yet.
-        let staying = entry.leaving().iter().filter(|_| !entry.may_remove());
-        let successors = entry.replicas().iter().chain(staying);
-        let successors = successors.filter(|place| table.broker(place.broker).is_some_and(|broker| !broker.fenced));
+        let successors = entry.places().filter(|place| table.broker(place.broker).is_some_and(|broker| !broker.fenced));
         Self {
+            entry: entry.clone(),
             wanted: entry.replicas().iter().map(|place| place.replica).collect(),
             successors: successors.map(|place| (place.replica, place.broker)).collect(),
             leaving: entry.leaving().iter().map(|place| place.replica).collect(),
             observers,
             may_remove: entry.may_remove(),
+            may_be_joint: table.feature_level() >= feature_level::JOINT_CHANGES.cast_signed(),
             is_changing: entry.is_changing(),
             epoch: (tp != METADATA_PARTITION).then(|| entry.leader().map_or(LeaderEpoch::NONE, |leader| leader.epoch)),
             preferred,
@@ -65,6 +68,15 @@ impl GroupGoal {
         self.successors.iter().any(|(_, broker)| brokers.contains(broker))
     }
 
+    /// Returns the replicas whose absence makes the partition under-replicated. The disks of the brokers `hung` hang.
+    pub fn lacking(&self, view: &GroupStatus, hung: &[BrokerId]) -> Vec<ReplicaId> {
+        let is_in_sync = |id: ReplicaId| {
+            id == view.replica || view.members.iter().any(|it| it.replica == id && it.in_sync && !it.is_learner)
+        };
+        let lacking = lacking(&self.entry, |place| is_in_sync(place.replica) && !hung.contains(&place.broker));
+        lacking.into_iter().map(|place| place.replica).collect()
+    }
+
     /// Returns whether the partition is being reassigned.
     pub fn is_changing(&self) -> bool {
         self.is_changing
@@ -72,7 +84,12 @@ impl GroupGoal {
 
     /// Returns the next step that the leader must take to reach the target membership. `view` is the Raft group's
     /// current status. A step may also add an observer (a permanent learner).
-    pub fn next(&self, view: &GroupStatus) -> PlanStep {
+    pub fn next(&self, view: &GroupStatus, unfit: &UnfitBrokers) -> PlanStep {
+        let mut wanted = self.wanted.clone();
+        wanted.sort_by_key(|replica| self.broker_of(*replica).map_or((true, None), |it| (false, unfit.reason(it))));
+        if let Some(step) = forced_step(view, &wanted) {
+            return step;
+        }
         // After a recovery of the metadata partition, the table may not contain this replica's new id yet. The goal
         // then describes the Raft group from before the recovery.
         let is_named = [&self.wanted, &self.leaving, &self.observers].iter().any(|ids| ids.contains(&view.replica));
@@ -87,26 +104,28 @@ impl GroupGoal {
         let mut voting = view.clone();
         voting.membership.learners.retain(|replica| !self.observers.contains(replica));
         voting.members.retain(|member| !self.observers.contains(&member.replica));
-        let step = next_step(&voting, &self.wanted, &self.leaving, self.may_remove);
-        match step {
-            PlanStep::Nothing => {
-                let is_member = |replica: &ReplicaId| {
-                    view.membership.voters.contains(replica) || view.membership.learners.contains(replica)
-                };
-                match self.observers.iter().find(|replica| !is_member(replica)) {
-                    Some(replica) => PlanStep::AddLearner(*replica),
-                    None => PlanStep::Nothing,
-                }
-            }
-            step => step,
+        let is_down = |replica: &ReplicaId| self.broker_of(*replica).is_none_or(|broker| unfit.cannot_store(broker));
+        let down: Vec<ReplicaId> = wanted.iter().copied().filter(is_down).collect();
+        let Self { may_remove, may_be_joint, .. } = *self;
+        let target = Target { wanted: &wanted, leaving: &self.leaving, may_remove, down: &down, may_be_joint };
+        match (target.next_step(&voting), self.observers.iter().find(|replica| !view.membership.contains(**replica))) {
+            (PlanStep::Nothing, Some(observer)) => PlanStep::Change(MembershipChange::AddLearner(*observer)),
+            (step, _) => step,
         }
+    }
+
+    /// Returns the broker of `replica`, if it is alive.
+    fn broker_of(&self, replica: ReplicaId) -> Option<BrokerId> {
+        self.successors.iter().find(|(other, _)| *other == replica).map(|(_, broker)| *broker)
     }
 
     /// Picks a successor for a leader that is unfit for `reason`: the first in-sync voter on a fit broker, or else
     /// the one on the least unfit broker. Returns `None` if no successor would be a better leader.
     pub fn successor(&self, view: &GroupStatus, reason: Unfit, unfit: &UnfitBrokers) -> Option<ReplicaId> {
         let is_able = |replica: ReplicaId| {
-            let member = view.members.iter().find(|member| member.replica == replica);
+            // A leaving replica may lead while no wanted one has its vote. Later it would only hand over again.
+            let is_on_its_way_out = self.may_remove && self.leaving.contains(&replica) && !self.awaits_voter(view);
+            let member = view.members.iter().find(|member| member.replica == replica && !is_on_its_way_out);
             member.is_some_and(|member| member.in_sync && member.is_active && !member.is_learner)
         };
         let others = self.successors.iter().filter(|(replica, _)| *replica != view.replica && is_able(*replica));
@@ -171,9 +190,10 @@ mod tests {
             replica: replica(1),
             leader: Some(replica(1)),
             term: Term::new(1),
-            membership: Membership { voters: [1, 2, 3].map(replica).to_vec(), learners: Vec::new() },
+            membership: Membership::of_voters([1, 2, 3].map(replica).to_vec()),
             members: members.to_vec(),
             change_is_known: true,
+            changed_at: RaftIndex::new(1),
             commit: RaftIndex::new(1),
             last: RaftIndex::new(1),
             last_term: Term::new(1),
@@ -183,11 +203,13 @@ mod tests {
 
     fn goal(preferred: i32) -> GroupGoal {
         GroupGoal {
+            entry: PartitionEntry::new(super::super::change::Assignment::new(Vec::new())),
             wanted: [1, 2, 3].map(replica).to_vec(),
             successors: [1, 2, 3].map(|id| (replica(id), BrokerId::new(id as i32))).to_vec(),
             leaving: Vec::new(),
             observers: Vec::new(),
             may_remove: false,
+            may_be_joint: true,
             is_changing: false,
             epoch: LeaderEpoch::from_term(Term::new(1)),
             preferred: Some((BrokerId::new(preferred), replica(preferred as u64))),
@@ -198,11 +220,21 @@ mod tests {
     fn leader_unknown_to_metadata_changes_no_members() {
         let mut view = view(&[2, 3]);
         view.membership.voters.retain(|voter| *voter != replica(3));
-        assert_eq!(goal(1).next(&view), PlanStep::AddLearner(replica(3)));
+        let (fit, add) = (&UnfitBrokers::default(), PlanStep::Change(MembershipChange::AddLearner(replica(3))));
+        assert_eq!(goal(1).next(&view, fit), add);
         view.term = Term::new(2);
-        assert_eq!(goal(1).next(&view), PlanStep::Nothing, "replica 3 may have been removed before this term");
+        assert_eq!(goal(1).next(&view, fit), PlanStep::Nothing, "replica 3 may have been removed before this term");
         let of_the_metadata = GroupGoal { epoch: None, ..goal(1) };
-        assert_eq!(of_the_metadata.next(&view), PlanStep::AddLearner(replica(3)));
+        assert_eq!(of_the_metadata.next(&view, fit), add);
+    }
+
+    #[test]
+    fn leaving_leader_of_a_joint_group_hands_over_to_a_fit_broker_without_the_metadata() {
+        let mut view = GroupStatus { term: Term::new(2), ..view(&[2, 3]) };
+        view.membership.outgoing = view.membership.voters.clone();
+        view.membership.voters.remove(0);
+        let unfit = UnfitBrokers::from_iter([(BrokerId::new(2), Unfit::Degraded)]);
+        assert_eq!(goal(1).next(&view, &unfit), PlanStep::TransferAway(replica(3)));
     }
 
     #[test]

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::{BrokerId, LeaderEpoch, RaftIndex, ReplicaId, Term, TopicPartition};
+use flowstone_storage::feature_level::JOINT_CHANGES;
 
 use super::change::PartitionEntry;
 use super::commands::{MetadataCommand, RecoverPartition, can_replace};
@@ -140,9 +141,12 @@ fn settle(
     let fresh: Vec<ReplicaLocation> = entry.joining().filter(|place| has_nothing(place.replica)).copied().collect();
     let mut possible_voter_sets = entry.possible_voter_sets();
     possible_voter_sets.iter_mut().for_each(|voters| voters.retain(|voter| !fresh.contains(voter)));
+    // With joint changes, no new replica votes while the move can be cancelled.
+    let only_old_vote = table.feature_level() >= JOINT_CHANGES.cast_signed() && !entry.may_remove();
     let has_majority_of = |is_counted: &dyn Fn(&ReplicaLocation) -> bool| {
         possible_voter_sets
             .iter()
+            .take(if only_old_vote { 1 } else { usize::MAX })
             .all(|voters| voters.iter().filter(|voter| is_counted(voter)).count() > voters.len() / 2)
     };
     if has_majority_of(&|voter| !told.contains_key(&voter.replica)) {
@@ -245,6 +249,20 @@ mod tests {
         fn due(&mut self, cluster: &Cluster, seed: u64) -> Vec<MetadataCommand> {
             self.lost.due(cluster.table(), PATIENCE, self.now, seed)
         }
+    }
+
+    #[test]
+    fn lost_target_of_a_single_replica_is_replaced() {
+        let (mut cluster, mut story) = (Cluster::of(3), Story::new());
+        cluster.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
+        cluster.create_on("t", &[&[1]]);
+        cluster.move_to("t", 0, &[2]).expect("begun");
+        let topic = cluster.topic("t");
+        let (tp, entry) = topic.entries().next().expect("one");
+        let target = entry.replicas()[0].replica;
+        story.tell(&cluster, tp, target, ReportedLoss::Lost);
+        let due = story.due(&cluster, 1);
+        assert!(matches!(due[..], [MetadataCommand::ReplaceReplica { replica, .. }] if replica == target), "{due:?}");
     }
 
     #[test]

@@ -86,8 +86,8 @@ impl<M: Machine> Replica<M> {
                 }
                 Some((ControlType::Membership, payload)) => match MembershipChange::decode(&payload) {
                     Ok(change) => {
-                        if self.members.apply(index, change) {
-                            let in_raft = self.raft.change_membership(change)?;
+                        if self.members.apply(index, &change) {
+                            let in_raft = self.raft.change_membership(&change)?;
                             debug_assert_eq!(&in_raft, self.members.current(), "{change:?}");
                         }
                         fx.has_new_members = true;

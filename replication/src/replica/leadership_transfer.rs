@@ -35,7 +35,7 @@ impl<M: Machine> Replica<M> {
             (None, _) if self.raft.has_pending_change() => {
                 Err(self.overloaded("a membership change of this partition is in progress"))
             }
-            (None, Some(to)) if !self.members.current().voters.contains(&to) => Err(Error::new(
+            (None, Some(to)) if !self.members.current().votes(to) => Err(Error::new(
                 ErrorCode::InvalidRequest,
                 format!("replica {to} cannot lead because it is not a voter"),
             )

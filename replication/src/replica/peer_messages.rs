@@ -6,7 +6,6 @@ use flowstone_storage::{EntryBody, LogEntry};
 use super::Replica;
 use super::appends::CONTROL_BYTES;
 use crate::effects::{Effects, Ended, Pulled, SnapshotRequest};
-use crate::membership::Membership;
 use crate::peer::{PeerBody, PeerMessage};
 use crate::state_machine::Machine;
 
@@ -198,10 +197,9 @@ impl<M: Machine> Replica<M> {
 
     /// Returns the messages that tell the other members of the Raft group that this replica is stopping.
     pub fn closing_messages(&self) -> Vec<PeerMessage> {
-        let Membership { voters, learners } = self.members.current();
-        let others = voters.iter().chain(learners).filter(|&&replica| replica != self.config.replica);
+        let others = self.members.current().all().filter(|&replica| replica != self.config.replica);
         others
-            .map(|&to| PeerMessage { from: self.config.replica, to, term: self.raft.term(), body: PeerBody::Ended })
+            .map(|to| PeerMessage { from: self.config.replica, to, term: self.raft.term(), body: PeerBody::Ended })
             .collect()
     }
 }

@@ -81,7 +81,7 @@ impl<M: Machine> Replica<M> {
                 self.check_committed(index, index_term).map(|()| true)
             }
             &PeerBody::Vote { last_index, last_term, .. } if self.guard.is_suspect() => {
-                if self.members.current().voters.contains(&message.from) {
+                if self.members.current().votes(message.from) {
                     self.guard.note_log_end(message.from, (last_term, last_index));
                 }
                 Ok(self.is_longest((last_term, last_index)))
@@ -169,7 +169,7 @@ impl<M: Machine> Replica<M> {
     }
 
     fn is_longest(&self, end: LogEnd) -> bool {
-        let others = self.members.current().voters.iter().copied().filter(|&voter| voter != self.config.replica);
+        let others = self.members.current().all_voters().filter(|&voter| voter != self.config.replica);
         self.guard.is_longest(end, others)
     }
 

@@ -25,7 +25,7 @@ impl<M: Machine> Replica<M> {
 
     /// Returns whether the replica is a voter of its Raft group.
     pub fn is_voter(&self) -> bool {
-        self.members.current().voters.contains(&self.config.replica)
+        self.members.current().votes(self.config.replica)
     }
 
     /// Returns whether the log needs another flush, because it has changes that are neither flushed nor covered by a

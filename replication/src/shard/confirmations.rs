@@ -32,7 +32,9 @@ impl<M: Machine> Shard<M> {
     /// Takes a linearizable read of a running replica.
     pub(super) fn on_read_index(&mut self, slot: SlotKey, reply: Reply<Result<Offset, Error>>) {
         let has_space = self.sessions.confirmations.len() < CONFIRMATIONS_MAX;
-        let Some((&quiet, replica)) = self.quiesced_leader(slot).filter(|_| has_space) else {
+        // The answers are counted for one set of voters.
+        let leader = self.quiesced_leader(slot).filter(|(_, replica)| has_space && !replica.membership().is_joint());
+        let Some((&quiet, replica)) = leader else {
             return self.event(slot.index, Event::ReadIndex { reply });
         };
         let voters = &replica.membership().voters;

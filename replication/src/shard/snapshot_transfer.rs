@@ -210,6 +210,7 @@ impl<M: Machine> Shard<M> {
             membership: crate::membership::Membership::default(),
             members: Vec::new(),
             change_is_known: false,
+            changed_at: RaftIndex::new(0),
             pulled: Some(slot.pull.as_deref().map_or((0, 0), Pull::progress)),
         }
     }

@@ -225,3 +225,69 @@ fn replicas_of_groups_of_any_size_open() {
         }
     }
 }
+
+fn change(change: &MembershipChange) -> EntryBody {
+    EntryBody::Control { ctype: ControlType::Membership, payload: change.encode() }
+}
+
+/// The replica that the tests of joint changes add.
+const NEW: u64 = 44;
+
+fn swap(removed: u64) -> MembershipChange {
+    MembershipChange::EnterJoint { promoted: vec![ReplicaId::new(NEW)], removed: vec![ReplicaId::new(removed)] }
+}
+
+#[test]
+fn joint_leader_needs_both_majorities_and_does_not_remove_itself() {
+    let mut place = one_of_three();
+    elected(&mut place, 2, 2, Event::Campaign);
+    for (index, change) in [(3, MembershipChange::AddLearner(ReplicaId::new(NEW))), (4, swap(US))] {
+        place.shell.step([Event::ChangeMembership { change, reply: reply().0 }]);
+        place.shell.step([message(LEADER, 2, has_up_to(index))]);
+    }
+    assert!(place.shell.replica.membership().is_joint());
+    for (change, code) in
+        [(MembershipChange::LeaveJoint, ErrorCode::InvalidRequest), (MembershipChange::EMPTY, ErrorCode::Overloaded)]
+    {
+        let (reply, answer) = reply();
+        place.shell.step([Event::ChangeMembership { change, reply }]);
+        assert_eq!(answered(answer).unwrap_err().code, code);
+    }
+    let (reply, mut answer) = reply();
+    place.shell.step([Event::ReadIndex { reply }]);
+    let request = place.shell.sent.iter().find_map(|it| match it.body {
+        PeerBody::ReadIndex { request } => Some(request),
+        _ => None,
+    });
+    let confirmed =
+        || PeerBody::ReadIndexAnswer { request: request.unwrap(), index: RaftIndex::new(4), refused: false };
+    place.shell.step([message(LEADER, 2, confirmed())]);
+    assert!(answer.try_recv().is_err(), "two of the old voters are only one of the new ones");
+    place.shell.step([message(NEW, 2, confirmed())]);
+    answered(answer).unwrap();
+}
+
+#[test]
+fn reopened_joint_replica_tells_the_new_voter_that_it_votes() {
+    let mut place = one_of_three();
+    let added = MembershipChange::AddLearner(ReplicaId::new(NEW));
+    let entries = [no_op(), change(&added), change(&swap(CANDIDATE)), change(&MembershipChange::LeaveJoint)];
+    for (index, body) in (2..).zip(entries) {
+        // No checkpoint has the changes, as after a power failure.
+        place.shell.step([append(index, body, 1)]);
+    }
+    let Place { disk, shell } = place;
+    let state = shell.replica.hard_state();
+    drop(shell);
+    let mut shell =
+        Shell::open(&disk.shared(), Path::new(DIR), LogConfig::default(), Some(state), Ledger::default(), config(US))
+            .unwrap();
+    assert!(shell.replica.membership().is_joint());
+    shell.step([Event::Tick]);
+    shell.step([Event::Campaign]);
+    let told = shell.sent.iter().find_map(|it| match it.body {
+        PeerBody::Vote { commit, .. } if it.to.get() == NEW => Some(commit),
+        _ => None,
+    });
+    assert_eq!(told, Some(RaftIndex::new(4)));
+}

@@ -70,7 +70,7 @@ pub fn create(disk: &Arc<dyn Disk>, dir: &Path, replica: u64, voters: &[u64]) {
         feature_level: 1,
         control_format: ControlFormat::WithOffset,
     };
-    let membership = Membership { voters: voters.iter().copied().map(ReplicaId::new).collect(), learners: Vec::new() };
+    let membership = Membership::of_voters(voters.iter().copied().map(ReplicaId::new).collect());
     Log::create(disk, dir, identity, membership.encode()).expect("a new replica is made");
 }
 

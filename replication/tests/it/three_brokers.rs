@@ -15,7 +15,7 @@ use flowstone_protocol::{
     BatchHeader, BrokerId, Compression, ControlFormat, DirectoryId, Error, ErrorCode, Offset, PartitionId,
     ProducerEpoch, ProducerId, RecordBatchBuilder, ReplicaId, Sequence, Timestamp, TopicId, TopicPartition,
 };
-use flowstone_replication::membership_plan::{PlanStep, next_step};
+use flowstone_replication::membership_plan::{PlanStep, Target};
 use flowstone_replication::{
     Acks, FlushMode, GroupMessage, GroupStatus, Health, LogConfig, MembershipChange, OffsetQuery, PeerBody,
     PeerTransport, Permit, PullAnswer, PullRequest, PullWhat, ReadAnswer, ReadRequest, Reconfigure, ReplicaHandle,
@@ -410,7 +410,8 @@ impl Cluster {
         until("the change of members is done", || {
             let at = self.leader();
             let view = self.group(at);
-            let change = match next_step(&view, &wanted, &leaving, may_remove) {
+            let target = Target { wanted: &wanted, leaving: &leaving, may_remove, down: &[], may_be_joint: false };
+            let change = match target.next_step(&view) {
                 PlanStep::Nothing => {
                     let done = leaving.is_empty() && view.leader == Some(view.replica);
                     let all_in = wanted.iter().all(|replica| view.membership.voters.contains(replica));
@@ -431,11 +432,9 @@ impl Cluster {
                     drop(ask(|reply| self.handle(at).transfer_leader(Some(to), reply)));
                     return None;
                 }
-                PlanStep::AddLearner(replica) => MembershipChange::AddLearner(replica),
-                PlanStep::Promote(replica) => MembershipChange::Promote(replica),
-                PlanStep::Remove(replica) => MembershipChange::Remove(replica),
+                PlanStep::Change(change) => change,
             };
-            if let Err(error) = ask(|reply| self.handle(at).change_membership(change, reply)) {
+            if let Err(error) = ask(|reply| self.handle(at).change_membership(change.clone(), reply)) {
                 assert!(error.is_retriable(), "{change:?}: {error}");
             }
             None

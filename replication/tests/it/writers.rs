@@ -77,7 +77,7 @@ impl Machine for Mirror {
 fn created(control_format: ControlFormat) -> SimDisk {
     let (disk, replica) = (SimDisk::new(1), ReplicaId::new(1));
     let identity = ReplicaIdentity { replica, topic_partition: TP, feature_level: 3, control_format };
-    let members = Membership { voters: vec![replica], learners: Vec::new() };
+    let members = Membership::alone(replica);
     Log::create(&disk.shared(), Path::new(DIR), identity, members.encode()).unwrap();
     disk
 }

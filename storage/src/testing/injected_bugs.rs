@@ -266,9 +266,21 @@ pub enum Bug {
     DropDeadLetters,
     /// Injected bug: a queue's new leader forgets the keys of the open records.
     ForgetOpenKeys,
+    /// Injected bug: a move changes one voter at a time, although all brokers can read joint changes.
+    ChangeVotersSingly,
+    /// Injected bug: a move swaps the voters while it can still be cancelled.
+    SwapBeforeMayRemove,
+    /// Injected bug: the checkpoint of a joint group lacks its old voters.
+    ForgetOutgoingVoters,
+    /// Injected bug: a move swaps the voters without a new sign of life from the new ones that a majority needs.
+    SwapWithoutProbe,
 }
 
 impl Bug {
+    /// The bugs that break a rule of moves. The simulator's runs with moves must find them.
+    pub const OF_MOVES: [Self; 4] =
+        [Self::ChangeVotersSingly, Self::SwapBeforeMayRemove, Self::ForgetOutgoingVoters, Self::SwapWithoutProbe];
+
     /// The bugs that break a rule of queues. The simulator's runs with queues must find them.
     pub const OF_QUEUES: [Self; 6] = [
         Self::KeepLocksInMemory,

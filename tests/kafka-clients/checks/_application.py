@@ -23,13 +23,21 @@ PROGRESS = 30
 class Application:
     """One client's producer, a group of two that reads its records, and a copier that uses transactions."""
 
-    def __init__(self, context: Context, cluster: Cluster, name: str, login: dict[str, str], transactions: int) -> None:
+    def __init__(
+        self,
+        context: Context,
+        cluster: Cluster,
+        name: str,
+        login: dict[str, str],
+        transactions: int,
+        partitions: int = PARTITIONS,
+    ) -> None:
         self._cluster = cluster
         self._copied = transactions * RECORDS_PER_TRANSACTION
         self._events, self._input, self._output = (f"{name}-{topic}" for topic in ("events", "input", "output"))
         self._readers, self._copiers = f"{name}-readers", f"{name}-copiers"
-        for topic, partitions in ((self._events, PARTITIONS), (self._input, 1), (self._output, 3)):
-            cluster.create_topic(topic, partitions)
+        for topic, count in ((self._events, partitions), (self._input, 1), (self._output, 3)):
+            cluster.create_topic(topic, count)
         numbered.write(cluster, self._input, range(self._copied))
         driver = Driver(context, next(client for client in CLIENTS if client.name == name), login)
         self.feeder = Feeder(driver.start("produce", cluster, self._events))

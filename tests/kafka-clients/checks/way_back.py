@@ -34,14 +34,19 @@ def way_back_after_kill(context: Context) -> str:
     return Upgrade(context).run(kills=True)
 
 
+@check("upgrade/way-back-during-moves")
+def way_back_during_moves(context: Context) -> str:
+    return MovingUpgrade(context, size=4).run(kills=False)
+
+
 class Upgrade:
     """Commands run with the earlier program, apart from `cluster upgrade`."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, size: int = 3) -> None:
         self.context, self.earlier = context, earlier_program()
         archive = context.path("archive")
         archive.mkdir()
-        self.cluster = cluster = Cluster(context, 3, {"archive.url": archive}, relayed=False, program=self.earlier)
+        self.cluster = cluster = Cluster(context, size, {"archive.url": archive}, relayed=False, program=self.earlier)
         context.clusters.append(cluster)
         cluster.cli("archive", "enable")
         cluster.cli("cluster", "config", "set", "backup.interval=5s")
@@ -71,6 +76,7 @@ class Upgrade:
                 self.kill_all_and_start(self.earlier)
                 self.kill_all_and_start(FLOWSTONE)
                 self.expect_held()
+            self.before_step()
             level = self.upgrade("finish")["feature_level"]
             expect(level > self.level, f"the finished upgrade has feature level {level}")
             self.expect_refusal(cluster.broker(1))
@@ -93,6 +99,7 @@ class Upgrade:
         for number, broker in enumerate(sorted(cluster.brokers, key=lambda it: it is controller)):
             numbered.write(cluster, "compacted", [REPEATED] * REPEATS)
             self.repeated += REPEATS
+            self.before_step()
             if kills:
                 broker.kill()
             else:
@@ -102,6 +109,9 @@ class Upgrade:
             if holds and number == 0:
                 self.hold()
         self.application.commit()
+
+    def before_step(self) -> None:
+        """Runs before each stop of a broker, and before the feature level rises."""
 
     def controller(self) -> Broker:
         return self.cluster.broker(wait_for("a controller", lambda: self.cluster.json("cluster", "info")["controller"]))
@@ -182,3 +192,24 @@ class Upgrade:
             for number in range(0, feeder.count, max(1, feeder.count // 10)):
                 self.expect_indexed(number)
         return len(log)
+
+
+class MovingUpgrade(Upgrade):
+    """Each step begins while partitions are being moved."""
+
+    def before_step(self) -> None:
+        cluster = self.cluster
+        wait_for("the end of the earlier moves", lambda: not self.moves())
+        rows = cluster.json("partition", "list", "--internal")
+        for row in rows:
+            free = [broker.id for broker in cluster.brokers if broker.id not in row["replicas"]]
+            to = ",".join(map(str, [*row["replicas"][1:], free[0]]))
+            self.context.start(cluster.command("partition", "move", row["topic"], row["partition"], "--to", to, "--no-wait"))
+        wait_for("moves", self.moves)
+
+    def moves(self) -> list[Any]:
+        return list(self.cluster.json("partition", "list", "--moving"))
+
+    def expect_refusal(self, broker: Broker) -> None:
+        super().expect_refusal(broker)
+        wait_for("the end of the moves", lambda: not self.moves())

@@ -80,9 +80,10 @@ class Cluster:
     """`bootstrap` has the addresses for Kafka clients, `servers` those for the `flowstone` command.
 
     `options` are added to every `flowstone` command. `program` runs the commands, and at first the brokers.
+    `racks` has the rack of each broker.
     """
 
-    def __init__(self, context, size, settings, relayed, options=(), program=FLOWSTONE):
+    def __init__(self, context, size, settings, relayed, options=(), program=FLOWSTONE, racks=()):
         self._context = context
         self.program = program
         self.options = list(options)
@@ -90,6 +91,8 @@ class Cluster:
         self.bootstrap = ",".join(broker.relay.address if relayed else broker.kafka for broker in self.brokers)
         self.servers = ",".join(broker.client for broker in self.brokers)
         seeds = ",".join(broker.peer for broker in self.brokers)
+        for broker, rack in zip(self.brokers, racks):
+            broker.settings["node.rack"] = rack
         for broker in self.brokers:
             broker.settings |= SETTINGS | {"cluster.seeds": seeds} | settings
             broker.start()

@@ -25,6 +25,7 @@ use flowstone_coordination::metadata::group_goal::GroupGoal;
 use flowstone_coordination::metadata::liveness::Liveness;
 use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, ReportedLoss};
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable, Topic};
+use flowstone_coordination::metadata::unfit::UnfitBrokers;
 use flowstone_coordination::metadata::upkeep;
 use flowstone_coordination::metadata::wanted_replica::{RestoredVoter, WantedReplica};
 use flowstone_coordination::partition_machine::{
@@ -423,7 +424,7 @@ impl MetadataView {
     /// assignment in the metadata.
     pub(crate) fn next_step(&self, tp: TopicPartition, status: &GroupStatus) -> PlanStep {
         let goal = self.0.with(|table| table.partition(tp).map(|entry| GroupGoal::of(table, tp, entry)));
-        goal.map_or(PlanStep::Nothing, |goal| goal.next(status))
+        goal.map_or(PlanStep::Nothing, |goal| goal.next(status, &UnfitBrokers::default()))
     }
 }
 

@@ -52,6 +52,8 @@ counts! {
     snapshots,
     /// Number of committed Raft membership changes.
     membership_changes,
+    /// Number of those that have made a group joint.
+    joint_changes,
     /// Number of completed partition reassignments.
     moves,
     /// Number of times that a broker's process ended, including clean stops.

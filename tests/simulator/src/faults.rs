@@ -539,10 +539,14 @@ impl World {
 
     /// Reacts to a Raft membership change during the injected fault `MoveBehind`. That fault moves a replica away from
     /// a disconnected broker. `group` is the index of the changed partition, and `what` is the kind of change. After a
-    /// `"remove"` in the partition being moved, this function restarts one of the partition's remaining brokers.
+    /// removal in the partition being moved, this function restarts one of the partition's remaining brokers.
     pub(crate) fn members_changed(&mut self, group: usize, what: &str) {
         let Some(behind) = &self.behind else { return };
-        if what != "remove" || behind.group != group || behind.restarted.is_some() || self.is_healing {
+        if !["remove", "leave"].contains(&what)
+            || behind.group != group
+            || behind.restarted.is_some()
+            || self.is_healing
+        {
             return;
         }
         let deaf = behind.deaf;

@@ -9,11 +9,13 @@ use crate::coordination::{METADATA, MetadataView, Partition, ReplicaPlace};
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::{DirectoryId, LeaderEpoch, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
-use flowstone_replication::membership_plan::{PlanStep, next_step};
+use flowstone_replication::membership_plan::{PlanStep, Target};
 use flowstone_replication::{GroupStatus, Health, MembershipChange, Role};
+use flowstone_storage::feature_level::JOINT_CHANGES;
 
 use super::broker::{broker_id, broker_index};
 use super::controller::Call;
+use super::invariants::Assigned;
 use super::machine::Listener;
 use super::network::Node;
 use super::world::{Event, World};
@@ -195,7 +197,7 @@ impl Group {
         self.wanted.iter().chain(&self.leaving).chain(&self.observers)
     }
 
-    fn ids(places: &[ReplicaLocation]) -> Vec<ReplicaId> {
+    pub(crate) fn ids(places: &[ReplicaLocation]) -> Vec<ReplicaId> {
         places.iter().map(|place| place.replica).collect()
     }
 
@@ -230,6 +232,17 @@ pub(crate) const DRIVE_EVERY: Duration = Duration::from_millis(250);
 fn has_nothing() -> Health {
     let message = "it is being copied".to_owned();
     Health::Lost { message, lost_memory: true, last_term: Term::new(0), last_index: RaftIndex::new(0) }
+}
+
+fn name_of(change: &MembershipChange) -> &'static str {
+    match change {
+        _ if *change == MembershipChange::EMPTY => "probe",
+        MembershipChange::AddLearner(_) => "add",
+        MembershipChange::Promote(_) => "promote",
+        MembershipChange::Remove(_) => "remove",
+        MembershipChange::EnterJoint { .. } => "enter",
+        MembershipChange::LeaveJoint => "leave",
+    }
 }
 
 impl World {
@@ -358,6 +371,7 @@ impl World {
         if !it.leaving.is_empty() && partition.leaving.is_empty() {
             self.counts.moves += 1;
         }
+        let new_voter = partition.recovered.filter(|_| partition.recovered != it.recovered).map(|(replica, _)| replica);
         it.wanted = wanted;
         it.leaving = partition.leaving.iter().map(ReplicaLocation::from).collect();
         it.may_remove = partition.may_remove;
@@ -365,6 +379,10 @@ impl World {
         it.version += 1;
         let version = it.version;
         self.note("wanted", &[group as u64, version], || format!("group {group}: {partition:?}"));
+        if let Some(replica) = new_voter {
+            self.assigned(group, &Assigned::Voters(vec![replica]));
+        }
+        self.reassigned(group);
         if let Some((replica, from)) = was_recovered {
             self.counts.recoveries += 1;
             self.groups[group].helpless_since = None;
@@ -372,6 +390,24 @@ impl World {
             let tp = self.groups[group].tp;
             self.recovering.push((Listener { tp, replica }, from));
         }
+    }
+
+    /// Tells the invariants that the replicas of a partition have changed.
+    fn reassigned(&mut self, group: usize) {
+        let it = &self.groups[group];
+        if self.feature_level < JOINT_CHANGES {
+            self.assigned(group, &Assigned::BeforeJointChanges);
+        } else if it.may_remove || it.leaving.is_empty() {
+            self.assigned(group, &Assigned::Target(Group::ids(&it.wanted)));
+        }
+    }
+
+    pub(crate) fn assigned(&mut self, group: usize, assigned: &Assigned) {
+        let tp = self.groups[group].tp;
+        self.check(|invariant| {
+            invariant.assigned(tp, assigned);
+            Ok(())
+        });
     }
 
     /// Replaces a broker's replica of the metadata partition with a new replica, if the broker has restarted with a new
@@ -397,6 +433,7 @@ impl World {
         });
         self.counts.replaced += 1;
         self.groups[group].replace(old, new);
+        self.reassigned(group);
         self.tell_all();
     }
 
@@ -487,14 +524,19 @@ impl World {
         let tp = self.groups[group].tp;
         let (step, wanted, is_news) = if self.plan.assigns(tp) {
             let known = &running.metadata;
-            let wanted = Group::ids(&known.wanted);
-            let step = next_step(status, &wanted, &Group::ids(&known.leaving), known.may_remove);
+            let (wanted, leaving) = (Group::ids(&known.wanted), &Group::ids(&known.leaving));
+            let (may_remove, may_be_joint) = (known.may_remove, self.feature_level >= JOINT_CHANGES);
+            let step = Target { wanted: &wanted, leaving, may_remove, down: &[], may_be_joint }.next_step(status);
             (step, wanted, known.version == self.groups[group].version)
         } else {
             let Some(view) = &running.view else { return };
             let Some(known) = view.partition(tp) else { return };
             let wanted = known.wanted.iter().map(|place| place.replica).collect();
-            (view.next_step(tp, status), wanted, self.groups[group].is(&known))
+            let mut status = status.clone();
+            for member in status.members.iter_mut().filter(|member| member.is_learner) {
+                member.in_sync &= !self.is_still_copied(group, member.replica);
+            }
+            (view.next_step(tp, &status), wanted, self.groups[group].is(&known))
         };
         let Some(handle) = it.handle(tp) else { return };
         let changed = |what| running.outbox.reply(move |result| Out::Changed { group, what, result });
@@ -506,6 +548,7 @@ impl World {
                 wanted.sort_unstable();
                 let observes = |replica| self.groups[group].observers.iter().any(|place| place.replica == replica);
                 let settled = voters == wanted
+                    && !status.membership.is_joint()
                     && status.membership.learners.iter().all(|learner| observes(*learner))
                     && status
                         .members
@@ -516,15 +559,11 @@ impl World {
                 }
                 return self.return_leadership(broker, group, status);
             }
-            PlanStep::Promote(replica) if self.is_still_copied(group, *replica) => return,
-            PlanStep::AddLearner(replica) => {
-                handle.change_membership(MembershipChange::AddLearner(*replica), changed("add"));
-            }
-            PlanStep::Promote(replica) => {
-                handle.change_membership(MembershipChange::Promote(*replica), changed("promote"));
-            }
-            PlanStep::Remove(replica) => {
-                handle.change_membership(MembershipChange::Remove(*replica), changed("remove"));
+            PlanStep::Change(change) => {
+                handle.change_membership(change.clone(), changed(name_of(change)));
+                if let MembershipChange::EnterJoint { promoted, .. } = change {
+                    self.on_joint_change(broker, tp, promoted);
+                }
             }
             PlanStep::TransferAway(to) => handle.transfer_leader(Some(*to), changed("transfer")),
             PlanStep::ReportMayRemove if self.plan.assigns(tp) => {
@@ -546,6 +585,23 @@ impl World {
         self.note("plan", &[broker as u64, group as u64], || format!("broker {broker}, group {group}: {step:?}"));
     }
 
+    /// Checks that all brokers can read the joint change that the leader on `broker` proposes, and tells the invariants
+    /// which of the replicas `promoted` that broker knows to be down.
+    fn on_joint_change(&mut self, broker: usize, tp: TopicPartition, promoted: &[ReplicaId]) {
+        if self.brokers.iter().any(|it| it.release < JOINT_CHANGES) {
+            self.fail(&format!("{tp}: a broker of an older release gets a joint change, which it cannot read"));
+        }
+        let Some(view) = self.brokers[broker].running.as_ref().and_then(|running| running.view.clone()) else { return };
+        let places = view.partition(tp).map(|partition| partition.wanted).unwrap_or_default();
+        let is_down = |place: &&ReplicaPlace| view.broker(place.broker).is_none_or(|broker| broker.fenced);
+        for place in places.iter().filter(is_down).filter(|place| promoted.contains(&place.replica)) {
+            self.check(|invariant| {
+                invariant.promoted_while_down(Listener { tp, replica: place.replica });
+                Ok(())
+            });
+        }
+    }
+
     /// Allows the leader of the metadata partition to remove the old replicas during a reassignment of that partition.
     /// Does nothing if `version` is not the current version of the replica assignment.
     pub(crate) fn on_may_remove(&mut self, version: u64) {
@@ -554,6 +610,7 @@ impl World {
         if it.version == version && !it.may_remove {
             it.may_remove = true;
             it.version += 1;
+            self.reassigned(group);
             self.tell_all();
         }
     }

@@ -20,7 +20,8 @@
 //! Reading order: [`Plan`] (settings of a run), [`World`] (the cluster and its queue of events), `faults` (what can go
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
 //! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index),
-//! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers).
+//! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers),
+//! `moves` (runs in which a zone fails during a move).
 
 #![forbid(unsafe_code)]
 
@@ -39,6 +40,7 @@ mod index;
 mod invariants;
 mod machine;
 mod mirror;
+mod moves;
 mod network;
 mod plan;
 mod queues;

@@ -266,6 +266,8 @@ pub struct Plan {
     pub autopilot: Option<AutopilotPlan>,
     /// Settings of the queue that reads the main topic; `None` if there is none.
     pub queue: Option<QueuePlan>,
+    /// Whether the run consists of one move, during which a zone fails.
+    pub has_move: bool,
     /// Whether every event is printed.
     pub prints: bool,
 }
@@ -310,6 +312,7 @@ impl Plan {
             index: None,
             autopilot: None,
             queue: None,
+            has_move: false,
             prints: false,
         }
     }
@@ -381,6 +384,7 @@ impl Plan {
             index: None,
             autopilot: None,
             queue: None,
+            has_move: false,
             prints: false,
         }
     }

@@ -29,7 +29,7 @@ use super::counts::Counts;
 use super::faults::{Behind, Strikes};
 use super::groups::{Group, Kind};
 use super::index::KeyLog;
-use super::invariants::{self, Cut, Glance, Invariant, Seen, Sight};
+use super::invariants::{self, Assigned, Cut, Glance, Invariant, Seen, Sight};
 use super::machine::{CommittedBody, CommittedEntry, Heard, Listener};
 use super::mirror::Mirroring;
 use super::network::{Network, Node};
@@ -216,7 +216,11 @@ impl World {
             });
             self.schedule(first, Event::Fault);
         }
-        self.run_for(Duration::from_secs(1) + self.plan.faulty_for);
+        if self.plan.has_move {
+            self.play_move();
+        } else {
+            self.run_for(Duration::from_secs(1) + self.plan.faulty_for);
+        }
         self.finish()
     }
 
@@ -328,7 +332,7 @@ impl World {
         self.broken.as_deref()
     }
 
-    fn check(&mut self, look: impl Fn(&mut dyn Invariant) -> Result<(), String>) {
+    pub(crate) fn check(&mut self, look: impl Fn(&mut dyn Invariant) -> Result<(), String>) {
         let mut broken = None;
         for (name, invariant) in &mut self.invariants {
             if let Err(what) = look(&mut **invariant) {
@@ -844,6 +848,7 @@ impl World {
                         self.counts.transfers += 1;
                     } else {
                         self.counts.membership_changes += 1;
+                        self.counts.joint_changes += u64::from(what == "enter");
                         self.members_changed(group, what);
                     }
                 }
@@ -915,7 +920,9 @@ impl World {
     /// Records that a partition's Raft membership matches its assignment in the metadata, and that all replicas are in
     /// sync.
     pub(crate) fn on_settled(&mut self, group: usize) {
-        self.settled_at[group] = self.groups[group].version;
+        if std::mem::replace(&mut self.settled_at[group], self.groups[group].version) != self.groups[group].version {
+            self.assigned(group, &Assigned::Voters(Group::ids(&self.groups[group].wanted)));
+        }
         let places: Vec<_> = self.groups[group].places().map(|place| place.replica).collect();
         let tp = self.groups[group].tp;
         self.damaged.retain(|who| who.tp != tp || places.contains(&who.replica));

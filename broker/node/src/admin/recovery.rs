@@ -208,6 +208,14 @@ fn lost_majority(node: &Node, reports: &Reports, tp: TopicPartition, validate_on
     let voteless = rows().filter(|row| matches!(row.role.as_str(), "learner" | "pulling") || is_quarantined(row));
     let mut known_lost = node.control.state.known_lost(tp);
     known_lost.extend(voteless.map(|row| ReplicaId::new(row.replica_id)));
+    // The metadata does not show that a group which only gains replicas still needs its old voters.
+    let can_vote = |id: &&u64| rows().any(|row| row.replica_id == **id) && !known_lost.contains(&ReplicaId::new(**id));
+    let lacks_old_majority = |row: &&ReplicaReport| {
+        let old = &row.outgoing_replica_ids;
+        !old.is_empty() && old.iter().filter(can_vote).count() <= old.len() / 2
+    };
+    let blocked: Vec<ReplicaId> = rows().filter(lacks_old_majority).map(|row| ReplicaId::new(row.replica_id)).collect();
+    known_lost.extend(blocked);
     let epoch = rows().filter_map(|row| LeaderEpoch::from_term(Term::new(row.term))).max();
     LostMajority { tp, survivor: None, known_lost, epoch: epoch.unwrap_or(LeaderEpoch::NONE), validate_only }
 }

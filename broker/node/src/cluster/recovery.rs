@@ -25,7 +25,7 @@ use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC
 use flowstone_coordination::partition_machine::PartitionMachine;
 use flowstone_protocol::peer::{HelloRequest, HelloResponse, ReplicaSurvey};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, pb};
-use flowstone_replication::{Health, Role};
+use flowstone_replication::{Health, Membership, Role};
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
@@ -98,7 +98,7 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
         if matches!(status.health, Health::Lost { .. } | Health::Quarantined { .. } | Health::Failed { .. }) {
             let voters;
             (survey, voters) = survey_damaged(&control.metadata(), &control.table, control.me).await?;
-            check_no_majority(control, None, &voters).await?;
+            check_no_majority(control, None, &voters, None).await?;
         } else if matches!(status.role, Role::Opening | Role::Pulling) {
             let text = format!(
                 "broker {} is still copying or opening the metadata; try again, or name another broker",
@@ -107,7 +107,12 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
             return Err(refused(text));
         } else {
             let own = Some(control.metadata_id()).filter(|_| status.is_voter);
-            check_no_majority(control, own, &control.table.with(voters_in)).await?;
+            // While voters are swapped, the table's old voters are not all that an election needs.
+            let members = group(&control.metadata()).await?.membership;
+            let is_swapped =
+                |table: &MetadataTable| table.partition(METADATA_PARTITION).is_some_and(PartitionEntry::may_remove);
+            let members = (members.is_joint() || control.table.with(is_swapped)).then_some(members);
+            check_no_majority(control, own, &control.table.with(voters_in), members.as_ref()).await?;
         }
         if !validate_only {
             let survives_as = ReplicaId::new(rand::random::<u64>().max(1));
@@ -176,11 +181,12 @@ fn check_no_controller(control: &ControllerClient) -> Result<(), Error> {
 
 /// Returns an error if another broker knows a controller, or if a majority of the metadata voters is running. A forced
 /// recovery would then split the cluster: it would have two controllers, and two leaders for every partition. `own` is the
-/// id of this broker's replica, if that can vote.
+/// id of this broker's replica, if that can vote. `members` are that replica's, if they may differ from `voters`.
 async fn check_no_majority(
     control: &ControllerClient,
     own: Option<ReplicaId>,
     voters: &[ReplicaLocation],
+    members: Option<&Membership>,
 ) -> Result<(), Error> {
     let known =
         control.book.all().into_iter().filter(|(broker, entry)| *broker != control.me && !entry.address.is_empty());
@@ -189,7 +195,7 @@ async fn check_no_majority(
         Some((broker, said))
     });
     let said: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-    match majority(control.me, own, voters, &said) {
+    match majority(control.me, own, voters, members, &said) {
         Some(reason) => Err(refused(reason)),
         None => Ok(()),
     }
@@ -204,6 +210,7 @@ fn majority(
     me: BrokerId,
     own: Option<ReplicaId>,
     voters: &[ReplicaLocation],
+    members: Option<&Membership>,
     said: &[(BrokerId, HelloResponse)],
 ) -> Option<String> {
     if let Some((broker, said)) = said.iter().find(|(_, said)| said.controller_id >= 0) {
@@ -219,7 +226,7 @@ fn majority(
     };
     let alive: Vec<String> =
         voters.iter().filter(|voter| answers(voter.replica)).map(|voter| voter.broker.to_string()).collect();
-    (2 * alive.len() > voters.len()).then(|| {
+    members.map_or(2 * alive.len() > voters.len(), |members| members.has_majority(answers)).then(|| {
         format!(
             "a majority of the metadata voters is running (brokers {}): they can elect a controller, and a recovery \
              would discard changes that they have acknowledged; check the network between them",
@@ -260,7 +267,7 @@ pub(crate) async fn adopt(control: &ControllerClient) -> Result<(), Error> {
 async fn commit_recovery_locked(control: &ControllerClient) -> Result<(), Error> {
     let Some(survivor) = unrecorded_survivor(control).filter(|_| control.leads()) else { return Ok(()) };
     let (own, view) = (control.metadata_id(), group(&control.metadata()).await?);
-    if view.membership.voters != [own] {
+    if !view.membership.is_only_voter(own) {
         return Ok(());
     }
     tracing::error!(from = %survivor, to = %own, "the metadata was recovered from this broker: changes may be lost");
@@ -297,7 +304,7 @@ mod tests {
             (BrokerId::new(broker), said)
         };
         let check = |own: Option<ReplicaId>, said: &[(BrokerId, HelloResponse)], refused: Option<&str>| {
-            let why = majority(me, own, &voters, said);
+            let why = majority(me, own, &voters, None, said);
             match (&why, refused) {
                 (None, None) => {}
                 (Some(why), Some(part)) if why.contains(part) => {}
@@ -312,5 +319,10 @@ mod tests {
         check(None, &[says(1, -1, 10), says(2, -1, 20)], Some("(brokers 1, 2)"));
         // The answer of a broker without a vote counts too, because this broker may be cut off from the controller.
         check(Some(own), &[says(4, 1, 0)], Some("broker 4 reports that broker 1 leads"));
+        let outgoing = voters.map(|voter| voter.replica).to_vec();
+        let joint = Membership { outgoing, ..Membership::alone(ReplicaId::new(40)) };
+        let refuses = |said: &[_]| majority(me, Some(own), &voters, Some(&joint), said).is_some();
+        assert!(!refuses(&[says(2, -1, 20)]), "the old voters cannot elect without the new one");
+        assert!(refuses(&[says(2, -1, 20), says(4, -1, 40)]));
     }
 }

@@ -1,5 +1,5 @@
 //! Changes the members of each Raft group that this broker leads until they match the replicas that the cluster
-//! metadata assigns. Changes one member at a time and reports the progress to the controller.
+//! metadata assigns. Reports the progress to the controller.
 //!
 //! [`GroupGoal::next`] decides each step from the group's status and the metadata alone. There is no other state, so a
 //! new leader continues where the earlier one stopped. This module carries out the steps.
@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::group_goal::GroupGoal;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
+use flowstone_coordination::metadata::unfit::UnfitBrokers;
 use flowstone_protocol::{BrokerId, Error, Offset, ReplicaId, TopicPartition};
 use flowstone_replication::membership_plan::PlanStep;
-use flowstone_replication::{GroupStatus, Health, MembershipChange, Reply};
+use flowstone_replication::{GroupStatus, Health, Reply};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
@@ -146,10 +147,11 @@ impl MembershipDriver {
             let goal = |tp: TopicPartition| Some((self.leader(tp)?, GroupGoal::of(table, tp, table.partition(tp)?)));
             tps.into_iter().filter(|tp| !self.stepping.contains_key(tp)).filter_map(goal).collect()
         });
+        let unfit = Arc::new(unfit::brokers(&self.control));
         for (replica, goal) in goals.into_iter().take(STEPPING_MAX.saturating_sub(self.stepping.len())) {
-            let (tp, exchange) = (replica.tp(), Arc::clone(&self.exchange));
+            let (tp, exchange, unfit) = (replica.tp(), Arc::clone(&self.exchange), Arc::clone(&unfit));
             let begun = self.steps.spawn(async move {
-                if let Err(error) = step(&replica, &goal, &exchange).await {
+                if let Err(error) = step(&replica, &goal, &unfit, &exchange).await {
                     // The replica no longer leads, or another change is in progress. The next check decides what to do.
                     tracing::debug!(%tp, %error, "membership change refused");
                 }
@@ -162,7 +164,8 @@ impl MembershipDriver {
     /// metadata. Also returns leaderships to preferred leaders. Skips groups that matched earlier and have been idle
     /// since.
     async fn survey(&mut self) {
-        let unfit = unfit::brokers(&self.control).brokers();
+        let reasons = unfit::brokers(&self.control);
+        let unfit = reasons.brokers();
         let basis = (self.control.table.with(MetadataTable::applied), unfit.clone());
         if self.settled_by != basis {
             self.settled.clear();
@@ -200,20 +203,21 @@ impl MembershipDriver {
             .collect()
             .await;
         let hung = self.control.hung_brokers();
-        let lacking =
-            views.iter().filter(|(_, goal, view)| goal.in_sync(view) < goal.replicas().len() || goal.involves(&hung));
+        let lacking = views.iter().filter(|(_, goal, view)| !goal.lacking(view, &hung).is_empty());
         let lacking = lacking.count();
         self.exchange.under_replicated.store(lacking, Ordering::Relaxed);
+        let moving = views.iter().filter(|(_, goal, view)| goal.is_changing() || goal.awaits_voter(view));
+        self.exchange.moving.store(moving.count(), Ordering::Relaxed);
         self.publish_lagging(&views);
         self.mismatched = views
             .iter()
-            .filter(|(_, goal, view)| goal.next(view) != PlanStep::Nothing || goal.awaits_voter(view))
+            .filter(|(_, goal, view)| goal.next(view, &reasons) != PlanStep::Nothing || goal.awaits_voter(view))
             .map(|(replica, _, _)| replica.tp())
             .collect();
         for (replica, goal, view) in &views {
             let as_wanted = goal.in_sync(view) == goal.replicas().len()
                 && !goal.involves(&hung)
-                && goal.next(view) == PlanStep::Nothing
+                && goal.next(view, &reasons) == PlanStep::Nothing
                 && goal.preferred_successor(view, &unfit).is_none();
             match quiesced.get(&replica.tp()).filter(|_| as_wanted) {
                 Some(since) => self.settled.insert(replica.tp(), *since),
@@ -226,14 +230,14 @@ impl MembershipDriver {
         }
     }
 
-    /// Publishes the replicas of the groups in `views` that are not in-sync voters. Those of a group that is missing
+    /// Publishes the replicas of the groups in `views` that are lacking or lag. Those of a group that is missing
     /// in `views` are published once more, because its next leader may not have checked it yet.
     fn publish_lagging(&mut self, views: &[(Replica, GroupGoal, GroupStatus)]) {
         let mut lagging = Vec::new();
         for (replica, goal, view) in views {
             let members = view.members.iter();
-            let absent = goal.replicas().iter().copied().filter(|&id| !view.membership.voters.contains(&id));
-            let behind = members.filter(|member| !member.in_sync).map(|member| member.replica);
+            let absent = goal.lacking(view, &[]).into_iter();
+            let behind = members.filter(|member| !member.in_sync && !member.is_learner).map(|member| member.replica);
             lagging.extend(absent.chain(behind).map(|id| (replica.tp(), id)));
         }
         let checked: HashSet<TopicPartition> = views.iter().map(|(replica, _, _)| replica.tp()).collect();
@@ -273,14 +277,17 @@ impl MembershipDriver {
 
 /// Makes up to [`STEPS_MAX`] membership changes to bring the Raft group of `replica` closer to `goal`, the members that
 /// the metadata assigns.
-async fn step(replica: &Replica, goal: &GroupGoal, exchange: &MembershipExchange) -> Result<(), Error> {
+async fn step(
+    replica: &Replica,
+    goal: &GroupGoal,
+    unfit: &UnfitBrokers,
+    exchange: &MembershipExchange,
+) -> Result<(), Error> {
     for _ in 0..STEPS_MAX {
         let view = group(replica).await?;
-        let change = match goal.next(&view) {
+        let change = match goal.next(&view, unfit) {
             PlanStep::Nothing => return Ok(()),
-            PlanStep::AddLearner(id) => MembershipChange::AddLearner(id),
-            PlanStep::Promote(id) => MembershipChange::Promote(id),
-            PlanStep::Remove(id) => MembershipChange::Remove(id),
+            PlanStep::Change(change) => change,
             PlanStep::TransferAway(to) => return transfer(replica, Some(to)).await,
             PlanStep::ReportMayRemove => {
                 exchange.tell(

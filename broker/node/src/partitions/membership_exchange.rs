@@ -11,8 +11,10 @@ use tokio::sync::Notify;
 /// sent to the controller by the heartbeat task.
 #[derive(Debug, Default)]
 pub struct MembershipExchange {
-    /// Number of partitions led by this broker in which an assigned replica is missing or not in sync.
+    /// Number of partitions led by this broker that lack an in-sync replica.
     pub(super) under_replicated: AtomicUsize,
+    /// Number of partitions led by this broker that are being moved.
+    pub(super) moving: AtomicUsize,
     /// Progress of each partition's replica move, waiting to be sent to the controller. The lock is never held across
     /// an `await`.
     progress: Mutex<HashMap<TopicPartition, Progress>>,
@@ -32,6 +34,10 @@ pub(crate) struct Progress {
 impl MembershipExchange {
     pub(crate) fn under_replicated(&self) -> usize {
         self.under_replicated.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn moving(&self) -> usize {
+        self.moving.load(Ordering::Relaxed)
     }
 
     /// Removes and returns the progress of replica moves, for the next heartbeat. If that heartbeat is lost, the

@@ -20,6 +20,8 @@ pub(crate) struct Members {
     /// such an entry only after it has applied the previous change, so the no-op proves that this change is committed.
     /// See [`Members::open`].
     is_change_known: bool,
+    /// Index of the last membership entry that was applied since the opening.
+    changed_at: RaftIndex,
 }
 
 /// Membership that includes changes which are committed but not yet applied.
@@ -33,7 +35,7 @@ struct Ahead {
 impl Members {
     /// Creates the state from the Raft membership stored in the last checkpoint, without any later changes.
     pub(crate) fn of_checkpoint(applied: Membership) -> Self {
-        Self { applied, ahead: None, is_change_known: false }
+        Self { applied, ahead: None, is_change_known: false, changed_at: RaftIndex::new(0) }
     }
 
     /// Restores the Raft group's membership at startup. Starts from `applied`, the membership in the checkpoint, and
@@ -55,20 +57,25 @@ impl Members {
                 && let Ok(change) = MembershipChange::decode(&payload)
                 && !is_injected(Bug::ForgetMembers)
             {
-                members.know(before, change);
+                members.know(before, &change);
             }
         }
         Ok(members)
     }
 
     /// Records a Raft membership change that is known to be committed, but that this replica has not applied yet.
-    fn know(&mut self, index: RaftIndex, change: MembershipChange) {
+    fn know(&mut self, index: RaftIndex, change: &MembershipChange) {
         self.ahead = Some(Box::new(Ahead { members: self.current().after(change), up_to: index }));
     }
 
     /// Returns the members that Raft uses now, including committed changes that are not applied yet.
     pub(crate) fn current(&self) -> &Membership {
         self.ahead.as_ref().map_or(&self.applied, |ahead| &ahead.members)
+    }
+
+    /// Returns the index of the change that has made the group joint, if it is committed but not applied.
+    pub(crate) fn joint_committed_at(&self) -> Option<RaftIndex> {
+        self.ahead.as_ref().filter(|ahead| ahead.members.is_joint()).map(|ahead| ahead.up_to)
     }
 
     /// Returns the members as of the last applied entry. Checkpoints store these.
@@ -82,12 +89,16 @@ impl Members {
         self.is_change_known
     }
 
+    pub(crate) fn changed_at(&self) -> RaftIndex {
+        self.changed_at
+    }
+
     /// Applies a committed membership change. Returns whether the caller must also pass the change to Raft, which is
     /// unnecessary if the membership restored at startup already included it.
-    pub(crate) fn apply(&mut self, index: RaftIndex, change: MembershipChange) -> bool {
+    pub(crate) fn apply(&mut self, index: RaftIndex, change: &MembershipChange) -> bool {
         let after = self.applied.after(change);
         self.is_change_known = after == self.applied;
-        self.applied = after;
+        (self.applied, self.changed_at) = (after, index);
         let is_new = self.ahead.as_ref().is_none_or(|ahead| index > ahead.up_to);
         if self.ahead.as_ref().is_some_and(|ahead| index >= ahead.up_to) {
             self.ahead = None;
@@ -107,20 +118,20 @@ mod tests {
         let [one, two] = [1, 2].map(ReplicaId::new);
         let index = RaftIndex::new;
         let mut members = Members::of_checkpoint(Membership::alone(one));
-        members.know(index(5), MembershipChange::AddLearner(two));
-        members.know(index(7), MembershipChange::Promote(two));
+        members.know(index(5), &MembershipChange::AddLearner(two));
+        members.know(index(7), &MembershipChange::Promote(two));
         assert_eq!(members.current().voters, [one, two]);
         assert_eq!(members.applied(), &Membership::alone(one));
 
-        assert!(!members.apply(index(5), MembershipChange::AddLearner(two)));
+        assert!(!members.apply(index(5), &MembershipChange::AddLearner(two)));
         assert_eq!(members.current().voters, [one, two], "Raft knows more than is applied");
-        assert!(!members.apply(index(7), MembershipChange::Promote(two)));
+        assert!(!members.apply(index(7), &MembershipChange::Promote(two)));
         assert_eq!(members.current(), members.applied());
 
-        assert!(members.apply(index(9), MembershipChange::Remove(one)));
+        assert!(members.apply(index(9), &MembershipChange::Remove(one)));
         assert_eq!(members.current(), &Membership::alone(two));
         assert!(!members.is_change_known());
-        assert!(members.apply(index(10), MembershipChange::Remove(one)));
+        assert!(members.apply(index(10), &MembershipChange::Remove(one)));
         assert!(members.is_change_known(), "the repetition changed nothing");
     }
 }

@@ -49,7 +49,7 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
-    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot` or `queues`); by default, some seeds have the first two.
+    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues` or `moves`); by default, some seeds have the first two.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
     with: Vec<Feature>,
     /// Number of seeds to run in parallel.
@@ -74,6 +74,8 @@ enum Feature {
     Autopilot,
     /// A queue with its workers. Such runs have no other feature.
     Queues,
+    /// One move, during which a zone fails. Such runs have no other feature or fault.
+    Moves,
 }
 
 impl Arguments {
@@ -82,6 +84,7 @@ impl Arguments {
         let mut plan = match (self.coordinators, self.archive) {
             _ if self.with.contains(&Feature::Autopilot) => Plan::with_autopilot(seed),
             _ if self.with.contains(&Feature::Queues) => Plan::with_queue(seed),
+            _ if self.with.contains(&Feature::Moves) => Plan::with_move(seed),
             _ if has_mirror || has_index => Plan::with_features(seed, has_mirror, has_index),
             (Some(_), _) => Plan::plain(seed),
             (None, Some(true)) => Plan::archived(seed),
@@ -142,6 +145,7 @@ fn bugs_named(names: &str) -> Vec<Bug> {
         &Bug::OF_KEYS,
         &Bug::OF_AUTOPILOT,
         &Bug::OF_QUEUES,
+        &Bug::OF_MOVES,
     ];
     all.concat().into_iter().filter(is_named).collect()
 }
@@ -155,6 +159,7 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
         Feature::Keys => Bug::OF_KEYS.to_vec(),
         Feature::Autopilot => Bug::OF_AUTOPILOT.to_vec(),
         Feature::Queues => Bug::OF_QUEUES.to_vec(),
+        Feature::Moves => Bug::OF_MOVES.to_vec(),
     };
     let all = match arguments.archive {
         _ if !arguments.with.is_empty() => arguments.with.iter().flat_map(of_feature).collect(),

@@ -1,4 +1,5 @@
-//! Invariant: when an entry is first committed, a majority of the voters has flushed it.
+//! Invariant: when an entry is first committed, a majority of the voters has flushed it. A joint group needs one
+//! of its old voters and one of its new ones.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,7 @@ pub(super) struct CommittedOnQuorum {
     /// The most recent sets of voters that each replica has applied, newest last. Earlier sets are needed because a
     /// leader with a slow disk applies a membership change late. Until then, that leader commits entries with a
     /// majority of the earlier voters.
-    voters: BTreeMap<Listener, Vec<Vec<ReplicaId>>>,
+    voters: BTreeMap<Listener, Vec<[Vec<ReplicaId>; 2]>>,
 }
 
 impl Invariant for CommittedOnQuorum {
@@ -53,8 +54,9 @@ impl Invariant for CommittedOnQuorum {
             flushed.epochs = log.epochs().to_vec();
         }
         let voters = self.voters.entry(who).or_default();
-        if voters.last() != Some(&replica.membership().voters) {
-            voters.push(replica.membership().voters.clone());
+        let members = replica.membership();
+        if voters.last().is_none_or(|[new, old]| *new != members.voters || *old != members.outgoing) {
+            voters.push([members.voters.clone(), members.outgoing.clone()]);
             let many = voters.len();
             voters.drain(..many.saturating_sub(VOTERS_KEPT));
         }
@@ -73,7 +75,7 @@ impl Invariant for CommittedOnQuorum {
             with.count() > voters.len() / 2
         };
         let voters = &self.voters[&who];
-        if voters.iter().any(|voters| has(voters)) {
+        if voters.iter().any(|[new, old]| has(new) && (old.is_empty() || has(old))) {
             return Ok(());
         }
         let all: Vec<_> = self.flushed.iter().filter(|(other, _)| other.tp == who.tp).collect();

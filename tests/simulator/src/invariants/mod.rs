@@ -7,6 +7,7 @@ mod dense_offsets;
 mod leader_completeness;
 mod local_or_archived;
 mod log_matching;
+mod move_keeps_majority;
 mod nothing_goes_back;
 mod one_leader_per_term;
 mod promoted_has_caught_up;
@@ -15,7 +16,7 @@ mod votes_are_kept;
 
 use std::fmt::Debug;
 
-use flowstone_protocol::{Offset, RaftIndex, Term, TopicPartition};
+use flowstone_protocol::{Offset, RaftIndex, ReplicaId, Term, TopicPartition};
 use flowstone_replication::{PeerMessage, Replica, ReplicaStatus, Role};
 use flowstone_storage::EpochStart;
 
@@ -32,6 +33,17 @@ pub(crate) struct Cut {
     pub(crate) index: u64,
     /// Offset after the last entry that survived a forced recovery, which restores a partition from a single replica.
     pub(crate) offset: Offset,
+}
+
+/// What the metadata has decided about the voters of a partition.
+#[derive(Debug)]
+pub(crate) enum Assigned {
+    /// These are its voters: it was created or recovered, or has come to rest.
+    Voters(Vec<ReplicaId>),
+    /// These become its voters, and that cannot be cancelled.
+    Target(Vec<ReplicaId>),
+    /// Its replicas change in a cluster that has no joint changes yet.
+    BeforeJointChanges,
 }
 
 /// A replica and its current status, as passed to the invariant checks.
@@ -129,6 +141,12 @@ pub(crate) trait Invariant: Debug {
     /// should forget the log entries after the position `_cut`, because they were lost.
     fn recovered(&mut self, _tp: TopicPartition, _cut: Cut) {}
 
+    /// Tells the invariant which voters a partition has, or will have.
+    fn assigned(&mut self, _tp: TopicPartition, _assigned: &Assigned) {}
+
+    /// Tells the invariant that a leader promotes a replica whose broker it knows to be down.
+    fn promoted_while_down(&mut self, _who: Listener) {}
+
     /// Checks a replica at the end of a run, when all faults have ended and no message is in transit.
     fn at_rest(&mut self, _sight: &Sight<'_>) -> Held {
         Ok(())
@@ -154,6 +172,7 @@ pub(crate) fn all() -> Vec<(&'static str, Box<dyn Invariant>)> {
         ("nothing goes back", Box::<nothing_goes_back::NothingGoesBack>::default()),
         ("votes are kept", Box::<votes_are_kept::VotesAreKept>::default()),
         ("promoted has caught up", Box::<promoted_has_caught_up::PromotedHasCaughtUp>::default()),
+        ("a move keeps its majority", Box::<move_keeps_majority::MoveKeepsMajority>::default()),
         ("replay equals", Box::<replay_equals::ReplayEquals>::default()),
         ("dense offsets", Box::<dense_offsets::DenseOffsets>::default()),
         ("acknowledged is committed", Box::<acknowledged_is_committed::AcknowledgedIsCommitted>::default()),

@@ -1,7 +1,8 @@
 //! Invariant: a replica that is promoted to voter has almost all entries of the leader that promoted it. If an empty
-//! replica were promoted, the partition would survive fewer failures than its number of voters suggests.
+//! replica were promoted, the partition would survive fewer failures than its number of voters suggests. A replica on a
+//! broker that is down is the exception: it is promoted together with others, and everybody knows that it is missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_protocol::{RaftIndex, ReplicaId, TopicPartition};
 
@@ -19,9 +20,14 @@ pub(super) struct PromotedHasCaughtUp {
     /// Index of the last entry that each replica had when it was last checked.
     last: BTreeMap<Listener, RaftIndex>,
     voters: BTreeMap<TopicPartition, (u64, Vec<ReplicaId>)>,
+    down: BTreeSet<Listener>,
 }
 
 impl Invariant for PromotedHasCaughtUp {
+    fn promoted_while_down(&mut self, who: Listener) {
+        self.down.insert(who);
+    }
+
     fn replica(&mut self, sight: &Sight<'_>) -> Held {
         let Sight { who, replica, .. } = *sight;
         self.last.insert(who, replica.log().last_index());
@@ -36,7 +42,7 @@ impl Invariant for PromotedHasCaughtUp {
         }
         let new: Vec<ReplicaId> = voters.iter().copied().filter(|voter| !known.contains(voter)).collect();
         (*known_at, *known) = (applied, voters.clone());
-        for promoted in new {
+        for promoted in new.into_iter().filter(|&replica| !self.down.contains(&Listener { tp: who.tp, replica })) {
             let last = self.last.get(&Listener { tp: who.tp, replica: promoted }).copied();
             // A replica that has never been checked is empty or is being copied.
             let lacks_max = if last.is_some() { IN_SYNC_MAX + UNDER_WAY_MAX } else { UNDER_WAY_MAX };

@@ -6,6 +6,7 @@
 //! - `features`: the same for mirrors and the key index.
 //! - `autopilot`: seeds with the autopilot, and its injected bugs.
 //! - `queues`: the same with a queue.
+//! - `moves`: the same with a zone that fails during a move.
 //! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
 //!   the other tests are not affected.
 
@@ -21,6 +22,7 @@ mod injected_bugs;
 mod journal_model;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod known_seeds;
+mod moves;
 mod panics;
 mod queues;
 mod scenarios;
