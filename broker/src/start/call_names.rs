@@ -9,7 +9,8 @@ const PINNED: &str = "
     AbortOfProducer AddLostSchemas AddTopicPartitions AdoptCluster AlterAcls AlterClusterConfig AlterPrincipals
     AlterQuotas AlterTopic AppendAudit AppendDeadLetters ApplyRules AutopilotLeadersChosen AutopilotReport
     BackupStep BeginMove CancelMove ChangeMirrorSource ClusterHealth CopyAccess CopyOffsets CopyPaces
-    CreateAssignedTopic CreateBackup CreateMirrorTopic CreateTopic DecommissionBroker DeleteTopic DeleteTopicById DescribeArchive
+    CreateAssignedTopic CreateBackup CreateMirrorTopic CreateTopic DecommissionBroker DeleteTopic DeleteTopicById
+    DescribeArchive
     DescribeAutopilot DescribeBrokerArchive DrainBroker EnableArchive EndMirror EnsureInternalTopic FetchTokenKeys
     FinishUpgrade FreezeTopics HandOnHeartbeat HasSchemas KeyIndex KeyStrays ListBackups ListDenials ListMirrors
     ListOffsets ListOffsetsOnceNew LocalRecords MaintainBroker MetadataEnd MovePartition PauseAutopilot ProbeArchive

@@ -237,7 +237,7 @@ impl Cause {
             }
             Self::Leaving(broker) => waiting(
                 format!("replaced replicas of broker {broker} still count as voters"),
-                "they are removed within seconds",
+                "they are removed once the new replicas have caught up, which `flowstone partition list --moving` shows",
             ),
         }
     }
