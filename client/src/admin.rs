@@ -188,7 +188,7 @@ pub struct PartitionDescription {
     /// Whether the cluster's health counts the partition as under-replicated. A new replica that a move is still
     /// copying is not in `in_sync`, but does not make it so. False while the partition has an `error`.
     pub under_replicated: bool,
-    /// Whether a person has placed the partition, so that the autopilot moves it only off a dead broker.
+    /// Whether a person has placed the partition, so that the autopilot moves it only off a dead broker or disk.
     pub pinned: bool,
     /// First readable offset of the partition.
     pub log_start: i64,

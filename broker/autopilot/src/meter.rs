@@ -37,7 +37,7 @@ struct Metered {
     bytes: u64,
     /// The counters at the start of the current interval, and that time.
     since: (Work, Instant),
-    /// Loads of the leader and of a follower; `None` until this broker has led for an interval.
+    /// Loads of the leader and of a follower; `None` until this broker has led for an interval, or an estimate is made.
     loads: Option<(u32, u32)>,
     /// Whether a report has had these figures.
     is_reported: bool,
@@ -64,6 +64,19 @@ impl Meter {
             // In another term, another broker may have led and reported in between.
             metered.is_reported &= before == (term, bytes, metered.loads);
             self.0.insert(tp, metered);
+        }
+    }
+
+    /// Gives each partition without a load that of the time so far, if that is at least `span_min`, so that its size is
+    /// reported. Its interval goes on. Call this right after [`Self::read`], with the same readings and time.
+    pub(crate) fn estimate(&mut self, readings: &[Reading], span_min: Duration, now: Instant) {
+        for reading in readings {
+            let Some(metered) = self.0.get_mut(&reading.tp).filter(|it| it.loads.is_none()) else { continue };
+            let elapsed = now.saturating_duration_since(metered.since.1);
+            if elapsed >= span_min {
+                metered.loads = Some(loads(reading.work.since(metered.since.0), reading.followers, elapsed));
+                metered.is_reported = false;
+            }
         }
     }
 
@@ -108,6 +121,20 @@ mod tests {
         let written = Work { bytes_in: 2_500_000_000, ..Work::default() };
         assert_eq!(loads(written, 0, 2 * SECOND), (1_000_000, 1_000_000));
         assert_eq!(loads(Work { bytes_out: 3_000_000_000, ..Work::default() }, 2, SECOND), (990_000, 0));
+    }
+
+    #[test]
+    fn estimate_reports_a_new_leader_early_and_leaves_its_interval_alone() {
+        let (start, mut meter) = (Instant::now(), Meter::default());
+        let tp = TopicPartition::new(TopicId::new(7), PartitionId::new(0));
+        // Seconds, batches so far; the load in a report of changes.
+        for (seconds, batches_in, expected) in [(0, 0, None), (3, 3, Some(37)), (6, 50, None), (30, 60, Some(74))] {
+            let (work, now) = (Work { batches_in, ..Work::default() }, start + seconds * SECOND);
+            let readings = [Reading { tp, term: Term::new(1), bytes: 10, followers: 0, work }];
+            meter.read(readings.into_iter(), 30 * SECOND, now);
+            meter.estimate(&readings, 2 * SECOND, now);
+            assert_eq!(meter.take_rows(false).pop().map(|row| row.leader_load), expected, "at {seconds} s");
+        }
     }
 
     #[test]

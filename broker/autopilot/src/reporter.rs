@@ -2,7 +2,7 @@
 //!
 //! A report is sent once in each report interval, and has the partitions that have changed. A new controller gets all
 //! of them at once, and so does one that has refused a report or has not answered. The progress of copies
-//! is reported every second.
+//! is reported every second. Healing needs sizes, so reports are seconds apart while a lost broker has replicas.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use flowstone_autopilot::{Report, report_interval};
 use flowstone_broker_node::admin::moves::copies;
 use flowstone_broker_node::cluster::feature_calls::call_controller;
+use flowstone_broker_node::cluster::unfit;
 use flowstone_broker_node::node::Node;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{ErrorCode, TopicPartition};
@@ -27,6 +28,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// Longest pause after a report that has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// Longest pause between two reports while a lost broker has replicas.
+const HEALING_PAUSE: Duration = Duration::from_secs(3);
+/// Shortest time over which a partition's first load is measured then.
+const HEALING_SPAN: Duration = Duration::from_secs(2);
 
 /// What the controller has of this broker's figures.
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +86,9 @@ async fn report_loads(node: &Arc<Node>) {
         if measured.is_some_and(|(_, known)| known != controller) {
             heard = Heard::Nothing { pause_max: Duration::ZERO };
         }
+        let is_healing = has_lost_replicas(node);
         let (is_complete, pause) = match heard {
+            Heard::Everything if is_healing => (false, interval.min(HEALING_PAUSE)),
             Heard::Everything => (false, interval),
             Heard::Nothing { pause_max } => (true, interval.min(pause_max)),
         };
@@ -90,7 +97,7 @@ async fn report_loads(node: &Arc<Node>) {
             measured = Some((Instant::now(), controller));
             let own = Arc::clone(node);
             let measuring = tokio::task::spawn_blocking(move || {
-                read(&own, &mut meter, interval / 2);
+                read(&own, &mut meter, interval / 2, is_healing);
                 (meter.take_rows(is_complete), meter)
             });
             // An error means that the runtime is shutting down.
@@ -104,15 +111,28 @@ async fn report_loads(node: &Arc<Node>) {
     }
 }
 
+/// Returns whether a broker that is dead, or whose disk fails or hangs, has replicas.
+fn has_lost_replicas(node: &Node) -> bool {
+    let unfit = unfit::brokers(&node.control);
+    node.table.with(|table| {
+        table.brokers().any(|it| (it.fenced || unfit.cannot_store(it.id)) && table.load(it.id).replicas > 0)
+    })
+}
+
 /// Passes every partition that this broker leads to `meter`.
-fn read(node: &Node, meter: &mut Meter, span_min: Duration) {
+fn read(node: &Node, meter: &mut Meter, span_min: Duration, is_healing: bool) {
     let table = node.table.with(MetadataTable::clone);
     let readings = node.replicas.open().into_iter().filter_map(|partition| {
         let (tp, status) = (partition.tp, Some(partition.replica.status()).filter(|status| status.is_ready())?);
         let followers = table.partition(tp)?.replicas().len().saturating_sub(1);
         Some(Reading { tp, term: status.term, bytes: status.size_bytes, followers, work: partition.work() })
     });
-    meter.read(readings, span_min, Instant::now());
+    let readings: Vec<Reading> = readings.collect();
+    let now = Instant::now();
+    meter.read(readings.iter().copied(), span_min, now);
+    if is_healing {
+        meter.estimate(&readings, HEALING_SPAN, now);
+    }
 }
 
 async fn send(node: &Node, report: &Report) -> Heard {

@@ -104,7 +104,7 @@ impl DiskWatch {
     pub fn run(self, data_dir: &Path, journal: Arc<Journal>, readiness: Readiness) -> BoxFuture<'static, ()> {
         let path = data_dir.join(LOCK_NAME);
         Box::pin(async move {
-            let mut files = [None, None];
+            let (mut files, mut counted) = ([None, None], Instant::now());
             loop {
                 let (began, mut steps) = (Instant::now(), 0);
                 let (this, path, journal_dir) = (self.clone(), path.clone(), journal.own_dir());
@@ -121,8 +121,13 @@ impl DiskWatch {
                 // An error means that the runtime shuts down.
                 let Ok((opened, written)) = ended else { return };
                 files = opened;
-                let due = self.0.good_probes_due.load(Ordering::Relaxed).saturating_sub(1);
-                self.0.good_probes_due.store(if written.is_ok() { due } else { GOOD_PROBES_MIN }, Ordering::Relaxed);
+                // Probes that callers ask for in between do not end a failure sooner.
+                if written.is_err() || began >= counted + PAUSE {
+                    let due = self.0.good_probes_due.load(Ordering::Relaxed).saturating_sub(1);
+                    let due = if written.is_ok() { due } else { GOOD_PROBES_MIN };
+                    self.0.good_probes_due.store(due, Ordering::Relaxed);
+                    counted = began;
+                }
                 if let Err(error) = &written
                     && self.state() != DiskProbe::Fails
                 {

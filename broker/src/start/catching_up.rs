@@ -15,7 +15,6 @@ use flowstone_broker_node::node::Node;
 use flowstone_broker_node::partitions::open::{LocalReplica, OpenPartition};
 use flowstone_broker_node::readiness::Readiness;
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
-use flowstone_coordination::metadata::lacking::lacking;
 use flowstone_protocol::{BrokerId, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
 
@@ -79,7 +78,7 @@ async fn still_behind(node: &Node, partitions: &[TopicPartition]) -> Vec<TopicPa
         node.table.with(|table| {
             let Some(entry) = table.partition(tp).filter(|entry| is_placed_on(entry, node.id)) else { return false };
             if let Some((_, report)) = leaders.get(&tp) {
-                let lacking = lacking(entry, |place| rows.is_in_sync(tp, place, report));
+                let lacking = rows.lacking((tp, entry), report);
                 // An old replica in a directory that this broker no longer has cannot catch up.
                 let directory = table.broker(node.id).map(|broker| broker.directory);
                 let may_catch_up =

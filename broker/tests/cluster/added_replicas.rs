@@ -101,3 +101,25 @@ async fn dead_broker_is_one_cause_however_many_partitions_it_holds() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_whose_folder_is_gone_is_not_in_sync() {
+    let mut world = World::of(3).await;
+    let topic = world.any().create("orders", 1, 3).await.expect("created");
+    world.produce(&topic, 0, "record").await;
+    world.healthy().await;
+    let leader = world.leader(1, "orders", 0).await;
+    let id = uuid::Uuid::from_slice(&topic.id).expect("16 bytes").to_string();
+    let dir = world.places[&leader].dir.clone();
+    // Unlike a deletion, this takes one step, in which the replica cannot add a file.
+    std::fs::rename(dir.join("topics").join(id).join("0"), dir.join("taken")).expect("renamed");
+    until("the failed replica", async || {
+        let health = world.any().health().await.map_err(|error| error.to_string())?;
+        let is_listed = health.partitions.iter().any(|it| {
+            it.topic == "orders" && it.detail.contains("restart this broker") && !it.in_sync.contains(&leader)
+        });
+        if is_listed { Ok(()) } else { Err(format!("{health:?}")) }
+    })
+    .await;
+    world.kill(leader).await;
+}

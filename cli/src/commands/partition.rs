@@ -13,7 +13,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, List, Row};
 use crate::values::topics;
 use clap::{Args, Subcommand};
-use flowstone_client::{Admin, Client};
+use flowstone_client::{Admin, Client, PlannedMove};
 use serde::Serialize;
 
 /// Manage partitions: which brokers hold them, and which one leads
@@ -33,7 +33,7 @@ Examples:
     List(ListArgs),
     /// Move a partition to other brokers, or give it more or fewer replicas; this pins it there
     #[command(after_help = "\
-The autopilot moves a pinned partition only off a dead broker.
+The autopilot moves a pinned partition only off a dead broker or a faulty disk.
 
 Examples:
   flowstone partition move orders 0 --to 4,2,3              # broker 4 is the preferred leader
@@ -266,10 +266,12 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
     };
     if args.dry_run {
         let planned = vec![admin.plan_move(topic, partition, &args.to).await?];
+        planned.iter().for_each(warn_of_few_replicas);
         output::full_disks::warn(admin, &planned).await;
         return moves::show_plan(planned, format);
     }
     let planned = admin.move_partition(topic, partition, &args.to).await.map_err(moves::not_confirmed)?;
+    warn_of_few_replicas(&planned);
     output::full_disks::warn(admin, std::slice::from_ref(&planned)).await;
     if args.no_wait {
         say(format_args!("{topic}/{partition} is moving; `flowstone partition list --moving` shows the progress"));
@@ -279,4 +281,34 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
     }
     pins::tell(admin, topic, partition).await;
     output::print_done(format, &List(vec![planned]))
+}
+
+fn warn_of_few_replicas(planned: &PlannedMove) {
+    let PlannedMove { topic, partition, from, to, .. } = planned;
+    if endangers_cluster(topic, from.len(), to.len()) {
+        say(format_args!(
+            "warning: the cluster depends on {topic}/{partition}, and this move leaves it {} of {} replicas: with \
+             fewer than 3, it stops when one of its brokers fails",
+            to.len(),
+            from.len()
+        ));
+    }
+}
+
+/// Returns whether a move lowers the replicas of an internal topic so far that none of them may fail.
+fn endangers_cluster(topic: &str, before: usize, after: usize) -> bool {
+    topic.starts_with("__") && after < before.min(3)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::endangers_cluster;
+
+    #[test]
+    fn only_an_internal_topic_that_falls_below_three_replicas_is_warned_of() {
+        for (before, after, expected) in [(3, 1, true), (3, 2, true), (2, 1, true), (5, 3, false), (1, 1, false)] {
+            assert_eq!(endangers_cluster("__cluster_metadata", before, after), expected, "{before} to {after}");
+        }
+        assert!(!endangers_cluster("orders", 3, 1));
+    }
 }

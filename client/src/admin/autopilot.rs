@@ -64,7 +64,7 @@ pub struct Autopilot {
     pub brakes: Vec<String>,
     /// The last 200 actions, the latest first. Below feature level 5, only those of this controller.
     pub actions: Vec<AutopilotAction>,
-    /// Number of partitions that the autopilot moves only off a dead broker.
+    /// Number of partitions that the autopilot moves only off a dead broker or a faulty disk.
     pub pinned_partitions: u32,
 }
 

@@ -229,6 +229,8 @@ fn cluster(admin: Admin) {
         admin.cancel_move(&name, 0).await?;
         admin.list_moves().await?;
         admin.cancel_moves(flowstone_client::WhichMoves::All).await?;
+        admin.plan_cancel_moves(flowstone_client::WhichMoves::All).await?;
+        admin.notes_after_cancel(&[1]).await;
         admin.describe_autopilot().await?;
         admin.pause_autopilot().await?;
         admin.resume_autopilot().await?;

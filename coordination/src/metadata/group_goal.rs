@@ -73,8 +73,18 @@ impl GroupGoal {
         let is_in_sync = |id: ReplicaId| {
             id == view.replica || view.members.iter().any(|it| it.replica == id && it.in_sync && !it.is_learner)
         };
-        let lacking = lacking(&self.entry, |place| is_in_sync(place.replica) && !hung.contains(&place.broker));
+        let works = |id: ReplicaId| self.broker_of(id).is_some_and(|broker| !hung.contains(&broker));
+        let lacking = lacking(
+            &self.entry,
+            |place| is_in_sync(place.replica) && !hung.contains(&place.broker),
+            |place| !view.membership.votes(place.replica) && works(place.replica),
+        );
         lacking.into_iter().map(|place| place.replica).collect()
+    }
+
+    /// Returns the replicas that have no vote yet, although the metadata shows the partition at rest.
+    pub fn added(&self, view: &GroupStatus) -> impl Iterator<Item = ReplicaId> {
+        self.wanted.iter().copied().filter(|replica| !self.is_changing && !view.membership.votes(*replica))
     }
 
     /// Returns whether the partition is being reassigned.

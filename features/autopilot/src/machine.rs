@@ -22,6 +22,8 @@ use crate::watch::Watch;
 
 /// Shortest time between two plans, unless the report interval is shorter. A plan reads every partition.
 const REPLAN_AFTER: Duration = Duration::from_secs(1);
+/// Longest time between two plans while a lost broker has replicas. Healing may wait for a size, a leader or a disk.
+const REPLAN_HEALING_AFTER: Duration = Duration::from_secs(5);
 
 /// The autopilot of one controller. Create it when the broker becomes the controller, and drop it when that ends.
 #[derive(Clone, Debug)]
@@ -127,16 +129,19 @@ impl Autopilot {
     }
 
     fn is_plan_due(&mut self, table: &MetadataTable, times: &Times, now: Instant) -> bool {
+        let until_overdue = self.watch.until_overdue(table, now);
+        let is_healing = until_overdue.keys().any(|broker| table.load(*broker).replicas > 0);
+        let pause_max = if is_healing { times.report.min(REPLAN_HEALING_AFTER) } else { times.report };
         let circumstances = Circumstances {
             settings: table.autopilot_settings(),
             is_paused: table.autopilot().is_paused,
             maintained: table.autopilot().maintained.len(),
             brokers_changed_at: table.brokers_changed_at(),
-            overdue: self.watch.until_overdue(table, now).values().filter(|left| left.is_zero()).count(),
+            overdue: until_overdue.values().filter(|left| left.is_zero()).count(),
         };
         let is_due = self.planned.as_ref().is_none_or(|(at, before)| {
             let (elapsed, has_news) = (now.saturating_duration_since(*at), self.has_news || *before != circumstances);
-            elapsed >= times.report || (has_news && elapsed >= REPLAN_AFTER)
+            elapsed >= pause_max || (has_news && elapsed >= REPLAN_AFTER)
         });
         if is_due {
             (self.planned, self.has_news) = (Some((now, circumstances)), false);

@@ -31,19 +31,17 @@ pub(super) fn next_step(view: &GroupStatus, target: &Target<'_>) -> PlanStep {
     }
     let change = MembershipChange::EnterJoint { promoted, removed };
     let joint = view.membership.after(&change);
-    let has_majority_with = |counts: &dyn Fn(ReplicaId) -> bool| {
-        joint.has_majority(|replica| if voters.contains(&replica) { lives(view, replica) } else { counts(replica) })
-    };
-    if !has_majority_with(&|replica| is_in_sync(view, replica)) {
+    let works = |replica| if voters.contains(&replica) { lives(view, replica) } else { is_in_sync(view, replica) };
+    if !joint.has_majority(works) {
         return PlanStep::Nothing;
     }
-    // A replica still counts as in sync for a second after its death, and a joint group cannot go back. So the new
-    // replicas that a majority needs must first acknowledge an empty change.
+    // A replica still counts as alive for a second after its death, and a joint group cannot go back. So both
+    // majorities must first acknowledge an empty change.
     let has_answered = |replica| {
-        let member = view.members.iter().find(|member| member.replica == replica);
-        view.change_is_known && member.is_some_and(|member| member.in_sync && member.matched >= view.changed_at)
+        let has_it = view.members.iter().any(|member| member.replica == replica && member.matched >= view.changed_at);
+        view.change_is_known && has_it && works(replica)
     };
-    if has_majority_with(&has_answered) || is_injected(Bug::SwapWithoutProbe) {
+    if joint.has_majority(has_answered) || is_injected(Bug::SwapWithoutProbe) {
         PlanStep::Change(change)
     } else if view.change_is_known {
         PlanStep::Nothing
@@ -72,8 +70,9 @@ mod tests {
     #[test]
     fn voter_is_swapped_only_after_the_controller_permits_it() {
         let steps = group(&[1, 2, 3], &[]).drive(&[1, 2, 4], &[3], false);
-        let (added, confirmed, removed) = (Change(AddLearner(id(4))), Change(Remove(id(3))), ids(&[3]));
-        assert_eq!(steps, [added, ReportMayRemove, enter(&[4], &[3]), Change(LeaveJoint), confirmed, Done { removed }]);
+        assert_eq!(steps[..3], [Change(AddLearner(id(4))), ReportMayRemove, Change(MembershipChange::EMPTY)]);
+        let (confirmed, removed) = (Change(Remove(id(3))), ids(&[3]));
+        assert_eq!(steps[3..], [enter(&[4], &[3]), Change(LeaveJoint), confirmed, Done { removed }]);
     }
 
     #[test]

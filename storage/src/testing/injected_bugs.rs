@@ -272,7 +272,7 @@ pub enum Bug {
     SwapBeforeMayRemove,
     /// Injected bug: the checkpoint of a joint group lacks its old voters.
     ForgetOutgoingVoters,
-    /// Injected bug: a move swaps the voters without a new sign of life from the new ones that a majority needs.
+    /// Injected bug: a move swaps the voters without a new sign of life from a majority of the new ones.
     SwapWithoutProbe,
 }
 

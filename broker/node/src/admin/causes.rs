@@ -29,6 +29,8 @@ pub(super) enum Cause {
     Replaced(BrokerId),
     /// A write to the broker's disk has not ended for ten seconds.
     DiskHangs(BrokerId),
+    /// The same, on a broker that holds no replicas.
+    UnusedDiskHangs(BrokerId),
     /// A write to the broker's disk has failed.
     DiskFails(BrokerId),
     /// The broker's disk accepts no more writes.
@@ -86,6 +88,7 @@ impl Cause {
             | Self::Cut(_, broker)
             | Self::Outdated(broker)
             | Self::DiskHangs(broker)
+            | Self::UnusedDiskHangs(broker)
             | Self::DiskFails(broker)
             | Self::DiskStalls(broker)
             | Self::DiskFull(broker)
@@ -174,6 +177,12 @@ impl Cause {
                 format!("the disk of broker {broker} hangs"),
                 "check that its volume is attached and not frozen; the broker catches up by itself once the disk \
                  answers; stop no other broker until then"
+                    .to_owned(),
+            ),
+            Self::UnusedDiskHangs(broker) => (
+                format!("the disk of broker {broker} hangs"),
+                "it holds no replicas, so it can be stopped and repaired: check that its volume is attached and not \
+                 frozen"
                     .to_owned(),
             ),
             Self::DiskFails(broker) => (

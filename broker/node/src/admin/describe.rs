@@ -7,7 +7,6 @@ use std::sync::Arc;
 use flowstone_coordination::config::topic::{listed_keys, partitioner_for_clients};
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{being_restored, unknown_topic};
-use flowstone_coordination::metadata::lacking::lacking;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::peer::ReplicaReport;
 use flowstone_protocol::{
@@ -113,7 +112,7 @@ fn without_configs(
             description.archived_bytes = report.archived_bytes;
             description.unreadable_offset = report.unreadable_offset;
             description.error = report.error.clone().or_else(|| {
-                (!confirmed(report) && !has_both_majorities(entry, report)).then(|| {
+                (!confirmed(report)).then(|| {
                     stale(format!(
                         "broker {leader} leads the partition, but no majority of its replicas responds: another broker \
                          may be the leader by now; the figures are from broker {leader}"
@@ -260,18 +259,8 @@ fn is_under_replicated(
     let votes = |place: &ReplicaLocation| {
         leader.members.iter().any(|member| member.replica_id == place.replica.get() && !member.is_learner)
     };
-    !lacking(entry, is_in_sync).is_empty() || entry.leaving().iter().any(|place| votes(place) && !is_in_sync(place))
-}
-
-/// Returns whether the leader is in contact with a majority of the old voters and one of the new ones. A joint group
-/// works with these, although they may be only half of all its voters.
-fn has_both_majorities(entry: &PartitionEntry, leader: &ReplicaReport) -> bool {
-    let is_active = |place: &&ReplicaLocation| {
-        let member = leader.members.iter().find(|member| member.replica_id == place.replica.get());
-        member.is_some_and(|it| !it.is_learner && (it.is_active || it.replica_id == leader.replica_id))
-    };
-    let has_majority = |voters: &[ReplicaLocation]| voters.iter().filter(is_active).count() > voters.len() / 2;
-    entry.may_remove() && has_majority(&entry.voters()) && has_majority(entry.replicas())
+    !rows.lacking((tp, entry), leader).is_empty()
+        || entry.leaving().iter().any(|place| votes(place) && !is_in_sync(place))
 }
 
 /// Returns whether a partition's leader is in contact with a majority of the voters, according to the leader's own

@@ -159,7 +159,9 @@ impl Runs<calls::ClusterHealth> for Node {
                     if let Some(cause) =
                         Cause::of_disk(broker.id, disk).filter(|_| !broker.fenced && disk != DiskProbe::Stalls)
                     {
-                        causes.holds(cause);
+                        let is_unused = disk == DiskProbe::Hangs
+                            && table.entries().all(|(_, _, entry)| entry.places().all(|it| it.broker != broker.id));
+                        causes.holds(if is_unused { Cause::UnusedDiskHangs(broker.id) } else { cause });
                     }
                     if is_silent {
                         causes.holds(Cause::Unanswering(broker.id));

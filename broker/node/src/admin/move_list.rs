@@ -18,6 +18,8 @@ use crate::node::Node;
 
 /// Maximum time for which the list waits for the newest metadata.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+/// Bytes per second below which a copy only waits for its turn, so that its rate says nothing about the time left.
+const RATE_MIN: u64 = 100;
 
 #[inline(never)]
 pub fn list_moves<'a>(
@@ -114,6 +116,13 @@ impl Seen<'_> {
             Some(_) => self.hindrance((tp, entry), adding, !copies.is_empty()),
         };
         let stalled = hindrance.is_some() || copies.iter().any(|(_, pace)| pace.is_some_and(|pace| pace.is_stalled));
+        let unheard = learners.iter().find(|place| leader.is_some_and(|it| is_unheard(self.rows.of(tp, place), it)));
+        let hindrance = hindrance.or_else(|| {
+            let broker = unheard?.broker;
+            Some(format!(
+                "the leader does not hear from broker {broker}: if that lasts, see `flowstone cluster health`"
+            ))
+        });
         let (bytes_per_second, left_ms) = forecast(&copies);
         let (phase, state) = phase(entry, !copies.is_empty(), !learners.is_empty());
         let (rule, order) = (entry.autopilot_rule(), entry.order());
@@ -121,14 +130,14 @@ impl Seen<'_> {
             topic: topic.to_owned(),
             partition: tp.partition.get(),
             adding: adding.iter().map(|place| place.broker.get()).collect(),
-            removing: entry.leaving().iter().map(|place| place.broker.get()).collect(),
+            removing: removing(entry),
             bytes_done: adding.iter().map(done).min().unwrap_or(total),
             bytes_total: total,
             state: hindrance.unwrap_or_else(|| state.to_owned()),
             autopilot_rule: rule.map(|rule| rule.as_str().to_owned()).unwrap_or_default(),
             phase: phase.to_owned(),
             bytes_per_second,
-            left_ms: left_ms.filter(|_| !stalled),
+            left_ms: left_ms.filter(|_| !stalled && unheard.is_none()),
             stalled,
             order: rule.map(|_| "autopilot").or(order.map(|order| order.kind.as_str())).unwrap_or_default().to_owned(),
             user: order.map(|order| order.user.clone()).unwrap_or_default(),
@@ -159,6 +168,21 @@ impl Seen<'_> {
     }
 }
 
+/// Returns whether the replica that has reported `row` runs as a learner, but its `leader` does not hear from it.
+fn is_unheard(row: Option<&ReplicaReport>, leader: &ReplicaReport) -> bool {
+    row.is_some_and(|row| {
+        row.role == "learner" && leader.members.iter().any(|it| it.replica_id == row.replica_id && !it.is_active)
+    })
+}
+
+/// Returns the brokers that a move takes the partition from. A new replica that was lost and replaced leaves too, but
+/// the partition never had it.
+fn removing(entry: &PartitionEntry) -> Vec<i32> {
+    let shows_all = entry.is_cancelled() || entry.before().is_empty();
+    let shown = entry.leaving().iter().filter(|place| shows_all || entry.before().contains(&place.replica));
+    shown.map(|place| place.broker.get()).collect()
+}
+
 /// Returns the phase of a move that nothing hinders, and its state for people. From feature level 5 on, new replicas
 /// stay learners until all of them have caught up.
 fn phase(entry: &PartitionEntry, is_copying: bool, has_learners: bool) -> (&'static str, &'static str) {
@@ -180,7 +204,9 @@ fn forecast(copies: &[(u64, Option<Pace>)]) -> (Option<u64>, Option<i64>) {
     let known: Option<Vec<(u64, u64)>> =
         copies.iter().map(|(missing, pace)| Some((*missing, pace.as_ref()?.bytes_per_second))).collect();
     let Some(known) = known else { return (None, None) };
-    let left = |(missing, rate): &(u64, u64)| i64::try_from(missing.saturating_mul(1_000).checked_div(*rate)?).ok();
+    let left = |(missing, rate): &(u64, u64)| {
+        if *rate < RATE_MIN { None } else { i64::try_from(missing.saturating_mul(1_000) / *rate).ok() }
+    };
     let left: Option<Vec<i64>> = known.iter().map(left).collect();
     (known.iter().map(|(_, rate)| *rate).min(), left.and_then(|all| all.into_iter().max()))
 }
@@ -188,6 +214,7 @@ fn forecast(copies: &[(u64, Option<Pace>)]) -> (Option<u64>, Option<i64>) {
 #[cfg(test)]
 mod tests {
     use flowstone_coordination::metadata::change::Assignment;
+    use flowstone_protocol::peer::MemberReport;
 
     use super::*;
     use crate::cluster::report::tests::place;
@@ -199,6 +226,29 @@ mod tests {
         assert_eq!(forecast(&[(1_000, at(100)), (9_000, at(0))]), (Some(0), None));
         assert_eq!(forecast(&[(1_000, at(100)), (9_000, None)]), (None, None));
         assert_eq!(forecast(&[]), (None, None));
+        assert_eq!(forecast(&[(2_500_000, at(3))]), (Some(3), None), "it waits for its turn");
+    }
+
+    #[test]
+    fn only_a_running_learner_counts_as_unheard() {
+        for (role, is_active, expected) in
+            [("learner", false, true), ("learner", true, false), ("pulling", false, false)]
+        {
+            let row = ReplicaReport { replica_id: 13, role: role.to_owned(), ..ReplicaReport::default() };
+            let members = vec![MemberReport { replica_id: 13, is_active, ..MemberReport::default() }];
+            let leader = ReplicaReport { members, ..ReplicaReport::default() };
+            assert_eq!(is_unheard(Some(&row), &leader), expected, "{role}, {is_active}");
+        }
+    }
+
+    #[test]
+    fn lost_target_is_not_listed_as_a_source() {
+        let before = PartitionEntry::new(Assignment::new(vec![place(1, 11), place(4, 14)]));
+        let moving = PartitionEntry::new(Assignment::moved(&before, vec![place(1, 11), place(5, 15)]));
+        let again = PartitionEntry::new(Assignment::replaced(&moving, place(5, 15), place(5, 25)));
+        assert_eq!(removing(&again), [4]);
+        let back = PartitionEntry::new(Assignment::cancelled(&moving).expect("in time"));
+        assert_eq!(removing(&back), [5]);
     }
 
     #[test]

@@ -25,12 +25,18 @@ pub fn run(control: Arc<ControllerClient>, metrics: Arc<Metrics>) -> BoxFuture<'
         let mut ticks = tokio::time::interval(PACE_STEP);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut before = metrics.write_latencies.counts();
+        let mut changes = control.table.changes();
         loop {
-            ticks.tick().await;
             limit.set_of_cluster(control.table.with(|table| table.config().copy_limit()));
-            let latencies = metrics.write_latencies.counts();
-            limit.note_latency(latencies.quantile_since(&before, 0.99));
-            before = latencies;
+            tokio::select! {
+                // A new limit must hold for a move that begins right after it.
+                Ok(()) = changes.changed() => {}
+                _ = ticks.tick() => {
+                    let latencies = metrics.write_latencies.counts();
+                    limit.note_latency(latencies.quantile_since(&before, 0.99));
+                    before = latencies;
+                }
+            }
         }
     })
 }

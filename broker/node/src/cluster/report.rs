@@ -1,11 +1,14 @@
 //! Collects the status of replicas (role, offsets, health) from this broker and from others, for admin requests.
 
+mod folders;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use flowstone_broker_net::sockets::refusals::Finding;
-use flowstone_coordination::metadata::change::ReplicaLocation;
+use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
+use flowstone_coordination::metadata::lacking::lacking;
 use flowstone_protocol::peer::{BrokerNote, DiskProbe, MemberReport, ReplicaReport, ReportRequest, ReportResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
@@ -50,6 +53,8 @@ pub(crate) fn of_this_broker<'a>(
             Some(age_max) => node.control.disk.probed(age_max).await,
             None => node.control.disk.state(),
         };
+        // A disk that works only now and then has not recovered with one good probe.
+        let disk = if node.control.disk.fails() && !is_stuck(disk) { DiskProbe::Fails } else { disk };
         // If the disk blocks the replicas' threads, waiting for each group would make the whole report late.
         let gives_up = is_stuck(disk).then(AtomicBool::default);
         let gives_up = gives_up.as_ref();
@@ -66,7 +71,7 @@ pub(crate) fn of_this_broker<'a>(
                 .filter(|(tp, _)| wanted.is_empty() || wanted.contains(&tp.topic))
                 .collect(),
         };
-        let replicas = stream::iter(slots)
+        let mut replicas: Vec<ReplicaReport> = stream::iter(slots)
             .map(|(tp, slot)| async move {
                 match slot {
                     LocalReplica::Open(partition) => Some(of_replica(&partition, gives_up).await),
@@ -84,6 +89,10 @@ pub(crate) fn of_this_broker<'a>(
             .filter_map(std::future::ready)
             .collect()
             .await;
+        // Only the health asks for a probe. A faulty disk is reported as such, for all its replicas.
+        if topics.is_empty() && probe_age_max.is_some() && disk == DiskProbe::Works {
+            folders::mark_gone(node, &mut replicas).await;
+        }
         // A disk that hangs would keep a thread for each report.
         let diverged_replicas = if topics.is_empty() && disk != DiskProbe::Hangs {
             let data_dir = node.config.node.data_dir.clone();
@@ -167,12 +176,14 @@ async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) ->
     }
     // The replica may have been closed meanwhile. It is then reported without its group's members.
     if let Ok(Ok(view)) = answer {
+        // A joint group still needs a majority of its old voters, so a new one does not count as a voter yet.
+        let is_new = |replica| view.membership.is_joint() && !view.membership.outgoing.contains(&replica);
         report.members = view
             .members
             .iter()
             .map(|member| MemberReport {
                 replica_id: member.replica.get(),
-                is_learner: member.is_learner,
+                is_learner: member.is_learner || is_new(member.replica),
                 matched_index: member.matched.get(),
                 is_active: member.is_active,
                 in_sync: member.in_sync,
@@ -353,20 +364,44 @@ impl Rows<'_> {
     }
 
     /// Returns whether the given replica is the leader whose report is `leader`, or a voter that keeps up with it.
+    /// A replica whose storage has failed is not in sync, even if it leads.
     pub fn is_in_sync(&self, tp: TopicPartition, place: &ReplicaLocation, leader: &ReplicaReport) -> bool {
         let id = place.replica.get();
         let follows = |member: &MemberReport| member.replica_id == id && member.in_sync && !member.is_learner;
-        id == leader.replica_id || (leader.members.iter().any(follows) && !self.is_away(tp, place))
+        if id == leader.replica_id {
+            return !has_failed_storage(leader);
+        }
+        leader.members.iter().any(follows) && !self.is_away(tp, place)
+    }
+
+    /// Returns the replicas whose absence makes a partition under-replicated. `leader` is its leader's report.
+    pub fn lacking(
+        &self,
+        (tp, entry): (TopicPartition, &PartitionEntry),
+        leader: &ReplicaReport,
+    ) -> Vec<ReplicaLocation> {
+        let is_copying = |place: &ReplicaLocation| {
+            let votes = leader.members.iter().any(|it| it.replica_id == place.replica.get() && !it.is_learner);
+            let broker_works = self.answered.contains_key(&place.broker) && !self.hung.contains(&place.broker);
+            let has_failed = self.of(tp, place).is_some_and(|row| row.error.is_some());
+            !leader.members.is_empty() && !votes && broker_works && !has_failed
+        };
+        lacking(entry, |place| self.is_in_sync(tp, place, leader), is_copying)
     }
 
     /// Returns whether the given replica is out of service according to its own broker: the replica is missing, is
     /// being opened, is receiving a snapshot transfer, has failed, or its disk hangs. The partition's leader may not
     /// have noticed yet. Of a broker that did not answer, only a disk that hangs is known.
     pub(crate) fn is_away(&self, tp: TopicPartition, place: &ReplicaLocation) -> bool {
-        let takes_part = |row: &ReplicaReport| !matches!(row.role.as_str(), OPENING | PULLING | FAILED);
+        let takes_part =
+            |row: &ReplicaReport| !matches!(row.role.as_str(), OPENING | PULLING | FAILED) && !has_failed_storage(row);
         self.hung.contains(&place.broker)
             || (self.answered.contains_key(&place.broker) && !self.of(tp, place).is_some_and(takes_part))
     }
+}
+
+fn has_failed_storage(row: &ReplicaReport) -> bool {
+    row.error.as_ref().is_some_and(|error| error.code() == ErrorCode::StorageFailed)
 }
 
 #[cfg(test)]

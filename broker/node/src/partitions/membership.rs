@@ -230,13 +230,13 @@ impl MembershipDriver {
         }
     }
 
-    /// Publishes the replicas of the groups in `views` that are lacking or lag. Those of a group that is missing
+    /// Publishes the replicas of the groups in `views` that are lacking, lag or have no vote yet. Those of a group that is missing
     /// in `views` are published once more, because its next leader may not have checked it yet.
     fn publish_lagging(&mut self, views: &[(Replica, GroupGoal, GroupStatus)]) {
         let mut lagging = Vec::new();
         for (replica, goal, view) in views {
             let members = view.members.iter();
-            let absent = goal.lacking(view, &[]).into_iter();
+            let absent = goal.lacking(view, &[]).into_iter().chain(goal.added(view));
             let behind = members.filter(|member| !member.in_sync && !member.is_learner).map(|member| member.replica);
             lagging.extend(absent.chain(behind).map(|id| (replica.tp(), id)));
         }

@@ -5,6 +5,7 @@ use crate::output::stdio::say;
 use crate::output::{self, Format, List, Row, Shown};
 use clap::{ArgGroup, Args};
 use flowstone_client::{Admin, CancelOutcome, CancelledMove, CancelledMoves, WhichMoves};
+use serde::Serialize;
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("which").required(true).args(["topic", "all", "to", "from", "broker"]))]
@@ -32,34 +33,44 @@ pub(crate) struct CancelArgs {
     dry_run: bool,
 }
 
-impl Row for CancelledMove {
+/// A move in the table.
+#[derive(Serialize)]
+struct Listed<'a> {
+    chosen: &'a CancelledMove,
+    dry_run: bool,
+}
+
+impl Row for Listed<'_> {
     const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "ADDING", "REMOVING", "RESULT"];
     const NARROW: usize = 5;
 
     fn cells(&self) -> Vec<String> {
-        let result = match self.outcome {
+        let it = self.chosen;
+        let result = match it.outcome {
+            CancelOutcome::Cancelled if self.dry_run => "would be cancelled".to_owned(),
             CancelOutcome::Cancelled => "cancelled".to_owned(),
             CancelOutcome::PastReturn => "past return".to_owned(),
             CancelOutcome::OnlyAdds => "only adds replicas".to_owned(),
-            _ => format!("failed: {}", self.error.as_deref().unwrap_or("no reason is known")),
+            _ => format!("failed: {}", it.error.as_deref().unwrap_or("no reason is known")),
         };
-        let (adding, removing) = (output::numbers(&self.adding), output::numbers(&self.removing));
-        vec![self.topic.clone(), self.partition.to_string(), adding, removing, result]
+        let (adding, removing) = (output::numbers(&it.adding), output::numbers(&it.removing));
+        vec![it.topic.clone(), it.partition.to_string(), adding, removing, result]
     }
 
     fn name(&self) -> String {
-        format!("{}/{}", self.topic, self.partition)
+        format!("{}/{}", self.chosen.topic, self.chosen.partition)
     }
 }
 
 impl Shown for CancelledMoves {
     fn table(&self, wide: bool) -> String {
-        if self.moves.is_empty() { String::new() } else { output::table_of(&self.moves, wide) }
+        let rows: Vec<_> = self.moves.iter().map(|chosen| Listed { chosen, dry_run: self.dry_run }).collect();
+        if rows.is_empty() { String::new() } else { output::table_of(&rows, wide) }
     }
 
     fn name(&self) -> String {
         let cancelled = self.moves.iter().filter(|it| it.outcome == CancelOutcome::Cancelled);
-        cancelled.map(Row::name).collect::<Vec<_>>().join("\n")
+        cancelled.map(|chosen| Listed { chosen, dry_run: self.dry_run }.name()).collect::<Vec<_>>().join("\n")
     }
 }
 

@@ -33,8 +33,8 @@ pub(super) async fn unpin(
 pub(super) async fn tell(admin: &Admin, topic: &str, partition: i32) {
     if admin.unpin(topic, Some(partition), true).await.is_ok_and(|pinned| !pinned.is_empty()) {
         say(format_args!(
-            "note: {topic}/{partition} is pinned: the autopilot moves it only off a dead broker, until `flowstone \
-             partition move {topic} {partition} --unpin`"
+            "note: {topic}/{partition} is pinned: the autopilot moves it only off a dead broker or a faulty disk, \
+             until `flowstone partition move {topic} {partition} --unpin`"
         ));
     }
 }

@@ -181,7 +181,8 @@ pub(super) fn cancel_for(table: &MetadataTable, name: &str, partition: i32, user
             "is not being moved: there is nothing to cancel; list the current moves: flowstone partition list --moving"
         }
         Err(NotCancelled::PastReturn) if entry.is_cancelled() => {
-            "has a move that is cancelled already, and whose new replicas are being removed; wait until that is done"
+            "has a move that can no longer be cancelled, because it was cancelled already; wait until its new replicas \
+             are removed"
         }
         Err(NotCancelled::PastReturn) => {
             "has a move that can no longer be cancelled: its new replicas have caught up or replace lost ones, and old \

@@ -7,6 +7,7 @@ use std::time::Duration;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::change::Rule;
 use flowstone_coordination::metadata::ranking::Ranking;
+use flowstone_coordination::metadata::unfit::Unfit;
 use flowstone_protocol::BrokerId;
 
 use super::Facts;
@@ -28,6 +29,8 @@ enum Stays {
     ForeignMove,
     /// A move ends only when all its target replicas are in sync, so all dead ones are replaced together.
     OtherIsDown,
+    /// This broker has another replica. The partition may well work, but a new replica may not reach that broker.
+    Unreachable(BrokerId),
     Unreported,
 }
 
@@ -53,6 +56,13 @@ impl Stays {
                 "somebody is moving their partitions: see `flowstone partition list --moving`, and cancel those moves",
             ),
             Self::OtherIsDown => (ObstacleKind::Waiting, "their partitions wait for another replica that is down"),
+            Self::Unreachable(broker) => {
+                let text = format!(
+                    "{replicas} of its replicas stay, because most brokers cannot reach broker {broker}, which has \
+                     another replica: check the network, the firewalls and `advertise.peer`"
+                );
+                return (ObstacleKind::CannotHeal, text);
+            }
             Self::Unreported => {
                 (ObstacleKind::Waiting, "the controller waits for leaders, sizes or disks to be reported")
             }
@@ -161,6 +171,13 @@ fn takes(model: &Model<'_>, part: &Part<'_>, at: HostId, share_max: f64) -> bool
 fn hindrance(model: &Model<'_>, facts: &Facts<'_>, part: &Part<'_>, overdue: usize, limit: Limit) -> Option<Stays> {
     let (table, replicas) = (facts.table, part.entry.replicas());
     let up = replicas.iter().filter(|place| is_up(table, &facts.usage.unfit, place)).count();
+    // These replicas may be part of a working majority.
+    let unreachable = || {
+        replicas.iter().filter(|place| {
+            facts.usage.unfit.outage(place.broker) == Some(Unfit::Unreachable)
+                && table.broker(place.broker).is_some_and(|it| !it.fenced && it.directory == place.directory)
+        })
+    };
     let hosts = || model.hosts.ids();
     let others = || hosts().filter(|host| model.hosts[*host].is_member && !model.places_of(part).contains(host));
     // The metadata cannot tell learners from voters. A live leader shows that the voters have a majority.
@@ -168,10 +185,12 @@ fn hindrance(model: &Model<'_>, facts: &Facts<'_>, part: &Part<'_>, overdue: usi
     let may_fit = part.is_metadata() || part.bytes <= limit.space_max;
     Some(if part.entry.is_changing() {
         if part.entry.may_remove() { Stays::OtherIsDown } else { Stays::ForeignMove }
-    } else if up <= replicas.len() / 2 {
+    } else if up + unreachable().count() <= replicas.len() / 2 {
         Stays::NoMajority
     } else if others().nth(overdue - 1).is_none() {
         Stays::NoBroker
+    } else if let Some(place) = unreachable().next() {
+        Stays::Unreachable(place.broker)
     } else if up + overdue < replicas.len() {
         Stays::OtherIsDown
     } else if !part.is_measured || !(is_led || part.is_metadata()) {

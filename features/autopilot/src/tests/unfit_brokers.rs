@@ -1,5 +1,7 @@
 //! Brokers that run, but cannot serve, and the disks that healing chooses.
 
+use std::time::Duration;
+
 use flowstone_coordination::metadata::unfit::Unfit;
 use flowstone_protocol::BrokerId;
 
@@ -84,4 +86,29 @@ fn healing_prefers_the_disk_that_fills_slowly_but_takes_any_that_has_space() {
         });
         assert_eq!(healing.map(|action| action.to[2].get()), Some(expected));
     }
+}
+
+#[test]
+fn healing_waits_for_an_unreachable_replica_and_advises_no_recovery() {
+    let mut world = with_partition(5);
+    set_unfit(&mut world, &[2], Unfit::Unreachable);
+    world.kill(3);
+    world.pass(20);
+    assert_eq!(world.replicas("t", 0), [1, 2, 3]);
+    world.assert_obstacle(ObstacleKind::CannotHeal, "cannot reach broker 2");
+    assert!(world.status().obstacles.iter().all(|it| !it.text.contains("recover")));
+    set_unfit(&mut world, &[], Unfit::Unreachable);
+    world.pass(5);
+    assert!(!world.replicas("t", 0).contains(&3));
+}
+
+#[test]
+fn plans_are_seconds_apart_while_a_lost_broker_has_replicas() {
+    let mut world = with_partition(4);
+    world.kill(3);
+    world.pass(2);
+    world.now += Duration::from_secs(5);
+    let usage = world.usage();
+    assert_eq!(world.autopilot.step(&world.table, &usage, world.now), []);
+    assert_eq!(world.status().plan_age, Some(Duration::ZERO));
 }

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
-use flowstone_coordination::metadata::lacking::lacking;
 use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
 use flowstone_protocol::{BrokerId, DirectoryId, ErrorCode, TopicPartition, pb};
 
@@ -84,7 +83,7 @@ impl Survey<'_> {
             });
         };
         let is_in_sync = |place: &ReplicaLocation| self.rows.is_in_sync(tp, place, report);
-        let lacking = lacking(entry, is_in_sync);
+        let lacking = self.rows.lacking((tp, entry), report);
         let mut burdens = dead_leavers((tp, entry), report, self.rows);
         burdens.retain(|place| !lacking.contains(place));
         if lacking.is_empty() && burdens.is_empty() {

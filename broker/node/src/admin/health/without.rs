@@ -114,7 +114,7 @@ impl Evidence<'_> {
         let mut needs = vec![lacks(&voters, count), lacks(entry.replicas(), entry.replicas().len())];
         // A move may go on between this answer and the stop.
         if self.is_joint && entry.is_changing() {
-            // The report does not tell a joint group from a large one. A joint group needs its old majority as well.
+            // A move that began with single changes has more voters, and may still be cancelled.
             let old = entry.voters();
             if old.iter().all(votes) {
                 needs.push(lacks(&old, old.len()));
@@ -153,7 +153,10 @@ impl Need {
                     Fault::DiskStalls => (format!("the disk of broker {broker} is slow or hangs"), "check that disk"),
                     Fault::DiskFull => (format!("the disk of broker {broker} is full"), "free some space there first"),
                     Fault::Absent => (format!("broker {broker} is down or does not answer"), "start it first"),
-                    Fault::NotInSync => (format!("replicas of broker {broker} are not in sync"), "wait for them"),
+                    Fault::NotInSync => (
+                        format!("replicas of broker {broker} are not in sync"),
+                        "`flowstone cluster health` names the cause, and says whether waiting helps",
+                    ),
                 };
                 ("majority", why, remedy)
             }

@@ -55,7 +55,7 @@ function move(placed, all) {
   return change({
     title: `Move ${topic} / ${partition}`,
     verb: 'Move partition',
-    intro: 'This pins the partition: until you unpin it, the autopilot moves it only off a dead broker.',
+    intro: 'This pins the partition: until you unpin it, the autopilot moves it only off a dead broker or a faulty disk.',
     fields: () => field('Brokers', 'brokers', {
       value: replicas.join(', '),
       hint: `One for each replica, the preferred leader first. The cluster has ${all.join(', ')}.`,
