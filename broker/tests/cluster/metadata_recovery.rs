@@ -190,12 +190,24 @@ async fn best_of_two_damaged_replicas_is_rebuilt_and_copied() {
         }
     }
     world.start_all(&replicas).await;
-    let recovered = until("a recovery from the best replica", async || {
-        let answered = soon("recover", world.any().admin.recover_partition(recovery("orders", -2))).await;
+    let recover = async |validate_only| {
+        let request = pb::RecoverPartitionRequest { validate_only, ..recovery("orders", -2) };
+        let answered = soon("recover", world.any().admin.recover_partition(request)).await;
         answered.map(|answer| answer.into_inner()).map_err(|status| error_of(status).to_string())
+    };
+    let planned = until("a survey of both replicas", async || match recover(true).await? {
+        planned if planned.is_pending => Err(planned.detail),
+        planned => Ok(planned),
     })
     .await;
-    assert_eq!((recovered.broker_id, recovered.gaps.len()), (Some(replicas[1]), 1), "{recovered:?}");
+    // A call that fails may have begun the recovery. The next one then finds a rebuilt replica, without gaps to report.
+    let recovered = recover(false).await;
+    for answer in std::iter::once(&planned).chain(&recovered) {
+        assert_eq!((answer.broker_id, answer.gaps.len()), (Some(replicas[1]), 1), "{answer:?}");
+    }
+    if recovered.is_err() {
+        until("a recovery from the best replica", async || recover(false).await).await;
+    }
     world.produce(&topic, 0, "new").await;
     world.healthy().await;
     for on in replicas {

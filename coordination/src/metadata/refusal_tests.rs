@@ -248,7 +248,7 @@ fn invalid_moves_are_refused() {
     let wait = "flowstone partition cancel-move pair 0";
     check(c, move_to("pair", 0, &[1, 3]), InvalidRequest, "is being moved already", wait);
     c.run(cancel("pair", 0)).expect("the move can be cancelled");
-    check(c, cancel("pair", 0), InvalidRequest, "can no longer be cancelled", "then move it back");
+    check(c, cancel("pair", 0), InvalidRequest, "can no longer be cancelled", "new replicas are removed");
 }
 
 #[test]

@@ -27,6 +27,7 @@ def zones(context: Context) -> str:
     application.begin()
     application.commit()
     cluster.cli("cluster", "config", "set", "autopilot.window=2s", "autopilot.disk_max=95%")
+    partitions = len(cluster.json("partition", "list", "--internal"))
     draws, moving, failovers = random.Random(1), [], []
     with application.feeder:
         for _ in range(CUTS):
@@ -36,7 +37,6 @@ def zones(context: Context) -> str:
             cluster.cli("broker-admin", "drain", emptied.id, "--yes")
             cluster.cli("broker-admin", "drain", emptied.id, "--undo")
             rack = RACKS[emptied.id - 1] if draws.random() < 0.75 else draws.choice(RACKS)
-            partitions = cluster.json("cluster", "health")["partitions_total"]
             wait_for("the autopilot's moves", lambda: count_moves(cluster))
             time.sleep(draws.uniform(0, 0.5))
             moving.append(wait_for("the autopilot's moves", lambda: count_moves(cluster)))

@@ -6,7 +6,7 @@ mod partitions;
 mod racks;
 mod without;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
@@ -35,6 +35,8 @@ use crate::node::Node;
 const UNHEALTHY_MAX: usize = 1000;
 /// Maximum age of the brokers' disk probes in a report. The question whether a broker can be stopped gets new ones.
 const PROBE_AGE_MAX: Duration = Duration::from_secs(1);
+/// Time in which a hand-over of a leadership ends. Balancing makes them all day.
+const SECOND_LOOK_AFTER: Duration = Duration::from_millis(500);
 
 pub async fn health(
     node: &Node,
@@ -54,139 +56,160 @@ impl Runs<calls::ClusterHealth> for Node {
         calls::ClusterHealth(request): calls::ClusterHealth,
     ) -> BoxFuture<'a, Result<pb::ClusterHealthResponse, Error>> {
         Box::pin(async move {
-            if !self.control.leads() {
-                return Err(self.control.not_controller());
+            let (response, passing) = look(self, &request, None).await?;
+            if passing.is_empty() || request.without_broker_id.is_some() {
+                return Ok(response);
             }
-            // Copies the table, so that the loop over all partitions does not hold the table's lock, which every reader
-            // needs.
-            let table = self.table.with(MetadataTable::clone);
-            let stopped = request.without_broker_id.map(BrokerId::new);
-            if let Some(unknown) = stopped.filter(|broker| table.broker(*broker).is_none()) {
-                let text = format!("there is no broker {unknown}; `flowstone broker-admin list` shows the brokers");
-                return Err(Error::new(ErrorCode::InvalidRequest, text));
-            }
-            let probe_age_max = if stopped.is_some() { Duration::ZERO } else { PROBE_AGE_MAX };
-            let alive = table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
-            let archive = async { self.archive_watch.get().and_then(Weak::upgrade)?.status().await };
-            let (reports, archive) = tokio::join!(Reports::with_probes(self, alive, &[], Some(probe_age_max)), archive);
-            let leaders = reports.working_leaders();
-            let mut leads: HashMap<BrokerId, i32> = HashMap::new();
-            for (leader, _) in leaders.values() {
-                *leads.entry(*leader).or_default() += 1;
-            }
-            let mut response = pb::ClusterHealthResponse {
-                brokers: Vec::new(),
-                partitions: Vec::new(),
-                partitions_total: 0,
-                under_replicated: 0,
-                leaderless: 0,
-                controller_id: self.id.get(),
-                causes: Vec::new(),
-                archive,
-                mirror_problems: mirror_health::problems(&table, now()),
-                notes: notes(self, &table, &reports),
-                without: None,
-                moving: None,
-            };
-            let mut causes = Causes::default();
-            let rows = reports.rows();
-            let cut = self.control.cut_links();
-            let is_joint = table.feature_level() >= JOINT_CHANGES.cast_signed();
-            let brokers = table.brokers().map(|broker| (broker.id, (broker.directory, broker.fenced))).collect();
-            let survey = Survey { brokers, reports: &reports, rows: &rows, cut: &cut, is_joint };
-            let (mut moving, mut lags) = (0, Lags::new());
-            let mut stalled: BTreeMap<(BrokerId, Cause), (String, Concerned)> = BTreeMap::new();
-            for (topic, tp, entry) in table.entries() {
-                response.partitions_total += 1;
-                let leader = leaders.get(&tp).copied();
-                if let Some((broker, report)) = leader
-                    && report.error.as_ref().is_some_and(|error| error.code() == ErrorCode::DiskFull)
-                {
-                    // The partition has all its replicas, but cannot be written to.
-                    causes.concern([(Cause::DiskFull(broker), String::new())], false);
-                }
-                add_damage(&mut causes, &rows, topic, tp, entry);
-                moving += i32::from(is_moving(entry, leader.map(|(_, report)| report)));
-                if let Some((leader, _)) = leader {
-                    for (target, cause, why) in survey.stalled_targets((tp, entry), leader) {
-                        let (_, concerned) = stalled.entry((target, cause)).or_insert((why, Concerned::default()));
-                        concerned.add(&topic.name, tp.partition);
-                    }
-                }
-                let Some(problem) = survey.problem(&topic.name, (tp, entry), leader) else { continue };
-                lags.extend(problem.lags.iter().map(|(place, lag)| ((place.broker, place.replica), *lag)));
-                if problem.needs_dead_brokers {
-                    causes.cost_majority(problem.causes.iter().map(|(cause, _)| *cause));
-                }
-                let unhealthy = problem.health;
-                let is_leaderless = unhealthy.problem() == pb::PartitionProblem::Leaderless;
-                causes.concern(problem.causes, is_leaderless);
-                if is_leaderless && topic.coordinated() == Some(InternalTopic::Schemas) {
-                    let what = "the schema registry does not answer, because `__schemas` has no leader";
-                    let remedy = "start its brokers, or see `flowstone partition recover __schemas --dry-run`";
-                    response.notes.push(crate::health_notes::note("schemas", what, remedy));
-                }
-                match unhealthy.problem() {
-                    pb::PartitionProblem::Leaderless => response.leaderless += 1,
-                    _ => response.under_replicated += 1,
-                }
-                if response.partitions.len() < UNHEALTHY_MAX {
-                    response.partitions.push(unhealthy);
-                }
-            }
-            for (&broker, report) in &reports.by_broker {
-                if report.diverged_replicas > 0 {
-                    causes.holds(Cause::Diverged(broker, report.diverged_replicas));
-                }
-                if report.is_disk_full {
-                    causes.holds(Cause::DiskFull(broker));
-                    // A single broker sends no heartbeat that would correct this later.
-                    if broker != self.id {
-                        self.control.state.found_full(broker, report.disk_free_bytes, report.disk_total_bytes);
-                    }
-                }
-                if report.is_outdated {
-                    causes.holds(Cause::Outdated(broker));
-                }
-            }
-            let now = Instant::now();
-            response.brokers = table
-                .brokers()
-                .map(|broker| {
-                    let leaders = leads.get(&broker.id).copied().unwrap_or(0);
-                    let disk = reports.disk(broker.id);
-                    let is_silent = reports.silent.contains(&broker.id) && disk != DiskProbe::Hangs;
-                    if let Some(cause) =
-                        Cause::of_disk(broker.id, disk).filter(|_| !broker.fenced && disk != DiskProbe::Stalls)
-                    {
-                        let is_unused = disk == DiskProbe::Hangs
-                            && table.entries().all(|(_, _, entry)| entry.places().all(|it| it.broker != broker.id));
-                        causes.holds(if is_unused { Cause::UnusedDiskHangs(broker.id) } else { cause });
-                    }
-                    if is_silent {
-                        causes.holds(Cause::Unanswering(broker.id));
-                    }
-                    if is_disk_full(self, broker, now) {
-                        causes.holds(Cause::DiskFull(broker.id));
-                    }
-                    broker_health(self, &table, broker, leaders, is_silent, disk, now)
-                })
-                .collect();
-            response.moving = Some(moving);
-            let stalled =
-                stalled.into_iter().map(|((target, _), (why, concerned))| stalled_note(target, &why, concerned));
-            response.notes.extend(stalled);
-            response.notes.extend(brokers::link_notes(cut.iter().copied().filter(|link| !causes.names_link(*link))));
-            response.causes = causes.told(self.id, &self.lag_samples.trends(lags, now));
-            if let Some(stopped) = stopped {
-                let full = table.brokers().filter(|broker| is_disk_full(self, broker, now));
-                let full: Vec<BrokerId> = full.map(|broker| broker.id).collect();
-                let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &full, is_joint };
-                response.without = Some(evidence.check(&table, stopped)?);
-            }
-            Ok(response)
+            tokio::time::sleep(SECOND_LOOK_AFTER).await;
+            Ok(look(self, &request, Some(&passing)).await?.0)
         })
     }
+}
+
+/// Asks the brokers once. Also returns the unhealthy partitions, if a hand-over of the leadership could explain each of
+/// them: all its replicas run, but none serves as the leader yet, or the new leader has not heard from all. Such a
+/// partition counts in a second look only if it is among `troubled_before`.
+async fn look(
+    node: &Node,
+    request: &pb::ClusterHealthRequest,
+    troubled_before: Option<&HashSet<TopicPartition>>,
+) -> Result<(pb::ClusterHealthResponse, HashSet<TopicPartition>), Error> {
+    if !node.control.leads() {
+        return Err(node.control.not_controller());
+    }
+    // Copies the table, so that the loop over all partitions does not hold the table's lock, which every reader
+    // needs.
+    let table = node.table.with(MetadataTable::clone);
+    let stopped = request.without_broker_id.map(BrokerId::new);
+    if let Some(unknown) = stopped.filter(|broker| table.broker(*broker).is_none()) {
+        let text = format!("there is no broker {unknown}; `flowstone broker-admin list` shows the brokers");
+        return Err(Error::new(ErrorCode::InvalidRequest, text));
+    }
+    let probe_age_max = if stopped.is_some() { Duration::ZERO } else { PROBE_AGE_MAX };
+    let alive = table.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id);
+    let archive = async { node.archive_watch.get().and_then(Weak::upgrade)?.status().await };
+    let (reports, archive) = tokio::join!(Reports::with_probes(node, alive, &[], Some(probe_age_max)), archive);
+    let leaders = reports.working_leaders();
+    let mut leads: HashMap<BrokerId, i32> = HashMap::new();
+    for (leader, _) in leaders.values() {
+        *leads.entry(*leader).or_default() += 1;
+    }
+    let mut response = pb::ClusterHealthResponse {
+        brokers: Vec::new(),
+        partitions: Vec::new(),
+        partitions_total: 0,
+        under_replicated: 0,
+        leaderless: 0,
+        controller_id: node.id.get(),
+        causes: Vec::new(),
+        archive,
+        mirror_problems: mirror_health::problems(&table, now()),
+        notes: notes(node, &table, &reports),
+        without: None,
+        moving: None,
+    };
+    let mut causes = Causes::default();
+    let rows = reports.rows();
+    let cut = node.control.cut_links();
+    let is_joint = table.feature_level() >= JOINT_CHANGES.cast_signed();
+    let brokers = table.brokers().map(|broker| (broker.id, (broker.directory, broker.fenced))).collect();
+    let survey = Survey { brokers, reports: &reports, rows: &rows, cut: &cut, is_joint };
+    let (mut moving, mut lags) = (0, Lags::new());
+    let (mut troubled, mut may_all_pass) = (HashSet::new(), true);
+    let mut stalled: BTreeMap<(BrokerId, Cause), (String, Concerned)> = BTreeMap::new();
+    for (topic, tp, entry) in table.entries() {
+        response.partitions_total += 1;
+        let leader = leaders.get(&tp).copied();
+        if let Some((broker, report)) = leader
+            && report.error.as_ref().is_some_and(|error| error.code() == ErrorCode::DiskFull)
+        {
+            // The partition has all its replicas, but cannot be written to.
+            causes.concern([(Cause::DiskFull(broker), String::new())], false);
+        }
+        add_damage(&mut causes, &rows, topic, tp, entry);
+        moving += i32::from(is_moving(entry, leader.map(|(_, report)| report)));
+        if let Some((leader, _)) = leader {
+            for (target, cause, why) in survey.stalled_targets((tp, entry), leader) {
+                let (_, concerned) = stalled.entry((target, cause)).or_insert((why, Concerned::default()));
+                concerned.add(&topic.name, tp.partition);
+            }
+        }
+        let Some(problem) = survey.problem(&topic.name, (tp, entry), leader) else { continue };
+        let may_pass = problem.causes.iter().all(|(cause, _)| matches!(cause, Cause::Behind(_)));
+        if may_pass && troubled_before.is_some_and(|before| !before.contains(&tp)) {
+            continue;
+        }
+        troubled.insert(tp);
+        may_all_pass &= may_pass;
+        lags.extend(problem.lags.iter().map(|(place, lag)| ((place.broker, place.replica), *lag)));
+        if problem.needs_dead_brokers {
+            causes.cost_majority(problem.causes.iter().map(|(cause, _)| *cause));
+        }
+        let unhealthy = problem.health;
+        let is_leaderless = unhealthy.problem() == pb::PartitionProblem::Leaderless;
+        causes.concern(problem.causes, is_leaderless);
+        if is_leaderless && topic.coordinated() == Some(InternalTopic::Schemas) {
+            let what = "the schema registry does not answer, because `__schemas` has no leader";
+            let remedy = "start its brokers, or see `flowstone partition recover __schemas --dry-run`";
+            response.notes.push(crate::health_notes::note("schemas", what, remedy));
+        }
+        match unhealthy.problem() {
+            pb::PartitionProblem::Leaderless => response.leaderless += 1,
+            _ => response.under_replicated += 1,
+        }
+        if response.partitions.len() < UNHEALTHY_MAX {
+            response.partitions.push(unhealthy);
+        }
+    }
+    for (&broker, report) in &reports.by_broker {
+        if report.diverged_replicas > 0 {
+            causes.holds(Cause::Diverged(broker, report.diverged_replicas));
+        }
+        if report.is_disk_full {
+            causes.holds(Cause::DiskFull(broker));
+            // A single broker sends no heartbeat that would correct this later.
+            if broker != node.id {
+                node.control.state.found_full(broker, report.disk_free_bytes, report.disk_total_bytes);
+            }
+        }
+        if report.is_outdated {
+            causes.holds(Cause::Outdated(broker));
+        }
+    }
+    let now = Instant::now();
+    response.brokers = table
+        .brokers()
+        .map(|broker| {
+            let leaders = leads.get(&broker.id).copied().unwrap_or(0);
+            let disk = reports.disk(broker.id);
+            let is_silent = reports.silent.contains(&broker.id) && disk != DiskProbe::Hangs;
+            if let Some(cause) = Cause::of_disk(broker.id, disk).filter(|_| !broker.fenced && disk != DiskProbe::Stalls)
+            {
+                let is_unused = disk == DiskProbe::Hangs
+                    && table.entries().all(|(_, _, entry)| entry.places().all(|it| it.broker != broker.id));
+                causes.holds(if is_unused { Cause::UnusedDiskHangs(broker.id) } else { cause });
+            }
+            if is_silent {
+                causes.holds(Cause::Unanswering(broker.id));
+            }
+            if is_disk_full(node, broker, now) {
+                causes.holds(Cause::DiskFull(broker.id));
+            }
+            broker_health(node, &table, broker, leaders, is_silent, disk, now)
+        })
+        .collect();
+    response.moving = Some(moving);
+    let stalled = stalled.into_iter().map(|((target, _), (why, concerned))| stalled_note(target, &why, concerned));
+    response.notes.extend(stalled);
+    response.notes.extend(brokers::link_notes(cut.iter().copied().filter(|link| !causes.names_link(*link))));
+    response.causes = causes.told(node.id, &node.lag_samples.trends(lags, now));
+    if let Some(stopped) = stopped {
+        let full = table.brokers().filter(|broker| is_disk_full(node, broker, now));
+        let full: Vec<BrokerId> = full.map(|broker| broker.id).collect();
+        let evidence = Evidence { reports: &reports, rows: &rows, leaders: &leaders, full: &full, is_joint };
+        response.without = Some(evidence.check(&table, stopped)?);
+    }
+    Ok((response, if may_all_pass { troubled } else { HashSet::new() }))
 }
 
 /// Returns what an operator should know, although it does not make the cluster unhealthy.
