@@ -427,6 +427,8 @@ pub struct GroupStatus {
     /// Progress of a snapshot transfer to this replica: entries copied so far, and total entries. `None` if no transfer
     /// is running.
     pub pulled: Option<(u64, u64)>,
+    /// Bytes that a copy of the whole log has gained since it was begun or resumed; 0 if none is running.
+    pub installed_bytes: u64,
 }
 
 /// State of one member of a Raft group as its leader knows it.

@@ -208,6 +208,7 @@ mod tests {
             last: RaftIndex::new(1),
             last_term: Term::new(1),
             pulled: None,
+            installed_bytes: 0,
         }
     }
 

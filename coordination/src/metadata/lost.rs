@@ -177,7 +177,12 @@ fn settle(
     voters.sort_unstable_by_key(|voter| voter.replica);
     voters.dedup();
     let mut best: Option<(LogEnd, ReplicaId)> = None;
-    for voter in &voters {
+    // A replaced replica stays a voter until its successor has caught up. The successor's copy has replaced its files.
+    let is_overwritten = |voter: &&ReplicaLocation| {
+        let is_successor = |place: &ReplicaLocation| place.directory == voter.directory && !has_nothing(place.replica);
+        entry.leaving().contains(voter) && entry.replicas().iter().any(is_successor)
+    };
+    for voter in voters.iter().filter(|voter| !is_overwritten(voter)) {
         match told.get(&voter.replica).map(|word| word.told) {
             Some(ReportedLoss::LostMemory(end)) => best = best.max(Some((end, voter.replica))),
             Some(ReportedLoss::Nothing) => {}
@@ -298,6 +303,23 @@ mod tests {
         cluster.lead(tp, 1, 4);
         let due = story.due(&cluster, 5);
         assert!(matches!(due[..], [MetadataCommand::ReplaceReplica { replica, .. }] if replica == replicas[1]));
+    }
+
+    #[test]
+    fn replica_whose_successor_has_a_copy_is_neither_awaited_nor_the_survivor() {
+        let (mut cluster, tp, replicas) = world();
+        let mut earlier = Story::new();
+        earlier.tell(&cluster, tp, replicas[0], ReportedLoss::LostMemory(end(3, 95)));
+        cluster.run(MetadataCommand::ReplaceReplica { tp, replica: replicas[0], seed: 1 }).expect("replaced");
+        let successor = cluster.table().partition(tp).expect("there").replicas()[0].replica;
+        for mut story in [Story::new(), earlier] {
+            for (replica, index) in [(replicas[1], 90), (replicas[2], 92), (successor, 91)] {
+                story.tell(&cluster, tp, replica, ReportedLoss::LostMemory(end(3, index)));
+            }
+            let due = story.due(&cluster, 2);
+            let [MetadataCommand::RecoverPartition(recover)] = &due[..] else { panic!("{due:?}") };
+            assert_eq!(recover.survivor, replicas[2]);
+        }
     }
 
     #[test]

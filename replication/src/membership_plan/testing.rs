@@ -39,6 +39,7 @@ impl Group {
             change_is_known: false,
             changed_at: RaftIndex::new(9),
             pulled: None,
+            installed_bytes: 0,
         };
         let mut group = Self { view, dead: dead.to_vec(), down: Vec::new(), may_be_joint: false, history: Vec::new() };
         group.look();

@@ -86,6 +86,7 @@ impl<M: Machine> Replica<M> {
             change_is_known: self.members.is_change_known(),
             changed_at: self.members.changed_at(),
             pulled: None,
+            installed_bytes: 0,
         }
     }
 }

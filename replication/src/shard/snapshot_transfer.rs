@@ -212,6 +212,7 @@ impl<M: Machine> Shard<M> {
             change_is_known: false,
             changed_at: RaftIndex::new(0),
             pulled: Some(slot.pull.as_deref().map_or((0, 0), Pull::progress)),
+            installed_bytes: slot.pull.as_deref().map_or(0, |pull| pull.gained),
         }
     }
 
@@ -361,6 +362,7 @@ impl<M: Machine> Shard<M> {
             }
             Err(error) => return self.transfer_failed(index, &error),
         };
+        pull.gained += answer.bytes().len() as u64;
         self.port.counters.pulled_bytes.fetch_add(answer.bytes().len() as u64, Ordering::Relaxed);
         match &pull.goal {
             Goal::CatchUp(_) => self.on_catch_up_answer(index, answer),
@@ -487,6 +489,7 @@ impl<M: Machine> Shard<M> {
         let Some(Pull {
             goal: Goal::Install(FullCopy { install, kept, missing, misses, .. }),
             step,
+            gained,
             is_disk_full,
             failures,
             refused_since,
@@ -519,6 +522,7 @@ impl<M: Machine> Shard<M> {
                 *install = Some(it);
                 (*kept, *missing) = (left, until);
                 *misses = if bytes > 0 { 0 } else { *misses + 1 };
+                *gained += bytes;
                 match refused {
                     Some(error) => {
                         *is_disk_full = true;

@@ -33,11 +33,12 @@ pub async fn copies(node: &Node) -> Vec<(TopicPartition, u64)> {
 /// Returns the bytes that a new replica has received; `None` if it does not answer.
 pub(super) async fn received(partition: &OpenPartition) -> Option<u64> {
     let status = partition.replica.status();
-    let pulled = match status.role {
-        Role::Pulling => tokio::time::timeout(PROGRESS_MAX, group(&partition.replica)).await.ok()?.ok()?.pulled,
-        _ => None,
-    };
-    Some(status.size_bytes.max(pulled.map_or(0, |(bytes, _)| bytes)))
+    if status.role != Role::Pulling {
+        return Some(status.size_bytes);
+    }
+    let view = tokio::time::timeout(PROGRESS_MAX, group(&partition.replica)).await.ok()?.ok()?;
+    // A resumed copy counts its bytes from zero, but its entries are a lower bound.
+    Some(view.installed_bytes.max(view.pulled.map_or(0, |(entries, _)| entries)))
 }
 
 /// Converts planned replica moves to protobuf messages for clients. Each message includes an upper bound on the bytes

@@ -20,7 +20,7 @@ struct Queue {
 impl Queue {
     /// Creates a queue without a back-off, whose locks outlast a test, unless `configs` say otherwise.
     async fn create(api: &Api, partitions: u32, mut configs: Value) -> Self {
-        let (name, topic) = (unique("queue"), unique("jobs"));
+        let (name, topic) = (unique("work"), unique("jobs"));
         for (key, value) in [("flowstone.backoff.ms", "0"), ("share.record.lock.duration.ms", "1h")] {
             configs.as_object_mut().expect("an object").entry(key).or_insert(value.into());
         }

@@ -37,6 +37,8 @@ pub(crate) struct Pull {
     pub(crate) trimmed: usize,
     /// Whether the snapshot transfer waits for disk space.
     pub(crate) is_disk_full: bool,
+    /// Bytes that it has received, or taken from an old local log.
+    pub(crate) gained: u64,
 }
 
 impl Pull {
@@ -53,6 +55,7 @@ impl Pull {
             sources: 0,
             trimmed: 0,
             is_disk_full: false,
+            gained: 0,
         }
     }
 
