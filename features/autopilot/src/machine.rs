@@ -249,6 +249,10 @@ impl Autopilot {
         let is_about_healing = |wait: &Obstacle| wait.broker.is_some_and(|broker| to_heal.contains_key(&broker));
         let others = waits.into_iter().filter(|wait| !is_paused && !is_about_healing(wait));
         shown.extend(others.map(|wait| Obstacle { text: format!("the advice is incomplete: {}", wait.text), ..wait }));
+        if is_paused {
+            let text = "no move begins until `flowstone autopilot resume`".to_owned();
+            shown.push(Obstacle { kind: ObstacleKind::Waiting, broker: None, text });
+        }
         to_heal.retain(|broker, _| table.load(*broker).replicas > 0);
         shown.extend(to_heal.into_keys().map(|broker| Obstacle {
             kind: ObstacleKind::Waiting,

@@ -53,7 +53,9 @@ fn autopilot_that_does_not_act_announces_no_healing() {
     world.assert_obstacle(ObstacleKind::Waiting, "go to other brokers");
     let said = |world: &World| Vec::from_iter(world.status().obstacles.into_iter().map(|it| it.text));
     world.run(MetadataCommand::Autopilot(AutopilotCommand::Pause { is_paused: true }));
-    assert_eq!(said(&world), ["broker 3 has been dead for 2m; it is not healed while the autopilot is paused"]);
+    let pause = "no move begins until `flowstone autopilot resume`";
+    assert_eq!(said(&world), [pause, "broker 3 has been dead for 2m; it is not healed while the autopilot is paused"]);
+    world.run(MetadataCommand::Autopilot(AutopilotCommand::Pause { is_paused: false }));
     world.set("autopilot.mode", "advise");
     assert_eq!(said(&world), ["broker 3 has been dead for 2m; it is not healed while the autopilot only advises"]);
     world.set("autopilot.mode", "off");
