@@ -10,9 +10,9 @@ use super::table::{BrokerEntry, MetadataTable};
 
 /// Returns the brokers whose listeners serve fewer clients than those of another live broker.
 ///
-/// Nobody knows which listener a topic's clients use, so a listener weighs as much as the number of brokers that have
-/// it. A listener of less than a third of the brokers weighs nothing, or these few would lead everything. At least one
-/// live broker always lacks nothing.
+/// The cluster does not record which listener a topic's clients use, so a listener's weight is the number of brokers
+/// that have it. A listener on fewer than a third of the brokers is ignored, because those few brokers would otherwise
+/// lead every partition. At least one live broker is never returned.
 pub(super) fn lacking(table: &MetadataTable) -> Vec<BrokerId> {
     let serving = || table.brokers().filter(|broker| broker.takes_replicas());
     let mut weights: BTreeMap<&str, usize> = BTreeMap::new();

@@ -251,7 +251,7 @@ mod tests {
             ..MemberReport::default()
         };
         assert_eq!(burdens(old(false, false), &[12, 22]), [lost], "its leader does not hear of it");
-        assert_eq!(burdens(old(true, false), &[22]), [lost], "its broker says that it is gone");
+        assert_eq!(burdens(old(true, false), &[22]), [lost], "the broker reports a lost replica");
         assert_eq!(burdens(old(true, false), &[12, 22]), [], "it lives");
         assert_eq!(burdens(old(false, true), &[22]), [], "it does not vote");
     }
