@@ -1,0 +1,88 @@
+//! The answers of backups and restores.
+
+use crate::answer::Answer::{self, Carried, LeftOut, OnRequest, Partly};
+use crate::kind::Kind;
+use crate::setting::SettingGroup;
+
+const ARCHIVED: Answer = Partly("a backup has the records of a topic only with `remote.storage.enable=true`");
+const AUDIT: Answer = LeftOut("they tell of one cluster; to keep them, read `__audit` into a file or another system");
+const PINS: Answer = LeftOut("restored partitions get other brokers; pin them again with `flowstone partition pin`");
+
+pub(crate) fn backup(kind: Kind) -> Answer {
+    match kind {
+        Kind::Topics
+        | Kind::TopicSettings
+        | Kind::GroupOffsets
+        | Kind::Queues
+        | Kind::QueueProgress
+        | Kind::Schemas
+        | Kind::SchemaSettings
+        | Kind::Users
+        | Kind::Roles
+        | Kind::Acls
+        | Kind::Quotas
+        | Kind::ClusterSettings
+        | Kind::Erasures
+        | Kind::LostRanges
+        | Kind::Pins => Carried,
+        Kind::Records => ARCHIVED,
+        Kind::AuditLog => AUDIT,
+    }
+}
+
+pub(crate) fn cluster_restore(kind: Kind) -> Answer {
+    match kind {
+        Kind::Topics
+        | Kind::TopicSettings
+        | Kind::GroupOffsets
+        | Kind::Queues
+        | Kind::QueueProgress
+        | Kind::Schemas
+        | Kind::SchemaSettings
+        | Kind::Roles
+        | Kind::Acls
+        | Kind::Quotas
+        | Kind::LostRanges => Carried,
+        Kind::Records => ARCHIVED,
+        Kind::Users => Partly("a user that the new cluster has already keeps its new password"),
+        Kind::ClusterSettings => Partly(
+            "the new cluster keeps its own name, asks for no more replicas than it has brokers, and never relaxes its `security.access`",
+        ),
+        Kind::Erasures => ERASURES,
+        Kind::Pins => PINS,
+        Kind::AuditLog => AUDIT,
+    }
+}
+
+const ERASURES: Answer = Partly("a key that was erased after the backup is back; erase it again");
+
+pub(crate) fn topic_restore(kind: Kind) -> Answer {
+    match kind {
+        Kind::Topics | Kind::TopicSettings | Kind::LostRanges => Carried,
+        Kind::Records => ARCHIVED,
+        Kind::GroupOffsets => OnRequest("`--with-groups` restores them"),
+        Kind::Queues => {
+            LeftOut("a topic's restore changes no queue; use `flowstone queue create` or `flowstone queue alter`")
+        }
+        Kind::QueueProgress => Partly(
+            "only a queue that has read a topic of this name since the backup continues; any other begins at the first record",
+        ),
+        Kind::Schemas | Kind::SchemaSettings => {
+            LeftOut("the registry belongs to the whole cluster; `flowstone schema import` copies another one")
+        }
+        Kind::Acls => LeftOut("the ACLs that this cluster has for the topic's name apply; see `flowstone acl list`"),
+        Kind::Users | Kind::Roles | Kind::Quotas | Kind::ClusterSettings | Kind::AuditLog => {
+            LeftOut("they belong to the whole cluster")
+        }
+        Kind::Erasures => ERASURES,
+        Kind::Pins => PINS,
+    }
+}
+
+pub(crate) fn restored_setting(group: SettingGroup) -> Answer {
+    match group {
+        SettingGroup::Keeping => Partly("`retention.ms` is raised if it would delete restored records at once"),
+        SettingGroup::Durability => Partly("`min.insync.replicas` is lowered to the majority of the new replicas"),
+        SettingGroup::Tuning | SettingGroup::Keys | SettingGroup::Validation | SettingGroup::Archive => Carried,
+    }
+}

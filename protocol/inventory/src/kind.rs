@@ -1,0 +1,58 @@
+//! The kinds of state.
+
+macro_rules! kinds {
+    ($($kind:ident, $name:literal, $title:literal, $covers:literal;)*) => {
+        /// A kind of state that a user would miss. Match on it without `_`, so that a new kind needs an answer.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Kind {
+            $(#[doc = $covers] $kind,)*
+        }
+
+        impl Kind {
+            /// All kinds, in the order in which they are shown.
+            pub const ALL: &[Kind] = &[$(Kind::$kind),*];
+
+            /// Returns the name for programs, as in JSON. It never changes.
+            pub fn name(self) -> &'static str {
+                match self { $(Kind::$kind => $name,)* }
+            }
+
+            /// Returns the name for people, as it stands inside a sentence.
+            pub fn title(self) -> &'static str {
+                match self { $(Kind::$kind => $title,)* }
+            }
+
+            /// Returns a sentence that says what belongs to the kind.
+            pub fn covers(self) -> &'static str {
+                match self { $(Kind::$kind => $covers,)* }
+            }
+        }
+    };
+}
+
+kinds! {
+    Topics, "topics", "topics", "The names of the topics, and their numbers of partitions.";
+    TopicSettings, "topic_settings", "settings of topics", "Each setting of each topic.";
+    Records, "records", "records", "The committed records, at their offsets.";
+    GroupOffsets, "group_offsets", "offsets of groups", "The offsets that consumer groups have committed.";
+    Queues, "queues", "queues", "The queues, with their settings and their topics.";
+    QueueProgress, "queue_progress", "progress of queues", "Which jobs are finished, and the attempts and delays of the others.";
+    Schemas, "schemas", "schemas", "The subjects and versions of the schema registry, with their ids.";
+    SchemaSettings, "schema_settings", "settings of schemas", "The levels of compatibility, modes and other settings of the registry and its subjects.";
+    Users, "users", "users", "The users, their passwords, and whether they are disabled.";
+    Roles, "roles", "roles", "The members of each role.";
+    Acls, "acls", "ACLs", "The permissions and denials on every kind of resource.";
+    Quotas, "quotas", "quotas", "The limits of users and addresses.";
+    ClusterSettings, "cluster_settings", "settings of the cluster", "All that `flowstone cluster config set` stores.";
+    Erasures, "erasures", "erasures", "The keys that `flowstone key erase` has removed.";
+    LostRanges, "lost_ranges", "lost ranges", "The offsets whose records a partition is known to lack.";
+    Pins, "pins", "pins", "The partitions that the autopilot must leave on their brokers.";
+    AuditLog, "audit_log", "audit events", "The topic `__audit`, which says who has changed what.";
+}
+
+impl Kind {
+    /// Returns the kind with this [`name`](Self::name); `None` for one of a later release.
+    pub fn named(name: &str) -> Option<Kind> {
+        Kind::ALL.iter().copied().find(|kind| kind.name() == name)
+    }
+}
