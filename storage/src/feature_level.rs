@@ -118,6 +118,10 @@ pub const JOURNAL_DIR: u32 = 4;
 /// such an entry, nor a checkpoint of a joint group.
 pub const JOINT_CHANGES: u32 = 5;
 
+/// Feature level of the first release whose brokers capture the progress of queues and groups before a backup's cuts.
+/// Nothing new is stored, so backups do that as soon as all brokers support the level.
+pub const PROGRESS_BEFORE_CUTS: u32 = 5;
+
 /// Minimum feature level at which the metadata stores who has ordered a move. Older brokers would drop it.
 pub const MOVE_ORDERS: u32 = 5;
 

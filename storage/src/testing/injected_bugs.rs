@@ -274,9 +274,40 @@ pub enum Bug {
     ForgetOutgoingVoters,
     /// Injected bug: a move swaps the voters without a new sign of life from a majority of the new ones.
     SwapWithoutProbe,
+    /// Injected bug: a backup has each queue as it was at its partition's cut.
+    ProgressAtCut,
+    /// Injected bug: a backup captures the progress of queues and groups only when transactions have paused.
+    ProgressAfterPause,
+    /// Injected bug: a backup takes the queues in the cut of a leader that was elected after the backup began.
+    ProgressOfNewLeader,
+    /// Injected bug: a backup has the offsets that a group has committed outside transactions during the pause.
+    PlainOffsetsAfterPause,
+    /// Injected bug: a forced recovery does not store that the partition has lost its end.
+    RecoverWithoutLoss,
+    /// Injected bug: ignores a partition's lost ranges, when state is restored from a checkpoint.
+    CheckpointForgetsLosses,
+    /// Injected bug: a partition that continues a backup lacks the lost ranges of its cut.
+    RestoreForgetsLosses,
+    /// Injected bug: a mirror does not get the lost ranges of its source.
+    MirrorIgnoresLosses,
+    /// Injected bug: a read by key ignores the partition's lost ranges.
+    AbsentDespiteLoss,
 }
 
 impl Bug {
+    /// The bugs that break a rule between two features. The simulator's runs with all features must find them.
+    pub const OF_COMBINATIONS: [Self; 9] = [
+        Self::ProgressAtCut,
+        Self::ProgressAfterPause,
+        Self::ProgressOfNewLeader,
+        Self::PlainOffsetsAfterPause,
+        Self::RecoverWithoutLoss,
+        Self::CheckpointForgetsLosses,
+        Self::RestoreForgetsLosses,
+        Self::MirrorIgnoresLosses,
+        Self::AbsentDespiteLoss,
+    ];
+
     /// The bugs that break a rule of moves. The simulator's runs with moves must find them.
     pub const OF_MOVES: [Self; 4] =
         [Self::ChangeVotersSingly, Self::SwapBeforeMayRemove, Self::ForgetOutgoingVoters, Self::SwapWithoutProbe];
