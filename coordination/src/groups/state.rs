@@ -235,6 +235,18 @@ pub struct Generation {
     pub leader: Arc<str>,
 }
 
+/// An offset in `__consumer_offsets` that no checkpoint has. Replicas differ in it, so comparisons ignore it.
+#[derive(Clone, Copy, Debug)]
+struct Unstored(Option<Offset>);
+
+impl PartialEq for Unstored {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Unstored {}
+
 /// A consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
@@ -255,6 +267,7 @@ pub struct Group {
     /// Offset in `__consumer_offsets` of the latest record that stores the group itself, rather than one of its members
     /// or committed offsets.
     pub changed_at: Offset,
+    settled_at: Unstored,
 
     // Derived from the members and the pending offsets:
     /// For each partition, the id of the member that owns it or has yet to give it up.
@@ -281,12 +294,19 @@ impl Group {
             offsets: HashMap::new(),
             pending: BTreeMap::new(),
             changed_at: NEVER,
+            settled_at: Unstored(None),
             holders: HashMap::new(),
             targets: HashMap::new(),
             instances: HashMap::new(),
             pending_counts: HashMap::new(),
             word_bytes: 0,
         }
+    }
+
+    /// Returns the offset in `__consumer_offsets` of the last record that has ended a pending offset of the group; `None`
+    /// if this replica has applied none since it loaded its checkpoint.
+    pub fn settled_at(&self) -> Option<Offset> {
+        self.settled_at.0
     }
 
     /// Returns the id of the member that owns the partition or has yet to give it up.
@@ -495,11 +515,12 @@ impl GroupTable {
     }
 
     /// Removes the pending offset commit that `producer`'s transaction holds for group `name` and partition `tp`.
-    fn settle(&mut self, producer: ProducerId, name: &str, tp: TopicPartition) {
+    fn settle(&mut self, producer: ProducerId, name: &str, tp: TopicPartition, at: Offset) {
         let Some(group) = self.groups.get_mut(name) else { return };
         let group = Arc::make_mut(group);
         let Some(offsets) = group.pending.get_mut(&producer) else { return };
         if offsets.remove(&tp).is_some() {
+            group.settled_at = Unstored(Some(at));
             let count = group.pending_counts.entry(tp).or_insert(1);
             *count -= 1;
             if *count == 0 {

@@ -27,6 +27,7 @@ pub(crate) mod index;
 pub(crate) mod keys;
 pub(crate) mod manifest;
 mod participant;
+pub(crate) mod progress;
 pub(crate) mod reading;
 mod save;
 mod schedule;

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use flowstone_client::archive::{ListBackups, RestoreCluster, RestoreTopic};
 use flowstone_client::{ErrorCode, Position};
+use flowstone_protocol::pb;
 
 use super::{assert_refused, kill_all, offsets, restore, send, values};
-use crate::archive::support::{Fault, TestArchive, backup, client, cluster_id, create};
+use crate::archive::support::{Fault, TestArchive, backup, calls, client, cluster_id, create};
 use crate::archive::world::soon;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,4 +121,35 @@ async fn options_that_an_older_broker_would_ignore_are_refused_below_their_level
         assert_refused(archive.restore_topic(request).await, ErrorCode::Unsupported, &["feature level 4"]);
     }
     soon("the restore", archive.restore_topic(request)).await.expect("restored");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_of_a_partial_backup_names_the_complete_one_before_it() {
+    let archive = TestArchive::new();
+    let (world, store) = archive.enabled(1).await;
+    let client = client(&world).await;
+    create(&world, "orders", 1, &[]).await.expect("created");
+    send(&client, "orders", &["a"]).await;
+    backup(&world).await;
+    store.strike(Fault::Fail, "/objects/");
+    send(&client, "orders", &["b"]).await;
+    create(&world, "late", 1, &[]).await.expect("created");
+    let created = soon("a backup", calls(&world).create_backup(pb::CreateBackupRequest::default())).await;
+    let partial = created.expect("taken").into_inner().backup.expect("a backup").number;
+    store.heal();
+    let listed =
+        soon("the list", client.archive().list_backups_with(ListBackups::new())).await.expect("listed").backups;
+    let complete = listed.iter().find(|it| it.number < partial && it.partial.is_none()).expect("the first one").number;
+    let advice = format!("older: a restore takes it with `--backup {complete}`");
+
+    let warnings = async |topic: &str, number| {
+        let request = RestoreTopic::new(topic).new_name("copy").backup(number).validate_only(true);
+        soon("the restore", client.archive().restore_topic(request)).await.expect("a plan").warnings.join("\n")
+    };
+    assert!(warnings("orders", partial).await.contains(&advice));
+    assert!(warnings("late", partial).await.contains("no complete backup before"));
+    assert!(!warnings("orders", complete).await.contains("complete"));
+    let (new, _) = archive.fresh(1).await;
+    let restored = restore(&new, RestoreCluster::new(cluster_id(&world)).backup(partial)).await.expect("restored");
+    assert!(restored.warnings.iter().any(|it| it.ends_with(&advice)), "{:?}", restored.warnings);
 }

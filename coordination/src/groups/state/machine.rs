@@ -158,7 +158,7 @@ impl GroupTable {
                         }
                     }
                     Some(_) => return Err(malformed(at, "value")),
-                    None => self.settle(producer, &key.group, tp),
+                    None => self.settle(producer, &key.group, tp, at),
                 }
             }
             (Key::Ended(key), Some(Value::Ended(value))) => {

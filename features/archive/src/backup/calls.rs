@@ -31,7 +31,7 @@ pub(crate) struct LossResponse {
     pub(crate) repair: i32,
 }
 
-/// The steps of a broker's part, in their order.
+/// The steps of a broker's part. `capture` explains their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub(super) enum Step {
@@ -45,6 +45,9 @@ pub(super) enum Step {
     Resume = 4,
     /// Uploads the tails and writes the broker's file. The controller repeats this call until the work is done.
     Save = 5,
+    /// Captures how far queues and groups have got. It runs first. It is listed last, because a request without a step
+    /// means the first variant.
+    Progress = 6,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -59,6 +62,9 @@ pub(super) struct Request {
     /// The [`Response::session`] of the first step; 0 in the first step.
     #[prost(fixed64, tag = "4")]
     pub(super) session: u64,
+    /// For `Progress`: the names of the topics that queues read.
+    #[prost(string, repeated, tag = "5")]
+    pub(super) queue_topics: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,10 +1,11 @@
 //! The controller's calls to the brokers for one backup, in the order that makes the backup consistent.
 //!
-//! 1. `Pause`: every commit is now in all its partitions or in none, and stays so.
-//! 2. `Offsets`, and the metadata. An offset was committed after its record, so the cuts will have the record.
-//! 3. `Cut`.
-//! 4. `Resume`.
-//! 5. `Save`: the slow work, while the cluster goes on. It captures the schemas, which were registered before the
+//! 1. `Progress` of queues and groups. Their effects were committed before, so all later steps see them.
+//! 2. `Pause`: every commit is now in all its partitions or in none, and stays so.
+//! 3. `Offsets` of these commits, and the metadata. The cuts will have the records below each offset.
+//! 4. `Cut`.
+//! 5. `Resume`.
+//! 6. `Save`: the slow work, while the cluster goes on. It captures the schemas, which were registered before the
 //!    records that name them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ use super::calls::{Entry, Request, Response, Step};
 use super::cluster::{Report, report};
 use super::participant::Participant;
 use super::save::Saver;
-use super::wire;
+use super::{progress, wire};
 use crate::env::timeout;
 
 /// What the brokers have done for a backup.
@@ -62,23 +63,40 @@ impl<'a> Round<'a> {
         Self { here, backup, sessions, answers }
     }
 
-    /// Runs the steps up to `Resume`, and returns the metadata that belongs to the cuts.
+    /// Runs the step `Progress` if the cluster needs it, and returns whether it did.
+    pub(super) async fn capture_progress(&mut self) -> bool {
+        let is_skipped =
+            [Bug::ProgressAtCut, Bug::ProgressAfterPause, Bug::CutBeforeOffsets].into_iter().any(is_injected);
+        !is_skipped && self.step_progress().await
+    }
+
+    async fn step_progress(&mut self) -> bool {
+        let Some(topics) = self.here.saver.cluster.table().with(progress::wanted) else { return false };
+        self.step(Request { queue_topics: topics.into_iter().collect(), ..request(Step::Progress) }).await;
+        true
+    }
+
+    /// Runs the steps from `Pause` to `Resume`, and returns the metadata that belongs to the cuts.
     pub(super) async fn capture(&mut self, with_objects: &BTreeSet<TopicPartition>) -> MetadataTable {
         let published = self.here.saver.cluster.table();
         let pauses = published.with(|table| table.topic_named(InternalTopic::Transactions.name()).is_some());
         if pauses {
-            self.step(Step::Pause, &BTreeSet::new()).await;
+            self.step(request(Step::Pause)).await;
+        }
+        if is_injected(Bug::ProgressAfterPause) {
+            self.step_progress().await;
         }
         let table = published.with(MetadataTable::clone);
+        let cut = Request { with_objects: with_objects.iter().map(|tp| (*tp).into()).collect(), ..request(Step::Cut) };
         if is_injected(Bug::CutBeforeOffsets) {
-            self.step(Step::Cut, with_objects).await;
-            self.step(Step::Offsets, &BTreeSet::new()).await;
+            self.step(cut).await;
+            self.step(request(Step::Offsets)).await;
         } else {
-            self.step(Step::Offsets, &BTreeSet::new()).await;
-            self.step(Step::Cut, with_objects).await;
+            self.step(request(Step::Offsets)).await;
+            self.step(cut).await;
         }
         if pauses {
-            let resumed = self.step(Step::Resume, &BTreeSet::new()).await;
+            let resumed = self.step(request(Step::Resume)).await;
             self.answers.paused = resumed.into_iter().flat_map(|(_, response)| response.entries).collect();
         }
         table
@@ -90,7 +108,7 @@ impl<'a> Round<'a> {
         let until = env.elapsed() + timing.part + timing.store + timing.call;
         let mut counts = BTreeMap::new();
         while !self.sessions.is_empty() && env.elapsed() < until {
-            for (broker, response) in self.step(Step::Save, &BTreeSet::new()).await {
+            for (broker, response) in self.step(request(Step::Save)).await {
                 counts.insert(broker, (response.done as usize, response.total as usize));
                 if response.is_saved {
                     self.sessions.remove(&broker);
@@ -106,14 +124,9 @@ impl<'a> Round<'a> {
     }
 
     /// Calls all brokers at once, and returns the responses of those that succeed.
-    async fn step(&mut self, step: Step, with_objects: &BTreeSet<TopicPartition>) -> Vec<(BrokerId, Response)> {
+    async fn step(&mut self, request: Request) -> Vec<(BrokerId, Response)> {
         let calls = self.sessions.iter().map(|(broker, session)| {
-            let request = Request {
-                backup: wire::show_backup(self.backup),
-                step: step.into(),
-                with_objects: with_objects.iter().map(|tp| (*tp).into()).collect(),
-                session: *session,
-            };
+            let request = Request { backup: wire::show_backup(self.backup), session: *session, ..request.clone() };
             call(self.here, *broker, request.encode_to_vec().into())
         });
         let results = join_all(calls).await;
@@ -129,6 +142,10 @@ impl<'a> Round<'a> {
         }
         responses
     }
+}
+
+fn request(step: Step) -> Request {
+    Request { step: step.into(), ..Request::default() }
 }
 
 async fn call(here: &Participant, to: BrokerId, request: Bytes) -> Result<Response, Error> {

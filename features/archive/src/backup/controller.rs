@@ -213,6 +213,10 @@ impl Controller {
         report(progress, "capturing the partitions", 0, 0);
         let at = env.now();
         let mut round = Round::new(&self.here, id);
+        if round.capture_progress().await {
+            // The metadata must have each topic to which a finished job has written, and followers may apply it first.
+            self.confirm(id, Some(term)).await?;
+        }
         let table = match purpose {
             Purpose::Sweep(with_objects) => round.capture(with_objects).await,
             Purpose::Plain | Purpose::ByHand | Purpose::Adoption => round.capture(&BTreeSet::new()).await,

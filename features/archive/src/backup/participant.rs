@@ -104,6 +104,10 @@ impl Participant {
         let token = token.ok_or_else(|| self.refusal())?;
         self.changed.notify_waiters();
         let response = match step {
+            Step::Progress => {
+                let progress = self.saver.capture_progress(request.queue_topics.into_iter().collect()).await;
+                self.with(token, |session| session.captured.progress = Some(progress)).map(|()| Response::default())
+            }
             Step::Pause => self.pause(token).await,
             Step::Offsets => {
                 let groups = self.saver.capture_offsets();

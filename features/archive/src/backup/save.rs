@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use flowstone_coordination::coordinator::StateMachine;
-use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_coordination::partition_machine::MachineView;
@@ -19,6 +18,7 @@ use super::broker_file::{BrokerFile, GroupOffsets, SavedCut};
 use super::calls::{Content, Entry, Response};
 use super::cluster::{Cluster, Led, Timing};
 use super::keys;
+use super::progress::{Groups, Progress, state_of};
 use crate::env::{Env, blocking, timeout};
 use crate::store::Store;
 use crate::{PartitionBackup, PartitionCut, Uploads, names};
@@ -28,14 +28,14 @@ const CUTS_AT_ONCE: usize = 256;
 /// Maximum number of partitions that confirm their leader and upload their tail at once.
 const TAILS_AT_ONCE: usize = 64;
 
-/// The groups of a group coordinator at one moment.
-type Groups = Vec<(Arc<str>, Arc<Group>)>;
 /// A partition's cut or why it has none; `None` if only the partition's end offset is needed.
 type Cut = Option<Result<PartitionCut, Error>>;
 
 /// What a broker has captured in memory.
 #[derive(Default)]
 pub(super) struct Captured {
+    /// `None` if the controller has left that step out.
+    pub(super) progress: Option<Progress>,
     pub(super) groups: Vec<(Led, Groups)>,
     pub(super) partitions: Vec<(Led, Cut)>,
 }
@@ -70,6 +70,34 @@ impl Saver {
         let mut led = self.cluster.led();
         led.sort_unstable_by_key(|led| led.tp);
         led
+    }
+
+    /// Captures the groups' offsets, and the queues' states in the topics `queue_topics`.
+    pub(super) async fn capture_progress(&self, queue_topics: BTreeSet<String>) -> Progress {
+        let groups = self.capture_offsets().into_iter().map(|(led, groups)| ((led.tp, led.replica, led.term), groups));
+        let mut progress = Progress { queue_topics, groups: groups.collect(), ..Progress::default() };
+        let mut led = self.led();
+        self.cluster.table().with(|table| {
+            led.retain(|led| {
+                let topic = table.topic(led.tp.topic).filter(|topic| !topic.internal);
+                topic.is_some_and(|topic| needs_records(table, topic) && progress.queue_topics.contains(&topic.name))
+            });
+        });
+        let mut requests = Vec::with_capacity(led.len());
+        for led in led {
+            requests.push(async move { (led.leader.committed_state().await, led) });
+        }
+        let mut states = stream::iter(requests).buffer_unordered(CUTS_AT_ONCE);
+        let all = async {
+            while let Some((cut, led)) = states.next().await {
+                // Otherwise the partition misses the backup, when its cut is saved.
+                if let Ok(cut) = cut {
+                    progress.queues.insert((led.tp, led.replica, cut.state.term), state_of(&cut.checkpoint).queues);
+                }
+            }
+        };
+        timeout(&*self.env, self.timing.pause * 2, all).await;
+        progress
     }
 
     pub(super) fn capture_offsets(&self) -> Vec<(Led, Groups)> {
@@ -118,32 +146,37 @@ impl Saver {
     /// Returns the schema registry, if this broker is its confirmed leader. All brokers have taken their cuts by now, so
     /// it has every schema that their records name.
     async fn capture_schemas(&self) -> Option<(Led, SchemaTable)> {
-        let (led, table) = self.cluster.led().into_iter().find_map(|led| {
-            let MachineView::Schemas(view) = &led.view else { return None };
-            let table = view.with(SchemaTable::clone);
-            Some((led, table))
+        let (led, view) = self.cluster.led().into_iter().find_map(|led| {
+            let MachineView::Schemas(view) = led.view.clone() else { return None };
+            Some((led, view))
         })?;
         timeout(&*self.env, self.timing.call, still_leads(&*self.cluster, &led)).await?.ok()?;
-        Some((led, table))
+        // Only now has the leader applied all that was committed before the cuts.
+        Some((led, view.with(SchemaTable::clone)))
     }
 
     /// Confirms the leaders, uploads the tails, and writes the broker's file. Leaves out the partitions for which that
     /// fails. Counts the partitions in `done`.
     pub(super) async fn save(&self, backup: BackupId, captured: Captured, done: &AtomicU32) -> Result<Response, Error> {
         self.cluster.check_store()?;
-        let mut saved = Saved { backup, file: BrokerFile::default(), response: Response::default() };
-        let confirmations = captured
-            .groups
-            .iter()
-            .map(|(led, _)| timeout(&*self.env, self.timing.call, still_leads(&*self.cluster, led)));
+        let Captured { mut progress, mut groups, partitions } = captured;
+        if let Some(progress) = &mut progress {
+            let rewind = |(led, groups): (Led, Groups)| {
+                progress.rewind_groups((led.tp, led.replica, led.term), groups).map(|groups| (led, groups))
+            };
+            groups = groups.into_iter().filter_map(rewind).collect();
+        }
+        let mut saved = Saved { backup, progress, file: BrokerFile::default(), response: Response::default() };
+        let confirmations =
+            groups.iter().map(|(led, _)| timeout(&*self.env, self.timing.call, still_leads(&*self.cluster, led)));
         let confirmed = join_all(confirmations).await.into_iter().map(|leads| leads == Some(Ok(())));
         let coordinators: Vec<(Led, Groups)> =
-            captured.groups.into_iter().zip(confirmed).filter_map(|(it, leads)| leads.then_some(it)).collect();
+            groups.into_iter().zip(confirmed).filter_map(|(it, leads)| leads.then_some(it)).collect();
         saved.response.entries.extend(coordinators.iter().map(|(led, _)| entry(led, Content::Whole, 0)));
         let schemas = self.capture_schemas().await;
         saved.response.entries.extend(schemas.iter().map(|(led, _)| entry(led, Content::Whole, 0)));
 
-        let tails = self.save_partitions(captured.partitions, &mut saved, done);
+        let tails = self.save_partitions(partitions, &mut saved, done);
         if timeout(&*self.env, self.timing.part, tails).await.is_none() {
             saved.fail(format!("the newest records were not uploaded within {:?}", self.timing.part));
         }
@@ -176,7 +209,10 @@ impl Saver {
         let mut tails = stream::iter(tails).buffer_unordered(TAILS_AT_ONCE);
         while let Some((led, finished)) = tails.next().await {
             match finished {
-                Ok(partition) => saved.add(led, partition),
+                Ok(partition) => {
+                    let topic = self.cluster.table().with(|table| Some(table.topic(led.tp.topic)?.name.clone()));
+                    saved.add(led, topic.as_deref(), partition);
+                }
                 Err(error) => saved.fail(error.message),
             }
             done.fetch_add(1, Ordering::Relaxed);
@@ -187,6 +223,7 @@ impl Saver {
 /// A broker's file while it is being filled, and what the controller learns of it.
 struct Saved {
     backup: BackupId,
+    progress: Option<Progress>,
     file: BrokerFile,
     response: Response,
 }
@@ -198,8 +235,17 @@ impl Saved {
         self.response.entries.push(entry(led, Content::End, 0));
     }
 
-    fn add(&mut self, led: Led, partition: PartitionBackup) {
-        let PartitionBackup { term, checkpoint, is_archived, is_whole, noted } = partition;
+    fn add(&mut self, led: Led, topic: Option<&str>, partition: PartitionBackup) {
+        let PartitionBackup { term, mut checkpoint, is_archived, mut is_whole, noted } = partition;
+        if is_whole
+            && let Some(progress) = &mut self.progress
+            && !progress.rewind_queues((led.tp, led.replica, term), topic, &mut checkpoint)
+        {
+            is_whole = false;
+            self.fail(
+                "a partition of a queue had another leader when the backup began, or answered too late".to_owned(),
+            );
+        }
         let (end, led) = (checkpoint.end_offset_at_applied, Led { term, ..led });
         self.file.noted.extend(noted);
         if is_whole {
@@ -222,8 +268,7 @@ impl Saved {
     }
 }
 
-fn offsets_of(mut groups: Groups) -> Vec<GroupOffsets> {
-    groups.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+fn offsets_of(groups: Groups) -> Vec<GroupOffsets> {
     let offsets = groups.into_iter().map(|(name, group)| {
         let mut offsets: Vec<_> = group.offsets.iter().map(|(tp, offset)| (*tp, offset.clone())).collect();
         offsets.sort_unstable_by_key(|(tp, _)| *tp);

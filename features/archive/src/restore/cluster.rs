@@ -68,7 +68,7 @@ impl Restorer {
         let Choice { number, skipped, .. } =
             self.choose_for_cluster(Which { cluster: old, number, at_ms, skip_lost }).await?;
         let mut salvage = self.load(old, number, progress).await?;
-        salvage.omissions.warnings = skipped;
+        salvage.omissions.warnings = [self.doubts(&salvage.loaded, None).await, skipped].concat();
         let id = HoldId { backup: salvage.loaded.manifest.summary.id, random: self.hold_random(&request.request_id) };
         let Steps { settings, topics, mut summary } = self.steps(&table, &salvage);
         let enable = ArchiveCommand::Enable { id: table.archive().id().unwrap_or(0), validate_only: false };

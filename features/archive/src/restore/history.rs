@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::metadata::archive::BackupId;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_protocol::{ClusterId, Error, ErrorCode, Timestamp, TopicId, pb};
@@ -12,7 +13,7 @@ use futures::future::join_all;
 use super::{Restorer, own_cluster, step};
 use crate::Store;
 use crate::backup::reading::{read_manifest, read_metadata};
-use crate::backup::{self, Manifest, Report, Summary, Timing, expiry};
+use crate::backup::{self, Loaded, Manifest, Report, Summary, Timing, expiry, progress};
 
 /// Number of backups that are read at once.
 const READS_AT_ONCE: usize = 8;
@@ -171,6 +172,49 @@ impl Restorer {
                 Err(error)
             }
         }
+    }
+
+    /// Returns the warnings of a backup that may lack effects, for a restore of `topic` or of the cluster.
+    pub(super) async fn doubts(&self, loaded: &Loaded, topic: Option<TopicId>) -> Vec<String> {
+        let (chosen, table) = (&loaded.manifest.summary, &loaded.table);
+        let (number, mut warnings) = (chosen.id.number, Vec::new());
+        let is_restored = |it: &Arc<Topic>| topic.is_none_or(|id| id == it.id);
+        if table.queue_table().all().any(|queue| queue.topics_in(table).any(is_restored))
+            && !progress::is_supported(table)
+        {
+            warnings.push(format!(
+                "brokers of an older release took part in backup {number}, so the jobs that were finished while it was \
+                 taken may lack their dead letters and results; `flowstone queue seek` delivers them again"
+            ));
+        }
+        if chosen.is_complete() {
+            return warnings;
+        }
+        warnings.push(match self.complete_before(chosen.id, topic).await {
+            Ok(Some(older)) => {
+                let millis = chosen.at.get().saturating_sub(older.at.get()).max(1).unsigned_abs();
+                let (older, age) = (older.id.number, show_duration(Duration::from_secs(millis.div_ceil(1_000))));
+                format!("backup {older} is complete, and {age} older: a restore takes it with `--backup {older}`")
+            }
+            Ok(None) if topic.is_some() => format!("no complete backup before backup {number} has the topic"),
+            Ok(None) => format!("no backup before backup {number} is complete"),
+            Err(error) => format!("older backups could not be checked: {}; see `flowstone backup list`", error.message),
+        });
+        warnings
+    }
+
+    /// Returns the newest complete backup before `id` that can be read, if it has `topic`.
+    async fn complete_before(&self, id: BackupId, topic: Option<TopicId>) -> Result<Option<Summary>, Error> {
+        let mut older = backup::list(&*self.store, id.cluster).await?;
+        older.retain(|it| it.id.number < id.number && it.is_complete());
+        for summary in older {
+            match read(&*self.store, summary.id).await {
+                Ok((_, table)) => return Ok(topic.is_none_or(|id| table.topic(id).is_some()).then_some(summary)),
+                Err(error) if error.is_retriable() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(None)
     }
 
     /// Returns a warning if the request names no backup, and a folder without a manifest may be the newest one.

@@ -245,7 +245,9 @@ impl<'a> Plan<'a> {
     pub(super) fn summary(self) -> pb::Restore {
         let backup = &self.loaded.manifest.summary;
         let partial = (!backup.is_complete()).then(|| {
-            format!("backup {} is partial, so transactions may be torn: {}", backup.id.number, backup.partial)
+            let has_queues = self.loaded.table.queue_table().all().next().is_some();
+            let jobs = if has_queues { ", and finished jobs may lack their dead letters and results" } else { "" };
+            format!("backup {} is partial, so transactions may be torn{jobs}: {}", backup.id.number, backup.partial)
         });
         let warnings = self.warnings.into_iter().map(|(warning, names)| {
             let more = names.len().saturating_sub(NAMED_MAX);

@@ -77,8 +77,8 @@ impl Restorer {
         let which = Which { cluster, number: request.backup, at_ms: request.at_ms, skip_lost: request.skip_lost };
         let Choice { number, skipped, namesakes } = self.choose_for_topic(which, &request.topic, progress).await?;
         let mut source = self.load(cluster, number, progress).await?;
-        source.omissions.warnings = skipped;
         let old = target.old(&source)?;
+        source.omissions.warnings = [self.doubts(&source.loaded, Some(old.id)).await, skipped].concat();
         let id = HoldId { backup: source.loaded.manifest.summary.id, random: self.hold_random(&request.request_id) };
         let held = |command| RestoreCommand::Topic(Box::new(RestoreTopic { hold: Some(id), ..command }));
         // Before the objects are checked, which may take hours.

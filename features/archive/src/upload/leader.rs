@@ -27,6 +27,11 @@ pub(super) trait Requests: Send + Sync {
 pub struct Leader(pub(super) Arc<dyn Requests>);
 
 impl Leader {
+    /// Returns the replica's committed state. Unlike a [`PartitionCut`](super::PartitionCut), it holds no upload back.
+    pub(crate) async fn committed_state(&self) -> Result<Cut, Error> {
+        self.0.cut().await
+    }
+
     /// Returns the replica's state, or fails if it no longer leads in `term`.
     pub(super) async fn state_in(&self, term: Term) -> Result<ArchiveState, Error> {
         let state = self.0.archive_state().await?;

@@ -52,7 +52,7 @@ fn led_by_other_than_controller(world: &mut World, group: usize) -> (usize, usiz
     (others[0], others[1])
 }
 
-/// Holds back one call to `broker`. Without transactions, a backup's calls are: offsets, cuts, tails.
+/// Holds back one call to `broker`. Without coordinators, a backup's calls are: offsets, cuts, tails.
 fn stall_call(world: &mut World, broker: usize, number: usize) {
     let mut calls = 0;
     world.stall_if(move |request| {
