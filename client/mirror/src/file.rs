@@ -116,7 +116,7 @@ impl MirrorFile {
         let bytes_per_second = top.scalar("bytes_per_second", rate);
         let from = top.table("from").and_then(|from| sides::source(&from, folder, KEYS));
         let to = top.table("to").and_then(|to| sides::destination(&to, folder, KEYS));
-        let access = sides::access(top, to.as_ref());
+        let access = sides::access(top, from.as_ref(), to.as_ref());
         let topic = top.table("topic").map(|topic| topic.settings(setting)).unwrap_or_default();
         Some(MirrorFile {
             start,

@@ -7,9 +7,13 @@
 mod access;
 mod answers;
 #[cfg(feature = "net")]
+mod census;
+#[cfg(feature = "net")]
 mod client;
 #[cfg(feature = "net")]
 mod connection;
+#[cfg(feature = "net")]
+mod flowstone;
 #[cfg(feature = "net")]
 mod groups;
 #[cfg(feature = "net")]

@@ -10,6 +10,7 @@
 
 mod answer;
 mod backups;
+pub mod census;
 mod comparison;
 mod export;
 mod kind;

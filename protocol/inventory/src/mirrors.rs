@@ -1,19 +1,30 @@
 //! The answers of the copier, of a promotion and of a reversal.
 
-use crate::answer::Answer::{self, Carried, LeftOut, OnRequest};
+use crate::answer::Answer::{self, Carried, LeftOut, OnRequest, Partly};
 use crate::kind::Kind;
 use crate::setting::SettingGroup;
 
 pub(crate) fn copier(kind: Kind) -> Answer {
     match kind {
-        Kind::Topics | Kind::TopicSettings | Kind::Records | Kind::LostRanges => Carried,
+        Kind::Records | Kind::LostRanges => Carried,
+        Kind::Topics => Partly("the copier takes those that its file selects and that its user may describe"),
+        Kind::TopicSettings => Partly("some settings need `everything = true` or `topic` in the copier's file"),
         Kind::GroupOffsets | Kind::Queues | Kind::QueueProgress => {
-            OnRequest("`groups` in the copier's file copies them")
+            OnRequest("`everything = true` or `groups` in the copier's file copies those that its user may describe")
         }
-        Kind::Schemas | Kind::SchemaSettings => OnRequest("`registry` in the copier's file copies them"),
-        Kind::Users | Kind::Roles | Kind::Acls | Kind::Quotas => OnRequest("`access` in the copier's file copies them"),
-        Kind::ClusterSettings => LeftOut("they depend on a cluster's machines; use `flowstone cluster config set`"),
-        Kind::Erasures => LeftOut("the mirror keeps the erased records; run `flowstone key erase` there too"),
+        Kind::Schemas | Kind::SchemaSettings => OnRequest(
+            "`everything = true` in the copier's file copies them from Flowstone, and `registry` from any registry",
+        ),
+        Kind::Users | Kind::Roles => {
+            OnRequest("`everything = true` or `access` in the copier's file copies them, but only from Flowstone")
+        }
+        Kind::Acls | Kind::Quotas => OnRequest("`everything = true` or `access` in the copier's file copies them"),
+        Kind::ClusterSettings => LeftOut(
+            "only `security.access=enforce` is copied, with `everything = true`; set the others with `flowstone cluster config set`",
+        ),
+        Kind::Erasures => {
+            LeftOut("a mirror keeps the records that it had copied, until you run `flowstone key erase` there too")
+        }
         Kind::Pins => LeftOut("they name the brokers of one cluster"),
         Kind::AuditLog => LeftOut("each cluster has its own"),
     }
@@ -24,7 +35,7 @@ pub(crate) fn promotion(kind: Kind) -> Answer {
     copier(kind)
 }
 
-/// A reversal starts a copier in the other direction.
+/// A reversal prepares a copier in the other direction.
 pub(crate) fn reversal(kind: Kind) -> Answer {
     copier(kind)
 }
@@ -34,26 +45,27 @@ pub fn removal(kind: Kind) -> Answer {
     match kind {
         Kind::Topics => LeftOut("the copier never deletes a topic, since the deletion may be the disaster"),
         Kind::GroupOffsets => LeftOut("offsets that the source deletes stay until they expire"),
-        Kind::TopicSettings
-        | Kind::Records
-        | Kind::Queues
-        | Kind::QueueProgress
-        | Kind::Schemas
-        | Kind::SchemaSettings
-        | Kind::Users
-        | Kind::Roles
-        | Kind::Acls
-        | Kind::Quotas
-        | Kind::LostRanges => Carried,
-        Kind::ClusterSettings | Kind::Erasures | Kind::Pins | Kind::AuditLog => copier(kind),
+        Kind::Records => Partly("a mirror with a retention of its own keeps them"),
+        Kind::Schemas => Partly("with `registry`, a permanent deletion becomes a soft one, or is only reported"),
+        Kind::Users | Kind::Roles | Kind::Acls | Kind::Quotas => {
+            Partly("the copier removes its copies, and leaves what is the destination's own")
+        }
+        Kind::TopicSettings | Kind::Queues | Kind::QueueProgress | Kind::SchemaSettings | Kind::LostRanges => Carried,
+        Kind::ClusterSettings => LeftOut("the copier never relaxes `security.access`"),
+        Kind::Erasures | Kind::Pins | Kind::AuditLog => copier(kind),
     }
 }
 
 pub(crate) fn setting(group: SettingGroup) -> Answer {
     match group {
-        SettingGroup::Keeping | SettingGroup::Tuning | SettingGroup::Keys => Carried,
-        SettingGroup::Validation | SettingGroup::Durability | SettingGroup::Archive => {
-            OnRequest("`topic` in the copier's file sets them")
+        SettingGroup::Keeping => Partly("`max.message.bytes` is lowered to what the destination takes"),
+        SettingGroup::Tuning | SettingGroup::Keys => Carried,
+        SettingGroup::Validation => {
+            OnRequest("`everything = true` in the copier's file copies them, so that a promoted topic validates too")
         }
+        SettingGroup::Durability => OnRequest(
+            "`everything = true` in the copier's file copies them, and lowers `min.insync.replicas` to a majority",
+        ),
+        SettingGroup::Archive => LeftOut("each cluster has its own archive; `topic` in the copier's file sets them"),
     }
 }

@@ -3,12 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use flowstone_client::Client;
 use flowstone_protocol::pb;
 
 use crate::file::{AccessKinds, MirrorFile};
 use crate::problems::some_of;
-use crate::source::{self, Broker, ErrorKind, Link, Source, SourceSettings};
+use crate::source::{self, Broker, ErrorKind, Link, Source};
 
 /// What the source has handed out.
 #[derive(Default)]
@@ -21,23 +20,21 @@ pub(super) struct Read {
 
 pub(super) struct Reader {
     kinds: AccessKinds,
-    settings: SourceSettings,
     timeout: Duration,
     source: Source,
     /// The connection to a Kafka port, if its last pass has not failed.
     link: Option<(Broker, Link)>,
     /// Grows with each failed pass, and selects the broker.
     turn: usize,
-    client: Option<Client>,
     /// The last answer of the client port that had lists.
     known: pb::ReadAccessResponse,
 }
 
 impl Reader {
     pub(super) fn new(file: &MirrorFile, timeout: Duration) -> Self {
-        let (settings, source) = (file.from.clone(), Source::new(file.from.clone()));
+        let source = Source::new(file.from.clone());
         let known = pb::ReadAccessResponse::default();
-        Self { kinds: file.access, settings, timeout, source, link: None, turn: 0, client: None, known }
+        Self { kinds: file.access, timeout, source, link: None, turn: 0, known }
     }
 
     pub(super) async fn read(&mut self) -> Read {
@@ -63,23 +60,10 @@ impl Reader {
 
     async fn with_users(&mut self) -> Result<pb::CopyAccessRequest, String> {
         let request = pb::ReadAccessRequest { known_digest: self.known.digest };
-        let mut answer = None;
-        if let Some(client) = &self.client {
-            answer = client.security().read_access(request).await.ok();
-        }
-        let answer = match answer {
-            Some(answer) => answer,
-            // The first client, or one with a newer token.
-            None => {
-                self.client = None;
-                let builder = self.settings.client().await.ok_or("it is not set")?.map_err(|error| error.message)?;
-                let client = builder.client_id("flowstone-mirror").request_timeout(self.timeout).connect().await;
-                let security = self.client.insert(client.map_err(|error| error.to_string())?).security();
-                let answer = security.read_access(request).await;
-                self.client.take_if(|_| answer.is_err());
-                answer.map_err(|error| error.to_string())?
-            }
-        };
+        let cluster = self.source.cluster(&|_| false).await.map_err(|error| error.message)?;
+        let client = self.source.client(&cluster, self.timeout).await.map_err(|error| error.message)?;
+        let answer = client.ok_or("it is not set")?.security().read_access(request).await;
+        let answer = answer.inspect_err(|_| self.source.forget_client()).map_err(|error| error.to_string())?;
         self.known = pb::ReadAccessResponse { lists: answer.lists.or(self.known.lists.take()), ..answer };
         let mut lists = self.known.lists.clone().ok_or("the answer has no lists")?;
         lists.acls.take_if(|_| !self.kinds.acls);

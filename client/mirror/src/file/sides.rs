@@ -93,10 +93,10 @@ pub(super) fn source(from: &Table<'_>, folder: &Path, outer: &[&str]) -> Option<
         tls.iter_mut().for_each(|(_, files)| files.reads_common_name = true);
     }
     let login = source_login(from, folder);
-    let server = addresses(from, "server")
-        .and_then(|server| source_server(from, folder, server, tls.as_ref().map(|(tls, _)| tls)));
+    let server = addresses(from, "server").and_then(|server| source_server(from, folder, server));
     let plain = SourceSettings::plain(&addresses(from, "kafka")?);
     let mut settings = plain.map_or_else(|why| from.wrong("kafka", why), Some)?;
+    settings.client_tls = tls.as_ref().map(|(tls, _)| tls.clone());
     (settings.tls, settings.login, settings.server) =
         (tls.map(|(_, files)| Arc::new(files)), login.map(Arc::new), server);
     if !wants_tls(from)
@@ -107,17 +107,10 @@ pub(super) fn source(from: &Table<'_>, folder: &Path, outer: &[&str]) -> Option<
     Some(settings)
 }
 
-fn source_server(from: &Table<'_>, folder: &Path, server: String, tls: Option<&Tls>) -> Option<(String, Option<Tls>)> {
+fn source_server(from: &Table<'_>, folder: &Path, server: String) -> Option<String> {
     let list =
         ServerAddress::parse_list(&server).map_or_else(|why| from.wrong("server", why.message().into()), Some)?;
-    match list[0].socket_path() {
-        Some(socket) => Some((format!("unix:{}", resolve(folder, socket).display()), None)),
-        None if wants_tls(from) => Some((server, Some(tls?.clone()))),
-        None => from.wrong(
-            "server",
-            "it hands out users only with TLS; set `ca`, or name `unix:DATA_DIR/admin.sock`".to_owned(),
-        ),
-    }
+    Some(list[0].socket_path().map_or(server, |socket| format!("unix:{}", resolve(folder, socket).display())))
 }
 
 /// Returns the login in `from`; `None` without one, or after a mistake.
@@ -182,8 +175,8 @@ fn token_url(text: &str) -> Result<Uri, String> {
         .ok_or_else(|| "write the token endpoint as https://HOST/PATH; http:// works only on loopback".to_owned())
 }
 
-/// Reads the key `access` of the top level. `to` is the destination, unless that has a mistake.
-pub(super) fn access(top: &Table<'_>, to: Option<&Destination>) -> AccessKinds {
+/// Reads the key `access` of the top level. A side is `None` if it has a mistake.
+pub(super) fn access(top: &Table<'_>, from: Option<&SourceSettings>, to: Option<&Destination>) -> AccessKinds {
     let known = |name: &str| {
         let found = ["users", "acls", "quotas"].into_iter().find(|known| known.eq_ignore_ascii_case(name));
         found.ok_or_else(|| "write \"users\", \"acls\" or \"quotas\"; users come with their roles".to_owned())
@@ -200,6 +193,11 @@ pub(super) fn access(top: &Table<'_>, to: Option<&Destination>) -> AccessKinds {
     if kinds.users {
         if top.table("from").is_some_and(|from| !from.has("server")) {
             let text = "only Flowstone hands out \"users\", at its client port; add `server = \"HOST:7070\"` to `from`";
+            top.note("access", text);
+        }
+        let is_socket = |server: &String| server.starts_with("unix:");
+        if from.is_some_and(|from| from.tls.is_none() && !from.server.as_ref().is_none_or(is_socket)) {
+            let text = "`from.server` hands out users only with TLS; set `ca`, or name `unix:DATA_DIR/admin.sock`";
             top.note("access", text);
         }
         let is_far = |address: &ServerAddress| address.socket_path().is_none() && !address.is_loopback();

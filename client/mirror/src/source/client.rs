@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use flowstone_client::Client;
 use flowstone_protocol::Offset;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -28,19 +29,25 @@ const IDLE_LINKS_MAX: usize = 256;
 /// A client of the source. Its clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Source {
-    settings: Arc<SourceSettings>,
+    pub(super) settings: Arc<SourceSettings>,
     /// Locked only briefly, and never across an `await`.
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+pub(super) struct State {
     /// Unused connections, each with the time of its last call.
     idle: Vec<(Link, Instant)>,
     /// Addresses of the brokers in the latest metadata.
     known: Vec<Arc<str>>,
     /// Address of the broker that sent the latest metadata, and the time since which it is the one to ask.
     informant: Option<(Arc<str>, Instant)>,
+    /// Whether the cluster with this id is Flowstone.
+    pub(super) is_flowstone: Option<(Arc<str>, bool)>,
+    /// When a Flowstone source was last found to give no census.
+    pub(super) lacked_census_at: Option<Instant>,
+    /// The client of a Flowstone source's client ports, with a hash of the token that it logs in with.
+    pub(super) client: Option<(Client, u64)>,
 }
 
 impl Source {
@@ -98,7 +105,7 @@ impl Source {
     }
 
     /// Returns the address of the broker that sent the latest metadata.
-    fn informant(&self) -> Arc<str> {
+    pub(super) fn informant(&self) -> Arc<str> {
         let address = self.state().informant.as_ref().map(|(address, _)| address.clone());
         address.unwrap_or_else(|| self.settings.bootstrap[0].clone())
     }
@@ -210,7 +217,7 @@ impl Source {
     }
 
     /// Returns an unused connection to `address`, or else a new one.
-    async fn borrow(&self, address: &Arc<str>, cluster: Option<&str>) -> Result<Link> {
+    pub(super) async fn borrow(&self, address: &Arc<str>, cluster: Option<&str>) -> Result<Link> {
         let idle = {
             let idle = &mut self.state().idle;
             idle.retain(|(_, since)| since.elapsed() < IDLE_TIME_MAX);
@@ -223,7 +230,7 @@ impl Source {
         }
     }
 
-    fn put_back(&self, link: Link) {
+    pub(super) fn put_back(&self, link: Link) {
         let idle = &mut self.state().idle;
         if link.is_broken() {
             // The other connections to this broker have most likely failed too.
@@ -233,7 +240,7 @@ impl Source {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -18,7 +18,7 @@ use super::refusals::quoted;
 /// Maximum number of topics in one request.
 const TOPICS_AT_ONCE: usize = 500;
 /// Kafka's number for a topic among the resources that have settings.
-const TOPIC_RESOURCE: i8 = 2;
+pub(super) const TOPIC_RESOURCE: i8 = 2;
 /// Kafka's number for a setting that is set on the topic itself.
 const SET_ON_TOPIC: i8 = 1;
 

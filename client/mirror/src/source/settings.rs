@@ -15,8 +15,10 @@ pub struct SourceSettings {
     pub(crate) bootstrap: Vec<Arc<str>>,
     pub(crate) tls: Option<Arc<TlsFiles>>,
     pub(crate) login: Option<Arc<Login>>,
-    /// Addresses of a Flowstone source's client ports with their TLS, or its local socket without.
-    pub(crate) server: Option<(String, Option<Tls>)>,
+    /// Addresses of a Flowstone source's client ports, or its local socket.
+    pub(crate) server: Option<String>,
+    /// The same as `tls`, for the client ports.
+    pub(crate) client_tls: Option<Tls>,
 }
 
 impl SourceSettings {
@@ -41,7 +43,7 @@ impl SourceSettings {
             );
         }
         let bootstrap = list.iter().map(|address| address.to_string().into()).collect();
-        Ok(Self { bootstrap, tls: None, login: None, server: None })
+        Ok(Self { bootstrap, tls: None, login: None, server: None, client_tls: None })
     }
 
     /// Returns the addresses, separated by commas.
@@ -49,15 +51,19 @@ impl SourceSettings {
         self.bootstrap.join(",")
     }
 
-    /// Returns the settings of a client of the source's client ports; `None` if the file names none.
-    pub(crate) async fn client(&self) -> Option<super::Result<ClientBuilder>> {
-        Some(match (self.server.as_ref()?, &self.login) {
-            ((socket, None), _) => Ok(Client::builder(socket)),
-            ((server, Some(tls)), None) => Ok(Client::builder(server).tls(tls.clone())),
-            ((server, Some(tls)), Some(login)) => {
-                login.for_client().await.map(|login| Client::builder(server).tls(tls.clone()).login(login))
-            }
-        })
+    /// Returns the settings of a client of the source's client ports at `server`. A local socket needs no login.
+    pub(super) async fn client(&self, server: &str) -> super::Result<ClientBuilder> {
+        let mut builder = Client::builder(server);
+        if server.starts_with("unix:") {
+            return Ok(builder);
+        }
+        if let Some(tls) = &self.client_tls {
+            builder = builder.tls(tls.clone());
+        }
+        if let Some(login) = &self.login {
+            builder = builder.login(login.for_client().await?);
+        }
+        Ok(builder)
     }
 
     /// Checks that a login at `address` would not send a password or a token unencrypted over a network.

@@ -9,7 +9,7 @@ use flowstone_protocol::pb;
 use crate::admin::refusal::Refusal;
 
 /// Kafka's code for "match any value" in a numeric field of an ACL filter, such as the operation.
-const ANY: i8 = 1;
+pub(super) const ANY: i8 = 1;
 /// Kafka's code for the pattern type `MATCH`. A filter of this type selects all ACLs that apply to a resource name,
 /// including wildcard and prefix ACLs.
 const MATCH: i8 = 2;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use flowstone_broker_node::access::{Operation, Resource};
 use flowstone_broker_node::admin::security::{alter_acls, list_acls};
 use flowstone_coordination::access::Acl;
+use flowstone_inventory::census::ANY_RESOURCE;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{
     AclCreationResult, AclDescription, CreateAclsRequest, CreateAclsResponse, DeleteAclsFilter, DeleteAclsFilterResult,
@@ -13,7 +14,7 @@ use flowstone_kafka::messages::{
 };
 use flowstone_protocol::pb;
 
-use super::acl_filter::{Binding, Filter, from_binding, to_binding};
+use super::acl_filter::{ANY, Binding, Filter, from_binding, to_binding};
 use crate::admin::items::{ITEMS_MAX, Items};
 use crate::admin::refusal::{Refusal, error_fields, permitted};
 use crate::call::Call;
@@ -34,9 +35,11 @@ pub(in crate::admin) async fn describe(call: &Call, request: DescribeAclsRequest
 }
 
 async fn selected(call: &Call, request: DescribeAclsRequest) -> Result<Vec<Binding>, Refusal> {
-    let stored = list_acls(&call.node, &call.caller, pb::ListAclsRequest::default()).await?.acls;
+    // Only a mirror's copier asks for this. Kafka's tools cannot read an ACL on a subject.
+    let with_subjects = request.resource_type_filter == ANY_RESOURCE;
+    let stored = list_acls(&call.node, &call.caller, pb::ListAclsRequest { with_subjects }).await?.acls;
     let filter = Filter::new(DeleteAclsFilter {
-        resource_type_filter: request.resource_type_filter,
+        resource_type_filter: if with_subjects { ANY } else { request.resource_type_filter },
         resource_name_filter: request.resource_name_filter,
         pattern_type_filter: request.pattern_type_filter,
         principal_filter: request.principal_filter,

@@ -9,6 +9,7 @@ use flowstone_kafka::messages::{
 };
 
 use super::broker_keys;
+use super::census;
 use super::entry::{Entry, Form, entries};
 use super::groups;
 use super::key::Place;
@@ -40,7 +41,10 @@ pub(in crate::admin) async fn describe(call: &Call, request: DescribeConfigsRequ
         {
             continue;
         }
-        let result = types.clone().and_then(|()| settings(call, resource));
+        let result = match census::is_asked(&request) {
+            true => census::entries(call).await,
+            false => types.clone().and_then(|()| settings(call, resource)),
+        };
         let (error_code, error_message) = error_fields(call, &result);
         results.push(DescribeConfigsResult {
             error_code,

@@ -14,6 +14,7 @@
 
 pub(super) mod alter;
 mod broker_keys;
+mod census;
 mod changes;
 pub(super) mod describe;
 mod entry;

@@ -12,7 +12,7 @@ use crate::admin::refusal::{Refusal, permitted};
 use crate::call::Call;
 
 // Types of resources in Kafka's protocol.
-const TOPIC: i8 = 2;
+pub(super) const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;

@@ -1,0 +1,116 @@
+//! Finds out whether the source is Flowstone, and connects to its client ports for what Kafka's protocol cannot carry.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use flowstone_client::internal::ServerAddress;
+use flowstone_client::{Client, ErrorCode};
+use flowstone_inventory::census::SERVER;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::answers::{Cluster, ErrorKind, Result, SourceError};
+use super::census::Census;
+use super::client::Source;
+use super::link::Link;
+use super::login::Login;
+
+/// Time after which a release without a census is asked again. It may have been upgraded, but logs each refusal.
+const UPGRADE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The software of a source.
+#[derive(Clone, Debug)]
+pub(crate) enum Product {
+    /// Flowstone, with the census of one broker.
+    Flowstone(Census),
+    /// Flowstone up to release 0.3.0, which gives no census.
+    EarlyFlowstone,
+    /// Kafka, or a source that has shown nothing else.
+    Kafka,
+}
+
+impl Source {
+    /// Returns a client of a Flowstone source, with the login of `from`. It uses `from.server`, or else the addresses
+    /// that the brokers advertise. Returns `None` if there are neither. `timeout` limits each call of the client.
+    ///
+    /// # Errors
+    /// If the client ports cannot be used, or belong to another cluster.
+    #[inline(never)]
+    pub fn client<'a>(&'a self, cluster: &'a Cluster, timeout: Duration) -> BoxFuture<'a, Result<Option<Client>>> {
+        Box::pin(async move {
+            let token = self.token_hash().await?;
+            let known = self.state().client.clone();
+            if let Some((client, _)) = known.filter(|(it, of)| *of == token && *it.cluster_id() == *cluster.id) {
+                return Ok(Some(client));
+            }
+            let server = match &self.settings.server {
+                Some(server) => server.clone(),
+                None => match self.product(cluster).await? {
+                    Product::Flowstone(census) => {
+                        Vec::from_iter(census.values(SERVER).filter(|it| is_port(it))).join(",")
+                    }
+                    Product::EarlyFlowstone | Product::Kafka => return Ok(None),
+                },
+            };
+            let builder = self.settings.client(&server).await?.client_id("flowstone-mirror").request_timeout(timeout);
+            let client = builder.connect().await.map_err(|error| {
+                let is_denied = matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied);
+                let kind = if is_denied { ErrorKind::Denied } else { ErrorKind::Unreachable };
+                SourceError::new(kind, format!("cannot use the source's client ports: {error}"))
+            })?;
+            if *client.cluster_id() != *cluster.id {
+                let what =
+                    "is another cluster than the one at `from.kafka`; set `from.server` to that one's client ports";
+                return Err(SourceError::at(ErrorKind::OtherCluster, &server, what));
+            }
+            self.state().client = Some((client.clone(), token));
+            Ok(Some(client))
+        })
+    }
+
+    /// Makes the next call of [`Self::client`] connect again, since the brokers may have other addresses by now.
+    pub fn forget_client(&self) {
+        self.state().client = None;
+    }
+
+    pub(crate) async fn product(&self, cluster: &Cluster) -> Result<Product> {
+        let known = self.state().is_flowstone.clone().filter(|(id, _)| *id == cluster.id).map(|(_, is)| is);
+        let is_early = self.state().lacked_census_at.is_some_and(|at| at.elapsed() < UPGRADE_INTERVAL);
+        match known {
+            Some(false) => return Ok(Product::Kafka),
+            Some(true) if is_early => return Ok(Product::EarlyFlowstone),
+            _ => {}
+        }
+        let mut link = self.borrow(&self.informant(), Some(&cluster.id)).await?;
+        let product = self.product_at(&mut link, cluster, known).await;
+        self.put_back(link);
+        product
+    }
+
+    async fn product_at(&self, link: &mut Link, cluster: &Cluster, known: Option<bool>) -> Result<Product> {
+        let is_flowstone = if known.is_some() { known } else { link.is_flowstone(&cluster.topics).await? };
+        let census = if is_flowstone == Some(false) { None } else { link.census().await? };
+        let mut state = self.state();
+        state.is_flowstone = is_flowstone.map(|is| (cluster.id.clone(), is));
+        state.lacked_census_at = census.is_none().then(Instant::now);
+        Ok(match census {
+            Some(census) => Product::Flowstone(census),
+            None if is_flowstone == Some(true) => Product::EarlyFlowstone,
+            None => Product::Kafka,
+        })
+    }
+
+    /// Returns a number that changes with the login's token. A client keeps the token that it was built with.
+    async fn token_hash(&self) -> Result<u64> {
+        let mut hasher = DefaultHasher::new();
+        if let Some(Login::Token(tokens, _)) = self.settings.login.as_deref() {
+            tokens.current().await?.secret.expose().hash(&mut hasher);
+        }
+        Ok(hasher.finish())
+    }
+}
+
+/// Returns whether `address` is `HOST:PORT`. A source must not lead the copier to a local socket.
+fn is_port(address: &str) -> bool {
+    ServerAddress::parse(address).is_ok_and(|address| address.socket_path().is_none())
+}

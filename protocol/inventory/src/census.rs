@@ -1,0 +1,16 @@
+//! The names in a *census*, with which a broker tells a copier what its cluster holds.
+//!
+//! A copier may reach only Kafka's port. So it asks for the settings of [`TOPIC`], and gets one entry for each thing. The
+//! entry's name is a [`Kind::name`](crate::Kind::name) or one of the constants here. Its value names the thing, or is
+//! [`UNNAMED`].
+
+/// The name under which the census is described. No topic can have it.
+pub const TOPIC: &str = "flowstone:census";
+/// The value that stands for any number of things whose names the caller does not get.
+pub const UNNAMED: &str = "";
+/// An entry with the address of a broker's client port.
+pub const SERVER: &str = "server";
+/// An entry that a broker sends if its census covers the schema registry. Only the registry's coordinator can see that.
+pub const COVERS_REGISTRY: &str = "covers_registry";
+/// The type of resource in a filter of `DescribeAcls` that stands for all of Kafka's types, and for subjects.
+pub const ANY_RESOURCE: i8 = 101;
