@@ -29,6 +29,7 @@ pub(crate) const CALLS: &[Call] = &[
     unary!(Some(Api::Admin), keys, DescribeKeyIndexRequest, inspect::describe),
     unary!(Some(Api::Admin), keys, EraseKeyRequest, flowstone_broker_keys::erasure::erase),
     unary!(Some(Api::Admin), keys, DescribeErasureRequest, flowstone_broker_keys::erasure::describe),
+    unary!(Some(Api::Admin), keys, ListErasuresRequest, flowstone_broker_keys::erasure::list),
 ];
 
 fn verify(parts: &Parts, caller: Caller, message: Bytes) -> Result<Responses, Status> {

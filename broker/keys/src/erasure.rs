@@ -1,4 +1,4 @@
-//! The calls `EraseKey` and `DescribeErasure`.
+//! The calls `EraseKey`, `DescribeErasure` and `ListErasures`.
 //!
 //! An erasure is two entries: an ordinary tombstone, which tells consumers and mirrors, and then the entry that erases
 //! all up to there. If only the first is committed, the key is merely deleted, and the caller repeats the call.
@@ -11,6 +11,7 @@ use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::records::conditional::count_append;
+use flowstone_broker_node::records::offsets::confirm_leadership;
 use flowstone_broker_node::records::write::REQUEST_BYTES_MIN;
 use flowstone_broker_node::routing::{find, parse_tp};
 use flowstone_coordination::config::topic::TimestampPolicy;
@@ -164,6 +165,29 @@ pub fn describe<'a>(
             pb::ErasureStatus { partition: partition.tp.partition.get(), ..status }
         });
         Ok(pb::DescribeErasureResponse { replicas: join_all(replicas).await })
+    })
+}
+
+/// Lists the erasures of a partition that this broker leads.
+#[inline(never)]
+pub fn list<'a>(
+    keys: &'a Keys,
+    caller: &'a Caller,
+    request: pb::ListErasuresRequest,
+) -> BoxFuture<'a, Result<pb::ListErasuresResponse, Error>> {
+    Box::pin(async move {
+        let partition = find(&keys.node, caller, Operation::Describe, parse_tp(&request.topic_id, request.partition)?)?;
+        confirm_leadership(&keys.node, &partition).await?;
+        let erasures = partition.replica.erasures();
+        // A mark confirms a guessed key. A reader learns the same from that key's history.
+        if !erasures.is_empty() {
+            caller.check(Operation::Read, Resource::Topic(&partition.topic))?;
+        }
+        let listed = erasures.all().iter().map(|erasure| pb::ListedErasure {
+            key_mark: u128::from_le_bytes(erasure.key.0) as u32,
+            end: erasure.end.get(),
+        });
+        Ok(pb::ListErasuresResponse { erasures: listed.collect() })
     })
 }
 

@@ -91,7 +91,7 @@ impl Remote {
     }
 
     /// Returns a name, such as a subject, as one segment of a path.
-    pub(crate) fn segment(name: &str) -> impl fmt::Display {
+    pub fn segment(name: &str) -> impl fmt::Display {
         utf8_percent_encode(name, ESCAPED)
     }
 
@@ -99,7 +99,7 @@ impl Remote {
     ///
     /// # Errors
     /// `Unknown` for the status 404 of a registry, `Denied` for 401 and 403, and `Unreachable` for all else.
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let body = self.body(path).await?;
         serde_json::from_slice(&body).map_err(|error| self.not_a_registry(path, error))
     }

@@ -1,8 +1,9 @@
-//! Probes the broker at a specific address, to check that it is reachable from the client's machine.
+//! Asks one certain broker: the one at an address, the controller, or a partition's leader.
 
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::pb;
+use flowstone_protocol::unary::Unary;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
@@ -29,6 +30,19 @@ pub struct BrokerAnswer {
 }
 
 impl Admin {
+    /// Sends a request that may be repeated to the controller. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub async fn call_controller<R: Unary>(&self, request: &R) -> Result<R::Response> {
+        self.cluster.call_admin(request).await
+    }
+
+    /// Sends a request that may be repeated to a partition's leader. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub async fn call_leader<R: Unary>(&self, topic: &str, partition: i32, request: &R) -> Result<R::Response> {
+        let snapshot = self.cluster.snapshot();
+        self.cluster.call(snapshot.leader(topic, partition).and_then(|id| snapshot.address(id)), request).await
+    }
+
     /// Asks the broker at `address` (`HOST:PORT` or `unix:PATH`) to describe the cluster. Uses a new connection, and
     /// never falls back to another broker. The call goes directly to `address`, even if this client otherwise sends its
     /// requests through a broker's local socket.

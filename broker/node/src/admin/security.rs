@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use flowstone_coordination::access::{AccessCommand, AccessRules, Acl, Copies, Decision, check_principal};
 use flowstone_coordination::metadata::commands::{MetadataCommand, may_copy_access};
+use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_security::random;
 use futures::future::BoxFuture;
@@ -84,6 +85,7 @@ pub(super) fn described_principals(rules: &AccessRules) -> Vec<pb::PrincipalDesc
         keys: principal.keys.clone(),
         roles: principal.roles.clone(),
         disabled: principal.disabled,
+        password_mark: Some(principal.keys.iter().map(|key| murmur2(&key.salt)).fold(0, u32::wrapping_add)),
     });
     principals.collect()
 }

@@ -121,7 +121,7 @@ pub async fn look_up_at_leader(
 }
 
 /// Waits until a majority has confirmed that this broker still leads the partition.
-pub(crate) async fn confirm_leadership(node: &Node, partition: &OpenPartition) -> Result<(), Error> {
+pub async fn confirm_leadership(node: &Node, partition: &OpenPartition) -> Result<(), Error> {
     if partition.replica.leader_offsets().is_some_and(|offsets| offsets.is_only_voter) {
         return Ok(());
     }

@@ -24,6 +24,7 @@ fn users(users: &[(&str, u8, &[&str])]) -> pb::AccessLists {
         keys: vec![key(*password)],
         roles: roles.iter().map(ToString::to_string).collect(),
         disabled: false,
+        password_mark: None,
     });
     let principals = Some(pb::ListPrincipalsResponse { principals: described.collect(), copied: Vec::new() });
     pb::AccessLists { principals, ..Default::default() }
