@@ -122,6 +122,10 @@ pub const JOINT_CHANGES: u32 = 5;
 /// Nothing new is stored, so backups do that as soon as all brokers support the level.
 pub const PROGRESS_BEFORE_CUTS: u32 = 5;
 
+/// Minimum feature level at which a queue's exact progress is read and copied. Older brokers lack these calls, and would
+/// drop the time of a copy.
+pub const QUEUE_PROGRESS: u32 = 5;
+
 /// Minimum feature level at which the metadata stores who has ordered a move. Older brokers would drop it.
 pub const MOVE_ORDERS: u32 = 5;
 

@@ -30,6 +30,7 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     SeekQueueRequest => admin::seek,
     ListQueuesRequest => admin::list,
     DescribeQueueRequest => admin::describe,
+    GetQueueProgressRequest => admin::progress,
 };
 
 /// The call of the service `Mirrors` that a queue answers.

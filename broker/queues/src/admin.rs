@@ -2,10 +2,11 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `changes`, `seek`, `copy`, `describe` | the calls of the gRPC services |
+//! | `changes`, `seek`, `copy`, `describe`, `progress` | the calls of the gRPC services |
 //! | [`share`] | the same for Kafka's share groups |
 //! | `controller` | checks a change, and has the controller commit it |
 //! | `offsets` | asks the leaders for start offsets |
+//! | `partition_progress` | has a partition's leader read or replace a queue's exact progress |
 //! | `gather`, `measure` | asks the leaders for a queue's state; a leader's answer |
 //! | `watch`, `stalls` | keep the gauges and the notes in the cluster's health current |
 //! | `calls` | what both ends of the calls between brokers share |
@@ -20,6 +21,8 @@ mod describe;
 mod gather;
 mod measure;
 mod offsets;
+mod partition_progress;
+mod progress;
 mod seek;
 pub mod share;
 mod stalls;
@@ -32,6 +35,7 @@ use futures::future::BoxFuture;
 pub use self::changes::{alter, create, delete};
 pub use self::copy::copy;
 pub use self::describe::{describe, list};
+pub use self::progress::progress;
 pub use self::seek::seek;
 use crate::Queues;
 use crate::metrics::Collected;

@@ -16,6 +16,10 @@ flowstone_broker_node::broker_calls! {
     LookUpOffsets(OffsetsRequest) -> OffsetsResponse, Harmless, "queues.offsets";
     /// Asks a leader for the state of queues in its partitions.
     MeasureQueues(StatesRequest) -> StatesResponse, Harmless, "queues.states";
+    /// Asks a leader for a queue's exact progress in one partition.
+    ReadProgress(ProgressRequest) -> pb::StoredProgress, Harmless, "queues.progress";
+    /// Has a leader store a part of a queue's progress at a mirror's source.
+    CopyProgress(ProgressRequest) -> (), Harmless, "queues.copy";
     /// Tells the controller which partitions are stalled.
     ReportStalls(StallReport) -> (), Harmless, "queues.stalls";
     /// Has a leader append a batch to a partition of a dead-letter topic.
@@ -91,6 +95,20 @@ pub(crate) struct StatesResponse {
     /// It lacks the queues that the broker does not know, or has not measured in time.
     #[prost(message, repeated, tag = "1")]
     pub(crate) states: Vec<LedState>,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct ProgressRequest {
+    /// Offset of the sender's last metadata record. A receiver that is behind waits briefly, and then refuses.
+    #[prost(int64, tag = "1")]
+    pub(crate) applied: i64,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) queue: u64,
+    /// For a read, it only names the partition.
+    #[prost(message, required, tag = "3")]
+    pub(crate) part: pb::CopiedProgress,
+    #[prost(int64, tag = "4")]
+    pub(crate) read_at_ms: i64,
 }
 
 /// One queue at one broker.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-use flowstone_protocol::Error;
+use flowstone_protocol::{Error, TopicPartition};
 use flowstone_queues::{Departure, WorkerId};
 use futures::task::AtomicWaker;
 use tokio::sync::{mpsc, oneshot};
@@ -20,6 +20,10 @@ const BACKLOG_MAX: usize = 4;
 pub(crate) enum Event {
     /// The metadata, or the leader of a partition, may have changed.
     Refresh,
+    /// A copier has changed the stored state of this partition.
+    Copied(TopicPartition),
+    /// Asks for the number of workers.
+    CountWorkers(oneshot::Sender<usize>),
     Join(Box<Joining>),
     Requests {
         worker: WorkerId,

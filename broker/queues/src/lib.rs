@@ -149,6 +149,13 @@ impl Queues {
         }
     }
 
+    /// Returns whether a queue has workers at this broker.
+    async fn has_workers(&self, queue: &Arc<Queue>) -> Result<bool, Error> {
+        let (reply, count) = oneshot::channel();
+        self.inbox(queue).send(Event::CountWorkers(reply));
+        Ok(count.await.map_err(|_| self.why_ended(queue))? > 0)
+    }
+
     fn with_id(&self, id: QueueId) -> Option<Arc<Queue>> {
         self.node.table.with(|table| table.queue_table().with_id(id).cloned())
     }

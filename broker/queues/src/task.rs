@@ -148,6 +148,8 @@ impl Task {
             // The senders find out why their replies were dropped.
             Event::Join(_) | Event::Describe { .. } if self.is_deleted => {}
             Event::Refresh => {}
+            Event::CountWorkers(reply) => _ = reply.send(self.roster.workers()),
+            Event::Copied(tp) => self.reload(tp),
             Event::Join(joining) => self.join(*joining),
             Event::Requests { worker, requests, _place } => requests.into_iter().for_each(|it| self.apply(worker, it)),
             Event::Leave { worker, departure } => self.leave(worker, departure),

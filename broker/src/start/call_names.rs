@@ -16,7 +16,7 @@ const PINNED: &str = "
     ListOffsets ListOffsetsOnceNew LocalRecords MaintainBroker MetadataEnd MovePartition PauseAutopilot ProbeArchive
     Rebalance RecoverMetadata RecoverPartition ReleaseHold ReplaceBroker ReportMirror ResolveSchemas RestoreCluster
     RestoreOffsets RestoreSchemas RestoreTopic SettleWriters SurveyReplica TrimPartition UnpinPartitions
-    VerifyBackup queues.change queues.name queues.offsets queues.stalls queues.states
+    VerifyBackup queues.change queues.copy queues.name queues.offsets queues.progress queues.stalls queues.states
 ";
 
 #[test]

@@ -37,6 +37,8 @@ calls! {
     change_source(ChangeMirrorSourceRequest) -> ChangeMirrorSourceResponse;
     copy_offsets(CopyOffsetsRequest) -> CopyOffsetsResponse;
     copy_queue(CopyQueueRequest) -> CopyQueueResponse;
+    list_queues(ListQueuesRequest) -> ListQueuesResponse;
+    queue_progress(GetQueueProgressRequest) -> GetQueueProgressResponse;
     report(ReportMirrorRequest) -> ReportMirrorResponse;
     end(EndMirrorRequest) -> EndMirrorResponse;
 }

@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod copy_order;
 mod machine;
 mod ranges;
 mod record;
@@ -15,6 +16,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub use self::copy_order::check_copy_order;
 pub use self::machine::{Loaded, QueueStates};
 pub use self::ranges::RangeWriter;
 pub use self::record::{Generation, LockId, OpenRecord, Phase, QueueId};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flowstone_protocol::Offset;
-use flowstone_protocol::internal::Deliveries;
+use flowstone_protocol::internal::{Deliveries, DeliveriesCopied};
 
 use crate::ranges::{RangeWriter, phase};
 use crate::record::{Generation, OpenRecord, Phase, QueueId};
@@ -31,6 +31,8 @@ pub struct DeliveryState {
     /// cannot be trusted. The state then keeps only the lowest unfinished offset, in `next`, and the queue delivers all
     /// records from there again. The gap ends with the next entry that replaces the whole state.
     pub has_gap: bool,
+    /// The last progress that a mirror's copier has stored, unless the state was replaced or has had a gap since.
+    pub copied: Option<DeliveriesCopied>,
 }
 
 impl DeliveryState {
@@ -46,12 +48,14 @@ impl DeliveryState {
         (self.generation, self.number) = (Generation(entry.generation), entry.number);
         if self.has_gap || entry.restarts {
             self.open.clear();
+            self.copied = None;
         }
         if self.has_gap {
             self.next = Offset::new(entry.lowest);
             return;
         }
         self.next = Offset::new(entry.next);
+        self.copied = entry.copied.or(self.copied);
         for range in &entry.ranges {
             let first = Offset::new(range.first);
             let Some(phase) = phase(range) else {
@@ -83,11 +87,13 @@ impl DeliveryState {
             restarts: true,
             removed: false,
             has_gap: self.has_gap,
+            copied: self.copied,
         }
     }
 
     /// Fits the state to a log that ends before `end`, and whose earlier workers are gone.
     pub(crate) fn continue_restored(&mut self, end: Offset) {
+        self.copied = None;
         self.next = self.next.min(end);
         self.open.split_off(&end);
         for record in self.open.values_mut().filter(|it| matches!(it.phase, Phase::Locked { .. })) {

@@ -52,7 +52,14 @@ fn checkpoint_keeps_every_phase_and_joins_equal_neighbours() {
         OpenRecord { has_expired: true, deliveries: 4, ..record(Phase::Dying { rejection: None }, None) },
     ];
     let open = (10..).map(Offset::new).zip(records).collect();
-    let state = DeliveryState { generation: Generation(5), number: 8, next: Offset::new(30), open, has_gap: false };
+    let state = DeliveryState {
+        generation: Generation(5),
+        number: 8,
+        next: Offset::new(30),
+        open,
+        has_gap: false,
+        copied: None,
+    };
     let whole = Deliveries::decode(&*state.whole(QUEUE).encode_to_vec()).unwrap();
     assert_eq!(whole.ranges.len(), 7);
     let mut states = leader(&[]);

@@ -27,8 +27,10 @@ pub struct Queue {
     /// By name. A topic stays here after its deletion, and the queue reads the next one with that name.
     pub topics: BTreeMap<String, Arc<QueueTopic>>,
     pub created_at: Timestamp,
-    /// The mirror whose copier has created the queue.
+    /// The mirror whose copier has created the queue, or has taken it over.
     pub mirror: Option<String>,
+    /// When the last exact copy that has changed the queue was read at the source; 0 for never.
+    pub copied_at: Timestamp,
 }
 
 /// Where a queue begins in one topic.
@@ -74,6 +76,7 @@ impl Queue {
             configs: show_configs(&self.configs),
             topics: changed.map(|(name, topic)| topic.show(name)).collect(),
             created_at: self.created_at.get(),
+            copied_at: self.copied_at.get(),
             mirror: self.mirror.clone().unwrap_or_default(),
             removed_topics: before.keys().filter(|name| !self.topics.contains_key(*name)).cloned().collect(),
         }

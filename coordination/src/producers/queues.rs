@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use flowstone_deliveries::{Generation, Loaded, QueueId};
 use flowstone_protocol::internal::Deliveries;
-use flowstone_protocol::{Error, Offset, Term};
+use flowstone_protocol::{Error, ErrorCode, Offset, Term, Writers};
 use prost::Message;
 
 use super::Producers;
@@ -46,7 +46,9 @@ impl Producers {
     /// Returns the payload of the `Deliveries` entry that `command` appends, if any.
     pub(crate) fn queue_entry(&self, command: &QueueCommand) -> Option<Bytes> {
         let payload = match command {
-            QueueCommand::Write { term, entry } => self.queues.admit(*term, entry).ok().map(|()| entry.encode_to_vec()),
+            QueueCommand::Write { term, entry } => {
+                self.admit_queue_entry(*term, entry).ok().map(|()| entry.encode_to_vec())
+            }
             QueueCommand::Remove { queue, known } => self.queues.removal(*queue, *known).map(|it| it.encode_to_vec()),
             QueueCommand::Load(_) | QueueCommand::List | QueueCommand::RecordsEnd(_) => None,
         };
@@ -57,13 +59,23 @@ impl Producers {
     pub(crate) fn queue_reply(&self, command: &QueueCommand) -> Result<QueueReply, Error> {
         match command {
             QueueCommand::Load(queue) => self.queues.load(*queue).map(QueueReply::Loaded),
-            QueueCommand::Write { term, entry } => self.queues.admit(*term, entry).map(|()| QueueReply::Written),
+            QueueCommand::Write { term, entry } => self.admit_queue_entry(*term, entry).map(|()| QueueReply::Written),
             QueueCommand::List => {
                 Ok(QueueReply::Listed(self.queues.queues().map(|(queue, state)| (queue, state.generation)).collect()))
             }
             QueueCommand::Remove { .. } => Ok(QueueReply::Written),
             QueueCommand::RecordsEnd(log_start) => Ok(QueueReply::RecordsEnd(self.records_end(*log_start))),
         }
+    }
+
+    /// Checks that `entry` may be appended. A copy cannot follow a promotion, however late it arrives.
+    fn admit_queue_entry(&self, term: Term, entry: &Deliveries) -> Result<(), Error> {
+        self.queues.admit(term, entry)?;
+        if entry.copied.is_some() && self.writers().writers != Writers::Copier {
+            let text = "the partition is no mirror, so it takes no copied progress of a queue";
+            return Err(Error::new(ErrorCode::NotAMirror, text));
+        }
+        Ok(())
     }
 
     /// Lets queues write entries, as long as the replica leads in `term`.

@@ -78,6 +78,12 @@ impl Dispatcher {
         slot
     }
 
+    /// Leaves the dead letters that were due at the load unwritten until the next one. In a standby, the source writes
+    /// them. Call it before the next poll.
+    pub fn hold_letters(&mut self, slot: Slot, now: Now) {
+        self.with(slot, now, |partition, _| partition.hold_letters());
+    }
+
     /// Stops serving a partition. Unconfirmed settlements get `error`, and credit for unsent records is returned.
     pub fn unload(&mut self, tp: TopicPartition, error: &Error) {
         if let Some(partition) = self.partitions.remove(&tp) {

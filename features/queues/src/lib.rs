@@ -17,6 +17,7 @@ mod delivery;
 mod dispatcher;
 mod effects;
 mod partition;
+pub mod progress;
 mod rules;
 mod settlement;
 mod status;

@@ -27,6 +27,7 @@ use self::blocks::Blocks;
 use self::letters::Letters;
 use self::open::{Open, OpenRecords};
 use self::rounds::Rounds;
+pub(crate) use self::rounds::ranges_of_entry;
 use crate::block::Block;
 use crate::effects::{Effect, Now, Slot, Start};
 use crate::rules::Rules;

@@ -17,8 +17,10 @@ use flowstone_coordination::metadata::commands::{
     MetadataCommand, being_restored, check_queue_level, planned_queue, unknown_queue, unknown_topic,
 };
 use flowstone_coordination::metadata::queues::Queue;
+use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
 use flowstone_protocol::{Error, ErrorCode};
+use flowstone_storage::feature_level::QUEUE_PROGRESS;
 use futures::future::BoxFuture;
 
 use super::calls::show_id;
@@ -45,6 +47,10 @@ pub(super) async fn prepare(node: &Node) -> Result<(), Error> {
     node.control.caught_up().await?;
     node.table
         .with(|table| if table.archive().is_restoring() { Err(being_restored()) } else { check_queue_level(table) })
+}
+
+pub(super) fn check_progress_level(node: &Node) -> Result<(), Error> {
+    node.table.with(|table| check_level(table, QUEUE_PROGRESS, "a queue's exact progress"))
 }
 
 pub(super) fn find(node: &Node, name: &str) -> Result<Arc<Queue>, Error> {

@@ -13,7 +13,7 @@ use flowstone_protocol::{Error, pb};
 use futures::future::BoxFuture;
 
 use super::calls::{Wanted, invalid, show_id};
-use super::controller::find;
+use super::controller::{check_progress_level, find};
 use super::gather::{self, Gathered};
 use crate::Queues;
 
@@ -39,7 +39,7 @@ pub fn list<'a>(
             queue: Some(definition(node, caller, queue)),
             figures: gathered.next().map(|gathered| shown(caller, queue, gathered).0),
         });
-        Ok(pb::ListQueuesResponse { queues: listings.collect() })
+        Ok(pb::ListQueuesResponse { queues: listings.collect(), has_progress: check_progress_level(node).is_ok() })
     })
 }
 
@@ -103,6 +103,7 @@ pub(super) fn definition(node: &Node, caller: &Caller, queue: &Queue) -> pb::Que
         created_at: queue.created_at.get(),
         dead_letter_topic: queue.settings.dead_letter_topic.clone().unwrap_or_default(),
         is_ordered: queue.settings.is_ordered,
+        mirror: node.table.with(|table| queue.owning_mirror(table).unwrap_or_default().to_owned()),
     }
 }
 

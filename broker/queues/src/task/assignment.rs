@@ -23,6 +23,8 @@ pub(super) struct Wanted {
     pub(super) partition: Arc<OpenPartition>,
     pub(super) term: Term,
     pub(super) start: QueueStart,
+    /// Whether the queue follows a mirror's source here. Its dead letters then wait for the promotion.
+    pub(super) is_standby: bool,
 }
 
 impl Assignment {
@@ -34,11 +36,12 @@ impl Assignment {
         })?;
         let mut partitions = BTreeMap::new();
         for topic in &topics {
+            let is_standby = topic.live_mirror().is_some_and(|mirror| queue.mirror.as_ref() == Some(&mirror.name));
             for (tp, _) in topic.entries() {
                 let Some(LocalReplica::Open(partition)) = node.replicas.get(tp) else { continue };
                 let status = partition.replica.status();
                 if let Some(start) = queue.start_in(topic, tp.partition).filter(|_| status.is_ready()) {
-                    partitions.insert(tp, Wanted { partition, term: status.term, start });
+                    partitions.insert(tp, Wanted { partition, term: status.term, start, is_standby });
                 }
             }
         }
@@ -48,7 +51,8 @@ impl Assignment {
 
 impl PartialEq for Wanted {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.partition, &other.partition) && (self.term, self.start) == (other.term, other.start)
+        Arc::ptr_eq(&self.partition, &other.partition)
+            && (self.term, self.start, self.is_standby) == (other.term, other.start, other.is_standby)
     }
 }
 

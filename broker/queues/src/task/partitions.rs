@@ -76,6 +76,14 @@ impl Task {
         }
     }
 
+    /// Loads a partition again, if this broker leads it.
+    pub(super) fn reload(&mut self, tp: TopicPartition) {
+        let Some(led) = self.partitions.get_mut(&tp) else { return };
+        (led.load, led.failure) = (watch::Sender::new(()), None);
+        self.dispatcher.unload(tp, &loading());
+        self.open(tp, Duration::ZERO);
+    }
+
     /// Runs a job until its partition is unloaded.
     pub(super) fn begin(&mut self, tp: TopicPartition, job: BoxFuture<'static, Done>) {
         let mut load = self.partitions[&tp].load.subscribe();
@@ -94,6 +102,9 @@ impl Task {
         match done {
             Done::Opened(tp, Ok(Opened { loaded, start, trim })) => {
                 let slot = self.dispatcher.load(tp, loaded, start, now);
+                if self.partitions[&tp].wanted.is_standby {
+                    self.dispatcher.hold_letters(slot, now);
+                }
                 self.trimmed(slot, trim);
                 self.wake_at_trim(slot, trim.log_start);
             }

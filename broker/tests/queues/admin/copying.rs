@@ -25,7 +25,7 @@ pub(super) async fn copy(
         ..Default::default()
     };
     let offsets = offsets.iter().map(copied).collect();
-    let request = pb::CopyQueueRequest { name: name.into(), configs: entries(settings), offsets };
+    let request = pb::CopyQueueRequest { name: name.into(), configs: entries(settings), offsets, exact: None };
     let response = soon("a copy", MirrorsClient::new(channel(world, 1)).copy_queue(request)).await;
     response.map(|response| response.into_inner().is_kept).map_err(error_of)
 }

@@ -229,6 +229,7 @@ fn queue_cases(copy: &Bytes) -> Vec<Case> {
             hides: Some("flowstone.order"),
             ..case("Queues/DescribeQueue", described(), &[(Describe, Group), (DescribeConfigs, Group)])
         },
+        case("Queues/GetQueueProgress", message!(GetQueueProgressRequest, name: "mail"), &[(Describe, Group)]),
         case("Mirrors/CopyQueue", copied, &[(Read, Group), (Read, Topic), (Write, Topic), (Alter, Topic)]),
     ]
 }

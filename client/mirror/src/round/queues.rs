@@ -34,6 +34,7 @@ pub(super) fn requests(
             name: cx.job.name_at_destination(&group.name),
             configs,
             offsets,
+            exact: None,
         })
     };
     snapshot.groups.read.iter().filter_map(request).collect()

@@ -3,7 +3,7 @@
 pub(super) mod dead_letters;
 mod draft;
 
-use flowstone_deliveries::QueueId;
+use flowstone_deliveries::{QueueId, check_copy_order};
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{QueueAction, QueueRemoved, QueueRequest};
 use flowstone_protocol::{Error, ErrorCode, Timestamp};
@@ -82,6 +82,12 @@ pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timesta
     let name = request.name.as_str();
     let before = table.queue(name).map(|queue| &**queue);
     if request.action() == QueueAction::Delete {
+        if let Some(queue) = before.filter(|_| !request.mirror.is_empty()) {
+            if queue.owning_mirror(table) != Some(request.mirror.as_str()) {
+                return Ok(Vec::new());
+            }
+            check_copy_order(queue.copied_at.get(), request.read_at, now)?;
+        }
         let is_meant = before.map_or(0, |queue| queue.id.0) == request.id;
         let (configs, none) = (table.queue_table().configs(name).filter(|_| is_meant), QueueConfigs::new());
         let kept = configs.map(|configs| if request.keeps_settings { configs } else { &none });

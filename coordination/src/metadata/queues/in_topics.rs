@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flowstone_protocol::PartitionId;
+use flowstone_storage::feature_level::QUEUE_PROGRESS;
 
 use super::{Queue, QueueStart, QueueTopic};
 use crate::metadata::table::{MetadataTable, Topic};
@@ -22,6 +23,38 @@ impl Queue {
     pub fn live_mirror(&self, table: &MetadataTable) -> Option<&str> {
         let is_live = |name: &&str| self.topics_in(table).any(|it| it.live_mirror().is_some_and(|it| it.name == *name));
         self.mirror.as_deref().filter(is_live)
+    }
+
+    /// Returns whether the copier of `mirror` may replace the queue with the source's. That holds for its copies, and
+    /// for the queues of a former source, which have read their topics since before those were mirrors.
+    pub fn yields_to(&self, table: &MetadataTable, mirror: &str) -> bool {
+        let was_read_before = |topic: &Arc<Topic>| {
+            let began = topic.live_mirror().filter(|it| it.name == mirror)?.created_at;
+            // A generation is at least the time at which the queue got the topic.
+            Some(self.was_reversed_with(topic) || self.topics[&topic.name].generation.0.cast_signed() < began.get())
+        };
+        let takes_over = table.feature_level() >= QUEUE_PROGRESS.cast_signed();
+        self.mirror.as_deref() == Some(mirror)
+            || (takes_over && self.topics_in(table).filter_map(was_read_before).min() == Some(true))
+    }
+
+    /// Returns the mirror whose copier may delete the queue. All topics of the queue belong to that mirror, and the
+    /// queue is its copy, or was there before the reversal.
+    pub fn owning_mirror<'a>(&'a self, table: &'a MetadataTable) -> Option<&'a str> {
+        let mirror_of = |topic: &'a Arc<Topic>| topic.live_mirror().map(|mirror| mirror.name.as_str());
+        let Some(first) = self.topics_in(table).next() else {
+            return self.mirror.as_deref().filter(|name| table.topics().any(|topic| mirror_of(topic) == Some(*name)));
+        };
+        let name = mirror_of(first)?;
+        let is_copy = self.mirror.as_deref() == Some(name);
+        let is_owned =
+            |topic: &'a Arc<Topic>| mirror_of(topic) == Some(name) && (is_copy || self.was_reversed_with(topic));
+        self.topics_in(table).all(is_owned).then_some(name)
+    }
+
+    /// Returns whether `topic` was an ordinary one that has become a mirror after the queue was created.
+    fn was_reversed_with(&self, topic: &Topic) -> bool {
+        topic.writers_version > 0 && topic.live_mirror().is_some_and(|mirror| self.created_at < mirror.created_at)
     }
 }
 

@@ -75,7 +75,7 @@ impl QueueTable {
 
     /// Applies a record. The error is the name of its malformed field.
     pub(in crate::metadata) fn change(&mut self, record: QueueChanged) -> Result<(), &'static str> {
-        let QueueChanged { id, name, configs, topics: changed, created_at, mirror, removed_topics } = record;
+        let QueueChanged { id, name, configs, topics: changed, created_at, mirror, removed_topics, copied_at } = record;
         let configs: QueueConfigs = configs.into_iter().map(|config| (config.key, config.value)).collect();
         let settings = QueueSettings::of(&configs).ok_or("configs")?;
         let before = self.named(&name).filter(|queue| queue.id.0 == id);
@@ -95,7 +95,8 @@ impl QueueTable {
         }
         let (id, created_at, mirror) =
             (QueueId(id), Timestamp::new(created_at), Some(mirror).filter(|it| !it.is_empty()));
-        let queue = Queue { id, name: name.clone(), configs, settings, topics, created_at, mirror };
+        let copied_at = Timestamp::new(copied_at);
+        let queue = Queue { id, name: name.clone(), configs, settings, topics, created_at, mirror, copied_at };
         for topic in queue.topics.keys() {
             self.readers.entry(topic.clone()).or_default().insert(id);
         }

@@ -84,3 +84,15 @@ fn frozen_partition_and_mirror_take_entries() {
         assert_eq!(next(&mut machine), Some(10));
     }
 }
+
+#[test]
+fn copied_progress_is_refused_after_the_promotion() {
+    use flowstone_protocol::{Writers, WritersState};
+    for (writers, refusal) in [(Writers::Copier, None), (Writers::Clients, Some(ErrorCode::NotAMirror))] {
+        let mut machine = leader();
+        machine.set_writers(WritersState { writers, ..WritersState::default() });
+        let entry = Deliveries { number: 1, copied: Some(Default::default()), ..Deliveries::default() };
+        let (reply, appended) = run(&mut machine, QueueCommand::Write { term: TERM, entry });
+        assert_eq!((reply.err(), appended.is_some()), (refusal, refusal.is_none()));
+    }
+}

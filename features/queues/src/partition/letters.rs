@@ -41,6 +41,10 @@ impl Letters {
 }
 
 impl Partition {
+    pub(crate) fn hold_letters(&mut self) {
+        self.letters.due.clear();
+    }
+
     /// Begins the next write of dead letters.
     pub(super) fn write_letters(&mut self, context: &mut Context<'_>) {
         self.letters.retry_at.take_if(|at| *at <= context.now.monotonic);

@@ -3,6 +3,7 @@
 //! One round is being stored while the next one collects. A round is one entry, unless it is too large for that.
 
 use std::collections::VecDeque;
+use std::iter::Peekable;
 
 use flowstone_deliveries::RangeWriter;
 use flowstone_protocol::internal::delivery_range::State;
@@ -170,12 +171,7 @@ impl Partition {
         let mut ranges = self.changed_ranges().into_iter().peekable();
         let mut entries = VecDeque::new();
         while entries.is_empty() || ranges.peek().is_some() {
-            let mut bytes = 0;
-            let mut fits = |range: &DeliveryRange| {
-                bytes += range.encoded_len() + RANGE_PREFIX_BYTES;
-                bytes <= RANGE_BYTES_MAX
-            };
-            let taken = std::iter::from_fn(|| ranges.next_if(&mut fits)).collect();
+            let taken = ranges_of_entry(&mut ranges);
             let rounds = &mut self.rounds;
             rounds.number += 1;
             rounds.next = ranges.peek().map_or(self.next, |later| Offset::new(later.first).max(rounds.next));
@@ -219,6 +215,16 @@ impl Partition {
         }
         ranges
     }
+}
+
+/// Takes as many of `ranges` as fit into one entry.
+pub(crate) fn ranges_of_entry(ranges: &mut Peekable<impl Iterator<Item = DeliveryRange>>) -> Vec<DeliveryRange> {
+    let mut bytes = 0;
+    let mut fits = |range: &DeliveryRange| {
+        bytes += range.encoded_len() + RANGE_PREFIX_BYTES;
+        bytes <= RANGE_BYTES_MAX
+    };
+    std::iter::from_fn(|| ranges.next_if(&mut fits)).collect()
 }
 
 fn confirm(answers: Vec<(WorkerId, u64, Vec<Refusal>)>, context: &mut Context<'_>) {

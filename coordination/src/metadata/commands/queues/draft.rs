@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flowstone_deliveries::{Generation, QueueId};
+use flowstone_deliveries::{Generation, QueueId, check_copy_order};
 use flowstone_protocol::internal::{self, ConfigValue, QueueRequest};
 use flowstone_protocol::{ControlFormat, Error, ErrorCode, PartitionId, Timestamp, TopicPartition};
 
@@ -40,7 +40,16 @@ impl<'a> Draft<'a> {
     pub(super) fn preset(table: &'a MetadataTable, name: &str, now: Timestamp) -> Result<Self, Error> {
         let configs = table.queue_table().configs(name).cloned().unwrap_or_default();
         let (name, settings, topics) = (name.to_owned(), resolve(&configs)?, BTreeMap::new());
-        let queue = Queue { id: QueueId(0), name, configs, settings, topics, created_at: now, mirror: None };
+        let queue = Queue {
+            id: QueueId(0),
+            name,
+            configs,
+            settings,
+            topics,
+            created_at: now,
+            mirror: None,
+            copied_at: Timestamp::new(0),
+        };
         Ok(Self::of(table, &queue, now))
     }
 
@@ -169,9 +178,11 @@ impl<'a> Draft<'a> {
 }
 
 /// Returns the queue that a copier's request leaves. Only partitions whose offsets have changed get a new start.
+/// An exact copy gives starts only to new topics, because its progress goes into the partitions.
 pub(super) fn copied(table: &MetadataTable, request: &QueueRequest, now: Timestamp) -> Result<Queue, Error> {
     let mut draft = Draft::preset(table, &request.name, now)?;
-    let mut mirrors = Vec::new();
+    let is_exact = !request.mirror.is_empty();
+    let mut mirrors = Vec::from_iter(is_exact.then(|| request.mirror.clone()));
     for wanted in &request.topics {
         let first = TopicPartition { topic: draft.parse(wanted)?.0.id, partition: PartitionId::new(0) };
         mirrors.extend(copy_target(table, first)?.live_mirror().map(|mirror| mirror.name.clone()));
@@ -181,8 +192,15 @@ pub(super) fn copied(table: &MetadataTable, request: &QueueRequest, now: Timesta
         return Err(invalid("a copied queue needs offsets, and all its topics must belong to one mirror"));
     };
     let existing = table.queue(&request.name);
-    if let Some(own) = existing.filter(|queue| queue.mirror.as_ref() != Some(&mirror)) {
+    if let Some(own) = existing.filter(|queue| !queue.yields_to(table, &mirror)) {
         return Ok(Queue::clone(own));
+    }
+    let is_mirrored = |topic: &Arc<Topic>| topic.live_mirror().is_some_and(|it| it.name == mirror);
+    if request.topics.is_empty() && existing.and_then(|it| it.topics_in(table).map(is_mirrored).max()) == Some(false) {
+        return Err(Error::new(
+            ErrorCode::NotAMirror,
+            "all topics of the queue were promoted, so it is not copied any more",
+        ));
     }
     draft.forget_settings();
     draft.configure(&request.set, &[])?;
@@ -193,10 +211,20 @@ pub(super) fn copied(table: &MetadataTable, request: &QueueRequest, now: Timesta
     };
     draft.forget_settings();
     draft.configure(&request.set, &[])?;
+    // A promoted topic is this cluster's own.
+    for name in request.remove_topics.iter().filter(|name| table.topic_named(name).is_none_or(is_mirrored)) {
+        draft.queue.topics.remove(name);
+    }
     draft.queue.mirror = Some(mirror);
     for wanted in &request.topics {
         draft.add(wanted)?;
-        draft.seek(wanted, 0)?;
+        if !is_exact {
+            draft.seek(wanted, 0)?;
+        }
+    }
+    if is_exact && existing.is_none_or(|old| **old != draft.queue) {
+        existing.map_or(Ok(()), |old| check_copy_order(old.copied_at.get(), request.read_at, now))?;
+        draft.queue.copied_at = Timestamp::new(request.read_at);
     }
     draft.finish()
 }
