@@ -23,7 +23,7 @@ use crate::error::Result;
 
 #[doc(hidden)]
 pub use copying::{AppendResults, AppendSender, Copying};
-pub use status::{Mirror, MirrorOrigin, MirrorPartition, MirrorTopic};
+pub use status::{LeftOut, Mirror, MirrorOrigin, MirrorPartition, MirrorTopic};
 
 /// Lists and promotes the mirrors that fill this cluster, and freezes topics; made by
 /// [`Client::mirrors`](crate::Client::mirrors).

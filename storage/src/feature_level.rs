@@ -129,5 +129,8 @@ pub const QUEUE_PROGRESS: u32 = 5;
 /// Minimum feature level at which the metadata stores who has ordered a move. Older brokers would drop it.
 pub const MOVE_ORDERS: u32 = 5;
 
+/// Minimum feature level at which the metadata stores what a mirror leaves out. Older brokers would drop it.
+pub const MIRROR_OMISSIONS: u32 = 5;
+
 /// Minimum feature level at which the metadata stores the autopilot's history of actions. Older brokers cannot read it.
 pub const AUTOPILOT_HISTORY: u32 = 5;

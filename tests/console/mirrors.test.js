@@ -41,6 +41,7 @@ test('a mirror shows its source, its recovery point, and why a partition has sto
   const cluster = await Cluster.start();
   t.after(() => cluster.stop());
   const source = await topicWith(cluster, [{ value: 'a' }, { value: 'b' }]);
+  await topicWith(cluster, [{ value: 'left out' }]);
   const file = join(cluster.home, 'edge7.toml');
   const sides = `from.kafka = '${cluster.ready.brokers[0].kafka}'\nto.server = '${cluster.ready.server}'`;
   writeFileSync(file, `name = 'edge7'\ntopics = ['${source}']\nprefix = 'edge7.'\n${sides}\n`);
@@ -48,6 +49,7 @@ test('a mirror shows its source, its recovery point, and why a partition has sto
   const page = await open('#/mirrors', { cluster, user: null });
   await page.getByRole('row', { name: /edge7 In order/ }).click();
   await page.getByText('0 offsets at the last report').waitFor();
+  await page.getByText(/^Topics \(.*may describe/).waitFor();
   await page.getByRole('cell', { name: source, exact: true }).click();
   await page.getByText('This topic is a mirror').waitFor();
   await beginsWith(page, '0:1', '0:0');

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_protocol::internal::CopyOmission;
 use flowstone_protocol::{Term, Timestamp, TopicId};
 
 /// Time for which a reported lag is shown. A copier reports every few seconds, and leaves out what it does not know.
@@ -42,6 +43,8 @@ pub(crate) struct HeardPartition {
 pub(crate) struct HeardCopier {
     pub(crate) at: Timestamp,
     pub(crate) problems: Vec<String>,
+    /// The latest list in any report. Below feature level 5 it is only here.
+    pub(crate) omissions: Option<Vec<CopyOmission>>,
 }
 
 impl HeardPartition {

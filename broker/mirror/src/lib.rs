@@ -18,6 +18,7 @@ mod broker_calls;
 mod heard;
 mod metrics;
 pub mod offsets;
+mod omissions;
 pub mod reports;
 pub mod status;
 pub mod topics;

@@ -8,14 +8,17 @@ use flowstone_broker_node::cluster::broker_calls::{Running, Runs};
 use flowstone_coordination::metadata::commands::MirrorCommand;
 use flowstone_coordination::metadata::mirror::{MirrorProgress, Trouble, if_ever};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::internal::CopyOmission;
 use flowstone_protocol::{Error, PartitionId, Timestamp, TopicId, pb};
 use futures::future::BoxFuture;
 
 use crate::broker_calls::ReportMirror;
 use crate::heard::{Heard, HeardCopier, HeardPartition, still_true};
+use crate::omissions::keeper;
 use crate::{Mirrors, check_copier, look_up};
 
 const PROBLEMS_MAX: usize = 20;
+const OMISSIONS_MAX: usize = 40;
 const TEXT_BYTES_MAX: usize = 1_000;
 
 pub fn report<'a>(
@@ -49,7 +52,13 @@ impl Runs<ReportMirror> for Mirrors {
             let (table, at) = (&self.node.table, now());
             let reports = table.with(|table| {
                 let known = request.topics.iter().filter_map(|it| Some((named(table, &request.mirror, it)?.id, it)));
-                known.map(|(id, report)| (id, progress(table, id, report, at))).collect()
+                let mut reports = Vec::from_iter(known.map(|(id, report)| (id, progress(table, id, report, at))));
+                // Only a topic shows that the caller is the mirror's copier.
+                if request.omissions.is_some() && !reports.is_empty() {
+                    let list = MirrorProgress { omissions: omissions(&request), ..MirrorProgress::default() };
+                    reports.extend(keeper(table, &request.mirror).map(|id| (id, list)));
+                }
+                reports
             });
             self.decide(MirrorCommand::Report(reports)).await?;
             let mut heard = self.heard();
@@ -105,11 +114,21 @@ fn remember(heard: &mut Heard, table: &MetadataTable, request: pb::ReportMirrorR
     // Only a topic shows that the caller is the mirror's copier.
     if has_topic {
         let problems = request.problems.iter().take(PROBLEMS_MAX).map(|problem| tidy(problem)).collect();
-        heard.copiers.insert(request.mirror, HeardCopier { at: now, problems });
+        let omissions = omissions(&request).or_else(|| heard.copiers.remove(&request.mirror)?.omissions);
+        heard.copiers.insert(request.mirror, HeardCopier { at: now, problems, omissions });
     }
     if heard.topics.len() > known {
         heard.prune(table);
     }
+}
+
+fn omissions(request: &pb::ReportMirrorRequest) -> Option<Vec<CopyOmission>> {
+    let items = request.omissions.as_ref()?.items.iter().take(OMISSIONS_MAX);
+    Some(
+        items
+            .map(|it| CopyOmission { kind: tidy(&it.kind), text: tidy(&it.text), is_certain: it.is_certain })
+            .collect(),
+    )
 }
 
 /// Cuts a copier's text, and replaces the characters that would control an operator's terminal.

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 
 use crate::broker_calls::ListMirrors;
 use crate::heard::{Heard, still_true};
-use crate::{Mirrors, show_id};
+use crate::{Mirrors, omissions, show_id};
 
 pub fn list<'a>(
     mirrors: &'a Mirrors,
@@ -31,6 +31,7 @@ pub fn list<'a>(
             if mirror.topics.len() < all {
                 // They may name the other topics.
                 mirror.problems.clear();
+                mirror.omissions = None;
                 sum_up(mirror, response.clock_ms);
             }
         }
@@ -72,7 +73,10 @@ pub(crate) fn listed(mirrors: &Mirrors, request: &pb::ListMirrorsRequest) -> pb:
         let copier = heard.copiers.get(&name).filter(|_| topics.iter().any(is_copied));
         let reported_at_ms = copier.map_or(0, |copier| copier.at.get());
         let problems = copier.map(|copier| copier.problems.clone()).unwrap_or_default();
-        let mut mirror = pb::Mirror { name, topics, reported_at_ms, problems, ..Default::default() };
+        let omissions = mirrors.node.table.with(|table| {
+            omissions::latest(&heard, &name, topics.iter().filter_map(|it| table.topic_named(&it.name)).map(|it| &**it))
+        });
+        let mut mirror = pb::Mirror { name, topics, reported_at_ms, problems, omissions, ..Default::default() };
         sum_up(&mut mirror, clock_ms);
         mirror
     });

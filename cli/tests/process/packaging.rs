@@ -86,7 +86,14 @@ fn create_mirror_topic(broker: &Daemon) {
         let listed = copying.list(pb::ListMirrorsRequest::default()).await?;
         let report =
             pb::MirrorTopicReport { topic_id: listed.mirrors[0].topics[0].topic_id.clone(), ..Default::default() };
-        copying.report(pb::ReportMirrorRequest { mirror: "edge".into(), topics: vec![report], problems: vec![] }).await
+        copying
+            .report(pb::ReportMirrorRequest {
+                mirror: "edge".into(),
+                topics: vec![report],
+                problems: vec![],
+                omissions: None,
+            })
+            .await
     };
     tokio::runtime::Runtime::new().expect("a runtime").block_on(create).expect("a mirror topic");
 }

@@ -3,6 +3,7 @@
 //! It has connections and a task of its own, so its trouble never holds back a record. It keeps nothing that matters:
 //! each pass compares everything.
 
+mod enforcement;
 mod reading;
 mod watch;
 
@@ -10,8 +11,10 @@ use std::time::Duration;
 
 use flowstone_client::{Client, ClientBuilder, ErrorCode};
 use flowstone_coordination::access::CopyPlan;
+use flowstone_inventory::Kind;
 use flowstone_protocol::pb;
 
+use self::enforcement::Enforcement;
 use self::reading::Reader;
 pub(crate) use self::watch::Watch;
 use crate::file::MirrorFile;
@@ -45,6 +48,7 @@ pub struct Pass {
 #[derive(Debug)]
 pub struct AccessCopier {
     mirror: String,
+    is_whole: bool,
     reader: Reader,
     builder: ClientBuilder,
     destination: Option<Client>,
@@ -54,7 +58,13 @@ impl AccessCopier {
     /// Creates the copier, which connects in its first pass. `timeout` limits each call to a client port.
     pub fn new(file: &MirrorFile, timeout: Duration) -> Self {
         let builder = file.to.client().client_id("flowstone-mirror").request_timeout(timeout);
-        Self { mirror: file.name.clone(), reader: Reader::new(file, timeout), builder, destination: None }
+        Self {
+            mirror: file.name.clone(),
+            is_whole: file.everything,
+            reader: Reader::new(file, timeout),
+            builder,
+            destination: None,
+        }
     }
 
     /// Compares the clusters once, and brings the destination in step unless this is a `dry_run`.
@@ -64,10 +74,47 @@ impl AccessCopier {
             let read = self.reader.read().await;
             let mut pass = Pass { failures: read.failures, notes: read.notes, ..Pass::default() };
             let Some(request) = read.request else { return pass };
-            let request = pb::CopyAccessRequest { mirror: self.mirror.clone(), validate_only: dry_run, ..request };
+            let request = pb::CopyAccessRequest {
+                mirror: self.mirror.clone(),
+                validate_only: dry_run,
+                is_whole: self.is_whole,
+                ..request
+            };
             if let Err(error) = self.write(&request, &mut pass).await {
                 (pass.has_ended, pass.is_early) =
                     (error.code() == ErrorCode::NotAMirror, error.code() == ErrorCode::UnknownTopic);
+                pass.failures.push(format!("at the destination: {error}"));
+            } else if let Some(to) = self.destination.as_ref().filter(|_| self.is_whole && read.is_enforced) {
+                let has_rights = pass.failures.is_empty() && request.lists.is_some_and(|lists| lists.acls.is_some());
+                match enforcement::raise(to, has_rights, dry_run).await {
+                    Ok(Enforcement::Unchanged) => {}
+                    Ok(Enforcement::Raised(change)) => pass.changes.push(change),
+                    Ok(Enforcement::Lacking(problem)) => pass.problems.insert(0, problem),
+                    Err(error) => pass.failures.push(format!("at the destination: {error}")),
+                }
+            }
+            pass.problems.extend(read.problems);
+            pass
+        })
+    }
+
+    /// Replaces the users, ACLs and quotas of a former source that becomes a whole standby. So what was revoked since
+    /// the promotion is revoked there too. Does nothing unless the new source had got its own from a mirror, because the
+    /// former source may then have the only ones.
+    #[inline(never)]
+    pub fn reverse(&mut self, dry_run: bool) -> futures::future::BoxFuture<'_, Pass> {
+        Box::pin(async move {
+            let read = self.reader.read().await;
+            let mut pass = Pass { failures: read.failures, ..Pass::default() };
+            let Some(mut request) = read.request.filter(|_| self.is_whole && !read.copied.is_empty()) else {
+                return pass;
+            };
+            if let Some(lists) = request.lists.as_mut().filter(|_| !read.copied.contains(&Kind::Users)) {
+                lists.principals = None;
+            }
+            (request.mirror, request.validate_only) = (self.mirror.clone(), dry_run);
+            (request.is_whole, request.replaces_own) = (true, true);
+            if let Err(error) = self.write(&request, &mut pass).await {
                 pass.failures.push(format!("at the destination: {error}"));
             }
             pass

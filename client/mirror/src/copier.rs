@@ -210,6 +210,11 @@ impl Copier {
         }
     }
 
+    /// Makes the next report due at once, because its owner has something to add to it.
+    pub fn report_soon(&mut self) {
+        self.reports.hurry();
+    }
+
     /// Returns how the copier's work has ended, if it has. It then asks for nothing more.
     pub fn outcome(&self) -> Option<&Outcome> {
         self.cx.outcome.as_ref()

@@ -28,6 +28,7 @@ use crate::source::SourceSettings;
 /// The keys outside the tables `from`, `to` and `topic`.
 const KEYS: &[&str] = &[
     "name",
+    "everything",
     "topics",
     "exclude_topics",
     "groups",
@@ -47,6 +48,8 @@ const KEYS: &[&str] = &[
 pub struct MirrorFile {
     /// Name of the mirror at the destination.
     pub name: String,
+    /// Whether the destination is a whole standby, which gets all that the copier can carry.
+    pub everything: bool,
     /// The source's topics to copy. There is at least one name or pattern.
     pub topics: Names,
     /// The source's groups whose offsets to copy.
@@ -99,17 +102,24 @@ impl MirrorFile {
     fn from_table(top: &Table<'_>, folder: &Path) -> Option<MirrorFile> {
         top.allow(KEYS, &[]);
         top.require("name", "name = \"standby\"");
-        top.require("topics", "topics = [\"orders\", \"sensors.*\"]");
+        let everything = top.flag("everything").unwrap_or_default();
+        if !everything {
+            top.require("topics", "topics = [\"orders\", \"sensors.*\"]");
+        } else if top.has("prefix") {
+            let text = "`everything` copies names as they are, so they would not fit `prefix`; remove one of the two";
+            top.note("everything", text);
+        }
+        let all = || everything.then(Names::all);
         top.require("from", "from = { kafka = \"127.0.0.1:9092\" }");
         top.require("to", "to = { server = \"127.0.0.1:7070\" }");
         let name = top.text("name", name);
-        let topics = top.list("topics", names::topic).map(Names::from_items);
+        let topics = top.list("topics", names::topic).map(Names::from_items).or_else(all);
         let excluded = top.list("exclude_topics", names::topic).unwrap_or_default();
         let topics = topics.map(|topics| topics.without(excluded));
         if top.is_empty_list("topics") {
             top.note("topics", "`topics` is empty; list names or patterns, or write [\".*\"] for all topics");
         }
-        let groups = top.list("groups", names::item).map(Names::from_items).unwrap_or_default();
+        let groups = top.list("groups", names::item).map(Names::from_items).or_else(all).unwrap_or_default();
         let groups = groups.without(top.list("exclude_groups", names::item).unwrap_or_default());
         let start = top.scalar("start", start).unwrap_or_default();
         let prefix = top.text("prefix", prefix).unwrap_or_default();
@@ -119,6 +129,7 @@ impl MirrorFile {
         let access = sides::access(top, from.as_ref(), to.as_ref());
         let topic = top.table("topic").map(|topic| topic.settings(setting)).unwrap_or_default();
         Some(MirrorFile {
+            everything,
             start,
             access,
             registry: sides::registry(top, folder),

@@ -7,7 +7,7 @@
 mod changes;
 mod differences;
 mod pairing;
-mod topic_settings;
+pub(crate) mod topic_settings;
 mod trial;
 
 pub use topic_settings::is_copied_setting;
@@ -20,7 +20,7 @@ use flowstone_backoff::Backoff;
 use flowstone_protocol::{Error, ErrorCode, pb};
 
 use self::pairing::{note_first, own_output, source_of, take_mirror, take_source};
-use self::topic_settings::for_mirror;
+use self::topic_settings::{MIN_INSYNC, for_mirror};
 use self::trial::{planned, stop_planned};
 use crate::context::{Change, Context, Purpose};
 use crate::problems::{Until, some_of};
@@ -184,7 +184,8 @@ impl Follow {
         for (topic, settings) in cluster.topics.iter().zip(&listing.settings) {
             let is_new = topics.lacks_mirror(&topic.name);
             let Some(settings) = settings.as_ref().ok().filter(|_| is_new) else { continue };
-            let settings = for_mirror(cx, settings).into_iter();
+            let is_early = |key: &str| key == MIN_INSYNC && !cx.job.topic_settings.contains_key(key);
+            let settings = for_mirror(cx, settings).into_iter().filter(|(key, _)| !is_early(key));
             let request = pb::CreateMirrorTopicRequest {
                 mirror: cx.job.name.clone(),
                 source: Some(source_of(cluster, topic)),

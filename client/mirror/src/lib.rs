@@ -17,6 +17,7 @@
 //! | `repair`, `removal` | how keys are removed whose deletion the mirror has missed |
 //! | `snapshot`, `readiness`, `round` | when the groups' offsets are copied, and for which topics; when schemas are imported |
 //! | `access` | nothing: beside the state machine, it hands users, ACLs and quotas to the destination |
+//! | `omissions` | beside the state machine: what the source has, and the mirror does not get |
 //! | `promotion` | when a mirror ends |
 //! | `report`, `problems` | what the destination and the operator are told |
 
@@ -35,6 +36,8 @@ pub mod file;
 mod follow;
 mod links;
 mod mirror_reads;
+#[cfg(feature = "net")]
+pub mod omissions;
 mod partition;
 mod problems;
 mod promotion;

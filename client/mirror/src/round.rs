@@ -142,7 +142,7 @@ impl SyncRound {
                 ..Default::default()
             };
             let (mirror, topics) = (cx.job.name.clone(), behind.iter().map(topic).collect());
-            let request = pb::ReportMirrorRequest { mirror, topics, problems: problems(cx) };
+            let request = pb::ReportMirrorRequest { mirror, topics, problems: problems(cx), omissions: None };
             cx.ask(Purpose::Pass, Request::Report(request));
             self.unanswered += 1;
         }

@@ -24,6 +24,8 @@ pub struct Job {
     pub has_groups: bool,
     /// Whether the schemas of the source's registry are imported.
     pub has_registry: bool,
+    /// Whether the topics also get the settings that a copier carries only on request.
+    pub everything: bool,
     /// Settings of the mirror topics that do not follow the source.
     pub topic_settings: BTreeMap<String, String>,
     /// Limit on the bytes that are fetched.

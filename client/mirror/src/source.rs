@@ -40,9 +40,12 @@ pub use answers::{
     Setting, SourceError, Topic, UnreadGroups,
 };
 #[cfg(feature = "net")]
-pub use {client::Source, link::Link, partitions::FETCH_PARTITIONS_MAX, settings::SourceSettings};
-#[cfg(feature = "net")]
 pub(crate) use {
+    access::lacks_authorizer,
+    census::Census,
+    flowstone::Product,
     login::{Login, Mechanism},
     tokens::{Provider, Tokens},
 };
+#[cfg(feature = "net")]
+pub use {client::Source, link::Link, partitions::FETCH_PARTITIONS_MAX, settings::SourceSettings};

@@ -6,6 +6,7 @@ mod destination_calls;
 mod metrics;
 mod mirror_records;
 mod moved_groups;
+mod registries;
 mod reversal;
 mod schemas;
 mod source_calls;
@@ -25,12 +26,14 @@ use self::destination_calls::DestinationCalls;
 pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror, lacked_a_topic};
 pub use self::metrics::Metrics;
 pub use self::moved_groups::has_moved;
+pub use self::registries::Registries;
 pub use self::reversal::{Reversal, reversals};
 use self::schemas::SchemaCalls;
 use self::source_calls::SourceCalls;
 use crate::access::Watch;
 use crate::copier::{Copier, Status};
 use crate::file::MirrorFile;
+use crate::omissions::Surveys;
 use crate::requests::{Answer, Effect, LinkId, Note, Outcome, Request, RequestId};
 use crate::settings::{Job, Mode, Settings};
 use crate::source::Link;
@@ -108,6 +111,7 @@ impl Task {
         let (source, destination) = (Arc::new(SourceCalls::new(file)), Arc::new(DestinationCalls::new(file, *timeout)));
         let mut access = Watch::start(file, settings, mode, *timeout);
         let schemas = Arc::new(SchemaCalls::new(file, settings, mode, *timeout));
+        let mut surveys = Surveys::start(file, settings, mode, *timeout);
         let mut appender = Appender::new(destination.clone());
         let (mut calls, mut links) = (JoinSet::<Called>::new(), HashMap::new());
         loop {
@@ -132,7 +136,10 @@ impl Task {
                         let (schemas, destination) = (schemas.clone(), destination.clone());
                         calls.spawn(async move { (id, schemas.import(&destination).await, None) });
                     }
-                    Effect::Ask(id, request) => {
+                    Effect::Ask(id, mut request) => {
+                        if let Request::Report(report) = &mut request {
+                            report.omissions = surveys.latest(&schemas.left_out());
+                        }
                         let (destination, request) = (destination.clone(), access.with_problems(request));
                         calls.spawn(async move { (id, destination.ask(request).await, None) });
                     }
@@ -144,24 +151,32 @@ impl Task {
                 return outcome.clone();
             }
             tokio::select! {
-                Some(called) = calls.join_next() => {
-                    let (id, answer, link) = finished(called);
-                    links.extend(link);
-                    if let Answer::Mirror(Ok(destination)) = &answer {
-                        source.expect(&destination.listed);
-                    }
-                    copier.answered(began.elapsed(), id, answer);
-                }
-                results = appender.results() => {
-                    for result in results {
-                        copier.answered(began.elapsed(), RequestId(result.request_id), Answer::Appended(result));
-                    }
-                }
-                note = access.note() => self.tell(note),
-                _ = ticks.tick() => {
-                    status.send_replace(Status { is_access_in_step: access.is_in_step(), ..copier.status() });
-                }
-            }
+                            Some(called) = calls.join_next() => {
+                                let (id, answer, link) = finished(called);
+                                links.extend(link);
+                                if let Answer::Mirror(Ok(destination)) = &answer {
+                                    source.expect(&destination.listed);
+            surveys.mirrored(&destination.listed);
+                                }
+                                if let Answer::Topics(Ok(listing)) = &answer {
+                                    surveys.listed(listing);
+                                }
+                                copier.answered(began.elapsed(), id, answer);
+                            }
+                            results = appender.results() => {
+                                for result in results {
+                                    copier.answered(began.elapsed(), RequestId(result.request_id), Answer::Appended(result));
+                                }
+                            }
+                            news = surveys.news() => {
+                                news.into_iter().for_each(|note| self.tell(note));
+                                copier.report_soon();
+                            }
+                            note = access.note() => self.tell(note),
+                            _ = ticks.tick() => {
+                                status.send_replace(Status { is_access_in_step: access.is_in_step(), ..copier.status() });
+                            }
+                        }
         }
     }
 }
@@ -183,7 +198,8 @@ fn job(file: &MirrorFile) -> Job {
         prefix: file.prefix.clone(),
         wants_topic: Arc::new(move |name| topics.matches(name)),
         has_groups: !file.groups.is_empty(),
-        has_registry: file.registry.is_some(),
+        has_registry: file.registry.is_some() || file.everything,
+        everything: file.everything,
         topic_settings: file.topic.clone(),
         bytes_per_second: file.bytes_per_second,
         start: file.start,

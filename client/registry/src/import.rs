@@ -1,9 +1,11 @@
 //! Copies another registry's schemas into a Flowstone cluster, with their ids, GUIDs, versions and settings.
 //!
 //! An import first makes a [`Plan`], which changes nothing and has all conflicts. It can be repeated. It never replaces
-//! a schema, and never deletes one permanently.
+//! a schema, and deletes one permanently only after a Flowstone source has.
 
+mod cluster;
 mod order;
+mod origin;
 mod removed;
 mod report;
 mod settings;
@@ -14,25 +16,27 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use flowstone_client::schemas::{
-    AlterSettings, GetSchema, ListSubjects, RegisterSchema, SchemaVersion, Schemas, Subject,
+    AlterSettings, DeleteVersions, GetSchema, ListSubjects, RegisterSchema, SchemaVersion, Schemas, Subject,
 };
 use flowstone_client::{Client, ErrorCode};
 use futures::future::{BoxFuture, join_all};
 
+use self::cluster::{OtherCluster, versions_of};
+use self::origin::Origin;
 pub use self::report::{Item, Report};
-use self::source::{Key, Version};
+use self::source::{AT_ONCE, Key, Version};
 use crate::error::{Error, ErrorKind};
 use crate::remote::Remote;
 
-/// Number of requests that are sent to either registry at once.
-const AT_ONCE: usize = 8;
+const HIDDEN: &str = "the source has subjects that its user may not see, so their schemas are missing; there, allow it \
+                      `describe` and `describe-configs` on all subjects, and remove its denials";
 /// Follows the text of a change that takes the id of another schema.
 const REUSES_ID: &str = ", reusing the id of a permanently deleted schema, whose records are then read with this one";
 
 /// Imports from one registry. Keep it for further imports: it does not compare a version twice.
 #[derive(Debug)]
 pub struct Importer {
-    from: Remote,
+    from: Origin,
     to: Schemas,
     /// Id of the destination's cluster.
     cluster: String,
@@ -47,6 +51,8 @@ pub struct Importer {
     id_listed: Option<i32>,
     /// The highest id that the source had given out before the last plan.
     id_given: Option<i32>,
+    /// Whether the last plan has found nothing to change.
+    is_settled: bool,
 }
 
 /// What an import would do.
@@ -54,6 +60,8 @@ pub struct Importer {
 pub struct Plan {
     /// Its `changes` are those that would be made.
     pub report: Report,
+    /// The versions to delete permanently, each before those that it refers to.
+    purged: Vec<(Version, Item)>,
     /// Each after those that it refers to.
     versions: Vec<(Version, Item)>,
     settings: Vec<(AlterSettings, Item)>,
@@ -76,6 +84,24 @@ enum Standing {
 impl Importer {
     /// Creates the importer. Its user at the destination needs `alter` on the cluster, and `describe` on the subjects.
     pub fn new(from: Remote, to: &Client) -> Self {
+        Self::reading(Origin::Url(Box::new(from)), to)
+    }
+
+    /// Creates an importer that makes the destination's registry a standby of the cluster `from`. It also copies the
+    /// global mode, and permanent deletions.
+    pub fn of_cluster(from: &Client, to: &Client) -> Self {
+        Self::reading(Origin::Cluster(Box::new(OtherCluster::new(from.schemas()))), to)
+    }
+
+    /// Gives an importer from [`Self::of_cluster`] a newer client. With `is_shared`, the destination has clients of its
+    /// own by now, so its further subjects and its global mode stay.
+    pub fn renew(&mut self, from: &Client, is_shared: bool) {
+        if let Origin::Cluster(cluster) = &mut self.from {
+            (cluster.schemas, cluster.is_shared) = (from.schemas(), is_shared);
+        }
+    }
+
+    fn reading(from: Origin, to: &Client) -> Self {
         Self {
             from,
             to: to.schemas(),
@@ -86,6 +112,7 @@ impl Importer {
             equal: HashSet::new(),
             id_listed: None,
             id_given: None,
+            is_settled: false,
         }
     }
 
@@ -96,17 +123,21 @@ impl Importer {
         self
     }
 
-    /// Returns true if the source is known to have no id that the last plan lacked. This costs one small request.
+    /// Returns true if the source is known to have no id that the last plan lacked. This costs one small request, or a
+    /// cluster's list of subjects.
     #[inline(never)]
     pub fn has_seen_all_ids(&self) -> BoxFuture<'_, bool> {
-        // A registry counts an id before it stores the schema, so the highest one must have been listed too.
         Box::pin(async move {
+            if let Origin::Cluster(cluster) = &self.from {
+                return self.is_settled && cluster.is_unchanged().await;
+            }
+            // A registry counts an id before it stores the schema, so the highest one must have been listed too.
             self.id_given.is_some() && self.id_given == self.id_listed && self.probe().await == self.id_given
         })
     }
 
     async fn probe(&self) -> Option<i32> {
-        source::highest_id(&self.from, self.id_listed?).await
+        self.from.highest_id(self.id_listed?).await
     }
 
     /// Compares the two registries, and changes nothing.
@@ -116,30 +147,30 @@ impl Importer {
     #[inline(never)]
     pub fn plan(&mut self, with_settings: bool) -> BoxFuture<'_, Result<Plan, Error>> {
         Box::pin(async move {
-            self.id_given = None;
+            (self.id_given, self.is_settled) = (None, false);
             let (id_given, mut report) = (self.probe().await, Report::default());
-            let versions = source::read(&self.from, &mut report).await?;
-            if source::is_of_cluster(&self.from, &self.cluster).await {
-                let what = format!("{} is the destination's own registry; give the URL of the source's", self.from);
-                return Err(Error::new(ErrorKind::InvalidSettings, what));
-            }
-            if versions.is_empty() && report.failures.is_empty() {
-                let text = "the source lists no schema; if it should, check its URL, and what its user may read";
-                report.warnings.push(text.to_owned());
-            }
+            let versions = self.read(&mut report).await?;
             self.id_listed = versions.iter().map(|it| it.id).max();
             let id_max = self.probe().await;
+            report.has_hidden = self.from.hides_subjects(&versions, id_max).await;
+            report.warnings.extend(report.has_hidden.then(|| HIDDEN.to_owned()));
             let names: BTreeSet<&String> = versions.iter().map(|it| &it.key.0).collect();
             (report.subjects, report.versions) = (names.len(), versions.len());
             let subjects = self.to.subjects(ListSubjects::default().deleted(true)).await?;
-            let present = self.present(subjects.iter().filter(|it| names.contains(&it.name)).collect()).await?;
+            let is_whole = matches!(self.from, Origin::Cluster(_));
+            let compared: Vec<&Subject> = subjects.iter().filter(|it| is_whole || names.contains(&it.name)).collect();
+            let mut present = versions_of(&self.to, compared).await?;
+            let purged = self.purged(&versions, &mut present).await?;
+            let is_kept = |it: &SchemaVersion| !is_whole || present.contains_key(&(it.subject.clone(), it.version));
+            let kept = Vec::from_iter(subjects.iter().filter(|it| it.latest.as_ref().is_some_and(is_kept)).cloned());
+            present.retain(|(subject, _), _| names.contains(subject));
             let used: BTreeSet<String> = versions.iter().filter(|it| !it.deleted).map(|it| it.key.0.clone()).collect();
 
-            let (here, imported) = ((&subjects[..], &present), &self.imported);
+            let (here, imported) = ((&kept[..], &present), &self.imported);
             let removed = removed::find(&versions, here, imported, id_max, &mut report);
 
             let id_max = id_max.max(self.id_listed).unwrap_or_default();
-            let mut plan = Plan { report, versions: Vec::new(), settings: Vec::new(), id_max };
+            let mut plan = Plan { report, purged, versions: Vec::new(), settings: Vec::new(), id_max };
             let mut imported = self.compare(versions, &present, &mut plan).await?;
             for SchemaVersion { subject, version, id, guid, .. } in removed {
                 let source = self.to.get(GetSchema::by_id(id)).await?.source;
@@ -150,11 +181,16 @@ impl Importer {
             }
             self.imported = imported;
             if with_settings {
-                plan.settings = settings::plan(&self.from, &self.to, used, &subjects, &mut plan.report).await?;
+                let report = &mut plan.report;
+                plan.settings = match &self.from {
+                    Origin::Url(remote) => settings::plan(remote, &self.to, used, &subjects, report).await?,
+                    Origin::Cluster(cluster) => cluster.settings(self.to.settings(None).await?.own, &subjects, report),
+                };
             }
-            let changes = plan.versions.iter().map(|(_, item)| item).chain(plan.settings.iter().map(|(_, item)| item));
+            let changes = plan.purged.iter().chain(&plan.versions).map(|(_, item)| item);
+            let changes = changes.chain(plan.settings.iter().map(|(_, item)| item));
             plan.report.changes = changes.cloned().collect();
-            self.id_given = id_given;
+            (self.id_given, self.is_settled) = (id_given, plan.report.changes.is_empty());
             Ok(plan)
         })
     }
@@ -166,7 +202,7 @@ impl Importer {
     #[inline(never)]
     pub fn carry_out(&self, plan: Plan) -> BoxFuture<'_, Result<Report, Error>> {
         Box::pin(async move {
-            let Plan { mut report, versions, settings, id_max } = plan;
+            let Plan { mut report, purged, versions, settings, id_max } = plan;
             report.changes.clear();
             // Records may name ids whose schemas the source has removed, or that cannot be imported.
             if id_max > self.id_reserved.load(Ordering::Relaxed) {
@@ -177,6 +213,13 @@ impl Importer {
                         let why = format!("cannot reserve the source's ids up to {id_max}: {}", error.message());
                         report.failures.push(Item::of(None, why));
                     }
+                }
+            }
+            for (version, item) in purged {
+                match self.purge(&version).await {
+                    Ok(()) => report.changes.push(item),
+                    Err(error) if error.is_retriable() => return Err(error.into()),
+                    Err(error) => report.warnings.push(format!("{item}: refused: {}", error.message())),
                 }
             }
             let mut refused = BTreeSet::new();
@@ -221,21 +264,52 @@ impl Importer {
         }
     }
 
-    /// Returns the destination's versions of these subjects.
-    async fn present(&self, subjects: Vec<&Subject>) -> Result<BTreeMap<Key, SchemaVersion>, Error> {
-        let (single, several): (Vec<&Subject>, Vec<&Subject>) =
-            subjects.into_iter().partition(|it| it.versions + it.deleted_versions <= 1);
-        let mut versions: Vec<SchemaVersion> = single.into_iter().filter_map(|it| it.latest.clone()).collect();
-        for subjects in several.chunks(AT_ONCE) {
-            let asked: Vec<_> = subjects.iter().map(|it| self.to.versions(&it.name, true)).collect();
-            for answer in join_all(asked).await {
-                match answer {
-                    Err(error) if error.code() == ErrorCode::UnknownSubject => {}
-                    answer => versions.extend(answer?),
-                }
+    /// Returns the source's versions, sorted.
+    async fn read(&mut self, report: &mut Report) -> Result<Vec<Version>, Error> {
+        let remote = match &mut self.from {
+            Origin::Url(remote) => remote,
+            Origin::Cluster(cluster) => return cluster.read().await,
+        };
+        let versions = source::read(remote, report).await?;
+        if source::is_of_cluster(remote, &self.cluster).await {
+            let what = format!("{remote} is the destination's own registry; give the URL of the source's");
+            return Err(Error::new(ErrorKind::InvalidSettings, what));
+        }
+        if versions.is_empty() && report.failures.is_empty() {
+            let text = "the source lists no schema; if it should, check its URL, and what its user may read";
+            report.warnings.push(text.to_owned());
+        }
+        Ok(versions)
+    }
+
+    /// Takes the versions out of `present` that the source has deleted permanently, and returns them, newest first.
+    async fn purged(
+        &self,
+        listed: &[Version],
+        present: &mut BTreeMap<Key, SchemaVersion>,
+    ) -> Result<Vec<(Version, Item)>, Error> {
+        let Origin::Cluster(cluster) = &self.from else { return Ok(Vec::new()) };
+        let listed: BTreeSet<(&Key, i32)> = listed.iter().map(|it| (&it.key, it.id)).collect();
+        let mut extra = Vec::from_iter(present.clone().into_iter().filter(|(key, it)| !listed.contains(&(key, it.id))));
+        extra.sort_by_key(|(_, it)| std::cmp::Reverse(it.id));
+        let mut purged = Vec::new();
+        for (key, here) in extra {
+            let source = self.to.get(GetSchema::by_id(here.id)).await?.source;
+            let version = Version { key, id: here.id, guid: Some(here.guid), source, deleted: true };
+            if cluster.has_purged(&version, self.imported.contains(&(version.key.clone(), here.id))).await? {
+                present.remove(&version.key);
+                let item = version.item("delete permanently, as the source has".to_owned());
+                purged.push((version, item));
             }
         }
-        Ok(versions.into_iter().map(|it| ((it.subject.clone(), it.version), it)).collect())
+        Ok(purged)
+    }
+
+    async fn purge(&self, version: &Version) -> flowstone_client::Result<()> {
+        // This deletes it softly, and fails if its number belongs to another schema by now.
+        self.to.register(request(version)).await?;
+        let (subject, number) = &version.key;
+        self.to.delete(DeleteVersions::one(subject, *number).permanent(true).import(true)).await.map(drop)
     }
 
     /// Adds each version to the plan, as a change, a conflict or a failure. Returns those that are not refused.
@@ -255,7 +329,9 @@ impl Importer {
                     versions.iter().map(|it| self.standing(it, present.get(&it.key), &refused, &missing)).collect();
                 let standings = join_all(asked).await;
                 for (version, standing) in versions.iter().zip(standings) {
-                    let standing = standing?;
+                    // The number is taken only until the plan is carried out.
+                    let is_freed = plan.purged.iter().any(|(purged, _)| purged.key == version.key);
+                    let standing = if is_freed { Standing::Due(addition(version)) } else { standing? };
                     let more = if matches!(standing, Standing::Reusing(_)) { REUSES_ID } else { "" };
                     match standing {
                         Standing::Equal(fingerprint) => {

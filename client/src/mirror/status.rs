@@ -29,8 +29,22 @@ pub struct Mirror {
     pub reported_at_ms: Option<i64>,
     /// What hindered the copier at that time, for people.
     pub problems: Vec<String>,
+    /// What the source had and the copier left out, when a copier last looked; `None` if that is unknown.
+    pub left_out: Option<Vec<LeftOut>>,
     /// The topics, sorted by name. Includes promoted ones.
     pub topics: Vec<MirrorTopic>,
+}
+
+/// Something that the source of a [`Mirror`] has, and that is not copied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct LeftOut {
+    /// The kind of state, such as `schemas` or `topic_settings`.
+    pub kind: String,
+    /// What is left out, why, and what to do, for people.
+    pub text: String,
+    /// False if the source has not told whether it has any.
+    pub certain: bool,
 }
 
 /// A topic of a [`Mirror`].
@@ -103,6 +117,7 @@ impl Mirror {
             mirror.topics.into_iter().map(|topic| MirrorTopic::from_pb(topic, has_synced)).collect();
         let copied = topics.iter().find(|topic| topic.origin.promoted_at_ms.is_none());
         let source = copied.or(topics.first()).map(|topic| topic.origin.source_cluster_id.clone());
+        let left_out = |it: pb::MirrorOmission| LeftOut { kind: it.kind, text: it.text, certain: it.is_certain };
         Self {
             name: mirror.name,
             source_cluster_id: source.unwrap_or_default(),
@@ -114,6 +129,7 @@ impl Mirror {
             skipped_offsets: mirror.skipped_offsets,
             reported_at_ms: if_ever(mirror.reported_at_ms),
             problems: mirror.problems,
+            left_out: mirror.omissions.map(|list| list.items.into_iter().map(left_out).collect()),
             topics,
         }
     }

@@ -1,6 +1,6 @@
 //! Decides how a mirror's copies of principals, ACLs and quotas follow its source.
 //!
-//! A mirror changes only what it has created itself, and never the login of its copier. All that cannot follow the source
+//! A mirror changes only what it has created or adopted, and never the login of its copier. All that cannot follow the source
 //! is named. docs/internals/security.md gives the reasons.
 
 mod acls;
@@ -24,9 +24,10 @@ impl<'a> CopyPlan<'a> {
     /// Compares a source's lists with the `rules` of the destination. `login` is the copier's user and its groups.
     pub fn new(rules: &'a AccessRules, request: &'a pb::CopyAccessRequest, login: &'a [String]) -> Self {
         let mut plan = Self::empty(rules, &request.mirror, login);
+        (plan.is_whole, plan.replaces_own) = (request.is_whole, request.is_whole && request.replaces_own);
         let Some(lists @ pb::AccessLists { principals, acls, quotas }) = &request.lists else { return plan };
         if let Some(listed) = acls {
-            acls::compare(&mut plan, &listed.acls);
+            acls::compare(&mut plan, &listed.acls, request.lacks_subjects);
         }
         match principals {
             Some(listed) => principals::compare(&mut plan, &listed.principals),

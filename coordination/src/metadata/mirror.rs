@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_protocol::internal::{CopiedTopic, CopyProgress, CopyTrouble, MirrorState};
+use flowstone_protocol::internal::{CopiedTopic, CopyOmission, CopyOmissions, CopyProgress, CopyTrouble, MirrorState};
 use flowstone_protocol::{PartitionId, Timestamp, TopicId, pb};
 
 /// Time by which a report must be ahead of the stored one to be stored, if no partition has changed. Reports come every
@@ -47,6 +47,8 @@ pub struct MirrorProgress {
     pub passed_at: Option<Timestamp>,
     /// The metadata leaves out partitions without trouble.
     pub partitions: BTreeMap<PartitionId, Trouble>,
+    /// What the whole mirror leaves out. Only one of its topics has the list.
+    pub omissions: Option<Vec<CopyOmission>>,
 }
 
 /// What went wrong while a partition was copied.
@@ -137,6 +139,7 @@ impl MirrorProgress {
         report.caught_up_at = report.caught_up_at.filter(|at| Some(*at) > self.caught_up_at);
         report.synced_alone_at = report.synced_alone_at.filter(|at| Some(*at) > self.synced_alone_at);
         report.passed_at = report.passed_at.filter(|at| Some(*at) > self.passed_at);
+        report.omissions.take_if(|new| Some(&*new) == self.omissions.as_ref());
         report
     }
 
@@ -145,6 +148,7 @@ impl MirrorProgress {
         let is_far = |old, new: Option<Timestamp>| new.is_some_and(|new| old <= Some(new.before(STORED_EVERY)));
         !news.partitions.is_empty()
             || news.passed_at.is_some()
+            || news.omissions.is_some()
             || (self.passed_at > self.caught_up_at && news.caught_up_at >= self.passed_at)
             || is_far(self.synced_alone_at, news.synced_alone_at)
             || is_far(self.synced_at, news.synced_at)
@@ -156,6 +160,7 @@ impl MirrorProgress {
         self.caught_up_at = self.caught_up_at.max(news.caught_up_at);
         self.synced_alone_at = self.synced_alone_at.max(news.synced_alone_at);
         self.passed_at = self.passed_at.max(news.passed_at);
+        self.omissions = news.omissions.or(self.omissions.take());
         self.partitions.extend(news.partitions);
         self.partitions.retain(|_, trouble| *trouble != Trouble::default());
     }
@@ -171,13 +176,14 @@ impl MirrorProgress {
             synced_at: self.synced_at.map_or(0, Timestamp::get),
             caught_up_at: self.caught_up_at.map_or(0, Timestamp::get),
             synced_alone_at: self.synced_alone_at.map_or(0, Timestamp::get),
+            omissions: self.omissions.clone().map(|items| CopyOmissions { items }),
             passed_at: self.passed_at.map_or(0, Timestamp::get),
             partitions: partitions.collect(),
         }
     }
 
     pub(super) fn parse(shown: Option<CopyProgress>) -> Self {
-        let CopyProgress { synced_at, caught_up_at, synced_alone_at, passed_at, partitions } =
+        let CopyProgress { synced_at, caught_up_at, synced_alone_at, passed_at, partitions, omissions } =
             shown.unwrap_or_default();
         let partitions =
             partitions.into_iter().map(|CopyTrouble { partition, stopped, skipped_offsets, stopped_for_good }| {
@@ -188,6 +194,7 @@ impl MirrorProgress {
             caught_up_at: if_ever(caught_up_at),
             synced_alone_at: if_ever(synced_alone_at),
             passed_at: if_ever(passed_at),
+            omissions: omissions.map(|list| list.items),
             partitions: partitions.collect(),
         }
     }

@@ -12,5 +12,7 @@ pub const UNNAMED: &str = "";
 pub const SERVER: &str = "server";
 /// An entry that a broker sends if its census covers the schema registry. Only the registry's coordinator can see that.
 pub const COVERS_REGISTRY: &str = "covers_registry";
+/// An entry with the name of a kind, `users` or `acls`, of which the cluster has got some from a mirror.
+pub const COPIED: &str = "copied";
 /// The type of resource in a filter of `DescribeAcls` that stands for all of Kafka's types, and for subjects.
 pub const ANY_RESOURCE: i8 = 101;

@@ -17,7 +17,7 @@ pub(super) async fn preview(file: &MirrorFile, common: &Common) -> Outcome {
     }
     match pass.failures.is_empty() || pass.has_ended {
         true => Ok(()),
-        false => Err(Failure::failed("some of what `access` names cannot be copied; see the warnings")),
+        false => Err(Failure::failed("some users, ACLs or quotas cannot be copied; see the warnings")),
     }
 }
 
@@ -27,19 +27,59 @@ pub(super) async fn warn(file: &MirrorFile, common: &Common) -> Pass {
         return Pass::default();
     }
     let pass = AccessCopier::new(file, common.timeout).pass(true).await;
-    pass.notes.iter().for_each(|note| say(format_args!("note: {PROBLEM_PREFIX}{note}")));
-    troubles(&pass).for_each(|trouble| say(format_args!("warning: {PROBLEM_PREFIX}{trouble}")));
+    tell(&pass);
     pass
 }
 
+fn tell(pass: &Pass) {
+    pass.notes.iter().for_each(|note| say(format_args!("note: {PROBLEM_PREFIX}{note}")));
+    troubles(pass).for_each(|trouble| say(format_args!("warning: {PROBLEM_PREFIX}{trouble}")));
+}
+
 /// Copies once more before a promotion, and warns of the trouble that `warned` does not have.
-pub(super) async fn copy_last(file: &MirrorFile, common: &Common, warned: &Pass) {
-    if !file.access.is_empty() {
-        let pass = AccessCopier::new(file, common.timeout).pass(false).await;
-        for trouble in troubles(&pass).filter(|new| !troubles(warned).any(|old| old == *new)) {
-            say(format_args!("warning: {PROBLEM_PREFIX}{trouble}"));
-        }
+pub(super) async fn copy_last(file: &MirrorFile, common: &Common, warned: &Pass) -> Outcome {
+    if file.access.is_empty() {
+        return Ok(());
     }
+    let pass = AccessCopier::new(file, common.timeout).pass(false).await;
+    for trouble in troubles(&pass).filter(|new| !troubles(warned).any(|old| old == *new)) {
+        say(format_args!("warning: {PROBLEM_PREFIX}{trouble}"));
+    }
+    check_whole(file, &pass)
+}
+
+/// Fails if the file asks for everything, and a list could not be read or written.
+pub(super) fn check_whole(file: &MirrorFile, pass: &Pass) -> Outcome {
+    if !file.everything || pass.failures.is_empty() || pass.has_ended {
+        return Ok(());
+    }
+    Err(Failure::failed(
+        "some users, ACLs or quotas cannot be copied, as the warnings say; to go on without them, list the other kinds \
+         under `access` in the file",
+    ))
+}
+
+/// Shows how a reversal would change the users, ACLs and quotas of the former source.
+pub(super) async fn before_reversal(file: &MirrorFile, common: &Common) {
+    if file.everything && !file.access.is_empty() {
+        let pass = AccessCopier::new(file, common.timeout).reverse(true).await;
+        pass.changes.iter().for_each(|change| say(format_args!("to do: {PROBLEM_PREFIX}{change}")));
+        if pass.changes_left > 0 {
+            say(format_args!("to do: {}", counted(pass.changes_left.into(), "further change")));
+        }
+        pass.failures.iter().for_each(|failure| say(format_args!("warning: {PROBLEM_PREFIX}{failure}")));
+    }
+}
+
+/// Makes those changes, and warns of all that will not follow the new source. Returns what has failed.
+pub(super) async fn after_reversal(file: &MirrorFile, common: &Common) -> Vec<String> {
+    if file.access.is_empty() {
+        return Vec::new();
+    }
+    let mut copier = AccessCopier::new(file, common.timeout);
+    let failures = if file.everything { copier.reverse(false).await.failures } else { Vec::new() };
+    tell(&copier.pass(true).await);
+    failures.iter().map(|why| format!("{PROBLEM_PREFIX}{why}; the command can be repeated")).collect()
 }
 
 /// Warns if the destination knows nothing, for a promotion without the source.

@@ -1,6 +1,7 @@
 //! `flowstone mirror`: copies topics from another cluster, shows how far that has come, and promotes the copies.
 
 mod access;
+mod left_out;
 mod promote;
 mod repair;
 mod reverse;
@@ -27,13 +28,12 @@ use std::sync::Arc;
 const RUN_HELP: &str = "\
 The file, such as standby.toml:
   name = \"standby\"
-  topics = [\"orders.*\"]
-  groups = [\".*\"]
+  everything = true    # or only some, as in: topics = [\"orders.*\"]
   from = { kafka = \"old.example:9092\" }
   to = { server = \"new.example:7070\" }
 
 Examples:
-  flowstone mirror run standby.toml --dry-run    # check the file and both clusters, and list the topics
+  flowstone mirror run standby.toml --dry-run    # list the topics, and what would be left out
   flowstone mirror run standby.toml --metrics 127.0.0.1:7080
 
 The copier stores nothing, so it may be stopped at any time. It waits for a cluster that is down. A second copier with the
@@ -87,7 +87,7 @@ pub(crate) enum MirrorCommand {
     /// List the mirrors that fill this cluster
     #[command(after_help = "Examples:\n  flowstone mirror list\n  flowstone mirror list -o json")]
     List,
-    /// Show a mirror's recovery point and lag, and which partitions are stopped and why
+    /// Show a mirror's recovery point and lag, its stopped partitions, and what it leaves out
     #[command(after_help = "\
 Examples:
   flowstone mirror describe standby

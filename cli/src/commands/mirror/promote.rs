@@ -10,6 +10,7 @@ use crate::output::stdio::{confirm, say};
 use crate::output::{self, Done, List, counted};
 use flowstone_client::Client;
 use flowstone_client::mirror::{Mirror, MirrorTopic};
+use flowstone_inventory::Way;
 use flowstone_mirror::file::MirrorFile;
 use flowstone_mirror::source::Group;
 use flowstone_mirror::task::{Task, end_mirror, has_moved, lacked_a_topic};
@@ -56,12 +57,15 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         end_mirror(&client, &file.name, &names, args.dry_run).await?;
         say(format_args!("nothing to do: {what} had been promoted"));
     } else if args.force {
+        super::left_out::warn_without_source(&file, &mirror);
         super::access::warn_without_report(&file, &mirror);
         mirror.problems.iter().for_each(|problem| say(format_args!("warning: {}", printable(problem))));
         return force_together(&client, &file, (names, copied), args, common).await;
     } else if args.dry_run {
-        super::access::warn(&file, common).await;
+        let warned = super::access::warn(&file, common).await;
         check(&file, &selection, common).await?;
+        super::left_out::warn(&file, Way::Promotion, common).await;
+        super::access::check_whole(&file, &warned).map_err(|it| it.context("nothing would be promoted"))?;
         super::schemas::import(&file, true, common).await.map_err(|it| it.context("nothing would be promoted"))?;
         check_positions(&client, &mirror, &file, &copied).await;
         let stopped: String = copied.iter().copied().flat_map(stops).collect();
@@ -76,11 +80,13 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         // This shows the warnings about topics and groups before the question.
         plan(&file, common).await.map_err(with_force)?;
         check_positions(&client, &mirror, &file, &copied).await;
+        super::left_out::warn(&file, Way::Promotion, common).await;
         // A long first import would otherwise use up the promotion's patience.
         super::schemas::import(&file, false, common).await.map_err(|it| it.context("not promoted"))?;
         let warned = super::access::warn(&file, common).await;
+        super::access::check_whole(&file, &warned).map_err(|it| it.context("not promoted"))?;
         confirm(&format!("Promote {what}? This cannot be undone."), args.yes)?;
-        super::access::copy_last(&file, common, &warned).await;
+        super::access::copy_last(&file, common, &warned).await.map_err(|it| it.context("not promoted"))?;
         return planned(file, selection, common).await;
     }
     print(&names, args.dry_run, common)

@@ -5,6 +5,7 @@ use crate::command_line::args::Common;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Done, List, counted};
+use flowstone_inventory::Way;
 use flowstone_mirror::task::{Reversal, reversals};
 
 pub(super) async fn run(args: &ReverseArgs, common: &Common) -> Outcome {
@@ -23,6 +24,8 @@ pub(super) async fn run(args: &ReverseArgs, common: &Common) -> Outcome {
             Err(why) => obstacles.push(format!("topic {} cannot be reversed: {why}", reversal.name())),
         }
     }
+    super::left_out::warn(&file, Way::Reversal, common).await;
+    super::access::before_reversal(&file, common).await;
     let what = counted(possible.len() as u64, "topic");
     let mut done: Vec<&Reversal> = Vec::new();
     if args.dry_run {
@@ -36,6 +39,7 @@ pub(super) async fn run(args: &ReverseArgs, common: &Common) -> Outcome {
                 Err(error) => obstacles.push(format!("topic {} is not reversed: {error}", reversal.name())),
             }
         }
+        obstacles.extend(super::access::after_reversal(&file, common).await);
         let what = counted(done.len() as u64, "topic");
         say(format_args!("{what} joined mirror {}; `flowstone mirror run` copies the newer records", file.name));
     }

@@ -11,6 +11,7 @@ use crate::signals::StopSignals;
 use crate::values::moment;
 use flowstone_broker::config::{LogConfig, LogFormat};
 use flowstone_broker::{RunningBroker, telemetry};
+use flowstone_inventory::Way;
 use flowstone_mirror::file::MirrorFile;
 use flowstone_mirror::source::{Group, Source};
 use flowstone_mirror::task::{LOG_TARGET, Metrics, Task};
@@ -143,6 +144,7 @@ async fn dry_run(file: &MirrorFile, common: &Common) -> Outcome {
     }
     tell_start(file.start);
     tell_groups(file).await;
+    super::left_out::warn(file, Way::Copier, common).await;
     let access = super::access::preview(file, common).await.and(super::schemas::import(file, true, common).await);
     let count =
         |is_counted: fn(&Action) -> bool| topics.iter().filter(|topic| is_counted(&topic.action)).count() as u64;

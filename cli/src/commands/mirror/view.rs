@@ -99,7 +99,12 @@ impl Shown for Mirror {
         });
         let copied = self.topics.iter().filter(|topic| topic.origin.promoted_at_ms.is_none());
         let late = copied.filter_map(|topic| Some(format!("{}\n", late_start(&topic.name, reported_before(topic))?)));
-        let notes: String = behind.chain(self.topics.iter().flat_map(stops)).chain(late).chain(problems).collect();
+        let mut notes: String = behind.chain(self.topics.iter().flat_map(stops)).chain(late).chain(problems).collect();
+        match &self.left_out {
+            Some(list) => notes.extend(list.iter().map(|it| format!("{}\n", printable(&it.text)))),
+            None if self.promoted => {}
+            None => notes.push_str("left out: unknown; `flowstone mirror run FILE --dry-run` asks the source\n"),
+        }
         if notes.is_empty() { text } else { format!("{text}\n{notes}") }
     }
 

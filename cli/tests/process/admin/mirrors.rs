@@ -46,6 +46,8 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let edge_setup = setup("edge").set(&format!("listen.kafka={kafka}"));
     let edge = edge_setup.start();
     edge.run(&["topic", "create", "a", "b"]).ok();
+    edge.feed(&["schema", "create", "a-value", "-", "--format", "avro"], b"\"int\"").ok();
+    let names_schemas = |said: &str| assert!(said.contains("left out: schemas (the source has some)"), "{said}");
     edge.feed(&["produce", "a"], b"1\n2\n").ok();
     edge.run(&["consume", "a", "-g", "g", "-n", "1"]).ok();
     edge.kill();
@@ -55,6 +57,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
 
     let planned = flowstone(&["mirror", "run", &alone, "--dry-run", "-o", "json"]);
     assert!(planned.stderr.contains("`c.*` matches no topic"), "{}", planned.stderr);
+    names_schemas(&planned.stderr);
     let created = json!({"source": "a", "name": "alone.a", "partitions": 1, "action": "create", "reason": null});
     assert_eq!(planned.json()[0], created);
     centre.run(&["mirror", "describe", "alone"]).fails(3, &["no mirror `alone`"]);
@@ -62,6 +65,10 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let metrics = free_address().to_string();
     let copier = Running::start(&["mirror", "run", &alone, "--metrics", &metrics]);
     wait_for_sync(&centre, "alone");
+    until("what is left out", || {
+        let text = centre.run(&["mirror", "describe", "alone"]).text();
+        if text.contains("left out: schemas") { Ok(()) } else { Err(text) }
+    });
     let counters = [
         "flowstone_mirror_bytes_total{mirror=\"alone\"}",
         "flowstone_mirror_skipped_offsets_total{mirror=\"alone\"} 0",
@@ -82,6 +89,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     let promote = |more: &[&str]| flowstone(&[&["mirror", "promote", &alone], more].concat());
     let planned = promote(&["--dry-run", "-o", "name"]);
     assert!(planned.stderr.contains("1 group") && !planned.stderr.contains("alone.g"), "{}", planned.stderr);
+    names_schemas(&planned.stderr);
     assert_eq!(planned.text(), "alone.a\nalone.b\n");
     assert_eq!(centre.run(&["consume", "alone.a", "-g", "alone.g", "-e"]).text(), "2\n");
     let planned = promote(&["--dry-run"]);
@@ -93,6 +101,7 @@ fn copiers_run_alone_and_in_a_broker_and_their_mirror_is_promoted_by_force() {
     centre.feed(&["produce", "alone.a"], b"3\n").fails(1, &["mirror"]);
     let forced = promote(&["--force", "--topic", "a", "-o", "name"]);
     assert!(forced.stderr.contains("the recovery point is"), "{}", forced.stderr);
+    names_schemas(&forced.stderr);
     assert_eq!(forced.text(), "alone.a\n");
     promote(&["--topic", "alone.a"]).ok();
     centre.feed(&["produce", "alone.a"], b"3\n").ok();

@@ -3,11 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
+use flowstone_coordination::config::cluster::SECURITY_ACCESS;
+use flowstone_inventory::Kind;
+use flowstone_inventory::census::COPIED;
 use flowstone_protocol::pb;
 
-use crate::file::{AccessKinds, MirrorFile};
+use crate::file::{AccessKinds, MirrorFile, Names};
 use crate::problems::some_of;
-use crate::source::{self, Broker, ErrorKind, Link, Source};
+use crate::source::{self, Broker, Cluster, ErrorKind, Link, Product, Source, lacks_authorizer};
 
 /// What the source has handed out.
 #[derive(Default)]
@@ -15,11 +18,18 @@ pub(super) struct Read {
     /// The source's part of a request; `None` if the source cannot be reached.
     pub(super) request: Option<pb::CopyAccessRequest>,
     pub(super) failures: Vec<String>,
+    pub(super) problems: Vec<String>,
     pub(super) notes: Vec<String>,
+    /// Whether the source is known to have `security.access=enforce`.
+    pub(super) is_enforced: bool,
+    /// The kinds of which the source has got some from a mirror, while it was a standby itself.
+    pub(super) copied: Vec<Kind>,
 }
 
 pub(super) struct Reader {
     kinds: AccessKinds,
+    everything: bool,
+    topics: Names,
     timeout: Duration,
     source: Source,
     /// The connection to a Kafka port, if its last pass has not failed.
@@ -34,35 +44,58 @@ impl Reader {
     pub(super) fn new(file: &MirrorFile, timeout: Duration) -> Self {
         let source = Source::new(file.from.clone());
         let known = pb::ReadAccessResponse::default();
-        Self { kinds: file.access, timeout, source, link: None, turn: 0, known }
+        Self {
+            kinds: file.access,
+            everything: file.everything,
+            topics: file.topics.clone(),
+            timeout,
+            source,
+            link: None,
+            turn: 0,
+            known,
+        }
     }
 
     pub(super) async fn read(&mut self) -> Read {
         let mut read = Read::default();
-        if self.kinds.users {
-            match self.with_users().await {
-                Ok(request) => return Read { request: Some(request), ..read },
-                // Revoked ACLs must still follow.
-                Err(why) => read.failures.push(format!("cannot read the users at `from.server`: {why}")),
-            }
+        if let Err(error) = self.read_into(&mut read).await {
+            read.failures.push(error.message);
+            self.turn += 1;
         }
-        let before = read.failures.len();
-        match self.connected().await {
-            Ok((broker, mut link)) => {
-                without_users(self.kinds, &broker, &mut link, &mut read).await;
-                self.link = (!link.is_broken()).then_some((broker, link));
-            }
-            Err(error) => read.failures.push(error.message),
-        }
-        self.turn += usize::from(read.failures.len() > before);
         read
     }
 
-    async fn with_users(&mut self) -> Result<pb::CopyAccessRequest, String> {
+    async fn read_into(&mut self, read: &mut Read) -> source::Result<()> {
+        let cluster = self.source.cluster(&|name| self.topics.matches(name)).await?;
+        let product = self.source.product(&cluster).await?;
+        if let Product::Flowstone(census) = &product {
+            read.copied = census.values(COPIED).filter_map(Kind::named).collect();
+            let mut settings = census.values(Kind::ClusterSettings.name());
+            read.is_enforced = settings.any(|it| it.split_once('=') == Some((SECURITY_ACCESS, "enforce")));
+        }
+        // `everything` asks only for what the source has and can hand out.
+        let is_needless = self.everything && (has_no_users(&product) || matches!(product, Product::Kafka));
+        if self.kinds.users && !is_needless {
+            match self.with_users(&cluster).await {
+                Ok(request) => {
+                    read.request = Some(request);
+                    return Ok(());
+                }
+                // Revoked ACLs must still follow.
+                Err(why) => read.failures.push(format!("cannot read the source's users: {why}")),
+            }
+        }
+        let (before, (broker, mut link)) = (read.failures.len(), self.connected(&cluster).await?);
+        without_users((self.kinds, self.everything), &product, &broker, &mut link, read).await;
+        self.link = (!link.is_broken()).then_some((broker, link));
+        self.turn += usize::from(read.failures.len() > before);
+        Ok(())
+    }
+
+    async fn with_users(&mut self, cluster: &Cluster) -> Result<pb::CopyAccessRequest, String> {
         let request = pb::ReadAccessRequest { known_digest: self.known.digest };
-        let cluster = self.source.cluster(&|_| false).await.map_err(|error| error.message)?;
-        let client = self.source.client(&cluster, self.timeout).await.map_err(|error| error.message)?;
-        let answer = client.ok_or("it is not set")?.security().read_access(request).await;
+        let client = self.source.client(cluster, self.timeout).await.map_err(|error| error.message)?;
+        let answer = client.ok_or("set `from.server` to its client ports")?.security().read_access(request).await;
         let answer = answer.inspect_err(|_| self.source.forget_client()).map_err(|error| error.to_string())?;
         self.known = pb::ReadAccessResponse { lists: answer.lists.or(self.known.lists.take()), ..answer };
         let mut lists = self.known.lists.clone().ok_or("the answer has no lists")?;
@@ -76,8 +109,8 @@ impl Reader {
     }
 
     /// Returns a connection to a broker that the cluster counts as live. Others may have old lists.
-    async fn connected(&mut self) -> source::Result<(Broker, Link)> {
-        let (open, cluster) = (self.link.take(), self.source.cluster(&|_| false).await?);
+    async fn connected(&mut self, cluster: &Cluster) -> source::Result<(Broker, Link)> {
+        let open = self.link.take();
         let broker = cluster.brokers[self.turn % cluster.brokers.len()].clone();
         match open.filter(|(of, _)| *of == broker) {
             Some(open) => Ok(open),
@@ -87,12 +120,25 @@ impl Reader {
 }
 
 /// Reads each list on its own, so that a refused one does not hold back the others.
-async fn without_users(kinds: AccessKinds, broker: &Broker, link: &mut Link, read: &mut Read) {
+async fn without_users(
+    (kinds, everything): (AccessKinds, bool),
+    product: &Product,
+    broker: &Broker,
+    link: &mut Link,
+    read: &mut Read,
+) {
+    let lacks_subjects = !matches!(product, Product::Flowstone(_));
     let (mut lists, mut password_users) = (pb::AccessLists::default(), Vec::new());
     if kinds.acls {
-        match link.acls().await {
+        match link.acls(!lacks_subjects).await {
             Ok(acls) => lists.acls = Some(pb::ListAclsResponse { acls, copied: Vec::new() }),
+            Err(error) if everything && lacks_authorizer(&error) => {}
             Err(error) => read.failures.push(format!("cannot copy the ACLs: {error}")),
+        }
+        if matches!(product, Product::EarlyFlowstone) {
+            let text = "ACLs on subjects, also denials, are not copied, since this release of the source hands them out \
+                        only with its users; copy those too, or upgrade the source";
+            read.problems.push(text.to_owned());
         }
     }
     if kinds.quotas {
@@ -113,9 +159,21 @@ async fn without_users(kinds: AccessKinds, broker: &Broker, link: &mut Link, rea
         }
         Err(error) => read.failures.push(format!("it is unknown which users cannot log in: {error}")),
     }
+    if kinds.users && has_no_users(product) && password_users.is_empty() {
+        lists.principals = Some(pb::ListPrincipalsResponse::default());
+    }
     let source_cluster_id = broker.cluster.to_string();
-    read.request =
-        Some(pb::CopyAccessRequest { source_cluster_id, lists: Some(lists), password_users, ..Default::default() });
+    read.request = Some(pb::CopyAccessRequest {
+        source_cluster_id,
+        lists: Some(lists),
+        password_users,
+        lacks_subjects,
+        ..Default::default()
+    });
+}
+
+fn has_no_users(product: &Product) -> bool {
+    matches!(product, Product::Flowstone(census) if !census.has(Kind::Users.name()))
 }
 
 /// Leaves out the keys of passwords.

@@ -36,6 +36,10 @@ impl Names {
         items.iter().map(|text| item(text)).collect::<Result<_, _>>().map(Names::from_items)
     }
 
+    pub(super) fn all() -> Names {
+        Names::from_items(vec![item(".*").expect("a valid pattern")])
+    }
+
     pub(super) fn from_items(items: Vec<Item>) -> Names {
         Names { items, excluded: Vec::new() }
     }

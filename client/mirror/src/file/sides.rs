@@ -34,6 +34,7 @@ const OAUTH_KEYS: &[&str] = &["url", "ca", "client_id", "client_secret_file", "s
 const DESTINATION_KEYS: &[&str] =
     &["server", "tls", "ca", "certificate", "key", "user", "password_file", "mechanism", "token_file"];
 const REGISTRY_KEYS: &[&str] = &["url", "ca", "user", "password_file", "token_file"];
+const ACCESS_KINDS: [&str; 3] = ["users", "acls", "quotas"];
 const TLS_FILES: [&str; 3] = ["ca", "certificate", "key"];
 
 /// The table `to` of a copier's file.
@@ -178,19 +179,21 @@ fn token_url(text: &str) -> Result<Uri, String> {
 /// Reads the key `access` of the top level. A side is `None` if it has a mistake.
 pub(super) fn access(top: &Table<'_>, from: Option<&SourceSettings>, to: Option<&Destination>) -> AccessKinds {
     let known = |name: &str| {
-        let found = ["users", "acls", "quotas"].into_iter().find(|known| known.eq_ignore_ascii_case(name));
+        let found = ACCESS_KINDS.into_iter().find(|known| known.eq_ignore_ascii_case(name));
         found.ok_or_else(|| "write \"users\", \"acls\" or \"quotas\"; users come with their roles".to_owned())
     };
-    let names = top.list("access", known).unwrap_or_default();
+    let everything = top.is_true("everything");
+    let names = top.list("access", known).or(everything.then(|| ACCESS_KINDS.into())).unwrap_or_default();
     let kinds = AccessKinds {
         users: names.contains(&"users"),
         acls: names.contains(&"acls"),
         quotas: names.contains(&"quotas"),
     };
-    if !kinds.is_empty() && top.has("prefix") {
+    if !kinds.is_empty() && !everything && top.has("prefix") {
         top.note("access", "`access` copies names as they are, so they would not fit `prefix`; remove one of the two");
     }
-    if kinds.users {
+    // A whole standby finds the client ports itself, and its source may have no users.
+    if kinds.users && !everything {
         if top.table("from").is_some_and(|from| !from.has("server")) {
             let text = "only Flowstone hands out \"users\", at its client port; add `server = \"HOST:7070\"` to `from`";
             top.note("access", text);
@@ -200,15 +203,16 @@ pub(super) fn access(top: &Table<'_>, from: Option<&SourceSettings>, to: Option<
             let text = "`from.server` hands out users only with TLS; set `ca`, or name `unix:DATA_DIR/admin.sock`";
             top.note("access", text);
         }
+    }
+    if kinds.users {
         let is_far = |address: &ServerAddress| address.socket_path().is_none() && !address.is_loopback();
         let is_exposed = |to: &Destination| {
             to.tls.is_none() && ServerAddress::parse_list(&to.server).is_ok_and(|list| list.iter().any(is_far))
         };
         if to.is_some_and(is_exposed) {
-            top.note(
-                "access",
-                "\"users\" would send the keys of passwords unencrypted; set `ca` or `tls = true` in `to`",
-            );
+            let text = "copying users would send the keys of passwords unencrypted; set `ca` or `tls = true` in `to`, or \
+                        leave them out with `access = [\"acls\", \"quotas\"]`";
+            top.note(if top.has("access") { "access" } else { "everything" }, text);
         }
     }
     kinds

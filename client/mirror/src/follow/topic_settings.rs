@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use flowstone_coordination::config::topic::topic_key;
+use flowstone_inventory::{Answer, SettingGroup, TOPIC_SETTINGS, Way};
 use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
 use flowstone_protocol::{Offset, TopicId, pb};
 
@@ -11,33 +13,28 @@ use crate::source::Setting;
 
 const KEY_INDEX: &str = "flowstone.key.index";
 const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
-/// Settings that decide which records a topic keeps and takes. They are copied even if they are the source's defaults,
-/// because the destination's defaults may be others.
-const ALWAYS: [&str; 7] = [
-    "cleanup.policy",
-    "delete.retention.ms",
-    "max.message.bytes",
-    "message.timestamp.type",
-    "min.compaction.lag.ms",
-    RETENTION[0],
-    RETENTION[1],
-];
-/// Settings that are copied if the source's topic sets them. Those of durability and of the archive are in neither
-/// list: they are the destination's own business.
-const IF_SET: [&str; 8] = [
-    "compression.type",
-    KEY_INDEX,
-    KEY_PARTITIONER,
-    "max.compaction.lag.ms",
-    "message.timestamp.after.max.ms",
-    "min.cleanable.dirty.ratio",
-    "segment.bytes",
-    "segment.ms",
-];
+/// Its limit depends on the number of replicas, which is known only once the mirror topic exists.
+pub(crate) const MIN_INSYNC: &str = "min.insync.replicas";
 
-/// Returns whether a copier sets or unsets the topic setting `name` by the source's topic.
+/// Returns whether every copier sets or unsets the topic setting `name` by the source's topic.
 pub fn is_copied_setting(name: &str) -> bool {
-    ALWAYS.contains(&name) || IF_SET.contains(&name)
+    SettingGroup::of(name).is_some_and(|group| is_followed(group, false))
+}
+
+/// Returns whether a copier with or without `everything` carries the settings of `group`.
+pub(crate) fn is_followed(group: SettingGroup, everything: bool) -> bool {
+    match Way::Copier.setting(group) {
+        Answer::Carried | Answer::Partly(_) => true,
+        Answer::OnRequest(_) => everything,
+        Answer::LeftOut(_) => false,
+    }
+}
+
+/// Returns whether the mirror topic sets a setting that it follows, instead of taking the destination's default.
+fn is_set(job: &Job, Setting { name, value, is_own }: &Setting) -> bool {
+    let is_usual = || topic_key(name).is_some_and(|key| key.default == value);
+    // The destination's defaults must not decide which records the topic keeps and takes.
+    *is_own || SettingGroup::of(name) == Some(SettingGroup::Keeping) || (job.everything && !is_usual())
 }
 
 /// Returns whether the mirror keeps records as long as the source does.
@@ -53,9 +50,10 @@ pub(super) fn for_mirror(cx: &Context, source: &[Setting]) -> Vec<(String, Optio
         Ok(bytes) if name == "max.message.bytes" => bytes.min(cx.batch_bytes_max).to_string(),
         _ => value.clone(),
     };
-    let followed = ALWAYS.iter().chain(&IF_SET).filter(|name| !job.topic_settings.contains_key(**name));
+    let groups = TOPIC_SETTINGS.iter().filter(|(group, _)| is_followed(*group, job.everything));
+    let followed = groups.flat_map(|(_, names)| *names).filter(|name| !job.topic_settings.contains_key(**name));
     let followed = followed.map(|name| {
-        let setting = source.iter().find(|setting| setting.name == *name && (setting.is_own || ALWAYS.contains(name)));
+        let setting = source.iter().find(|setting| setting.name == *name && is_set(job, setting));
         let setting = setting.filter(|_| follows_retention(job) || !RETENTION.contains(name));
         let must_wait = match *name {
             KEY_PARTITIONER => !cx.stores_passes,

@@ -2,6 +2,7 @@
 //!
 //! A refusal is an error and never an empty list, since that would remove all copies.
 
+use flowstone_inventory::census::ANY_RESOURCE;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{
     DescribeAclsRequest, DescribeAclsResponse, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
@@ -20,11 +21,18 @@ const LITERAL: i8 = 3;
 const PREFIX: i8 = 4;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
+const NO_AUTHORIZER: &str = "has no authorizer, and so no ACLs; take \"acls\" out of `access`";
+
+/// Returns whether [`Link::acls`] has failed because the source cannot have ACLs.
+pub(crate) fn lacks_authorizer(error: &SourceError) -> bool {
+    error.message.ends_with(NO_AUTHORIZER)
+}
 
 impl Link {
-    pub(crate) async fn acls(&mut self) -> Result<Vec<pb::Acl>> {
+    /// Returns the ACLs. Only a source that gives a census can list them `with_subjects`.
+    pub(crate) async fn acls(&mut self, with_subjects: bool) -> Result<Vec<pb::Acl>> {
         let all = DescribeAclsRequest {
-            resource_type_filter: ANY,
+            resource_type_filter: if with_subjects { ANY_RESOURCE } else { ANY },
             resource_name_filter: None,
             pattern_type_filter: ANY,
             principal_filter: None,
@@ -68,7 +76,7 @@ fn acls(address: &str, answer: &DescribeAclsResponse) -> Result<Vec<pb::Acl>> {
     match answer.error_code {
         ErrorCode::NONE => {}
         ErrorCode::SECURITY_DISABLED => {
-            return Err(unsupported("has no authorizer, and so no ACLs; take \"acls\" out of `access`"));
+            return Err(unsupported(NO_AUTHORIZER));
         }
         code => return Err(SourceError::refused(address, code, "list its ACLs", "Describe on the cluster")),
     }

@@ -24,6 +24,20 @@ impl Census {
         self.0.get(name).into_iter().flatten().map(String::as_str)
     }
 
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.values(name).next().is_some()
+    }
+
+    pub(crate) fn merge(&mut self, other: Census) {
+        other.0.into_iter().for_each(|(name, values)| self.0.entry(name).or_default().extend(values));
+    }
+
+    pub(crate) fn remove(&mut self, name: &str, value: &str) {
+        if let Some(values) = self.0.get_mut(name) {
+            values.remove(value);
+        }
+    }
+
     pub(crate) fn insert(&mut self, name: &str, value: &str) {
         self.0.entry(name.to_owned()).or_default().insert(value.to_owned());
     }
@@ -52,7 +66,7 @@ impl Link {
         }
         let mut found = Census::default();
         result.configs.iter().for_each(|entry| found.insert(&entry.name, entry.value.as_deref().unwrap_or_default()));
-        Ok(Some(found).filter(|found| found.0.contains_key(census::SERVER)))
+        Ok(Some(found).filter(|found| found.has(census::SERVER)))
     }
 
     async fn described(&mut self, topics: Vec<&str>, key: Option<&str>) -> Result<Vec<DescribeConfigsResult>> {

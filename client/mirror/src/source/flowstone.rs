@@ -9,7 +9,7 @@ use flowstone_inventory::census::SERVER;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::answers::{Cluster, ErrorKind, Result, SourceError};
+use super::answers::{Broker, Cluster, ErrorKind, Result, SourceError};
 use super::census::Census;
 use super::client::Source;
 use super::link::Link;
@@ -85,6 +85,14 @@ impl Source {
         let product = self.product_at(&mut link, cluster, known).await;
         self.put_back(link);
         product
+    }
+
+    /// Returns the census of one broker of a Flowstone source; `None` if it gives none.
+    pub(crate) async fn census(&self, broker: &Broker) -> Option<Census> {
+        let mut link = self.borrow(&broker.address, Some(&broker.cluster)).await.ok()?;
+        let census = link.census().await;
+        self.put_back(link);
+        census.ok()?
     }
 
     async fn product_at(&self, link: &mut Link, cluster: &Cluster, known: Option<bool>) -> Result<Product> {

@@ -12,6 +12,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use super::LOG_TARGET;
 use super::mirror_records::read;
 use crate::file::MirrorFile;
+use crate::follow::topic_settings::MIN_INSYNC;
 use crate::requests::{Answer, Destination, Request};
 
 /// Most topics that one call promotes or freezes.
@@ -119,13 +120,19 @@ impl DestinationCalls {
         &self,
         topic: &str,
         partitions: i32,
-        settings: Vec<(String, Option<String>)>,
+        mut settings: Vec<(String, Option<String>)>,
     ) -> flowstone_client::Result<()> {
         let admin = self.client().await?.admin();
         let described = admin.describe_topic(topic).await?;
         // The name may belong to another topic by now, or the topic may be promoted.
         if !described.mirror.as_ref().is_some_and(|it| it.mirror == self.mirror && it.promoted_at_ms.is_none()) {
             return Ok(());
+        }
+        if let Some((_, Some(wanted))) = settings.iter_mut().find(|(key, _)| key == MIN_INSYNC)
+            && let Ok(count) = wanted.parse()
+        {
+            // No write waits for more than a majority, and the destination may have fewer replicas.
+            *wanted = (described.replication_factor / 2 + 1).min(count).to_string();
         }
         let own = described.configs.into_iter().filter(|setting| setting.source == ConfigSource::Topic);
         let mut own: BTreeMap<_, _> = own.map(|setting| (setting.key, setting.value)).collect();

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use flowstone_registry::Remote;
-use flowstone_registry::import::{Importer, Report};
-use tokio::sync::Mutex;
+use flowstone_registry::import::Report;
+use tokio::sync::{Mutex, watch};
 
 use super::LOG_TARGET;
 use super::destination_calls::DestinationCalls;
+use super::registries::Registries;
 use crate::file::MirrorFile;
 use crate::requests::Answer;
 use crate::settings::{Mode, Settings};
@@ -18,7 +18,8 @@ const REPORTED_MAX: usize = 3;
 #[derive(Debug)]
 pub(super) struct SchemaCalls {
     mirror: String,
-    from: Option<Remote>,
+    /// Whether the source's own registry is read. Its settings come with its list of subjects, and so cost nothing.
+    is_of_cluster: bool,
     /// With a prefix, the destination has subjects of its own, and other sources. Its settings then stay.
     with_settings: bool,
     is_dry: bool,
@@ -26,11 +27,13 @@ pub(super) struct SchemaCalls {
     interval: Duration,
     /// Held during an import. The copier asks for one at a time.
     state: Mutex<State>,
+    /// The notes of the last import with settings.
+    notes: watch::Sender<Vec<String>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
-    importer: Option<Importer>,
+    registries: Registries,
     /// The result of the last import, unless it has failed.
     last: Option<Report>,
     /// The end of the last import with settings, and the settings that it could not copy.
@@ -41,25 +44,36 @@ impl SchemaCalls {
     pub(super) fn new(file: &MirrorFile, settings: &Settings, mode: &Mode, timeout: Duration) -> Self {
         Self {
             mirror: file.name.clone(),
-            from: file.registry.clone().map(|remote| remote.timeout(timeout)),
+            is_of_cluster: file.registry.is_none(),
             with_settings: file.prefix.is_empty(),
             is_dry: mode.is_dry(),
             interval: settings.follow_interval * 6,
-            state: Mutex::default(),
+            state: Mutex::new(State { registries: Registries::new(file, timeout), last: None, compared: None }),
+            notes: watch::Sender::default(),
         }
     }
 
+    /// Returns the sentences about what the import leaves out on purpose, such as contexts.
+    pub(super) fn left_out(&self) -> Vec<String> {
+        let is_omission = |note: &&String| note.contains("left out") || note.contains("copied");
+        self.notes.borrow().iter().filter(is_omission).cloned().collect()
+    }
+
     pub(super) async fn import(&self, destination: &DestinationCalls) -> Answer {
-        let Some(from) = self.from.as_ref().filter(|_| !self.is_dry) else {
+        if self.is_dry {
             return Answer::Imported { is_complete: false, problems: Vec::new() };
-        };
+        }
         let mut state = self.state.lock().await;
-        let (is_complete, mut problems) = match self.catch_up(from, destination, &mut state).await {
+        let (is_complete, mut problems) = match self.catch_up(destination, &mut state).await {
             Ok(report) => {
                 let problems = Vec::from_iter(report.problems().map(ToString::to_string));
-                (state.last.insert(report).has_all_schemas(), problems)
+                let report = state.last.insert(report);
+                (report.has_all_schemas() && !report.has_hidden, problems)
             }
-            Err(why) => (false, vec![why]),
+            Err(why) => {
+                state.registries.failed();
+                (false, vec![why])
+            }
         };
         problems.extend(state.compared.iter().flat_map(|(_, failures)| failures).cloned());
         problems.extend(state.last.iter().flat_map(|report| &report.warnings).cloned());
@@ -71,15 +85,10 @@ impl SchemaCalls {
     }
 
     /// Imports what is new. The report has no failures of settings.
-    async fn catch_up(
-        &self,
-        from: &Remote,
-        destination: &DestinationCalls,
-        state: &mut State,
-    ) -> Result<Report, String> {
+    async fn catch_up(&self, destination: &DestinationCalls, state: &mut State) -> Result<Report, String> {
         let last = state.last.take();
         let to = destination.client().await.map_err(|error| error.to_string())?;
-        let importer = state.importer.get_or_insert_with(|| Importer::new(from.clone(), to));
+        let Some(importer) = state.registries.importer(to).await? else { return Ok(Report::default()) };
         let is_due = state.compared.as_ref().is_none_or(|(at, _)| at.elapsed() >= self.interval);
         let told = last.as_ref().map(|report| report.notes.clone()).unwrap_or_default();
         if let Some(last) = last.filter(|_| !is_due)
@@ -87,6 +96,7 @@ impl SchemaCalls {
         {
             return Ok(last);
         }
+        let is_due = is_due || self.is_of_cluster;
         let plan = importer.plan(is_due && self.with_settings).await.map_err(|error| error.to_string())?;
         let mut report = importer.carry_out(plan).await.map_err(|error| error.to_string())?;
         let mirror = &self.mirror;
@@ -97,6 +107,7 @@ impl SchemaCalls {
             tracing::info!(target: LOG_TARGET, mirror, "schemas: {note}");
         }
         if is_due {
+            self.notes.send_replace(report.notes.clone());
             state.compared =
                 Some((Instant::now(), report.settings_failures.drain(..).map(|it| it.to_string()).collect()));
         }

@@ -79,6 +79,7 @@ impl World {
             wants_topic: Arc::new(|_| true),
             has_groups: true,
             has_registry: false,
+            everything: false,
             topic_settings: BTreeMap::new(),
             bytes_per_second: None,
             start: Start::Earliest,

@@ -3,6 +3,7 @@
 mod access;
 mod equality;
 mod erasure;
+mod everything;
 mod faults;
 mod logins;
 mod queues;

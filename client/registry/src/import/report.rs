@@ -25,6 +25,8 @@ pub struct Report {
     pub settings_failures: Vec<Item>,
     /// What may be wrong, although no schema is missing, such as a subject that only the destination has.
     pub warnings: Vec<String>,
+    /// Whether the source is known to have subjects that its user may not see. One of the `warnings` says so.
+    pub has_hidden: bool,
     /// What is left out on purpose, such as contexts.
     pub notes: Vec<String>,
 }

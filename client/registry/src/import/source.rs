@@ -9,11 +9,12 @@ use flowstone_client::schemas::{Format, Guid, LATEST, Reference, Source};
 use futures::future::join_all;
 use serde_json::Value;
 
-use super::AT_ONCE;
 use super::report::{Item, Report};
 use crate::error::{Error, ErrorKind};
 use crate::remote::Remote;
 
+/// Number of requests that are sent to either registry at once.
+pub(super) const AT_ONCE: usize = 8;
 /// Number of entries that a page is asked to have. Confluent's registry allows no more.
 const PAGE: usize = 1000;
 /// Maximum number of entries of a list.

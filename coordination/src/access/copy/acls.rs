@@ -11,9 +11,12 @@ use crate::access::names::{ADMIN, EVERY_USER, ROLE, USER, excerpt};
 use crate::access::resource::{operation_name, type_name};
 use crate::access::rules::ACLS_MAX;
 
-pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::Acl]) {
+/// With `lacks_subjects`, the `source` may have ACLs on subjects that it has not listed.
+pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::Acl], lacks_subjects: bool) {
     let (rules, mirror, wanted) = (plan.rules, plan.mirror, wanted(plan, source));
-    let removed = Vec::from_iter(rules.copies.acls.of(mirror).filter(|acl| !wanted.contains(acl)));
+    let is_unlisted = |acl: &Acl| lacks_subjects && acl.resource_type == ResourceType::Subject;
+    let governed = rules.acls().filter(|acl| plan.governs(rules.copies.acls.mirror(acl), &acl.principal));
+    let removed = BTreeSet::from_iter(governed.filter(|acl| !wanted.contains(acl) && !is_unlisted(acl)));
     // Denials are removed last, so their places count as free only afterwards.
     let mut free = (ACLS_MAX + removed.iter().filter(|acl| !acl.denies).count()).saturating_sub(rules.acls.count());
     plan.changes.extend(removed.into_iter().cloned().map(Change::RemoveAcl));
@@ -35,7 +38,7 @@ pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::Acl]) {
         } else if rules.copies.acls.mirror(&acl) != mirror {
             let reason = "these ACLs are the destination's own, and stay if the source removes them; remove them at \
                           the destination to have them copied";
-            plan.note(reason, acl);
+            if plan.is_whole { plan.changes.push(Change::AddAcl(acl)) } else { plan.note(reason, acl) }
         }
     }
 }

@@ -7,7 +7,7 @@ use flowstone_protocol::pb;
 use super::plan::CopyPlan;
 use crate::access::acl::Acl;
 use crate::access::copies::OWN;
-use crate::access::names::{ROLE, USER};
+use crate::access::names::{ADMIN, ROLE, USER};
 
 /// `password_users` are the source's users with a password, if `lists` has no users.
 pub(super) fn name_extra(plan: &mut CopyPlan<'_>, lists: &pb::AccessLists, password_users: &[String]) {
@@ -19,14 +19,18 @@ pub(super) fn name_extra(plan: &mut CopyPlan<'_>, lists: &pb::AccessLists, passw
     for (name, principal) in rules.principals().filter(|_| lists.principals.is_some()) {
         let is_own = rules.copies.principals.mirror(&name.to_owned()) == OWN;
         if is_own && !principal.disabled && !listed.contains(name) && !is_login(name) {
-            plan.note(
-                "users that only the destination has; if the source has deleted them, delete them there too",
-                name,
-            );
+            let reason = "users that only the destination has; if the source has deleted them, delete them there too";
+            // Even a whole standby needs an administrator of its own.
+            let is_expected = !plan.is_whole || principal.roles.iter().any(|role| role == ADMIN);
+            if is_expected {
+                plan.note(reason, name);
+            } else if !plan.replaces_own {
+                plan.problem(reason, name);
+            }
         }
     }
 
-    let Some(acls) = acls else { return };
+    let Some(acls) = acls.filter(|_| !plan.replaces_own) else { return };
     let with_acls: BTreeSet<&str> = acls.iter().map(|acl| acl.principal.as_str()).collect();
     let is_of_source = |name: &str| listed.contains(name) || with_acls.contains(name);
     let users_of_source = rules.principals().filter(|(name, _)| is_of_source(name) && !is_login(name));

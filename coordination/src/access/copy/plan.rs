@@ -26,6 +26,10 @@ pub struct CopyPlan<'a> {
     pub(super) mirror: &'a str,
     /// The copier's user and its groups.
     pub(super) login: &'a [String],
+    /// Whether the destination is a whole standby, whose mirror adopts all that equals the source's.
+    pub(super) is_whole: bool,
+    /// Whether the destination is a former source, whose own rules count as outdated copies.
+    pub(super) replaces_own: bool,
     pub(super) changes: Vec<Change>,
     problems: Findings,
     notes: Findings,
@@ -45,7 +49,21 @@ pub(super) enum Change {
 
 impl<'a> CopyPlan<'a> {
     pub(super) fn empty(rules: &'a AccessRules, mirror: &'a str, login: &'a [String]) -> Self {
-        Self { rules, mirror, login, changes: Vec::new(), problems: Findings::new(), notes: Findings::new() }
+        Self {
+            rules,
+            mirror,
+            login,
+            is_whole: false,
+            replaces_own: false,
+            changes: Vec::new(),
+            problems: Findings::new(),
+            notes: Findings::new(),
+        }
+    }
+
+    /// Returns whether the mirror may change a rule of `principal` that the mirror `marked` has copied, or none has.
+    pub(super) fn governs(&self, marked: &str, principal: &str) -> bool {
+        marked == self.mirror || (self.replaces_own && !self.login.iter().any(|own| own == principal))
     }
 
     /// Records that a client can do more or less at the destination than at the source, because of `thing`.
@@ -97,6 +115,7 @@ impl<'a> CopyPlan<'a> {
 
     fn described(&self, change: &Change) -> String {
         match change {
+            Change::AddAcl(acl) if self.rules.acls.contains(acl) => format!("adopt ACL: {acl}"),
             Change::AddAcl(acl) => format!("add ACL: {acl}"),
             Change::RemoveAcl(acl) => format!("remove ACL: {acl}"),
             Change::DeletePrincipal(name) => format!("{name}: delete"),
@@ -109,6 +128,7 @@ impl<'a> CopyPlan<'a> {
                 parts.extend((new.roles != old.roles).then(|| format!("set roles to [{}]", new.roles.join(", "))));
                 let state = if new.disabled { "disable" } else { "enable" };
                 parts.extend((new.disabled != old.disabled).then(|| state.to_owned()));
+                parts.extend(parts.is_empty().then(|| "adopt".to_owned()));
                 format!("{name}: {}", parts.join(", "))
             }
             Change::SetQuotas(entity, limits) => {

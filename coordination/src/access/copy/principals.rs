@@ -5,16 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use flowstone_protocol::pb;
 
 use super::plan::{Change, CopyPlan};
-use crate::access::names::{ANONYMOUS, EVERY_USER, ROLE, USER, excerpt};
+use crate::access::names::{ADMIN, ANONYMOUS, EVERY_USER, ROLE, USER, excerpt};
 use crate::access::principal::Principal;
 use crate::access::rules::PRINCIPALS_MAX;
 
 pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::PrincipalDescription]) {
     let (rules, mirror, login, wanted) = (plan.rules, plan.mirror, plan.login, wanted(plan, source));
-    let copies = rules.copies.principals.of(mirror);
+    let is_governed = |name: &String, user: &Principal| {
+        rules.copies.principals.mirror(name) == mirror
+            || (plan.replaces_own && !user.roles.iter().any(|it| it == ADMIN))
+    };
+    let copies = rules.principals().filter_map(|(name, user)| Some(name.to_owned()).filter(|it| is_governed(it, user)));
     let deleted = Vec::from_iter(copies.filter(|name| !wanted.contains_key(name) && !login.contains(name)));
     let mut free = (PRINCIPALS_MAX + deleted.len()).saturating_sub(rules.principals.len());
-    plan.changes.extend(deleted.into_iter().cloned().map(Change::DeletePrincipal));
+    plan.changes.extend(deleted.into_iter().map(Change::DeletePrincipal));
     for (name, new) in wanted {
         let is_alike = |old: &Principal| old.roles == new.roles && old.disabled == new.disabled;
         match rules.principal(name) {
@@ -28,6 +32,9 @@ pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::PrincipalDescriptio
                 if !is_alike(old) || old.keys != new.keys {
                     plan.changes.push(Change::SetPrincipal(name.clone(), new));
                 }
+            }
+            Some(old) if plan.replaces_own || (plan.is_whole && is_alike(old) && old.keys == new.keys) => {
+                plan.changes.push(Change::SetPrincipal(name.clone(), new));
             }
             Some(old) if is_alike(old) && old.keys == new.keys => {
                 let reason = "these users are the destination's own, and stay as they are if the source changes them; \

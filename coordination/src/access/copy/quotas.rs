@@ -1,6 +1,6 @@
 //! Compares a source's quotas with the destination's. All limits of one user or address are copied together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_protocol::pb;
 
@@ -11,15 +11,23 @@ use crate::access::rules::QUOTA_ENTITIES_MAX;
 
 pub(super) fn compare(plan: &mut CopyPlan<'_>, source: &[pb::Quota]) {
     let (rules, mirror, wanted) = (plan.rules, plan.mirror, wanted(plan, source));
-    let removed = Vec::from_iter(rules.copies.quotas.of(mirror).filter(|entity| !wanted.contains_key(entity)));
+    let entities = rules.quotas.iter().map(|(entity, _)| entity);
+    let governed = entities.filter(|entity| plan.governs(rules.copies.quotas.mirror(entity), &entity.to_string()));
+    let removed = BTreeSet::from_iter(governed.filter(|entity| !wanted.contains_key(entity)));
     let mut free = (QUOTA_ENTITIES_MAX + removed.len()).saturating_sub(rules.quotas.count());
-    plan.changes.extend(removed.into_iter().map(|entity| Change::SetQuotas(entity.clone(), Limits::default())));
+    plan.changes.extend(removed.into_iter().map(|entity| Change::SetQuotas(entity, Limits::default())));
     for (entity, new) in wanted {
         let old = rules.quotas.get(&entity);
         if !old.is_empty() && rules.copies.quotas.mirror(&entity) != mirror {
             let reason = "quotas not copied, since the destination has its own for these; unset them there to have \
                           them copied";
-            if old == new { plan.note(reason, entity) } else { plan.problem(reason, entity) }
+            match old == new {
+                is_equal if plan.replaces_own || (is_equal && plan.is_whole) => {
+                    plan.changes.push(Change::SetQuotas(entity, new))
+                }
+                true => plan.note(reason, entity),
+                false => plan.problem(reason, entity),
+            }
         } else if old != new && (!old.is_empty() || plan.fits(&mut free, &entity)) {
             plan.changes.push(Change::SetQuotas(entity, new));
         }

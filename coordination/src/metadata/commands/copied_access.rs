@@ -19,7 +19,7 @@ pub fn check_access_copy(table: &MetadataTable, request: &pb::CopyAccessRequest)
     let (topics, source) = (topics_of(table, &request.mirror), &request.source_cluster_id);
     let (code, text) = if level < needed.cast_signed() {
         (ErrorCode::Unsupported, level_refusal(level, needed, "at the destination, that"))
-    } else if topics.is_empty() && request.validate_only && !request.mirror.is_empty() {
+    } else if (topics.is_empty() || request.replaces_own) && request.validate_only && !request.mirror.is_empty() {
         return Ok(());
     } else if topics.is_empty() {
         (ErrorCode::UnknownTopic, "the mirror has no topic yet".to_owned())

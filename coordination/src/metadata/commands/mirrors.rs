@@ -240,6 +240,7 @@ fn report(table: &MetadataTable, reports: Vec<(TopicId, MirrorProgress)>) -> Vec
         if !has_repairs_level(table) {
             (report.synced_alone_at, report.passed_at) = (None, None);
         }
+        report.omissions.take_if(|_| table.feature_level() < feature_level::MIRROR_OMISSIONS.cast_signed());
         let news = mirror.progress.news_in(report);
         if news != MirrorProgress::default() {
             is_due |= mirror.progress.is_due(&news);

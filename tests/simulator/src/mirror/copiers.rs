@@ -45,6 +45,7 @@ impl World {
             wants_topic: Arc::new(|name| PAIRS.iter().any(|(source, _)| source.topic() == name)),
             has_groups: self.plan.members > 0,
             has_registry: false,
+            everything: false,
             topic_settings: Default::default(),
             bytes_per_second: plan.bytes_per_second.filter(|_| !self.is_healing),
             start: Start::Earliest,

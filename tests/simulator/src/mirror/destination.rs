@@ -247,6 +247,7 @@ pub(super) async fn report(
                     caught_up_at,
                     synced_alone_at,
                     passed_at,
+                    omissions: None,
                     partitions: partitions.collect(),
                 },
             )

@@ -13,7 +13,7 @@ use flowstone_coordination::config::given;
 use flowstone_coordination::internal_topics::{AUDIT_TOPIC, InternalTopic};
 use flowstone_coordination::schemas::table::SchemaTable;
 use flowstone_inventory::Kind;
-use flowstone_inventory::census::{self, COVERS_REGISTRY, SERVER, UNNAMED};
+use flowstone_inventory::census::{self, COPIED, COVERS_REGISTRY, SERVER, UNNAMED};
 use flowstone_kafka::messages::DescribeConfigsRequest;
 use flowstone_protocol::pb;
 
@@ -37,6 +37,11 @@ pub(super) async fn entries(call: &Call) -> Result<Vec<Entry>, Refusal> {
         let is_covered = table.internal_topic(InternalTopic::Schemas).is_none();
         BTreeSet::from_iter(servers.chain(is_covered.then(|| (COVERS_REGISTRY, String::new()))))
     });
+    let rules = node.access.rules();
+    for mirror in rules.copies().mirrors() {
+        found.extend(rules.copies().principals_of(mirror).first().map(|_| (COPIED, Kind::Users.name().to_owned())));
+        found.extend(rules.copies().acls_of(mirror).first().map(|_| (COPIED, Kind::Acls.name().to_owned())));
+    }
     let registry = coordinator(node).ok();
     found.extend(registry.as_ref().map(|_| (COVERS_REGISTRY, String::new())));
     let in_registry = |has: fn(&SchemaTable) -> bool| registry.as_ref().is_some_and(|it| it.table().with(has));

@@ -19,8 +19,8 @@ use crate::world::{PATIENCE, until};
 const SETTINGS: [(&str, &str); 2] = [("cluster.internal_partitions", "2"), ("listen.kafka", "127.0.0.1:0")];
 
 /// Starts two clusters, whose user `copier` is an administrator at the destination. The source has the topic `t`.
-async fn clusters(roles_at_source: &[&str]) -> (Secured, Secured) {
-    let (source, destination) = tokio::join!(Secured::start(&SETTINGS), Secured::start(&SETTINGS[..1]));
+pub(super) async fn clusters(roles_at_source: &[&str]) -> (Secured, Secured) {
+    let (source, destination) = tokio::join!(Secured::start(&SETTINGS), Secured::start(&SETTINGS));
     source.create_topic("t").await;
     source.create_user("copier", roles_at_source).await;
     destination.create_user("copier", &["admin"]).await;
@@ -160,6 +160,7 @@ fn file_that_cannot_copy_access_safely_is_refused() {
         (", server = 'unix:s'", "", "only Flowstone hands out"),
         ("unix:s", "a:2", "only with TLS"),
         ("localhost", "far", "unencrypted"),
+        ("access = 'users'", "everything = true\nprefix = 'p.'", "would not fit `prefix`"),
     ] {
         let message = parse(&right.replace(old, new)).unwrap_err();
         assert!(message.contains(says), "{message}");

@@ -45,8 +45,15 @@ function details(mirror) {
     ['Skipped', mirror.skipped_offsets > 0 ? [skipsOf(mirror), ' offsets, which the source deleted before they were copied'] : 'None'],
     late.length > 0 && ['Lack the first records of their sources', late.map(({ name }) => shown(name)).join(', ')],
     !promoted && ['Last report', reported === null ? 'None to the present controller' : time(reported)],
+    ['Left out', leftOut(mirror)],
     ['Source cluster', h('span.m', shown(mirror.source_cluster_id))],
   ]);
+}
+
+/** Lists what the source has and the mirror does not get. @param {Mirror} mirror */
+function leftOut({ left_out: list }) {
+  if (!list) return 'Not known';
+  return list.length === 0 ? 'Nothing' : list.map(({ text }) => h('div.wrap', sentence(text.replace(/^left out: /, ''))));
 }
 
 /** Lists the partitions that have stopped or skipped offsets. @param {Page} page @param {Mirror} mirror */

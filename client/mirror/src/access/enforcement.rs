@@ -1,0 +1,31 @@
+//! Makes a whole standby enforce permissions as its source does. Copied ACLs forbid nothing in an open cluster.
+
+use flowstone_client::{AlterClusterConfig, Client};
+use flowstone_coordination::config::cluster::SECURITY_ACCESS;
+
+/// What has become of the destination's `security.access`. The texts are for people.
+pub(super) enum Enforcement {
+    Unchanged,
+    Raised(String),
+    Lacking(String),
+}
+
+/// Sets `security.access=enforce`, unless that would lock out the copier, or clients whose rights are not all copied.
+pub(super) async fn raise(to: &Client, has_rights: bool, dry_run: bool) -> flowstone_client::Result<Enforcement> {
+    let admin = to.admin();
+    if admin.cluster_config().await?.iter().any(|it| it.key == SECURITY_ACCESS && it.value == "enforce") {
+        return Ok(Enforcement::Unchanged);
+    }
+    let is_admin = to.security().who_am_i().await?.memberships.iter().any(|it| it == "Role:admin");
+    if !is_admin || !has_rights {
+        let remedy = if is_admin { "it has copied all rights" } else { "it logs in at `to` as an administrator" };
+        return Ok(Enforcement::Lacking(format!(
+            "only the source has `{SECURITY_ACCESS}=enforce`, so the destination may allow what the source forbids; the \
+             copier sets it once {remedy}"
+        )));
+    }
+    if !dry_run {
+        admin.alter_cluster_config(AlterClusterConfig::new().set(SECURITY_ACCESS, "enforce")).await?;
+    }
+    Ok(Enforcement::Raised(format!("set `{SECURITY_ACCESS}` to enforce")))
+}

@@ -1,0 +1,153 @@
+//! Asks the source what it has, through Kafka's port and with the rights that the copier happens to have.
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use flowstone_client::{Client, ErrorCode};
+use flowstone_inventory::Kind;
+use flowstone_inventory::census::{COVERS_REGISTRY, UNNAMED};
+use futures::future::{join_all, select_ok};
+
+use super::naming::Holdings;
+use crate::file::MirrorFile;
+use crate::requests::Listing;
+use crate::source::{Census, Cluster, Product, Result, Source, lacks_authorizer};
+
+/// The topic in which Confluent's registry and Karapace keep their schemas by default.
+const SCHEMAS_TOPIC: &str = "_schemas";
+
+pub(super) struct Survey {
+    file: MirrorFile,
+    source: Source,
+    timeout: Duration,
+    destination: Option<Client>,
+    /// Whether the destination has denied its settings. Each further request would go into its audit log.
+    is_denied: bool,
+    /// Whether the last survey has had a census.
+    pub(super) has_census: bool,
+}
+
+impl Survey {
+    pub(super) fn new(file: &MirrorFile, timeout: Duration) -> Self {
+        let source = Source::new(file.from.clone());
+        Self { file: file.clone(), source, timeout, destination: None, is_denied: false, has_census: false }
+    }
+
+    pub(super) async fn with_own_listing(&mut self) -> Result<Holdings> {
+        let cluster = self.source.cluster(&|name| self.file.topics.matches(name)).await?;
+        let settings = self.source.settings(&cluster, &Vec::from_iter(&cluster.topics)).await?;
+        self.take(&Listing { cluster, settings, hidden: Vec::new() }).await
+    }
+
+    /// Returns what the source has. `listing` has the wanted topics with their settings.
+    pub(super) async fn take(&mut self, listing: &Listing) -> Result<Holdings> {
+        let (cluster, mut found) = (&listing.cluster, Holdings::default());
+        add_settings(listing, &mut found);
+        self.add_names(cluster, &mut found).await?;
+        let product = self.source.product(cluster).await?;
+        (self.has_census, found.is_kafka) =
+            (matches!(product, Product::Flowstone(_)), matches!(product, Product::Kafka));
+        match self.has_census {
+            true => self.add_census(cluster, &mut found).await,
+            false => self.add_lists(cluster, &mut found).await?,
+        }
+        Ok(found)
+    }
+
+    /// Adds the topics and groups that the copier's user may describe. Reads none of them.
+    async fn add_names(&self, cluster: &Cluster, found: &mut Holdings) -> Result<()> {
+        let (seen, names) = mpsc::channel();
+        let note = |kind: Kind, name: &str| {
+            drop(seen.send((kind, name.to_owned())));
+            false
+        };
+        self.source.cluster(&|name| note(Kind::Topics, name)).await?;
+        let groups = self.source.readable_groups(cluster, &|name| note(Kind::GroupOffsets, name), false).await;
+        found.unknown.extend(groups.unread.first().map(|_| Kind::GroupOffsets));
+        for (kind, name) in names.try_iter() {
+            // A group may have the empty name.
+            if name != UNNAMED || !self.file.groups.matches(&name) {
+                found.things.insert(kind.name(), &name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks every broker, since each knows only its own replicas and coordinators.
+    async fn add_census(&mut self, cluster: &Cluster, found: &mut Holdings) {
+        let asked: Vec<_> = cluster.brokers.iter().map(|broker| self.source.census(broker)).collect();
+        let answers: Vec<Census> = join_all(asked).await.into_iter().flatten().collect();
+        match answers.len() {
+            0 => found.unknown.extend(Kind::ALL),
+            count if count < cluster.brokers.len() => found.unknown.extend([Kind::GroupOffsets, Kind::Erasures]),
+            _ => {}
+        }
+        answers.into_iter().for_each(|census| found.things.merge(census));
+        if !found.things.has(COVERS_REGISTRY) {
+            found.unknown.extend([Kind::Schemas, Kind::SchemaSettings]);
+        }
+        let kind = Kind::ClusterSettings.name();
+        let has_named = found.things.values(kind).any(|setting| setting != UNNAMED);
+        if has_named && !self.is_denied {
+            match self.destination_settings().await {
+                Ok(settings) => settings.iter().for_each(|setting| found.things.remove(kind, setting)),
+                Err(error) => self.is_denied = error.code() == ErrorCode::PermissionDenied,
+            }
+        }
+    }
+
+    /// Returns the settings of the destination's cluster, as a census writes them.
+    async fn destination_settings(&mut self) -> flowstone_client::Result<Vec<String>> {
+        let admin = match &self.destination {
+            Some(client) => client.admin(),
+            None => {
+                let builder = self.file.to.client().client_id("flowstone-mirror").request_timeout(self.timeout);
+                self.destination.insert(builder.connect().await?).admin()
+            }
+        };
+        Ok(admin.cluster_config().await?.iter().map(|it| format!("{}={}", it.key, it.value)).collect())
+    }
+
+    /// Adds what Kafka's own requests show of a source without a census.
+    async fn add_lists(&self, cluster: &Cluster, found: &mut Holdings) -> Result<()> {
+        let asked: Vec<_> = cluster.brokers.iter().take(3).map(|it| Box::pin(self.source.connect(it))).collect();
+        let (mut link, _) = select_ok(asked).await?;
+        let has_registry = found.things.values(Kind::Topics.name()).any(|topic| topic == SCHEMAS_TOPIC);
+        for kind in Kind::ALL {
+            let exists = match kind {
+                // The listings have shown these.
+                Kind::Topics | Kind::TopicSettings | Kind::Records | Kind::LostRanges => continue,
+                Kind::GroupOffsets | Kind::Queues | Kind::QueueProgress => continue,
+                Kind::Schemas => has_registry.then_some(true),
+                Kind::SchemaSettings | Kind::ClusterSettings => None,
+                Kind::Users => link.password_users().await.ok().map(|users| !users.is_empty()),
+                Kind::Acls if self.file.access.acls => continue,
+                Kind::Acls => match link.acls(false).await {
+                    Ok(acls) if acls.is_empty() => found.is_kafka.then_some(false),
+                    Ok(_) => Some(true),
+                    Err(error) => lacks_authorizer(&error).then_some(false),
+                },
+                Kind::Quotas => link.quotas().await.ok().map(|(quotas, foreign)| {
+                    foreign.iter().for_each(|entity| found.things.insert(kind.name(), entity));
+                    !quotas.is_empty()
+                }),
+                Kind::Roles | Kind::Erasures | Kind::Pins | Kind::AuditLog => found.is_kafka.then_some(false),
+            };
+            match exists {
+                Some(true) => found.things.insert(kind.name(), UNNAMED),
+                Some(false) => {}
+                None => drop(found.unknown.insert(*kind)),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn add_settings(listing: &Listing, found: &mut Holdings) {
+    for (topic, settings) in listing.cluster.topics.iter().zip(&listing.settings) {
+        found.unknown.extend(settings.is_err().then_some(Kind::TopicSettings));
+        for setting in settings.iter().flatten().filter(|setting| setting.is_own) {
+            found.settings.entry(setting.name.clone()).or_default().insert(topic.name.to_string());
+        }
+    }
+}

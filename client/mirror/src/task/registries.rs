@@ -1,0 +1,64 @@
+//! Chooses the registry whose schemas a copier imports: the URL in its file, or the source's own.
+
+use std::time::Duration;
+
+use flowstone_client::Client;
+use flowstone_registry::import::Importer;
+use futures::future::BoxFuture;
+
+use crate::file::MirrorFile;
+use crate::source::{Product, Source};
+
+/// Makes and keeps the importer of a copier's file.
+#[derive(Debug)]
+pub struct Registries {
+    file: MirrorFile,
+    source: Source,
+    timeout: Duration,
+    importer: Option<Importer>,
+}
+
+impl Registries {
+    /// Creates it without connecting. `timeout` limits each call to the source's registry.
+    pub fn new(file: &MirrorFile, timeout: Duration) -> Self {
+        Self { file: file.clone(), source: Source::new(file.from.clone()), timeout, importer: None }
+    }
+
+    /// Returns the importer into the destination `to`; `None` if the file leads to no registry.
+    ///
+    /// # Errors
+    /// A message for the user if a cluster cannot be used, or if the source is not the mirror's.
+    #[inline(never)]
+    pub fn importer<'a>(&'a mut self, to: &'a Client) -> BoxFuture<'a, Result<Option<&'a mut Importer>, String>> {
+        Box::pin(async move {
+            let Self { file, source, timeout, importer } = self;
+            if let Some(url) = &file.registry {
+                return Ok(Some(importer.get_or_insert_with(|| Importer::new(url.clone().timeout(*timeout), to))));
+            }
+            if !file.everything {
+                return Ok(None);
+            }
+            let cluster = source.cluster(&|name| file.topics.matches(name)).await.map_err(|error| error.message)?;
+            let Some(from) = source.client(&cluster, *timeout).await.map_err(|error| error.message)? else {
+                return match source.product(&cluster).await.map_err(|error| error.message)? {
+                    Product::Kafka => Ok(None),
+                    _ => Err("this release of the source does not tell its client ports; set `from.server`".to_owned()),
+                };
+            };
+            let mirrors = to.mirrors().list().await.map_err(|error| error.to_string())?;
+            let topics = mirrors.into_iter().filter(|it| it.name == file.name).flat_map(|it| it.topics);
+            let (promoted, live): (Vec<_>, Vec<_>) = topics.partition(|it| it.origin.promoted_at_ms.is_some());
+            if !live.is_empty() && live.iter().all(|it| *it.origin.source_cluster_id != *cluster.id) {
+                return Err("none are imported, since another cluster than the mirror's source answers".to_owned());
+            }
+            let importer = importer.get_or_insert_with(|| Importer::of_cluster(&from, to));
+            importer.renew(&from, !promoted.is_empty());
+            Ok(Some(importer))
+        })
+    }
+
+    /// Makes the next importer connect again, after an import has failed.
+    pub(super) fn failed(&self) {
+        self.source.forget_client();
+    }
+}
