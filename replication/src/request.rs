@@ -427,7 +427,7 @@ pub struct GroupStatus {
     /// Progress of a snapshot transfer to this replica: entries copied so far, and total entries. `None` if no transfer
     /// is running.
     pub pulled: Option<(u64, u64)>,
-    /// Bytes that a copy of the whole log has gained since it was begun or resumed; 0 if none is running.
+    /// Bytes that a copy of the whole log has so far, also from before a restart; 0 if none is running.
     pub installed_bytes: u64,
 }
 

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use flowstone_autopilot::{
     Action, ActionKind, BrokerStatus, MoveStatus, Obstacle, ObstacleKind, Outcome, Rule, Status,
 };
+use flowstone_broker_node::admin::moves::replicas_on;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::usage::Usage;
 use flowstone_protocol::{BrokerId, Timestamp, pb};
@@ -37,7 +38,7 @@ pub(crate) fn response(
             draining: known.draining,
             degraded: usage.degraded.contains(&it.broker),
             maintenance_until_ms: it.maintained_until.map(Timestamp::get),
-            replicas: table.load(it.broker).replicas,
+            replicas: replicas_on(table, it.broker),
             leaders: leaders.get(&it.broker).copied().filter(|_| !known.fenced).unwrap_or(0),
             load: load_share(it),
             cores: it.cores.map(f64::from),

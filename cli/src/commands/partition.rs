@@ -42,7 +42,7 @@ Examples:
     Move(MoveArgs),
     /// Cancel one move or many: each partition stays on the brokers that had it
     #[command(after_help = "\
-A move that is past return, or that only adds replicas, goes on. The autopilot and drains may begin moves again.
+A move that is past return, or that restores lost replicas, goes on. The autopilot and drains may begin moves again.
 
 Examples:
   flowstone partition cancel-move orders 0

@@ -232,7 +232,7 @@ async fn left_on(admin: &Admin, id: i32) -> Outcome<i32> {
         return Ok(broker.replicas);
     }
     Err(Failure::failed(format!(
-        "the drain of broker {id} was undone, and {} replicas stay on it; moves that had begun continue: `flowstone partition list --moving` shows them",
+        "the drain of broker {id} was undone, and {} replicas are still on it; moves that had begun continue: `flowstone partition list --moving` shows them",
         broker.replicas
     )))
 }

@@ -437,6 +437,19 @@ impl Assignment {
         Ok(next.normal())
     }
 
+    /// Returns the assignment that cancels a change which only adds replicas. `added` are the replicas without a vote.
+    /// Returns `None` unless a user has ordered them: otherwise they may restore what the partition has lost.
+    pub fn without_added(entry: &PartitionEntry, added: &[ReplicaId]) -> Option<Self> {
+        let mut next = Self::of_changed(entry);
+        (next.leaving, next.replicas) = entry.replicas().iter().copied().partition(|it| added.contains(&it.replica));
+        // A user may add a replica while a recovered partition still regains its others.
+        let kept_min = if entry.recovered().is_some() || entry.restored().is_some() { 2 } else { 1 };
+        let is_ordered = !entry.is_changing() && entry.order().is_some_and(|order| !order.user.is_empty());
+        next.before = ids(&next.replicas);
+        next.may_remove = true;
+        (is_ordered && next.replicas.len() >= kept_min).then(|| next.normal())
+    }
+
     /// Applies a leader's progress report on a reassignment. The report says whether old replicas may now be removed
     /// (`may_remove`), and which ones are already `removed`. Returns the new assignment, or `None` if nothing changes.
     pub fn progressed(entry: &PartitionEntry, may_remove: bool, removed: &[ReplicaId]) -> Option<Self> {

@@ -106,6 +106,8 @@ pub enum MetadataCommand {
     ShiftPartition(MovePartition),
     /// Cancels a move: the replicas return to the brokers where they were.
     CancelMove { topic: String, partition: i32 },
+    /// Cancels a move that only adds replicas. The caller has asked the leader for `added`, the replicas without a vote.
+    CancelAddition { topic: String, partition: i32, added: Vec<ReplicaId> },
     /// Replaces a replica that is no longer allowed to vote, for example because it lost data. The new replica is on
     /// the same broker and has a new id.
     ReplaceReplica { tp: TopicPartition, replica: ReplicaId, seed: u64 },
@@ -430,6 +432,9 @@ fn decide_knowing(
         MetadataCommand::ShiftPartition(wanted) => partitions::move_for(table, &wanted, Mover::Other, by),
         MetadataCommand::Autopilot(command) => autopilot::decide(table, command, now),
         MetadataCommand::CancelMove { topic, partition } => partitions::cancel_for(table, &topic, partition, &by.user),
+        MetadataCommand::CancelAddition { topic, partition, added } => {
+            partitions::cancel_addition(table, &topic, partition, &added, &by.user)
+        }
         MetadataCommand::ReplaceReplica { tp, replica, seed } => partitions::replace(table, tp, replica, seed),
         MetadataCommand::MoveProgress(progress) => Ok(partitions::progress(table, &progress)),
         MetadataCommand::LeadersChanged { broker, leaders } => Ok(partitions::leaders_changed(table, broker, &leaders)),

@@ -101,6 +101,24 @@ fn order_lasts_as_long_as_its_move() {
 }
 
 #[test]
+fn added_replica_is_cancelled_only_if_a_user_has_ordered_it() {
+    for (user, is_cancelled) in [("User:ada", true), ("", false)] {
+        let mut cluster = at_newest_level();
+        let entry = |cluster: &Cluster| cluster.topic("t").entries().next().expect("there").1.clone();
+        let before = entry(&cluster);
+        let grow = shift(&mut cluster, &[1, 2, 3, 4]).ordered_by(user, None);
+        cluster.run_all(vec![grow]);
+        let added = entry(&cluster).replicas()[3].replica;
+        let cancel = || MetadataCommand::CancelAddition { topic: "t".to_owned(), partition: 0, added: vec![added] };
+        assert_eq!(cluster.run(cancel()).is_ok(), is_cancelled);
+        assert_eq!(entry(&cluster).is_cancelled(), is_cancelled);
+        assert!(cluster.run(cancel()).is_err(), "a repetition must not bring the replica back");
+        cluster.finish_moves();
+        assert_eq!(entry(&cluster).replicas() == before.replicas(), is_cancelled);
+    }
+}
+
+#[test]
 fn later_moves_of_a_drain_name_its_user() {
     let mut cluster = at_newest_level();
     cluster.run_all(vec![drain(1).ordered_by("User:ada", None).knowing(Usage::default)]);

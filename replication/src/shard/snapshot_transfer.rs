@@ -212,7 +212,7 @@ impl<M: Machine> Shard<M> {
             change_is_known: false,
             changed_at: RaftIndex::new(0),
             pulled: Some(slot.pull.as_deref().map_or((0, 0), Pull::progress)),
-            installed_bytes: slot.pull.as_deref().map_or(0, |pull| pull.gained),
+            installed_bytes: slot.pull.as_deref().map_or(0, |pull| pull.installed_bytes),
         }
     }
 
@@ -362,7 +362,6 @@ impl<M: Machine> Shard<M> {
             }
             Err(error) => return self.transfer_failed(index, &error),
         };
-        pull.gained += answer.bytes().len() as u64;
         self.port.counters.pulled_bytes.fetch_add(answer.bytes().len() as u64, Ordering::Relaxed);
         match &pull.goal {
             Goal::CatchUp(_) => self.on_catch_up_answer(index, answer),
@@ -489,7 +488,7 @@ impl<M: Machine> Shard<M> {
         let Some(Pull {
             goal: Goal::Install(FullCopy { install, kept, missing, misses, .. }),
             step,
-            gained,
+            installed_bytes,
             is_disk_full,
             failures,
             refused_since,
@@ -500,6 +499,11 @@ impl<M: Machine> Shard<M> {
         };
         *step = Step::Ask;
         *is_disk_full = false;
+        match &installed {
+            Installed::Goes(it, _) | Installed::Begun(it, _) => *installed_bytes = it.size_bytes(),
+            Installed::Copied(copied) => *installed_bytes = copied.install.size_bytes(),
+            Installed::Broken(_) | Installed::GivenUp | Installed::Done => {}
+        }
         match installed {
             Installed::Goes(it, None) => {
                 *install = Some(it);
@@ -522,7 +526,6 @@ impl<M: Machine> Shard<M> {
                 *install = Some(it);
                 (*kept, *missing) = (left, until);
                 *misses = if bytes > 0 { 0 } else { *misses + 1 };
-                *gained += bytes;
                 match refused {
                     Some(error) => {
                         *is_disk_full = true;

@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_coordination::config::topic::{listed_keys, partitioner_for_clients};
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
@@ -20,6 +21,9 @@ use crate::cluster::report::{Reports, Rows, health_error};
 use crate::names::repeated;
 use crate::node::Node;
 use crate::routing::{Led, local_replica};
+
+/// Maximum age of the disk probes for the list of partitions. The periodic ones are new enough.
+const PROBE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Returns a description of the topic. Requests the state of its partitions from the brokers that lead them.
 pub(super) async fn describe(node: &Node, topic: &Topic) -> pb::TopicDescription {
@@ -54,7 +58,7 @@ pub fn list_partitions<'a>(
             return Ok(pb::ListPartitionsResponse::default());
         }
         let ids: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
-        let reports = Reports::of(node, brokers.iter().copied(), &ids).await;
+        let reports = Reports::with_probes(node, brokers.iter().copied(), &ids, Some(PROBE_AGE_MAX)).await;
         let (leaders, rows) = (reports.working_leaders(), reports.rows());
         let silent = brokers.iter().filter(|broker| !reports.by_broker.contains_key(broker));
         Ok(pb::ListPartitionsResponse {

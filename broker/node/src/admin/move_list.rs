@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
+use flowstone_coordination::metadata::change::{Assignment, PartitionEntry, ReplicaLocation, ids};
 use flowstone_coordination::metadata::commands::waits_for_archive;
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::peer::ReplicaReport;
@@ -59,6 +59,24 @@ pub fn list_moves<'a>(
     })
 }
 
+/// Returns the replicas that a partition gains without losing any. The metadata does not show these, so its leader is
+/// asked. The list is empty if no leader answers.
+pub(super) async fn added_replicas(node: &Node, topic: &str, partition: i32) -> Vec<ReplicaId> {
+    let found = node.table.with(|table| {
+        let tp = TopicPartition { topic: table.topic_named(topic)?.id, partition: partition.into() };
+        Some((tp, table.partition(tp).filter(|entry| !entry.is_changing() && may_grow(entry))?.clone()))
+    });
+    let Some((tp, entry)) = found else { return Vec::new() };
+    // The other brokers are not asked, because a target that hangs would delay the answer.
+    let reports = Reports::of_partition(node, Vec::from_iter(node.leader(tp).by), tp).await;
+    reports.leaders().get(&tp).map(|(_, leader)| ids(&learning(&entry, leader))).unwrap_or_default()
+}
+
+/// Returns whether a move that gives the partition the replicas `adding` can be cancelled.
+fn may_cancel(entry: &PartitionEntry, adding: &[ReplicaLocation]) -> bool {
+    if entry.is_changing() { !entry.may_remove() } else { Assignment::without_added(entry, &ids(adding)).is_some() }
+}
+
 /// Returns whether an increase of the partition's replication factor may still be in progress. Can also return true
 /// after the increase has finished, because the metadata does not show when the new replicas become voters.
 fn may_grow(entry: &PartitionEntry) -> bool {
@@ -95,7 +113,8 @@ impl Seen<'_> {
     ) -> pb::MoveDescription {
         let total = leader.map_or(0, |leader| leader.log_bytes);
         let done = |place: &ReplicaLocation| match self.rows.of(tp, place) {
-            Some(row) if row.role == "pulling" && row.pull_bytes_total > 0 => {
+            // Of such a copy, a broker of release 0.3.0 reports only the entries.
+            Some(row) if row.role == "pulling" && row.log_bytes == 0 && row.pull_bytes_total > 0 => {
                 (u128::from(total) * u128::from(row.pulled_bytes) / u128::from(row.pull_bytes_total)) as u64
             }
             row => row.map_or(0, |row| row.log_bytes.min(total)),
@@ -135,7 +154,7 @@ impl Seen<'_> {
             bytes_total: total,
             state: hindrance.unwrap_or_else(|| state.to_owned()),
             autopilot_rule: rule.map(|rule| rule.as_str().to_owned()).unwrap_or_default(),
-            phase: phase.to_owned(),
+            phase: if may_cancel(entry, adding) { "copying" } else { phase }.to_owned(),
             bytes_per_second,
             left_ms: left_ms.filter(|_| !stalled && unheard.is_none()),
             stalled,
@@ -152,7 +171,7 @@ impl Seen<'_> {
         is_copying: bool,
     ) -> Option<String> {
         let is_down = |place: &&ReplicaLocation| self.table.broker(place.broker).is_none_or(|known| known.fenced);
-        let may_cancel = entry.is_changing() && !entry.may_remove();
+        let may_cancel = may_cancel(entry, adding);
         if let Some(place) = adding.iter().find(is_down) {
             let or_else = if may_cancel { ", or cancel the move and begin another" } else { "" };
             return Some(format!("waits for broker {}, which is down: start it{or_else}", place.broker));
@@ -213,7 +232,6 @@ fn forecast(copies: &[(u64, Option<Pace>)]) -> (Option<u64>, Option<i64>) {
 
 #[cfg(test)]
 mod tests {
-    use flowstone_coordination::metadata::change::Assignment;
     use flowstone_protocol::peer::MemberReport;
 
     use super::*;

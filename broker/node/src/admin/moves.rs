@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use flowstone_coordination::metadata::change::PartitionEntry;
+use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::PlannedMove;
+use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
 use flowstone_replication::Role;
 use futures::future::join_all;
@@ -37,8 +38,14 @@ pub(super) async fn received(partition: &OpenPartition) -> Option<u64> {
         return Some(status.size_bytes);
     }
     let view = tokio::time::timeout(PROGRESS_MAX, group(&partition.replica)).await.ok()?.ok()?;
-    // A resumed copy counts its bytes from zero, but its entries are a lower bound.
-    Some(view.installed_bytes.max(view.pulled.map_or(0, |(entries, _)| entries)))
+    Some(view.installed_bytes)
+}
+
+/// Returns the number of partitions with a replica on `broker`, including those that are still moving away from it.
+pub fn replicas_on(table: &MetadataTable, broker: BrokerId) -> u32 {
+    let is_among = |places: &[ReplicaLocation]| places.iter().any(|place| place.broker == broker);
+    let leaving = table.changing().filter(|(_, entry)| is_among(entry.leaving()) && !is_among(entry.replicas()));
+    table.load(broker).replicas + leaving.count() as u32
 }
 
 /// Converts planned replica moves to protobuf messages for clients. Each message includes an upper bound on the bytes

@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
 use super::describe::named;
+use super::move_list::added_replicas;
 use super::moves::{bytes_by_partition, bytes_to_copy, not_a_replica, show_move, show_moves};
 use super::odd_answer;
 use crate::access::{Caller, Operation, Resource};
@@ -108,7 +109,11 @@ impl Runs<calls::CancelMove> for Node {
         calls::CancelMove(request): calls::CancelMove,
     ) -> BoxFuture<'a, Result<pb::CancelMoveResponse, Error>> {
         Box::pin(async move {
-            let command = MetadataCommand::CancelMove { topic: request.topic, partition: request.partition };
+            let pb::CancelMoveRequest { topic, partition } = request;
+            let command = match added_replicas(self, &topic, partition).await {
+                added if added.is_empty() => MetadataCommand::CancelMove { topic, partition },
+                added => MetadataCommand::CancelAddition { topic, partition, added },
+            };
             let MetadataReply::Moves { moves, .. } =
                 self.control.command(command.ordered_by(caller.principal(), None)).await?
             else {

@@ -25,7 +25,9 @@ pub struct Reassignment {
 pub enum NotReassigned {
     #[error("the partition is being moved to other brokers; wait until that is done, or cancel it")]
     Moving,
-    #[error("no replica is leaving the partition; to undo added replicas, assign it to its previous brokers")]
+    #[error(
+        "the partition has no move that can be cancelled; to undo added replicas, assign it to its previous brokers"
+    )]
     NotMoving,
     /// The reassignment can no longer be cancelled. Contains the controller's explanation.
     #[error("{0}")]

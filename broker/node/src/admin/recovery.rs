@@ -10,7 +10,7 @@ use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, MetadataReply, RecoverPartition};
 use flowstone_coordination::metadata::table::Topic;
-use flowstone_protocol::peer::ReplicaReport;
+use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, RaftIndex, ReplicaId, Term, TopicPartition, pb};
 use futures::future::BoxFuture;
 
@@ -153,7 +153,8 @@ async fn recover(
         seed: rand::random(),
         validate_only: request.validate_only,
     };
-    let reply = node.control.command(MetadataCommand::RecoverPartition(command)).await?;
+    let reply = node.control.command(MetadataCommand::RecoverPartition(command)).await;
+    let reply = reply.map_err(|refusal| naming_faulty_disks(refusal, &reports, entry))?;
     let MetadataReply::Recovered { given_up, .. } = reply else { return Err(odd_answer()) };
     let mut given_up: Vec<BrokerId> = given_up.iter().map(|place| place.broker).filter(|on| *on != from).collect();
     given_up.sort_unstable();
@@ -171,6 +172,22 @@ async fn recover(
     }
     response.detail.extend(unusable.iter().flat_map(|why| ["; ", why.as_str()]));
     Ok(response)
+}
+
+/// Adds a remedy to a refusal if disks of the partition fail or hang. Their replicas count as alive as long as their
+/// brokers run, because such a disk may work again at any moment.
+fn naming_faulty_disks(mut refusal: Error, reports: &Reports, entry: &PartitionEntry) -> Error {
+    let brokers = entry.places().map(|place| place.broker);
+    let faulty = brokers.filter(|broker| matches!(reports.disk(*broker), DiskProbe::Fails | DiskProbe::Hangs));
+    let faulty: Vec<String> = faulty.map(|broker| broker.to_string()).collect();
+    if refusal.code == ErrorCode::InvalidRequest && !faulty.is_empty() {
+        refusal.message += &format!(
+            "; brokers whose disks fail or hang ({}) count as alive: if the disks cannot be repaired, stop these \
+             brokers, and try again once they are listed as dead",
+            faulty.join(", ")
+        );
+    }
+    refusal
 }
 
 /// Refuses to recover a partition whose leader has a majority, unless that leader is the only replica and has

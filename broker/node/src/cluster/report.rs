@@ -89,8 +89,8 @@ pub(crate) fn of_this_broker<'a>(
             .filter_map(std::future::ready)
             .collect()
             .await;
-        // Only the health asks for a probe. A faulty disk is reported as such, for all its replicas.
-        if topics.is_empty() && probe_age_max.is_some() && disk == DiskProbe::Works {
+        // Only the health and the list of partitions ask for a probe. A faulty disk is reported as such.
+        if probe_age_max.is_some() && disk == DiskProbe::Works {
             folders::mark_gone(node, &mut replicas).await;
         }
         // A disk that hangs would keep a thread for each report.
@@ -191,6 +191,9 @@ async fn of_replica(partition: &OpenPartition, gives_up: Option<&AtomicBool>) ->
             })
             .collect();
         (report.pulled_bytes, report.pull_bytes_total) = view.pulled.unwrap_or_default();
+        if status.role == Role::Pulling && view.pulled.is_some() {
+            report.log_bytes = view.installed_bytes;
+        }
         if may_be_blocked {
             report.outgoing_replica_ids = view.membership.outgoing.iter().map(|replica| replica.get()).collect();
         }

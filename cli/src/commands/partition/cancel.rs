@@ -29,7 +29,7 @@ pub(crate) struct CancelArgs {
     #[arg(long, value_name = "BROKER")]
     broker: Option<i32>,
     /// Only show which of the moves would be cancelled
-    #[arg(long, conflicts_with = "topic")]
+    #[arg(long)]
     dry_run: bool,
 }
 
@@ -76,6 +76,9 @@ impl Shown for CancelledMoves {
 
 pub(super) async fn run(admin: &Admin, args: &CancelArgs, format: Format) -> Outcome {
     let which = match *args {
+        CancelArgs { topic: Some(ref topic), partition: Some(partition), dry_run: true, .. } => {
+            return plan_one(admin, topic, partition, format).await;
+        }
         CancelArgs { topic: Some(ref topic), partition: Some(partition), .. } => {
             return cancel_one(admin, topic, partition, format).await;
         }
@@ -98,6 +101,19 @@ pub(super) async fn run(admin: &Admin, args: &CancelArgs, format: Format) -> Out
             output::counted(failed as u64, "move")
         ))),
     }
+}
+
+/// Shows what [`cancel_one`] would do, and fails if the move would go on.
+async fn plan_one(admin: &Admin, topic: &str, partition: i32, format: Format) -> Outcome {
+    let mut plan = admin.plan_cancel_moves(WhichMoves::All).await?;
+    plan.moves.retain(|it| it.topic == topic && it.partition == partition);
+    let outcomes: Vec<CancelOutcome> = plan.moves.iter().map(|it| it.outcome).collect();
+    if outcomes != [CancelOutcome::Cancelled] {
+        return Err(Failure::failed(format!("{topic}/{partition}: {}", summary(&outcomes, true))));
+    }
+    say(format_args!("{}", summary(&outcomes, true)));
+    tell(&plan.notes);
+    output::print(format, &plan)
 }
 
 async fn cancel_one(admin: &Admin, topic: &str, partition: i32, format: Format) -> Outcome {

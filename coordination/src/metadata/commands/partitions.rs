@@ -193,6 +193,32 @@ pub(super) fn cancel_for(table: &MetadataTable, name: &str, partition: i32, user
     Err(error.with_topic(topic.name.as_str()).with_partition(tp.partition))
 }
 
+pub(super) fn cancel_addition(
+    table: &MetadataTable,
+    name: &str,
+    partition: i32,
+    added: &[ReplicaId],
+    user: &str,
+) -> Result<Decided, Error> {
+    let (topic, tp, entry) = find(table, name, partition)?;
+    // Another change has come first.
+    if entry.is_changing() || !added.iter().any(|replica| entry.place(*replica).is_some()) {
+        return cancel_for(table, name, partition, user);
+    }
+    let in_partition = |error: Error| error.with_topic(name).with_partition(tp.partition);
+    let Some(mut next) = Assignment::without_added(entry, added) else {
+        let text = format!(
+            "topic `{name}` partition {partition} gains replicas that it may need, as after a recovery, so that is not \
+             cancelled; to give them up, name the brokers that stay: flowstone partition move {name} {partition} --to IDS"
+        );
+        return Err(in_partition(Error::new(ErrorCode::InvalidRequest, text)));
+    };
+    check_config(table, &table.inherited(topic), &topic.overrides, next.replicas.len() as u32).map_err(in_partition)?;
+    next.order = table.order(OrderKind::Cancel, user);
+    let moves = vec![planned(topic, tp, entry, &next.replicas)];
+    Ok((vec![show_reassigned(tp, &next)], MetadataReply::Moves { moves, more: false }))
+}
+
 pub(super) fn progress(table: &MetadataTable, progress: &MoveProgress) -> Decided {
     let nothing = (Vec::new(), MetadataReply::Done);
     // The topic may have been deleted meanwhile.

@@ -37,12 +37,16 @@ pub(crate) struct Pull {
     pub(crate) trimmed: usize,
     /// Whether the snapshot transfer waits for disk space.
     pub(crate) is_disk_full: bool,
-    /// Bytes that it has received, or taken from an old local log.
-    pub(crate) gained: u64,
+    /// Size of the copy of a whole log. It is kept here because a background job takes the copy itself away.
+    pub(crate) installed_bytes: u64,
 }
 
 impl Pull {
     pub(crate) fn new(goal: Goal) -> Self {
+        let installed_bytes = match &goal {
+            Goal::Install(FullCopy { install: Some(resumed), .. }) => resumed.size_bytes(),
+            _ => 0,
+        };
         Self {
             goal,
             step: Step::Ask,
@@ -55,7 +59,7 @@ impl Pull {
             sources: 0,
             trimmed: 0,
             is_disk_full: false,
-            gained: 0,
+            installed_bytes,
         }
     }
 
