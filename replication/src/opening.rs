@@ -238,7 +238,13 @@ impl OpenJob {
         }
         // The flush mode at the time of the power failure counts, not the current one.
         let mark = self.relaxed_in();
-        if self.lost_memory && !self.is_new && matches!(mark, Relaxed::Before | Relaxed::JournalLost) {
+        // The power may fail after a copy has replaced the directory, and before the copy has its marker file. That
+        // replica reports its log too, because an automatic recovery waits for the reports of all replicas.
+        let is_unmarked_copy = mark == Relaxed::Never
+            && matches!((self.spec.flush, &self.spec.start), (FlushMode::Relaxed, Start::Learner))
+            && self.hard_state.is_none();
+        let was_relaxed = is_unmarked_copy || matches!(mark, Relaxed::Before | Relaxed::JournalLost);
+        if self.lost_memory && !self.is_new && was_relaxed {
             let why = match mark {
                 Relaxed::JournalLost => "the journal was abandoned after",
                 _ => "flowstone.flush was relaxed when",

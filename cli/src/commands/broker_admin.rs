@@ -123,6 +123,8 @@ async fn drain(admin: &Admin, args: &DrainArgs, format: Format) -> Outcome {
     if args.undo {
         admin.undo_drain(id).await?;
         say(format_args!("broker {id} accepts replicas again; `flowstone partition rebalance` moves some to it"));
+        let remark = format!("will still leave it, unless `flowstone partition cancel-move --from {id}` stops that");
+        moves::tell_under_way(admin, |moving| moving.removing.contains(&id), &remark).await;
         return output::print_done(format, &List(vec![known(admin, id).await?]));
     }
     let planned = admin.plan_drain(id).await?;

@@ -68,15 +68,15 @@ impl GroupGoal {
         self.successors.iter().any(|(_, broker)| brokers.contains(broker))
     }
 
-    /// Returns the replicas whose absence makes the partition under-replicated. The disks of the brokers `hung` hang.
-    pub fn lacking(&self, view: &GroupStatus, hung: &[BrokerId]) -> Vec<ReplicaId> {
+    /// Returns the replicas whose absence makes the partition under-replicated. The disks of `faulty` fail or hang.
+    pub fn lacking(&self, view: &GroupStatus, faulty: &[BrokerId]) -> Vec<ReplicaId> {
         let is_in_sync = |id: ReplicaId| {
             id == view.replica || view.members.iter().any(|it| it.replica == id && it.in_sync && !it.is_learner)
         };
-        let works = |id: ReplicaId| self.broker_of(id).is_some_and(|broker| !hung.contains(&broker));
+        let works = |id: ReplicaId| self.broker_of(id).is_some_and(|broker| !faulty.contains(&broker));
         let lacking = lacking(
             &self.entry,
-            |place| is_in_sync(place.replica) && !hung.contains(&place.broker),
+            |place| is_in_sync(place.replica) && !faulty.contains(&place.broker),
             |place| !view.membership.votes(place.replica) && works(place.replica),
         );
         lacking.into_iter().map(|place| place.replica).collect()

@@ -223,6 +223,9 @@ fn decommission_is_refused_until_drain_ends() {
     check(c, decommission(), ErrorCode::InvalidRequest, left, "wait until it is empty");
     c.move_to("t", 0, &[4, 2, 3]).expect("moved");
     check(c, decommission(), ErrorCode::InvalidRequest, left, "wait until it is empty");
+    c.move_to("__cluster_metadata", 0, &[4, 2, 3]).expect("moved");
+    c.fence(1);
+    check(c, decommission(), ErrorCode::InvalidRequest, "are being replaced", "flowstone partition list --moving");
 }
 
 #[test]

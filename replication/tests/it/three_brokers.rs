@@ -17,12 +17,12 @@ use flowstone_protocol::{
 };
 use flowstone_replication::membership_plan::{PlanStep, Target};
 use flowstone_replication::{
-    Acks, FlushMode, GroupMessage, GroupStatus, Health, LogConfig, MembershipChange, OffsetQuery, PeerBody,
+    Acks, FlushMode, GroupMessage, GroupStatus, Health, LogConfig, Membership, MembershipChange, OffsetQuery, PeerBody,
     PeerTransport, Permit, PullAnswer, PullRequest, PullWhat, ReadAnswer, ReadRequest, Reconfigure, ReplicaHandle,
     ReplicaSpec, ReplicaStatus, Reply, RetentionConfig, Role, ShardMetrics, Shards, ShardsConfig, Start, TrimTo,
     system_clock,
 };
-use flowstone_storage::{CompactionConfig, DataDir, Disk, HardStateFile, RealDisk};
+use flowstone_storage::{CompactionConfig, DataDir, Disk, HardStateFile, Log, RealDisk, ReplicaIdentity};
 use tokio::sync::oneshot;
 
 use crate::ledger::{Ledger, batch};
@@ -1009,6 +1009,28 @@ fn idle_group_needs_no_steps() {
     });
     assert!(quiet[leader].1 > 0);
     assert_eq!(cluster.leader(), leader, "there was no election");
+}
+
+#[test]
+fn relaxed_copy_that_was_never_opened_reports_its_log_after_machine_restart() {
+    let mut cluster = Cluster::new(config(), LogConfig::default());
+    cluster.flush = FlushMode::Relaxed;
+    // Like a copy that has just ended, this log has no marker file and no hard state.
+    let identity = ReplicaIdentity {
+        replica: replica_id(99),
+        topic_partition: TP,
+        feature_level: 1,
+        control_format: ControlFormat::WithOffset,
+    };
+    let members = Membership::of_voters(vec![replica_id(12), replica_id(13)]).encode();
+    let data_dir = &cluster.brokers[0].as_ref().unwrap().data_dir;
+    Log::create(data_dir.disk(), &data_dir.replica_dir(TP), identity, members).unwrap();
+    cluster.kill(0, false);
+    std::fs::write(cluster.folders[0].path().join("running"), "an earlier boot").unwrap();
+    cluster.restart(0);
+    cluster.open(0, 99, Start::Learner, &[(replica_id(99), broker_id(0)), (replica_id(12), broker_id(1))]);
+    let health = cluster.status(0).health;
+    assert!(matches!(health, Health::Lost { lost_memory: true, .. }), "{health:?}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use flowstone_broker_node::access::Operation;
 use flowstone_broker_node::admin::brokers::NO_BROKER;
 use flowstone_broker_node::cluster::lagging::Lagging;
+use flowstone_broker_node::cluster::unfit::with_faulty_disks;
 use flowstone_broker_node::cluster_view::{ClusterView, PartitionView};
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::table::{METADATA_TOPIC_ID, Topic};
@@ -24,8 +25,8 @@ pub(super) struct ClientView<'a> {
     endpoints: BTreeMap<BrokerId, Endpoint>,
     directories: BTreeMap<BrokerId, DirectoryId>,
     lagging: Lagging,
-    /// Brokers whose disks hang.
-    hung: Vec<BrokerId>,
+    /// Brokers whose disks fail or hang.
+    faulty: Vec<BrokerId>,
 }
 
 /// Leader and replicas of a partition, as they are reported to a Kafka client.
@@ -52,7 +53,7 @@ impl<'a> ClientView<'a> {
         let directories: BTreeMap<_, _> = cluster.brokers.iter().map(|broker| (broker.id, broker.directory)).collect();
         let lagging =
             call.node.control.lagging.now(|broker| directories.contains_key(&broker) && cluster.is_alive(broker));
-        Self { call, cluster, endpoints, directories, lagging, hung: call.node.control.hung_brokers() }
+        Self { call, cluster, endpoints, directories, lagging, faulty: with_faulty_disks(&call.node.control) }
     }
 
     /// Like [`ClientView::of`], but if this broker does not know one of the topics, it first waits briefly for newer
@@ -116,7 +117,7 @@ impl<'a> ClientView<'a> {
     /// disk may not have arrived yet, so the metadata decides about those.
     fn is_in_sync(&self, entry: &PartitionEntry, place: &ReplicaLocation) -> bool {
         self.is_alive(place.broker)
-            && !self.hung.contains(&place.broker)
+            && !self.faulty.contains(&place.broker)
             && !self.lagging.contains(place.replica)
             && self.directories.get(&place.broker) == Some(&place.directory)
             // A replica that a move adds, or that a cancelled move had added, is a learner.

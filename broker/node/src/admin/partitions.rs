@@ -144,7 +144,13 @@ pub async fn transfer_leader(
             Some((broker, place.replica))
         }
     };
-    let leader = transfer(node, tp, to).await.map_err(in_partition)?;
+    let leader = transfer(node, tp, to).await.map_err(|mut error| {
+        // The Raft group knows only the ids of replicas, which no command shows.
+        if let Some((broker, replica)) = to {
+            error.message = error.message.replace(&format!("replica {replica}"), &format!("broker {broker}"));
+        }
+        in_partition(error)
+    })?;
     note_chosen_leader(node, tp);
     Ok(pb::TransferLeaderResponse { leader_id: leader.map_or(-1, BrokerId::get) })
 }

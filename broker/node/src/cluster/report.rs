@@ -393,13 +393,16 @@ impl Rows<'_> {
     }
 
     /// Returns whether the given replica is out of service according to its own broker: the replica is missing, is
-    /// being opened, is receiving a snapshot transfer, has failed, or its disk hangs. The partition's leader may not
+    /// being opened, is receiving a snapshot transfer, has failed, or its disk fails or hangs. Its leader may not
     /// have noticed yet. Of a broker that did not answer, only a disk that hangs is known.
     pub(crate) fn is_away(&self, tp: TopicPartition, place: &ReplicaLocation) -> bool {
         let takes_part =
             |row: &ReplicaReport| !matches!(row.role.as_str(), OPENING | PULLING | FAILED) && !has_failed_storage(row);
         self.hung.contains(&place.broker)
-            || (self.answered.contains_key(&place.broker) && !self.of(tp, place).is_some_and(takes_part))
+            || self.answered.get(&place.broker).is_some_and(|answer| {
+                // An idle replica does not notice that its disk fails.
+                answer.disk() == DiskProbe::Fails || !self.of(tp, place).is_some_and(takes_part)
+            })
     }
 }
 
@@ -440,7 +443,10 @@ pub(crate) mod tests {
         reports.silent.push(BrokerId::new(5));
         reports.by_broker.insert(BrokerId::new(6), answer(vec![row(16, Role::Follower)]));
         reports.hung.push(BrokerId::new(6));
+        let failing = ReportResponse { disk: DiskProbe::Fails.into(), ..answer(vec![row(17, Role::Follower)]) };
+        reports.by_broker.insert(BrokerId::new(7), failing);
         let rows = reports.rows();
+        assert!(rows.is_away(tp, &place(7, 17)), "its disk fails");
         assert!(rows.is_away(tp, &place(6, 16)), "its disk hangs");
         for (broker, replica, away) in
             [(1, 11, false), (2, 12, true), (3, 13, true), (4, 14, false), (4, 99, true), (5, 15, false)]

@@ -20,14 +20,22 @@ pub fn brokers(control: &ControllerClient) -> UnfitBrokers {
 
 /// Returns the brokers that are on trial or unreachable, or whose disk has failed or hangs.
 pub(super) fn by_faults(control: &ControllerClient) -> UnfitBrokers {
-    // A broker knows best about its own disk.
-    let failed = control.verdicts.failed().into_iter().filter(|broker| *broker != control.me);
-    let failed = failed.chain(control.disk.fails().then_some(control.me));
-    let mut unfit: UnfitBrokers = failed.map(|broker| (broker, Unfit::FailedDisk)).collect();
+    let mut unfit: UnfitBrokers = with_failed_disks(control).map(|broker| (broker, Unfit::FailedDisk)).collect();
     unfit.extend(control.hung_brokers().into_iter().map(|broker| (broker, Unfit::HungDisk)));
     unfit.extend(control.verdicts.unreachable().into_iter().map(|broker| (broker, Unfit::Unreachable)));
     unfit.extend(trials(control).into_iter().map(|(broker, _)| (broker, Unfit::OnTrial)));
     unfit
+}
+
+/// Returns the brokers whose disks fail or hang. Their replicas are not in sync, even if they lack no entry.
+pub fn with_faulty_disks(control: &ControllerClient) -> Vec<BrokerId> {
+    with_failed_disks(control).chain(control.hung_brokers()).collect()
+}
+
+fn with_failed_disks(control: &ControllerClient) -> impl Iterator<Item = BrokerId> {
+    // A broker knows best about its own disk.
+    let others = control.verdicts.failed().into_iter().filter(|broker| *broker != control.me);
+    others.chain(control.disk.fails().then_some(control.me))
 }
 
 /// Returns the brokers that are on trial, each with the time that is left.

@@ -202,8 +202,8 @@ impl MembershipDriver {
             .filter_map(std::future::ready)
             .collect()
             .await;
-        let hung = self.control.hung_brokers();
-        let lacking = views.iter().filter(|(_, goal, view)| !goal.lacking(view, &hung).is_empty());
+        let faulty = crate::cluster::unfit::with_faulty_disks(&self.control);
+        let lacking = views.iter().filter(|(_, goal, view)| !goal.lacking(view, &faulty).is_empty());
         let lacking = lacking.count();
         self.exchange.under_replicated.store(lacking, Ordering::Relaxed);
         let moving = views.iter().filter(|(_, goal, view)| goal.is_changing() || goal.awaits_voter(view));

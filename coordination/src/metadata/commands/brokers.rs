@@ -203,6 +203,9 @@ pub(super) fn decommission(table: &MetadataTable, broker: BrokerId, validate_onl
     if left > 0 {
         let remedy = match (known.draining, known.fenced) {
             (true, false) => "wait until it is empty".to_owned(),
+            (_, true) if load.replicas == 0 => {
+                "they are being replaced; wait until that is done: flowstone partition list --moving".to_owned()
+            }
             (false, false) => format!("drain it first: flowstone broker-admin drain {broker}"),
             (_, true) => format!(
                 "it is down: start it again, or give its replicas to another one: flowstone broker-admin replace {broker} \
