@@ -216,7 +216,7 @@ impl MembershipDriver {
             .collect();
         for (replica, goal, view) in &views {
             let as_wanted = goal.in_sync(view) == goal.replicas().len()
-                && !goal.involves(&hung)
+                && !goal.involves(&faulty)
                 && goal.next(view, &reasons) == PlanStep::Nothing
                 && goal.preferred_successor(view, &unfit).is_none();
             match quiesced.get(&replica.tp()).filter(|_| as_wanted) {
