@@ -1,6 +1,8 @@
 //! A planned promotion: waits until the source stands still and the mirror equals it, ends the mirror, and then looks
 //! whether the source has moved after all.
 
+mod queues;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,7 @@ struct Contents {
     ends: BTreeMap<String, (TopicId, Option<Offset>)>,
     /// By group, then partition.
     offsets: BTreeMap<(String, String), Offset>,
+    queues: queues::Contents,
 }
 
 #[derive(Debug)]
@@ -81,12 +84,14 @@ impl Promotion {
         let open = snapshot.open_transactions().filter(|partition| is_selected(&partition.topic));
         let open: Vec<_> = open.map(|partition| format!("{}/{}", partition.topic, partition.index)).collect();
         let failure = snapshot.failure_of(&is_selected);
+        let work = queues::work(snapshot, &is_selected);
         let obstacle = match (failure, &self.still) {
             (Some(failure), _) => Some(format!("the source cannot be read completely: {failure}")),
             _ if !open.is_empty() => Some(format!(
                 "a transaction is open at the source in {}; let it end, or abort it",
                 some_of(&open, ", ")
             )),
+            _ if work.is_some() => work.clone(),
             (None, Some((before, _))) => difference(before, &contents),
             (None, None) => None,
         };
@@ -95,7 +100,7 @@ impl Promotion {
         {
             return cx.finish(Outcome::NotPromoted(obstacle.clone()));
         }
-        if failure.is_some() || !open.is_empty() {
+        if failure.is_some() || !open.is_empty() || work.is_some() {
             self.still = None;
         } else if obstacle.is_some() || self.still.is_none() {
             self.still = Some((contents, snapshot.clone()));
@@ -175,13 +180,14 @@ impl Promotion {
     fn verify(&self, cx: &mut Context, snapshot: &Snapshot, names: &[String], since: Duration) {
         let Some((before, _)) = &self.still else { return };
         let was_copied = |name: &str| before.ends.contains_key(&format!("{name}/0"));
-        let after = contents(snapshot, &was_copied).ends;
+        let Contents { ends: after, queues, .. } = contents(snapshot, &was_copied);
         let is_moved =
             |(partition, (id, end)): &(&String, &(TopicId, Option<Offset>))| match before.ends.get(*partition) {
                 Some(old) => end.is_some() && *old != (*id, *end),
                 None => *end > Some(Offset::ZERO),
             };
-        let moved: Vec<_> = after.iter().filter(is_moved).map(|(partition, _)| partition.clone()).collect();
+        let mut moved: Vec<_> = after.iter().filter(is_moved).map(|(partition, _)| partition.clone()).collect();
+        moved.extend(before.queues.worked_until(&queues));
         let is_read = before.ends.keys().all(|partition| after.get(partition).is_some_and(|(_, end)| end.is_some()));
         let unverified = snapshot.failure_of(&was_copied).filter(|_| !is_read).cloned();
         if unverified.is_none() || !moved.is_empty() || cx.now >= since + cx.settings.promote_patience {
@@ -191,7 +197,7 @@ impl Promotion {
 }
 
 fn contents(snapshot: &Snapshot, is_selected: &dyn Fn(&str) -> bool) -> Contents {
-    let mut contents = Contents::default();
+    let mut contents = Contents { queues: queues::Contents::of(snapshot, is_selected), ..Contents::default() };
     for (topic, ends) in snapshot.topics().filter(|(topic, _)| is_selected(&topic.name)) {
         for (index, end) in ends.iter().enumerate() {
             contents.ends.insert(format!("{}/{index}", topic.name), (topic.id, end.map(|end| end.offset)));
@@ -223,5 +229,5 @@ fn difference(before: &Contents, after: &Contents) -> Option<String> {
     let offsets = changed(&before.offsets, &after.offsets).into_iter();
     let offsets: Vec<_> = offsets.map(|(group, partition)| format!("group {group} in {partition}")).collect();
     let text = || format!("offsets still move at the source: {}; stop these consumers", some_of(&offsets, ", "));
-    (!offsets.is_empty()).then(text)
+    before.queues.difference(&after.queues).or_else(|| (!offsets.is_empty()).then(text))
 }

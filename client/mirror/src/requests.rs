@@ -235,7 +235,8 @@ pub enum Outcome {
     Promoted {
         /// Their names at the destination.
         topics: Vec<String>,
-        /// The source's partitions that have got records since they were last copied.
+        /// The source's partitions that have got records since they were last copied, and as `queue NAME` its queues
+        /// that have worked since.
         moved: Vec<String>,
         /// Why `moved` is unknown, if the source could not be read once more.
         unverified: Option<String>,

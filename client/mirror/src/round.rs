@@ -111,7 +111,7 @@ impl SyncRound {
             self.leave_out_read_topics(cx, &snapshot, topics);
         }
         self.unsent = requests(cx, &snapshot, topics, &self.included);
-        self.unsent_queues = queues::requests(cx, &snapshot, topics, &self.included);
+        self.unsent_queues = queues::requests(cx, &snapshot, topics, &mut self.included);
         if cx.stores_passes && !(self.unsent.is_empty() && self.unsent_queues.is_empty()) {
             self.report_passed(cx, &snapshot, &readiness.behind);
         }

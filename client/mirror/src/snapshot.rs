@@ -17,6 +17,9 @@ use crate::problems::Until;
 use crate::requests::{Answer, Request};
 use crate::source::{Bound, Cluster, ErrorKind, Groups, Partition, SourceError, Topic};
 
+/// Most problems of a snapshot about what is not copied of queues.
+const LEFT_OUT_MAX: usize = 8;
+
 /// What the source had after the moment `at`.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
@@ -117,7 +120,11 @@ impl Snapshots {
         match (steps.pop()?, answer) {
             (_, Answer::Groups(groups)) => {
                 snapshot.groups = groups.unwrap_or_else(Groups::failed);
-                tell(cx, snapshot.groups.unread.iter().map(|unread| &unread.error));
+                // What is left out for good must not hide a failure, nor the other way round.
+                let (failed, left_out): (Vec<_>, Vec<_>) =
+                    snapshot.groups.unread.iter().partition(|unread| unread.concerns(&|_| true));
+                tell(cx, failed.iter().map(|unread| &unread.error));
+                left_out.iter().take(LEFT_OUT_MAX).for_each(|it| cx.problem(Until::Round, it.error.message.clone()));
             }
             (_, Answer::Topics(listing)) => match listing {
                 Ok(listing) => {

@@ -35,9 +35,10 @@ mod tests;
 #[cfg(feature = "net")]
 mod tokens;
 
+pub(crate) use answers::ExactQueue;
 pub use answers::{
-    Bound, Broker, Cluster, EpochEnd, ErrorKind, FetchFrom, Fetched, Group, GroupOffset, Groups, Partition, Result,
-    Setting, SourceError, Topic, UnreadGroups,
+    Bound, Broker, Cluster, EpochEnd, ErrorKind, FetchFrom, Fetched, Group, GroupOffset, Groups, Partition, Queue,
+    Result, Setting, SourceError, Topic, UnreadGroups,
 };
 #[cfg(feature = "net")]
 pub(crate) use {

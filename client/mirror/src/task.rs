@@ -6,6 +6,8 @@ mod destination_calls;
 mod metrics;
 mod mirror_records;
 mod moved_groups;
+mod queue_copies;
+mod queues;
 mod registries;
 mod reversal;
 mod schemas;
@@ -26,6 +28,8 @@ use self::destination_calls::DestinationCalls;
 pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror, lacked_a_topic};
 pub use self::metrics::Metrics;
 pub use self::moved_groups::has_moved;
+use self::queues::QueueCalls;
+pub use self::queues::queue_warnings;
 pub use self::registries::Registries;
 pub use self::reversal::{Reversal, reversals};
 use self::schemas::SchemaCalls;
@@ -112,6 +116,7 @@ impl Task {
         let mut access = Watch::start(file, settings, mode, *timeout);
         let schemas = Arc::new(SchemaCalls::new(file, settings, mode, *timeout));
         let mut surveys = Surveys::start(file, settings, mode, *timeout);
+        let queues = Arc::new(QueueCalls::new(file, *timeout));
         let mut appender = Appender::new(destination.clone());
         let (mut calls, mut links) = (JoinSet::<Called>::new(), HashMap::new());
         loop {
@@ -125,10 +130,13 @@ impl Task {
                             (id, answer, open.map(|open| (link, open)))
                         });
                     }
-                    Effect::Ask(
-                        id,
-                        request @ (Request::Topics { .. } | Request::Groups { .. } | Request::Offsets { .. }),
-                    ) => {
+                    Effect::Ask(id, Request::Groups { cluster, stable }) => {
+                        let (source, queues, destination) = (source.clone(), queues.clone(), destination.clone());
+                        calls.spawn(
+                            async move { (id, source.groups(&cluster, stable, &queues, &destination).await, None) },
+                        );
+                    }
+                    Effect::Ask(id, request @ (Request::Topics { .. } | Request::Offsets { .. })) => {
                         let source = source.clone();
                         calls.spawn(async move { (id, source.ask(request).await, None) });
                     }

@@ -3,6 +3,7 @@
 mod access;
 mod left_out;
 mod promote;
+mod queues;
 mod repair;
 mod reverse;
 pub(crate) mod run;

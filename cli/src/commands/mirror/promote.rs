@@ -68,6 +68,7 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         super::access::check_whole(&file, &warned).map_err(|it| it.context("nothing would be promoted"))?;
         super::schemas::import(&file, true, common).await.map_err(|it| it.context("nothing would be promoted"))?;
         check_positions(&client, &mirror, &file, &copied).await;
+        super::queues::warn(&file, common).await;
         let stopped: String = copied.iter().copied().flat_map(stops).collect();
         if !stopped.is_empty() {
             return Err(Failure::failed(format!(
@@ -80,6 +81,7 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         // This shows the warnings about topics and groups before the question.
         plan(&file, common).await.map_err(with_force)?;
         check_positions(&client, &mirror, &file, &copied).await;
+        super::queues::warn(&file, common).await;
         super::left_out::warn(&file, Way::Promotion, common).await;
         // A long first import would otherwise use up the promotion's patience.
         super::schemas::import(&file, false, common).await.map_err(|it| it.context("not promoted"))?;
@@ -239,6 +241,13 @@ async fn planned(file: MirrorFile, selection: Selection, common: &Common) -> Out
     say(format_args!("promoted {} of mirror {mirror}", counted(topics.len() as u64, "topic")));
     say(format_args!("note: the source's topics still take records unless they are frozen; those are not copied"));
     print(&topics, false, common)?;
+    if moved.iter().any(|it| it.starts_with("queue ")) {
+        return Err(Failure::failed(format!(
+            "the source has changed during the promotion, in {}; jobs may run in both clusters, so stop its workers and \
+             producers, and run `flowstone cluster compare`",
+            moved.join(", ")
+        )));
+    }
     if !moved.is_empty() {
         return Err(Failure::failed(format!(
             "the source got records during the promotion, in {}; the promoted topics may lack them, so stop that \

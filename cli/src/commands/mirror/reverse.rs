@@ -26,6 +26,7 @@ pub(super) async fn run(args: &ReverseArgs, common: &Common) -> Outcome {
     }
     super::left_out::warn(&file, Way::Reversal, common).await;
     super::access::before_reversal(&file, common).await;
+    super::queues::tell_reversal(&client, &file, &Vec::from_iter(possible.iter().map(Reversal::name)), common).await;
     let what = counted(possible.len() as u64, "topic");
     let mut done: Vec<&Reversal> = Vec::new();
     if args.dry_run {

@@ -144,6 +144,7 @@ async fn dry_run(file: &MirrorFile, common: &Common) -> Outcome {
     }
     tell_start(file.start);
     tell_groups(file).await;
+    super::queues::warn(file, common).await;
     super::left_out::warn(file, Way::Copier, common).await;
     let access = super::access::preview(file, common).await.and(super::schemas::import(file, true, common).await);
     let count =

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flowstone_protocol::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId};
+use flowstone_protocol::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId, pb};
 
 /// The source's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,14 +120,41 @@ pub struct Group {
     pub name: String,
     /// The committed offsets in all topics that the user may describe.
     pub offsets: Vec<GroupOffset>,
-    /// For a queue, the settings that are set on it. Its offsets are the lowest unfinished ones.
-    pub queue: Option<Vec<(String, String)>>,
+    /// Set for a queue. Its offsets are the lowest unfinished ones.
+    pub queue: Option<Queue>,
 }
+
+/// What a queue has besides its offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Queue {
+    /// The settings that are set on it.
+    pub settings: Vec<(String, String)>,
+    /// `None` unless both clusters have feature level 5, and the source's client port has answered.
+    pub(crate) exact: Option<ExactQueue>,
+}
+
+/// What Kafka's protocol does not tell about a queue. Topics have their names at the source.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ExactQueue {
+    pub(crate) is_deleted: bool,
+    /// Whether the queue is copied even without offsets: it has a copy, or reads no topic that exists.
+    pub(crate) needs_no_offsets: bool,
+    /// The topics that its copy reads, and that it does not read any more.
+    pub(crate) removed_topics: Vec<String>,
+    /// The whole progress at each of the group's offsets, in their order, with the source's ids of the topics.
+    pub(crate) progress: Vec<pb::CopiedProgress>,
+    /// Whether it has both workers and unfinished jobs. Only a promotion asks for that.
+    pub(crate) is_working: bool,
+}
+
+/// The messages have no floating-point numbers.
+impl Eq for ExactQueue {}
 
 /// The groups that could be read, and the failures of the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Groups {
-    /// The groups that have offsets, sorted by name.
+    /// The queues, and the groups that have offsets, sorted by name.
     pub read: Vec<Group>,
     /// One entry for each group or broker that has failed.
     pub unread: Vec<UnreadGroups>,

@@ -8,7 +8,7 @@ use flowstone_kafka::messages::{
 use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::{Offset, PartitionId};
 
-use super::answers::{ErrorKind, Group, GroupOffset, Groups, Result, SourceError, UnreadGroups};
+use super::answers::{ErrorKind, Group, GroupOffset, Groups, Queue, Result, SourceError, UnreadGroups};
 use super::groups::Read;
 use super::link::Link;
 use super::refusals::quoted;
@@ -39,7 +39,7 @@ impl Link {
         for name in names {
             let offsets = offsets.iter().find(|it| it.group_id == *name);
             match self.queue(name, offsets.zip(settings.iter().find(|it| it.resource_name == *name))) {
-                Ok(queue) => groups.read.extend(Some(queue).filter(|queue| !queue.offsets.is_empty())),
+                Ok(queue) => groups.read.push(queue),
                 Err(unread) => groups.unread.push(unread),
             }
         }
@@ -81,6 +81,10 @@ impl Link {
         });
         let own = settings.configs.iter().filter(|config| config.config_source == SET_ON_GROUP);
         let own = own.filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
-        Ok(Group { name: name.to_owned(), offsets: offsets.collect(), queue: Some(own.collect()) })
+        Ok(Group {
+            name: name.to_owned(),
+            offsets: offsets.collect(),
+            queue: Some(Queue { settings: own.collect(), exact: None }),
+        })
     }
 }

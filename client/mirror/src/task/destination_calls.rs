@@ -9,8 +9,8 @@ use flowstone_coordination::config::topic::KEY_INDEX;
 use flowstone_protocol::{Error, ErrorCode, ErrorKind, pb};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::LOG_TARGET;
 use super::mirror_records::read;
+use super::{LOG_TARGET, queue_copies};
 use crate::file::MirrorFile;
 use crate::follow::topic_settings::MIN_INSYNC;
 use crate::requests::{Answer, Destination, Request};
@@ -81,7 +81,8 @@ impl DestinationCalls {
             }
             Request::CopyQueue(request) => {
                 let _turn = self.changes.acquire().await;
-                Answer::QueueCopied(async { self.copying().await?.copy_queue(request).await }.await.map_err(plain))
+                let copied = async { queue_copies::copy(&self.copying().await?, request).await };
+                Answer::QueueCopied(copied.await.map_err(plain))
             }
             Request::Report(request) => {
                 Answer::Reported(async { self.copying().await?.report(request).await }.await.map_err(plain))

@@ -5,6 +5,8 @@ use std::sync::{Mutex, PoisonError};
 
 use flowstone_protocol::{LeaderEpoch, pb};
 
+use super::destination_calls::DestinationCalls;
+use super::queues::QueueCalls;
 use crate::file::{MirrorFile, Names};
 use crate::requests::{Answer, Checked, Listing, Request};
 use crate::source::{Bound, Broker, Cluster, ErrorKind, FetchFrom, Link, Partition, Result, Source, SourceError};
@@ -55,15 +57,24 @@ impl SourceCalls {
     pub(super) async fn ask(&self, request: Request) -> Answer {
         match request {
             Request::Topics { with_settings } => Answer::Topics(self.list(with_settings).await),
-            Request::Groups { cluster, stable } => Answer::Groups(Ok(self
-                .source
-                .readable_groups(&cluster, &|name| self.groups.matches(name), stable)
-                .await)),
             Request::Offsets { partitions, bound } => {
                 Answer::Offsets(self.source.offsets(&partitions.iter().collect::<Vec<_>>(), bound).await)
             }
             other => unreachable!("{other:?} is no request to the source"),
         }
+    }
+
+    /// Reads the wanted groups and queues. Only a promotion asks for `stable` offsets, and for the queues' workers.
+    pub(super) async fn groups(
+        &self,
+        cluster: &Cluster,
+        stable: bool,
+        queues: &QueueCalls,
+        destination: &DestinationCalls,
+    ) -> Answer {
+        let mut groups = self.source.readable_groups(cluster, &|name| self.groups.matches(name), stable).await;
+        queues.complete((&self.source, cluster), destination.copying().await, stable, &mut groups).await;
+        Answer::Groups(Ok(groups))
     }
 
     async fn list(&self, with_settings: bool) -> Result<Listing> {
