@@ -41,7 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Payloads stay reference-counted on their way between socket and disk.
     let generator = || tonic_prost_build::configure().bytes(".").build_client(services).build_server(services);
     generator().compile_fds(descriptors)?;
-    generator().compile_fds(protox::compile(internal, ["proto"])?)?;
+    generator().extern_path(".flowstone.v1", "crate::pb").compile_fds(protox::compile(internal, ["proto"])?)?;
     generator().extern_path(".flowstone.v1", "crate::pb").compile_fds(peer)?;
     Ok(())
 }

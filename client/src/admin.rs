@@ -8,6 +8,7 @@ pub(crate) mod fields;
 mod groups;
 mod health;
 mod history;
+mod lost_ranges;
 mod operations;
 mod placement;
 mod queues;
@@ -43,6 +44,7 @@ pub use groups::{
 };
 pub use health::{HealthNote, NotedTopic, StopCheck};
 pub use history::{BrokerStart, History, HistoryItem, HistoryOf, HistorySpan};
+pub use lost_ranges::LostRange;
 pub use operations::{
     BrokerHealth, BrokerState, ClusterHealth, HealthCause, MoveDescription, MovePhase, PartitionHealth,
     PartitionProblem, PlannedMove, RebalancePlan,
@@ -207,6 +209,8 @@ pub struct PartitionDescription {
     pub archived_end: Option<i64>,
     /// Size of the partition's objects in the archive, in bytes.
     pub archived_bytes: u64,
+    /// What the partition is known to have lost, by first offset. Losses are stored from feature level 5 on.
+    pub lost: Vec<LostRange>,
     /// The reason why the partition cannot serve requests now; `None` if it can.
     pub error: Option<String>,
 }
@@ -701,6 +705,7 @@ fn description(topic: Option<pb::TopicDescription>) -> Result<TopicDescription> 
         local_start: partition.local_start,
         archived_end: partition.archived_end,
         archived_bytes: partition.archived_bytes,
+        lost: LostRange::from_pb(partition.partition, partition.lost, partition.log_start),
         error: partition.error.map(|detail| flowstone_protocol::Error::from_detail(&detail).message),
     });
     Ok(TopicDescription {

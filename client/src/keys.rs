@@ -31,6 +31,8 @@
 //! - Of all appends with the same [`Version`], at most one is stored. Its events are stored together, and once.
 //! - A key with records in another partition than its own is not reported as absent: the call fails with
 //!   `INVALID_CONFIG`. Its history has a [`doubt`](KeyHistory::doubt).
+//! - Nor is a key whose records may be lost: the call fails with `RECORDS_LOST`, until an operator has
+//!   [acknowledged](crate::Admin::acknowledge_loss) the loss.
 //! - `KEY_CHANGED` means that the append was not stored, even if it had to be sent again.
 
 mod appends;
@@ -82,6 +84,7 @@ impl Keys {
                 cluster,
                 topic: topic.into(),
                 is_own_partition_only: false,
+                ignores_losses: false,
             },
         }
     }
@@ -105,6 +108,13 @@ impl Keys {
     #[must_use]
     pub fn own_partition_only(mut self) -> Self {
         self.target.is_own_partition_only = true;
+        self
+    }
+
+    /// Lets a key without a record count as absent, even if its partition has lost records. Histories stay incomplete.
+    #[must_use]
+    pub fn ignore_losses(mut self) -> Self {
+        self.target.ignores_losses = true;
         self
     }
 
@@ -188,6 +198,7 @@ impl Keys {
     /// # Errors
     /// - The error of `decide`, converted by [`Error::other`].
     /// - `OFFSET_OUT_OF_RANGE` if retention or compaction may have removed a part of the history.
+    /// - `RECORDS_LOST` if the partition has lost records, and no operator has acknowledged that.
     /// - The history's [`doubt`](KeyHistory::doubt).
     /// - `KEY_CHANGED` if other writers were first until the [`timeout`](Self::timeout).
     /// - The other errors of [`append`](Self::append).
@@ -209,7 +220,7 @@ impl Keys {
                 history = self.history(&key).await?;
                 continue;
             }
-            if !history.is_complete() {
+            if !history.is_usable() {
                 return Err(incomplete(&history).at(self.topic(), history.partition()));
             }
             let events = event::to_pb(decide(&history).map_err(|BodyError(error)| error)?);
@@ -272,6 +283,11 @@ fn owned(key: impl AsRef<[u8]>) -> Bytes {
 }
 
 fn incomplete(history: &KeyHistory) -> Error {
+    if history.has_unacknowledged_loss() {
+        let message = "the partition has lost records that may have been this key's, and `update` decides only on a \
+                       whole history; see `flowstone topic describe`, and then run `flowstone topic acknowledge-loss`";
+        return Error::new(ErrorCode::RecordsLost, message);
+    }
     let message = format!(
         "retention or compaction may have removed this key's records below offset {}, and `update` decides only on a \
          whole history; use `get` or `history`, and then `append`",

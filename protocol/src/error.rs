@@ -90,6 +90,7 @@ impl ErrorCode {
             | Self::TopicReadOnly
             | Self::NotAMirror
             | Self::UnexpectedOffset
+            | Self::RecordsLost
             | Self::KeyChanged
             | Self::UnknownKey
             | Self::UnknownBackup

@@ -132,7 +132,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         ClusterHealthRequest, DrainBrokerRequest,
         DecommissionBrokerRequest, ReplaceBrokerRequest, MovePartitionRequest, CancelMoveRequest, ListMovesRequest,
         TransferLeaderRequest, RebalanceRequest, RecoverPartitionRequest, ListPartitionsRequest, ReadHistoryRequest,
-        DescribeUpgradeRequest, HoldUpgradeRequest, FinishUpgradeRequest,
+        DescribeUpgradeRequest, HoldUpgradeRequest, FinishUpgradeRequest, AcknowledgeLossRequest,
         // Archive
         EnableArchiveRequest, DescribeArchiveRequest, CreateBackupRequest, ListBackupsRequest, VerifyBackupRequest,
         ReleaseHoldRequest, AdoptClusterRequest, RestoreTopicRequest, RestoreClusterRequest,

@@ -24,6 +24,7 @@ pub mod frames;
 #[doc(hidden)]
 pub mod fuzz_targets;
 pub mod ids;
+pub mod lost;
 pub mod murmur2;
 pub mod partitioner;
 mod placed_keys;

@@ -126,6 +126,10 @@ pub const PROGRESS_BEFORE_CUTS: u32 = 5;
 /// drop the time of a copy.
 pub const QUEUE_PROGRESS: u32 = 5;
 
+/// Minimum feature level at which the metadata stores the ranges that partitions have lost. Older brokers cannot read
+/// them.
+pub const LOST_RANGES: u32 = 5;
+
 /// Minimum feature level at which the metadata stores who has ordered a move. Older brokers would drop it.
 pub const MOVE_ORDERS: u32 = 5;
 

@@ -65,3 +65,29 @@ test('a mirror shows its source, its recovery point, and why a partition has sto
   await page.getByRole('link', { name: 'Show mirrors' }).waitFor();
   await page.close();
 });
+
+test('offsets that a copier has skipped are shown as lost until they are acknowledged', { long: true }, async ({ open, t }) => {
+  const cluster = await Cluster.start();
+  t.after(() => cluster.stop());
+  const source = await topicWith(cluster, [{ value: 'a' }]);
+  const file = join(cluster.home, 'copy.toml');
+  const sides = `from.kafka = '${cluster.ready.brokers[0].kafka}'\nto.server = '${cluster.ready.server}'`;
+  writeFileSync(file, `name = 'copy'\ntopics = ['${source}']\nprefix = 'copy.'\ntopic."retention.ms" = '-1'\n${sides}\n`);
+  const copier = cluster.begin('mirror', 'run', file);
+  const page = await open('#/mirrors', { cluster, user: null });
+  await page.getByRole('row', { name: /copy In order/ }).waitFor();
+  copier.kill('SIGKILL');
+  for (const value of ['lost', 'c']) await cluster.api('POST', `topics/${source}/value`, value);
+  await cluster.api('POST', `topics/${source}/trim`, { to: '2' });
+  cluster.begin('mirror', 'run', file);
+  await visit(page, `#/topics/copy.${source}`);
+  await page.getByRole('link', { name: 'Show lost records' }).click();
+  await page.getByRole('row', { name: /offset 1 .*Not acknowledged/ }).waitFor();
+  await audit(page);
+  await press(page, 'Acknowledge…');
+  await page.getByRole('dialog').getByText('This accepts 1 lost range').waitFor();
+  await finish(page, cluster, 'Acknowledge loss');
+  await page.getByText('Partition 0 has lost offset 1').waitFor({ state: 'detached' });
+  await page.getByRole('cell', { name: 'Acknowledged', exact: true }).waitFor();
+  await page.close();
+});

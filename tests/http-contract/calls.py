@@ -157,6 +157,7 @@ def cluster() -> None:
     call("movePartition", body={"topic": "orders", "partition": 0, "brokers": [3, 2, 1]}, dry_run=True)
     call("undoDrain", 3)
     call("unpinPartitions", "orders", partition=0)
+    call("acknowledgeLoss", "orders", partition=0)
     call("pauseAutopilot")
     call("maintainBroker", 3, body={"duration": "2h"})
     assert call("describeAutopilot")["paused"]

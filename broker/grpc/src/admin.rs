@@ -3,7 +3,9 @@
 
 use flowstone_broker_history::Recorder;
 use flowstone_broker_node::access::Caller;
-use flowstone_broker_node::admin::{brokers, config, describe, health, move_list, partitions, topics, upgrade};
+use flowstone_broker_node::admin::{
+    brokers, config, describe, health, lost_ranges, move_list, partitions, topics, upgrade,
+};
 use flowstone_broker_node::metrics::Api;
 use flowstone_protocol::{Error, pb};
 
@@ -18,6 +20,7 @@ pub(crate) const CALLS: &[Call] = unary_calls! {
     AlterTopicRequest => topics::alter,
     DeleteTopicRequest => topics::delete,
     TrimPartitionRequest => topics::trim,
+    AcknowledgeLossRequest => lost_ranges::acknowledge,
     DescribeClusterRequest => brokers::describe,
     DescribeClusterConfigRequest => config::describe,
     AlterClusterConfigRequest => config::alter,

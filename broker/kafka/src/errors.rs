@@ -190,9 +190,13 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::PermissionDenied => denied(api),
         E::Unsupported => Code::UNSUPPORTED_VERSION,
         // Kafka's APIs have no call that fails with the last five.
-        E::Internal | E::NotAMirror | E::UnexpectedOffset | E::KeyChanged | E::IndexNotReady | E::UnknownKey => {
-            Code::UNKNOWN_SERVER_ERROR
-        }
+        E::Internal
+        | E::NotAMirror
+        | E::UnexpectedOffset
+        | E::RecordsLost
+        | E::KeyChanged
+        | E::IndexNotReady
+        | E::UnknownKey => Code::UNKNOWN_SERVER_ERROR,
     }
 }
 

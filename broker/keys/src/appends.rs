@@ -24,6 +24,7 @@ pub(crate) struct Append {
     is_resent: bool,
     /// Whether the last event is a tombstone.
     deletes: bool,
+    ignores_losses: bool,
     /// The error is for events that the topic does not take now.
     batch: Result<Bytes, Error>,
 }
@@ -34,6 +35,7 @@ impl Append {
         topic: &TopicConfig,
         key: &[u8],
         request: key_request::Append,
+        ignores_losses: bool,
     ) -> Result<Self, Error> {
         let invalid = |message: &str| Err(Error::new(ErrorCode::InvalidRequest, message));
         let key_request::Append { version, events, append_id, resent } = request;
@@ -53,6 +55,7 @@ impl Append {
             version: Version { last: last_offset.map(Offset::new), since: Offset::new(since) },
             is_resent: resent,
             deletes: last.value.is_none(),
+            ignores_losses,
             batch: build(key, &events, &id, topic.max_message_bytes),
             id,
         })
@@ -79,8 +82,13 @@ impl Append {
         appended.map(|appended| appended.version)
     }
 
-    async fn store(self, keys: &Keys, Indexed { partition, index }: &Indexed, key: &[u8]) -> Result<Appended, Error> {
-        let Self { caller, version, id, is_resent, deletes, batch } = self;
+    async fn store(
+        self,
+        keys: &Keys,
+        Indexed { partition, index, .. }: &Indexed,
+        key: &[u8],
+    ) -> Result<Appended, Error> {
+        let Self { caller, version, id, is_resent, deletes, ignores_losses, batch } = self;
         let checked = match batch {
             Ok(batch) => check_append(&keys.node, &caller, partition, batch).await,
             Err(error) => Err(error),
@@ -102,7 +110,8 @@ impl Append {
                 Ok(Offset::new(produced.base_offset.get() + i64::from(header.last_offset_delta)))
             })
         };
-        index.append(flowstone_keys::Append { key, version, id: id.as_bytes(), is_resent, deletes }, &submit).await
+        let append = flowstone_keys::Append { key, version, id: id.as_bytes(), is_resent, deletes, ignores_losses };
+        index.append(append, &submit).await
     }
 }
 

@@ -1,10 +1,12 @@
 //! The requests of the stream `Keys/Exchange`: checks their permissions, runs them on the index, and encodes the results.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::admin::lost_ranges;
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::partitions::open::OpenPartition;
 use flowstone_broker_node::routing::{find, parse_tp};
@@ -13,11 +15,12 @@ use flowstone_keys::{PAGE_BYTES_MAX, PageRequest, Version};
 use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
 use flowstone_protocol::pb::key_request::{self, History};
 use flowstone_protocol::{Error, ErrorCode, Offset, Record, pb};
+use flowstone_replication::Role;
 use futures::future::{self, BoxFuture};
 
-use crate::Keys;
 use crate::appends::Append;
 use crate::placement::{check_absent, doubt};
+use crate::{Indexed, Keys};
 
 /// Memory that every call is assumed to need: its state, and a block of the index or a batch of the log.
 const CALL_BYTES: usize = 32 << 10;
@@ -33,7 +36,7 @@ pub struct Call {
 }
 
 enum Work {
-    Get { is_current: bool },
+    Get { is_current: bool, ignores_losses: bool },
     History(PageRequest),
     Append(Append),
 }
@@ -70,13 +73,14 @@ fn admit(keys: &Keys, caller: &Caller, request: pb::KeyRequest) -> Result<(Arc<O
     let node = &keys.node;
     // A condition's answer reveals the key's state, so an append needs this permission too.
     let partition = find(node, caller, Operation::Read, parse_tp(&request.topic_id, request.partition)?)?;
+    let ignores_losses = request.ignores_losses.unwrap_or(request.own_partition_only);
     let work = match request.call {
-        Some(key_request::Call::Get(_)) => Ok(Work::Get { is_current: false }),
-        Some(key_request::Call::GetCurrent(_)) => Ok(Work::Get { is_current: true }),
+        Some(key_request::Call::Get(_)) => Ok(Work::Get { is_current: false, ignores_losses }),
+        Some(key_request::Call::GetCurrent(_)) => Ok(Work::Get { is_current: true, ignores_losses }),
         Some(key_request::Call::History(history)) => page_request(history).map(Work::History),
         Some(key_request::Call::Append(append)) => caller
             .check(Operation::Write, Resource::Topic(&partition.topic))
-            .and_then(|()| Append::new(caller, &partition.config(), &request.key, append))
+            .and_then(|()| Append::new(caller, &partition.config(), &request.key, append, ignores_losses))
             .map(Work::Append),
         None => Err(Error::new(ErrorCode::InvalidRequest, "the request has no call; set `get`, `history` or `append`")),
     };
@@ -130,15 +134,19 @@ async fn run(
     looks_elsewhere: bool,
 ) -> Result<pb::KeyResult, Error> {
     let indexed = keys.index_of(partition).await?;
+    learn_losses(keys, &indexed).await?;
     let mut doubted = None;
     let mut erased_to = Offset::ZERO;
-    let (records, version, next, complete_from) = match work {
-        Work::Get { is_current } => {
+    let (records, version, next, complete_from, losses) = match work {
+        Work::Get { is_current, ignores_losses } => {
             let newest = indexed.index.newest(key, is_current).await?;
+            if !ignores_losses && newest.version.last.is_none() {
+                newest.losses.check_absent()?;
+            }
             if looks_elsewhere && newest.version.last.is_none() {
                 Box::pin(check_absent(keys, partition.tp, key)).await?;
             }
-            (Vec::from_iter(newest.record), newest.version, None, newest.complete_from)
+            (Vec::from_iter(newest.record), newest.version, None, newest.complete_from, newest.losses)
         }
         Work::History(request) => {
             let page = indexed.index.history(key, request).await?;
@@ -149,7 +157,7 @@ async fn run(
                 doubted = Some(doubt.error.to_detail());
             }
             erased_to = page.erased_to;
-            (page.records, page.version, page.next, page.complete_from)
+            (page.records, page.version, page.next, page.complete_from, page.losses)
         }
         Work::Append(append) => {
             if looks_elsewhere && append.expects_absence() {
@@ -170,8 +178,28 @@ async fn run(
         // Clients that do not know `doubt` must not take the history for complete either.
         complete_from: if doubted.is_some() { i64::MAX } else { complete_from.get() },
         doubt: doubted,
+        loss: (losses.lost_to > Offset::ZERO).then(|| pb::KeyLoss {
+            lost_to: losses.lost_to.get(),
+            unacknowledged_to: losses.unacknowledged_to.get(),
+            usable_from: losses.usable_from.get(),
+            may_be_stale: losses.hiding.is_some(),
+        }),
         ..Default::default()
     })
+}
+
+/// Waits until a mirror's new leader knows the ranges that its predecessor has stored. Its log may be ahead of its
+/// metadata. Other topics get their ranges before their replicas.
+async fn learn_losses(keys: &Keys, Indexed { partition, knows_losses_in, .. }: &Indexed) -> Result<(), Error> {
+    let is_copied = keys.node.table.with(|table| {
+        table.remembers_losses() && table.topic(partition.tp.topic).is_some_and(|topic| topic.live_mirror().is_some())
+    });
+    let Some(status) = is_copied.then(|| partition.replica.status()) else { return Ok(()) };
+    if status.role == Role::Leader && knows_losses_in.load(Ordering::Acquire) != status.term.get() {
+        Box::pin(lost_ranges::catch_up(&keys.node)).await?;
+        knows_losses_in.store(status.term.get(), Ordering::Release);
+    }
+    Ok(())
 }
 
 fn answered(keys: &Keys, request_id: u64, received: Instant, result: Result<pb::KeyResult, Error>) -> pb::KeyResult {

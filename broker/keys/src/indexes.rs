@@ -141,7 +141,7 @@ impl Indexes {
             run.await;
             tp
         });
-        self.keys.indexes.write().insert(tp, Arc::new(Indexed { partition, index }));
+        self.keys.indexes.write().insert(tp, Arc::new(Indexed { partition, index, knows_losses_in: 0.into() }));
     }
 
     /// Stops an index whose replica is closed, or whose topic has lost its index.

@@ -32,7 +32,7 @@ pub fn describe<'a>(
     })
 }
 
-fn status(Indexed { partition, index }: &Indexed) -> pb::KeyIndexStatus {
+fn status(Indexed { partition, index, .. }: &Indexed) -> pb::KeyIndexStatus {
     let (index, replica) = (index.status(), partition.replica.status());
     pb::KeyIndexStatus {
         partition: partition.tp.partition.get(),

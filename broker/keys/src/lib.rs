@@ -28,6 +28,7 @@ mod remote;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use flowstone_archive::Env;
 use flowstone_broker_node::node::Node;
@@ -63,6 +64,8 @@ pub struct Keys {
 struct Indexed {
     partition: Arc<OpenPartition>,
     index: Index,
+    /// In a mirror topic: the last term in which this broker, as the leader, has caught up with the lost ranges.
+    knows_losses_in: AtomicU64,
 }
 
 impl fmt::Debug for Keys {

@@ -10,6 +10,7 @@ use flowstone_broker_node::cluster::feature_calls;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_node::records::archived::no_archive;
 use flowstone_keys::Remote;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition};
 use flowstone_replication::ReadAnswer;
 use futures::future::BoxFuture;
@@ -30,6 +31,10 @@ pub(crate) struct Outside {
 impl Remote for Outside {
     fn complete(&self, answer: &mut ReadAnswer, bytes_max: usize) -> Result<Option<BoxFuture<'static, ()>>, Error> {
         self.node.archived_reads.get().ok_or_else(no_archive)?.complete(answer, bytes_max)
+    }
+
+    fn lost(&self) -> LostRanges {
+        self.node.table.with(|table| table.lost(self.tp))
     }
 
     fn peers(&self) -> Vec<BrokerId> {

@@ -104,6 +104,7 @@ pub(crate) fn of_topic(
             stopped: trouble.stopped,
             stopped_for_good: trouble.stopped_for_good,
             skipped_offsets: trouble.skipped_offsets,
+            lost: topic.lost(tp.partition).to_pb(),
         }
     });
     let partitions: Vec<_> = partitions.collect();

@@ -55,6 +55,7 @@ impl Read {
             if memory.grow(&mut share, needed) {
                 memory.shrink(&mut share, needed);
                 block.hold(share);
+                block.note_losses(self.queues.node.table.with(|table| table.lost(self.partition.tp)));
                 return Ok(block);
             }
         }

@@ -6,7 +6,8 @@ use flowstone_broker_node::cluster::broker_calls::node_call_names;
 
 /// Add the name of each new call. Never change or remove one that was released.
 const PINNED: &str = "
-    AbortOfProducer AddLostSchemas AddTopicPartitions AdoptCluster AlterAcls AlterClusterConfig AlterPrincipals
+    AbortOfProducer AcknowledgeLoss AddLostRanges
+    AddLostSchemas AddTopicPartitions AdoptCluster AlterAcls AlterClusterConfig AlterPrincipals
     AlterQuotas AlterTopic AppendAudit AppendDeadLetters ApplyRules AutopilotLeadersChosen AutopilotReport
     BackupStep BeginMove CancelMove ChangeMirrorSource ClusterHealth CopyAccess CopyOffsets CopyPaces
     CreateAssignedTopic CreateBackup CreateMirrorTopic CreateTopic DecommissionBroker DeleteTopic DeleteTopicById

@@ -46,6 +46,7 @@ GET    topics/guarded                   | | topic describe | 200
 PATCH  topics/guarded?dry_run=true      | {"partitions":2} | topic alter | 200
 PATCH  topics/guarded                   | {"set":{"retention.ms":"1d"}} | topic alter-configs | 200
 DELETE topics/guarded?dry_run=true      | | topic delete | 200
+POST   topics/guarded/acknowledge-loss  | | topic alter | 200
 POST   topics/guarded/trim              | {"to":"0"} | topic delete | 200
 POST   topics/guarded/trim?dry_run=true | {"to":"end"} | topic delete | 200
 POST   topics/guarded/freeze?dry_run=true | | topic alter | 200

@@ -2,6 +2,7 @@
 //! takes the answers, until it has a verdict.
 
 mod keys;
+mod lost_keys;
 mod seam;
 
 use std::hash::{DefaultHasher, Hash, Hasher};

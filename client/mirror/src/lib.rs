@@ -35,6 +35,7 @@ mod copier;
 pub mod file;
 mod follow;
 mod links;
+mod losses;
 mod mirror_reads;
 #[cfg(feature = "net")]
 pub mod omissions;

@@ -22,6 +22,14 @@ pub(crate) fn poll(cx: &mut Context, topics: &mut Topics) {
     for (id, topic) in &mut topics.mirrored {
         for (index, partition) in topic.partitions.iter_mut().enumerate().filter(|(_, it)| it.source.is_some()) {
             let copy = &mut partition.copy;
+            if let kept @ 1.. = copy.losses.kept_keys {
+                let text = format!(
+                    "{}/{index} keeps {kept} key(s) whose values the source lacks. The source has lost records, so the \
+                     mirror may have the only copy; write those keys to the source again, or delete them there",
+                    topic.name
+                );
+                cx.problem(Until::Look, text);
+            }
             if running < KEY_COMPARISONS_MAX && copy.needs_keys() && !copy.has_keys() {
                 running += 1;
                 copy.begin_keys(cx.clock.at_least(cx.now), &cx.settings);

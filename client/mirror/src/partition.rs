@@ -18,15 +18,18 @@ mod dry_run;
 mod progress;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_backoff::Backoff;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{LeaderEpoch, Offset, Timestamp};
 
 pub(crate) use self::progress::Hindrance;
 use crate::batches::{Rules, convert};
 use crate::compare::{Comparison, Proof};
+use crate::losses::Losses;
 use crate::settings::Settings;
 use crate::source::Fetched;
 use crate::stop::Stop;
@@ -55,6 +58,8 @@ pub(crate) struct Append {
     pub(crate) previous_epoch: LeaderEpoch,
     pub(crate) epoch: LeaderEpoch,
     pub(crate) batches: Bytes,
+    /// The ranges that the destination stores first.
+    pub(crate) lost: LostRanges,
 }
 
 /// What is needed of an append when its answer arrives.
@@ -66,6 +71,8 @@ pub(crate) struct Sent {
     /// End of the offsets that count as skipped; 0 if none do.
     pub(crate) skipped_to: Offset,
     pub(crate) bytes: usize,
+    /// Version of the source's lost ranges; `None` if the append has none of them.
+    pub(crate) losses: Option<u64>,
 }
 
 /// What a partition needs from the source.
@@ -167,6 +174,7 @@ pub(crate) struct PartitionCopy {
     empty_to: Offset,
     /// The destination's count of the offsets that the source deleted before they were copied.
     skipped: u64,
+    pub(crate) losses: Losses,
 }
 
 impl PartitionCopy {
@@ -206,8 +214,7 @@ impl PartitionCopy {
             return None;
         }
         (self.is_asking, self.doubts_end) = (true, false);
-        let (sent, epoch) = (self.send(now, self.next, 0), self.epoch);
-        Some(Append { sent, previous_epoch: epoch, epoch, batches: Bytes::new() })
+        Some(self.send(now, self.next..self.next, self.epoch, Bytes::new()))
     }
 
     /// Returns what to ask the source. Its answer counts only if [`Self::ticket`] is still the same then.
@@ -291,9 +298,11 @@ impl PartitionCopy {
             if skips && is_first {
                 self.empty_to = piece.skipped_to;
             }
-            let skipped_to = if skips && !is_new { piece.skipped_to } else { Offset::ZERO };
-            let sent = Sent { skipped_to, ..self.send(now, piece.offsets.start, piece.batches.len()) };
-            appends.push(Append { sent, previous_epoch: self.epoch, epoch: piece.epoch, batches: piece.batches });
+            let mut append = self.send(now, piece.offsets.clone(), piece.epoch, piece.batches);
+            if skips && !is_new {
+                append.sent.skipped_to = piece.skipped_to;
+            }
+            appends.push(append);
             (self.next, self.epoch) = (piece.offsets.end, piece.epoch);
         }
         self.verified = self.verified.map(|(_, leader_epoch)| (self.next, leader_epoch));
@@ -322,10 +331,16 @@ impl PartitionCopy {
         (self.attempt, self.ticket, self.phase) = (self.attempt + 1, self.ticket + 1, Phase::Unknown);
     }
 
-    fn send(&mut self, at: Duration, expected: Offset, bytes: usize) -> Sent {
+    fn send(&mut self, at: Duration, offsets: Range<Offset>, epoch: LeaderEpoch, batches: Bytes) -> Append {
+        let (expected, bytes) = (offsets.start, batches.len());
         self.unanswered += 1;
         self.unanswered_bytes += bytes;
-        Sent { attempt: self.attempt, at, expected, skipped_to: Offset::ZERO, bytes }
+        // The source's ranges hold only for a mirror that is known to continue its log.
+        let carries = self.phase == Phase::Copying && self.dry_end.is_none();
+        let (lost, version) = if carries { self.losses.for_append(offsets) } else { Default::default() };
+        let losses = (!lost.is_empty()).then_some(version);
+        let sent = Sent { attempt: self.attempt, at, expected, skipped_to: Offset::ZERO, bytes, losses };
+        Append { sent, previous_epoch: self.epoch, epoch, batches, lost }
     }
 
     /// Stops the partition, unless it has ended for good.

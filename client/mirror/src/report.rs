@@ -142,6 +142,7 @@ fn of_topic(cx: &Context, id: TopicId, topic: &MirrorTopic) -> pb::MirrorTopicRe
                 .or(stopped)
                 .unwrap_or_default(),
             skipped_offsets: copy.skipped(),
+            lost: Vec::new(),
             offsets_before_start: copy.offsets_before_start().filter(|_| is_copied),
         })
     });

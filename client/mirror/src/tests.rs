@@ -4,6 +4,7 @@ mod comparing;
 mod copying;
 mod destination;
 mod following;
+mod losing;
 mod promoting;
 mod source;
 mod stopping;

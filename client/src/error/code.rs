@@ -140,6 +140,8 @@ error_codes! {
     CorruptLog = 32,
     /// A mirror's partition does not end where its copier expects it to.
     UnexpectedOffset = 33,
+    /// The answer depends on records that the partition has lost, and no operator has acknowledged that loss.
+    RecordsLost = 34,
     /// The broker does not lead this partition.
     NotLeader = 40,
     /// The partition's leader was just elected and is not ready yet.

@@ -42,9 +42,12 @@ pub(super) fn append_if(
         Condition::Any => None,
     };
     Box::pin(async move {
-        // Without a condition, records in other partitions do not matter.
-        let target =
-            &Target { is_own_partition_only: target.is_own_partition_only || last_offset.is_none(), ..target.clone() };
+        // Without a condition, lost records and those in other partitions do not matter.
+        let target = &Target {
+            is_own_partition_only: target.is_own_partition_only || last_offset.is_none(),
+            ignores_losses: target.ignores_losses || last_offset.is_none(),
+            ..target.clone()
+        };
         let deadline = Instant::now() + target.timeout;
         let mut conflicts = 0;
         loop {

@@ -30,6 +30,7 @@ pub(super) struct Target {
     pub(super) topic: Arc<str>,
     pub(super) timeout: Duration,
     pub(super) is_own_partition_only: bool,
+    pub(super) ignores_losses: bool,
 }
 
 /// A successful result, and where it came from.
@@ -66,6 +67,7 @@ pub(super) async fn call(
             call,
             knows_partitioners: true,
             own_partition_only: target.is_own_partition_only,
+            ignores_losses: Some(target.ignores_losses),
         };
         let error = match leader(target, partition) {
             Some(address) => match attempt(target, &address, request, deadline, &mut waiting).await {

@@ -1,6 +1,7 @@
 //! Reads by key, and their results.
 
 use bytes::Bytes;
+use flowstone_protocol::pb::KeyLoss;
 use flowstone_protocol::pb::key_request::{Call, Get, History};
 use futures::future::BoxFuture;
 
@@ -34,9 +35,14 @@ impl Newest {
         self.0.partition
     }
 
-    /// Returns the offset from which on retention and compaction have removed no record of the partition.
+    /// Returns the offset from which on retention, compaction and losses have removed no record of the partition.
     pub fn complete_from(&self) -> i64 {
         self.0.complete_from
+    }
+
+    /// Returns whether the partition may have lost a newer record of the key, and no operator has acknowledged that.
+    pub fn may_be_stale(&self) -> bool {
+        self.0.loss.may_be_stale
     }
 }
 
@@ -52,6 +58,7 @@ pub struct KeyHistory {
     erased_to: i64,
     next: Option<i64>,
     doubt: Option<Error>,
+    loss: KeyLoss,
 }
 
 impl KeyHistory {
@@ -75,16 +82,31 @@ impl KeyHistory {
         self.partition
     }
 
-    /// Returns the offset from which on retention and compaction have removed no record of the partition;
+    /// Returns the offset from which on retention, compaction and losses have removed no record of the partition;
     /// `i64::MAX` if there is a [`doubt`](Self::doubt).
     pub fn complete_from(&self) -> i64 {
         self.complete_from
     }
 
-    /// Returns whether retention and compaction have removed none of the offsets that were asked for, and the key has
+    /// Returns whether retention, compaction and losses have removed none of the offsets that were asked for, and the key has
     /// no records in another partition.
     pub fn is_complete(&self) -> bool {
         self.complete_from <= self.from && self.doubt.is_none()
+    }
+
+    /// Returns whether the history is complete, apart from losses that an operator has
+    /// [acknowledged](crate::Admin::acknowledge_loss). [`Keys::update`](super::Keys::update) decides on such a history.
+    pub fn is_usable(&self) -> bool {
+        self.loss.usable_from <= self.from && self.doubt.is_none()
+    }
+
+    /// Returns the offset below which the partition has lost records; `None` if none of them were asked for.
+    pub fn lost_to(&self) -> Option<i64> {
+        Some(self.loss.lost_to).filter(|to| *to > self.from)
+    }
+
+    pub(super) fn has_unacknowledged_loss(&self) -> bool {
+        self.loss.unacknowledged_to > self.from
     }
 
     /// Returns why the history may lack records that lie in another partition: `INVALID_CONFIG` if there are such
@@ -111,7 +133,8 @@ impl KeyHistory {
         });
         let (complete_from, erased_to, next) = (result.complete_from, result.erased_to, result.next);
         let doubt = result.doubt.map(|doubt| Error::from_detail(&doubt).at(&target.topic, partition));
-        Self { records: records.collect(), version, partition, from, complete_from, erased_to, next, doubt }
+        let loss = result.loss.unwrap_or(KeyLoss { usable_from: complete_from, ..KeyLoss::default() });
+        Self { records: records.collect(), version, partition, from, complete_from, erased_to, next, doubt, loss }
     }
 }
 
@@ -202,6 +225,12 @@ pub(super) fn to_end<'a>(
             history.records.append(&mut more.records);
             history.complete_from = history.complete_from.max(more.complete_from);
             history.doubt = history.doubt.or(more.doubt);
+            history.loss = KeyLoss {
+                lost_to: history.loss.lost_to.max(more.loss.lost_to),
+                unacknowledged_to: history.loss.unacknowledged_to.max(more.loss.unacknowledged_to),
+                usable_from: history.loss.usable_from.max(more.loss.usable_from),
+                ..more.loss
+            };
             (history.version, history.next) = (more.version, more.next);
         }
         Ok(history)

@@ -72,6 +72,7 @@ fn restored_topic(cluster: &mut Cluster, hold: Option<HoldId>) -> MetadataComman
         cuts: vec![Some(CUT), None],
         has_records: true,
         hold,
+        lost: Vec::new(),
     })))
 }
 
@@ -195,7 +196,7 @@ fn partition_continues_from_a_backup_only_without_a_majority() {
     cluster.create("orders", 1, 3);
     let (tp, before) = cluster.topic("orders").entries().map(|(tp, entry)| (tp, entry.clone())).next().expect("one");
     cluster.lead(tp, 1, 6);
-    let recover = RestorePartition { tp, cut: CUT, hold: HOLD, known_lost: Vec::new(), seed: 1 };
+    let recover = RestorePartition { tp, cut: CUT, end: 0.into(), hold: HOLD, known_lost: Vec::new(), seed: 1 };
     let recover = MetadataCommand::Restore(RestoreCommand::Partition(recover));
     assert_refused(cluster.run(recover.clone()), ErrorCode::InvalidRequest, "seems to be alive");
     cluster.fence(1);
@@ -208,6 +209,16 @@ fn partition_continues_from_a_backup_only_without_a_majority() {
     assert_eq!(entry.restored(), Some(CutSource { after: LeaderEpoch::new(6), ..CUT }));
     assert!(cluster.topic("orders").had_local_limit && cluster.table().archive().holds().count() == 1);
     assert_survives_checkpoint(&cluster);
+}
+
+#[test]
+fn lost_end_replaces_later_ranges_and_is_not_stored_for_a_mirror() {
+    let ranges = |text| flowstone_protocol::lost::LostRanges::from_setting(text).expect("valid");
+    let new = Vec::from_iter(ranges("5//recovery/2/false").iter());
+    for (is_copied, wanted) in [(false, "3/5/restore/1/true;5//recovery/2/false"), (true, "3/5/restore/1/true")] {
+        let known = ranges("3/6/restore/1/true;9//restore/1/true");
+        assert_eq!(super::commands::after_loss(known, &new, is_copied), ranges(wanted));
+    }
 }
 
 #[test]

@@ -47,7 +47,16 @@ fn recovery(
 ) -> RecoverPartition {
     let seed = cluster.draw();
     let (survivor, reason) = (survivor.replica, "the others burnt".to_owned());
-    RecoverPartition { tp, survivor, survives_as: None, known_lost, reason, seed, validate_only: false }
+    RecoverPartition {
+        tp,
+        survivor,
+        survives_as: None,
+        known_lost,
+        reason,
+        seed,
+        validate_only: false,
+        lost: Vec::new(),
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod autopilot;
 mod brokers;
 mod config;
 mod copied_access;
+mod lost_ranges;
 mod mirrors;
 mod named_brokers;
 mod partitions;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 
 use flowstone_protocol::internal::QueueRequest;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::lost::LostRange;
 use flowstone_protocol::{
     BrokerId, ClusterId, DirectoryId, Error, ErrorCode, LeaderEpoch, PartitionId, ReplicaId, Timestamp, TopicId,
     TopicPartition,
@@ -44,6 +46,7 @@ pub use archive::ArchiveCommand;
 pub use autopilot::AutopilotCommand;
 pub use brokers::maybe_copy;
 pub use copied_access::{check_access_copy, may_copy_access};
+pub use lost_ranges::{LossCommand, after_loss, check_loss_level};
 pub use mirrors::{MirrorCommand, check_mirror_level, copy_target, has_repairs_level};
 pub use partitions::{can_replace, waits_for_archive};
 pub use queues::{check_queue_level, planned_queue, unknown_queue};
@@ -118,6 +121,8 @@ pub enum MetadataCommand {
     LeadersChanged { broker: BrokerId, leaders: Vec<Leadership> },
     /// Recovers a partition whose majority is lost for good: the log of one replica becomes the partition's log.
     RecoverPartition(RecoverPartition),
+    /// Changes what partitions are known to have lost.
+    Losses(LossCommand),
     /// Changes what the metadata knows about the archive.
     Archive(ArchiveCommand),
     /// Takes a step in a restore from a backup.
@@ -306,6 +311,8 @@ pub struct RecoverPartition {
     pub survives_as: Option<ReplicaId>,
     /// Replicas of the partition that have lost data and so can never vote again, although their brokers are alive.
     pub known_lost: Vec<ReplicaId>,
+    /// What the survivor lacks.
+    pub lost: Vec<LostRange>,
     /// Who requested the recovery and why; kept in the metadata.
     pub reason: String,
     pub seed: u64,
@@ -439,6 +446,7 @@ fn decide_knowing(
         MetadataCommand::MoveProgress(progress) => Ok(partitions::progress(table, &progress)),
         MetadataCommand::LeadersChanged { broker, leaders } => Ok(partitions::leaders_changed(table, broker, &leaders)),
         MetadataCommand::RecoverPartition(recover) => partitions::recover(table, recover, now),
+        MetadataCommand::Losses(command) => lost_ranges::decide(table, command),
         MetadataCommand::Archive(command) => archive::decide(table, command),
         MetadataCommand::Restore(command) => restore::decide(table, usage, command, now),
         MetadataCommand::Mirror(command) => mirrors::decide(table, usage, command, now),

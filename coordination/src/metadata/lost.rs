@@ -208,6 +208,7 @@ fn settle(
         ),
         seed: draws.next(),
         validate_only: false,
+        lost: Vec::new(),
     })]
 }
 

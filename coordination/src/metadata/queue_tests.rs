@@ -82,6 +82,7 @@ impl Cluster {
             has_records: false,
             hold: Some(HOLD),
             writers: Default::default(),
+            lost: Vec::new(),
         };
         let restore = MetadataCommand::Restore(RestoreCommand::Topic(Box::new(topic)));
         self.run_all(vec![MetadataCommand::DeleteTopic { name: "jobs".to_owned() }, restore]);

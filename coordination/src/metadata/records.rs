@@ -8,10 +8,12 @@ use flowstone_protocol::internal::{
     Listener, MetadataRecord, PartitionAssignment, PartitionLeadership, PartitionReassigned, PartitionRecovered,
     ReplicaPlace, SchemaLossesRaised, TopicCreated,
 };
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{
     BrokerId, ControlFormat, DirectoryId, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ReplicaId, Timestamp,
-    TopicId, TopicPartition,
+    TopicId, TopicPartition, pb,
 };
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::archive::{CutSource, Origin};
 use super::change::{Assignment, InitialVoters, Leader, Mover, PartitionEntry, Recovered};
@@ -165,8 +167,17 @@ fn show_created_with(topic: &Topic, show_entry: impl Fn(&PartitionEntry) -> Part
         mirror: topic.mirror.as_ref().map(|mirror| mirror.show()),
         is_frozen: topic.is_frozen,
         writers_version: topic.writers_version,
+        lost: topic.lost.iter().map(show_lost).filter(|_| !is_injected(Bug::CheckpointForgetsLosses)).collect(),
         is_registry: topic.coordinated() == Some(InternalTopic::Schemas),
     })
+}
+
+pub(super) fn show_lost((partition, lost): (&PartitionId, &LostRanges)) -> pb::PartitionLosses {
+    pb::PartitionLosses { partition: partition.get(), ranges: lost.to_pb() }
+}
+
+pub(super) fn parse_lost(shown: &pb::PartitionLosses, at: Offset) -> Result<(PartitionId, LostRanges), Error> {
+    Ok((PartitionId::new(shown.partition), LostRanges::from_pb(&shown.ranges).ok_or_else(|| malformed(at, "lost"))?))
 }
 
 pub(super) fn show_schema_losses(losses: u64) -> Kind {

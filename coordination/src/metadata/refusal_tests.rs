@@ -79,6 +79,7 @@ fn recover(cluster: &Cluster, topic: &str, survivor: Option<usize>, lost: &[usiz
         reason: reason.to_owned(),
         seed: 1,
         validate_only: false,
+        lost: Vec::new(),
     })
 }
 
@@ -290,8 +291,16 @@ fn replacement_without_majority_is_refused() {
     let recovering = |tp| {
         let (known_lost, reason) = (Vec::new(), "why".to_owned());
         let survivor = ReplicaId::new(1);
-        let recover =
-            RecoverPartition { tp, survivor, survives_as: None, known_lost, reason, seed: 1, validate_only: false };
+        let recover = RecoverPartition {
+            tp,
+            survivor,
+            survives_as: None,
+            known_lost,
+            reason,
+            seed: 1,
+            validate_only: false,
+            lost: Vec::new(),
+        };
         MetadataCommand::RecoverPartition(recover)
     };
     let (tp, _) = places(c, "t");

@@ -40,7 +40,16 @@ fn recover(cluster: &mut Cluster, tp: TopicPartition) {
     let replicas = cluster.table().partition(tp).expect("it exists").replicas().to_vec();
     let (survivor, known_lost) = (replicas[0].replica, replicas[1..].iter().map(|place| place.replica).collect());
     let (reason, seed) = ("a fire".to_owned(), cluster.draw());
-    let recover = RecoverPartition { tp, survivor, survives_as: None, known_lost, reason, seed, validate_only: false };
+    let recover = RecoverPartition {
+        tp,
+        survivor,
+        survives_as: None,
+        known_lost,
+        reason,
+        seed,
+        validate_only: false,
+        lost: Vec::new(),
+    };
     cluster.run_all(vec![MetadataCommand::RecoverPartition(recover)]);
 }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use flowstone_deliveries::Generation;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{
     BrokerId, ClusterId, ControlFormat, DirectoryId, Error, ErrorCode, Offset, PartitionId, ReplicaId, Timestamp,
     TopicId, TopicPartition, Writers,
@@ -131,9 +132,16 @@ pub struct Topic {
     /// Version of the last promotion, freeze or unfreeze; 0 for none. The leader of each partition writes the change
     /// into its log, unless that has this version or a later one.
     pub writers_version: u64,
+    /// The ranges of the partitions that have lost records.
+    pub lost: BTreeMap<PartitionId, LostRanges>,
 }
 
 impl Topic {
+    /// Returns what `partition` is known to have lost.
+    pub fn lost(&self, partition: PartitionId) -> LostRanges {
+        self.lost.get(&partition).cloned().unwrap_or_default()
+    }
+
     /// Returns which coordinator's topic this is, if any.
     pub fn coordinated(&self) -> Option<InternalTopic> {
         InternalTopic::named(&self.name).filter(|_| self.internal)
@@ -465,6 +473,30 @@ impl MetadataTable {
 
     pub fn partition(&self, tp: TopicPartition) -> Option<&PartitionEntry> {
         self.topics.get(&tp.topic)?.partition(tp.partition)
+    }
+
+    /// Returns what the partition is known to have lost.
+    pub fn lost(&self, tp: TopicPartition) -> LostRanges {
+        self.topics.get(&tp.topic).map(|topic| topic.lost(tp.partition)).unwrap_or_default()
+    }
+
+    /// Returns whether the feature level lets the cluster store lost ranges.
+    pub fn remembers_losses(&self) -> bool {
+        self.feature_level() >= flowstone_storage::feature_level::LOST_RANGES.cast_signed()
+    }
+
+    /// Adds the ranges that mirror topics have in `later`. A backup takes its metadata before its cuts, and a copier may
+    /// pass a hole in between.
+    pub fn add_mirror_losses(&mut self, later: &Self) {
+        if !self.remembers_losses() {
+            return;
+        }
+        for newer in later.topics().filter(|topic| topic.mirror.is_some() && !topic.lost.is_empty()) {
+            let Some(topic) = self.topics.get_mut(&newer.id).map(Arc::make_mut) else { continue };
+            for (partition, lost) in newer.lost.range(..PartitionId::new(topic.partitions.len() as i32)) {
+                topic.lost.insert(*partition, topic.lost(*partition).with(lost.iter()));
+            }
+        }
     }
 
     /// Returns every partition with its topic, sorted by topic name and partition number.

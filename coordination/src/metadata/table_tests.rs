@@ -384,6 +384,7 @@ fn any_command(cluster: &Cluster, draws: &mut SeededRandom) -> MetadataCommand {
             reason: "so that it goes on".to_owned(),
             seed,
             validate_only,
+            lost: Vec::new(),
         }),
     }
 }

@@ -37,6 +37,8 @@ pub struct Append<'a> {
     pub is_resent: bool,
     /// Whether the last record is a tombstone.
     pub deletes: bool,
+    /// Whether a key without a record counts as absent, even if its records may be lost.
+    pub ignores_losses: bool,
 }
 
 /// A stored append.
@@ -107,7 +109,12 @@ pub(crate) async fn append(shared: &Shared, append: Append<'_>, submit: &Submit<
         if since < erased_to {
             return Err(erased(shared, &append));
         }
-        match Verdict::of(append.version, &found, log_start.max(erased_to)) {
+        let start = log_start.max(erased_to);
+        let verdict = Verdict::of(append.version, &found, start);
+        if verdict == Verdict::Holds && last.is_none() && !append.ignores_losses {
+            found.losses(shared, start).check_absent()?;
+        }
+        match verdict {
             Verdict::Holds => match submit(found.span.to).await {
                 Err(error) if error.code == ErrorCode::IndexNotReady => {
                     to = found.span.to.next();

@@ -8,6 +8,7 @@ use flowstone_protocol::{Error, Offset, Record};
 
 use crate::entry::{Entry, KeyHash, Wanted};
 use crate::lookup::{ATTEMPTS_MAX, Call, Version};
+use crate::losses::KeyLosses;
 use crate::shared::Shared;
 
 /// Size after which a page ends. Its last record may reach beyond.
@@ -46,11 +47,13 @@ pub struct Page {
     pub next: Option<Offset>,
     /// The key's version now. It belongs to the records up to the last page, if the oldest record is first.
     pub version: Version,
-    /// Offset below which retention or compaction may have removed records. For a history, take its pages' maximum.
+    /// Offset below which records may be removed or lost. For a history, take its pages' maximum.
     pub complete_from: Offset,
     /// Offset below which the key's records are erased; 0 if it never was. If it rises between two pages, the earlier
     /// ones are void.
     pub erased_to: Offset,
+    /// The losses that may have had records of the key.
+    pub losses: KeyLosses,
 }
 
 /// What a page will be made of.
@@ -70,8 +73,9 @@ pub(crate) async fn page(shared: &Shared, key: &[u8], request: PageRequest) -> R
     let (hash, key) = (KeyHash::of(key), Bytes::copy_from_slice(key));
     for _ in 0..ATTEMPTS_MAX {
         if let Some((plan, empty)) = plan(&mut call, hash, &request).await?
-            && let Some(page) = fill(&mut call, &key, &request, plan, empty).await?
+            && let Some(mut page) = fill(&mut call, &key, &request, plan, empty).await?
         {
+            page.complete_from = page.losses.limit(page.complete_from);
             return Ok(page);
         }
     }
@@ -106,6 +110,7 @@ async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Resu
     {
         return Ok(None);
     }
+    let losses = newest.losses(call.shared, start);
     let (generation, newest) = (newest.generation, newest.live(start));
     let version = Version { last: newest.map(Entry::offset), since: end.max(erased_to) };
     let mut complete_from = call.complete_from(&found.span, log_start).await?;
@@ -113,7 +118,7 @@ async fn plan(call: &mut Call<'_>, hash: KeyHash, request: &PageRequest) -> Resu
     if Offset::ZERO < request.from && request.from < erased_to {
         complete_from = complete_from.max(erased_to);
     }
-    let page = Page { records: Vec::new(), next: None, version, complete_from, erased_to };
+    let page = Page { records: Vec::new(), next: None, version, complete_from, erased_to, losses };
     Ok(Some((Plan { offsets, entries, has_more, newest, generation }, page)))
 }
 

@@ -12,6 +12,7 @@ use futures::future::{self, BoxFuture};
 
 use crate::batches::{Picked, Reading};
 use crate::entry::{Entry, KeyHash, Wanted};
+use crate::losses::KeyLosses;
 use crate::run::Fault;
 use crate::shared::Shared;
 use crate::span::Span;
@@ -35,8 +36,10 @@ pub struct Newest {
     pub record: Option<Record>,
     /// The version on which an append can follow.
     pub version: Version,
-    /// Offset below which retention or compaction is known to have removed records.
+    /// Offset below which retention, compaction or a loss is known to have removed records.
     pub complete_from: Offset,
+    /// A key without a `record` is absent only if [`KeyLosses::check_absent`] agrees.
+    pub losses: KeyLosses,
 }
 
 /// The result of a search.
@@ -52,6 +55,11 @@ impl Found {
     /// Returns the first entry, if its record has a value and is not below `log_start`.
     pub(crate) fn live(&self, log_start: Offset) -> Option<Entry> {
         self.entries.first().copied().filter(|entry| entry.is_live(log_start))
+    }
+
+    /// Returns the losses that concern a key whose newest entry was searched, and whose records begin at `start`.
+    pub(crate) fn losses(&self, shared: &Shared, start: Offset) -> KeyLosses {
+        KeyLosses::of(&shared.parts.remote.lost(), start, self.entries.first().map(|entry| entry.offset()))
     }
 }
 
@@ -275,7 +283,8 @@ pub(crate) async fn get(shared: &Shared, key: &[u8], is_current: bool) -> Result
             // An open transaction may keep the index below the erasure's end.
             let since = found.span.to.max(erased_to);
             let version = Version { last: record.as_ref().map(|record| record.offset), since };
-            Ok(Newest { record, version, complete_from })
+            let mut losses = found.losses(shared, log_start.max(erased_to));
+            Ok(Newest { record, version, complete_from: losses.limit(complete_from), losses })
         };
         let Some(entry) = found.live(log_start.max(erased_to)) else { return answer(None) };
         let reading = early.filter(|(early, _)| *early == entry).map(|(_, reading)| reading);

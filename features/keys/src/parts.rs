@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_archive::Env;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::partitioner::KeyPartitioner;
 use flowstone_protocol::{BrokerId, Error, Offset, PartitionId, RaftIndex, Writers};
 use flowstone_replication::{Machine, ReadAnswer, ReadRequest, ReplicaHandle, ReplicaStatus, Reply};
@@ -110,6 +111,8 @@ pub trait Remote: Send + Sync + Debug {
     /// Puts up to `bytes_max` bytes of batches, and at least one, into an answer whose field `archived` is set. If they
     /// are not in memory, starts to load them, and returns what to wait for before the read is repeated.
     fn complete(&self, answer: &mut ReadAnswer, bytes_max: usize) -> Result<Option<BoxFuture<'static, ()>>, Error>;
+    /// Returns what the partition has lost, according to the cluster's metadata.
+    fn lost(&self) -> LostRanges;
     /// Returns the brokers of the partition's other replicas.
     fn peers(&self) -> Vec<BrokerId>;
     /// Has `broker` pass `request` to [`Index::serve`](crate::Index::serve) of the same partition.

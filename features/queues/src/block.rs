@@ -7,6 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::control::{decode_marker, is_marker};
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::record::{headers_at, records};
 use flowstone_protocol::{BatchError, BatchHeader, Error, ErrorCode, Offset, ProducerId, Timestamp};
@@ -34,6 +35,7 @@ pub struct Block {
     pub(crate) batches: Vec<Batch>,
     /// By offset.
     pub(crate) records: Vec<Entry>,
+    lost: LostRanges,
     bytes: usize,
     charge: Option<Box<dyn Any + Send + Sync>>,
 }
@@ -76,7 +78,14 @@ impl Block {
     /// `CORRUPT_LOG` if the first batch cannot be parsed.
     pub fn parse(offsets: Range<Offset>, chunks: &[Bytes], parsing: Parsing<'_>) -> Result<Self, Error> {
         let bytes = size_of::<Self>() + chunks.iter().map(Bytes::len).sum::<usize>();
-        let mut block = Self { offsets, batches: Vec::new(), records: Vec::new(), bytes, charge: None };
+        let mut block = Self {
+            offsets,
+            batches: Vec::new(),
+            records: Vec::new(),
+            lost: LostRanges::default(),
+            bytes,
+            charge: None,
+        };
         let mut aborts = Aborts::new(parsing.aborted);
         let mut parsed_to = block.offsets.start;
         for batch in chunks.iter().cloned().flat_map(split_batches) {
@@ -121,6 +130,26 @@ impl Block {
     /// Keeps `charge`, such as a share of a memory budget, as long as the block or a delivery from it exists.
     pub fn hold(&mut self, charge: impl Any + Send + Sync) {
         self.charge = Some(Box::new(charge));
+    }
+
+    /// Tells the block what its partition has lost, so that the queue counts those jobs.
+    pub fn note_losses(&mut self, lost: LostRanges) {
+        self.lost = lost;
+    }
+
+    /// Returns where the first loss within `offsets` is, and the number of lost offsets there. A lost end adds none.
+    pub(crate) fn lost_in(&self, offsets: Range<Offset>) -> Option<(Offset, u64)> {
+        let (mut found, mut counted_to) = (None, offsets.start);
+        for range in self.lost.iter().filter_map(|it| it.within(offsets.clone())).filter(|it| it.first < offsets.end) {
+            // Ranges may overlap, and a merged one has records.
+            let (first, end) = (range.first.max(counted_to), range.offsets().end.max(counted_to));
+            let count = end.get().abs_diff(first.get()) - (self.index_from(end) - self.index_from(first)) as u64;
+            if count > 0 || range.end.is_none() {
+                found.get_or_insert((range.first, 0)).1 += count;
+            }
+            counted_to = end;
+        }
+        found
     }
 
     /// Returns the index of the first record at or after `offset`.

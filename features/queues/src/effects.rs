@@ -123,14 +123,18 @@ pub struct Counts {
     pub dead_letters: u64,
     /// Given up by a queue without a dead-letter topic.
     pub dropped: u64,
-    /// Deleted from the log before they were finished. Of records that were never read, the offsets are counted.
+    /// Deleted or lost before they were finished. Of records that were never read, the offsets are counted.
     pub removed: u64,
+    /// The part of `removed` that was never read, and lies in a lost range of the partition.
+    pub lost: u64,
     /// Locks that have expired.
     pub expired: u64,
     /// Offset of one of the dropped records.
     pub dropped_at: Option<Offset>,
-    /// Offset of one of the removed records.
+    /// Offset of one of the removed records that `lost` does not count.
     pub removed_at: Option<Offset>,
+    /// Offset of a loss that the queue has passed. The number of jobs at a lost end is unknown.
+    pub lost_at: Option<Offset>,
     /// Offset of a record whose delay header was ignored, because it is malformed or too far ahead.
     pub bad_delay_at: Option<Offset>,
 }

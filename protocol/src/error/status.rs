@@ -101,6 +101,7 @@ impl ErrorCode {
             | Self::FencedInstance
             | Self::ConcurrentTransactions
             | Self::UnexpectedOffset
+            | Self::RecordsLost
             | Self::KeyChanged
             | Self::TransactionAborted => Code::Aborted,
             Self::Unspecified | Self::Internal => Code::Internal,

@@ -598,6 +598,7 @@ impl ControllerUpkeep {
             reason: "the majority is gone for good".to_owned(),
             seed,
             validate_only: false,
+            lost: Vec::new(),
         }))
     }
 }

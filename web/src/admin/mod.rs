@@ -13,6 +13,7 @@ mod cluster;
 mod groups;
 mod history;
 mod list;
+mod losses;
 mod mirrors;
 mod moves;
 mod queues;
@@ -53,6 +54,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::DELETE, "topics/{topic}", DRY_RUN, topics::delete),
         Route::new(Method::GET, "topics/{topic}/index", NONE, topics::key_index),
         Route::new(Method::POST, "topics/{topic}/trim", DRY_RUN, trim::trim),
+        Route::new(Method::POST, "topics/{topic}/acknowledge-loss", &["dry_run", "partition"], losses::acknowledge),
         Route::new(Method::POST, "topics/{topic}/restore", DRY_RUN, archive::restore_topic),
         Route::new(Method::POST, "topics/{topic}/freeze", DRY_RUN, mirrors::freeze),
         Route::new(Method::DELETE, "topics/{topic}/freeze", DRY_RUN, mirrors::unfreeze),

@@ -199,6 +199,7 @@ mod tests {
             mirror: None,
             is_frozen: false,
             writers_version: 0,
+            lost: Default::default(),
         };
         (name.into(), Ok(Arc::new(topic)))
     }

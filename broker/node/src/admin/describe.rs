@@ -129,6 +129,8 @@ fn without_configs(
         }
         None => partition_here(node, tp, entry),
     });
+    let partitions =
+        partitions.map(|it| pb::PartitionDescription { lost: topic.lost(it.partition.into()).to_pb(), ..it });
     pb::TopicDescription {
         name: topic.name.clone(),
         topic_id: topic.id.to_bytes().to_vec().into(),
@@ -218,6 +220,7 @@ fn empty(tp: TopicPartition, entry: &PartitionEntry, led: Led) -> pb::PartitionD
         pinned: entry.is_pinned(),
         unreadable_offset: None,
         under_replicated: None,
+        lost: Vec::new(),
     }
 }
 

@@ -19,6 +19,7 @@ pub mod creation;
 pub mod describe;
 pub mod elections;
 pub mod health;
+pub mod lost_ranges;
 mod mirror_health;
 pub mod move_list;
 pub mod moves;

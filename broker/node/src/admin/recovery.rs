@@ -6,10 +6,12 @@ mod survivors;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use flowstone_coordination::config::topic::has_key_index;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{LostMajority, MetadataCommand, MetadataReply, RecoverPartition};
 use flowstone_coordination::metadata::table::Topic;
+use flowstone_protocol::lost::NOT_REMEMBERED;
 use flowstone_protocol::peer::{DiskProbe, ReplicaReport};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, RaftIndex, ReplicaId, Term, TopicPartition, pb};
 use futures::future::BoxFuture;
@@ -23,7 +25,7 @@ use crate::access::Caller;
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::cluster::report::Reports;
 use crate::node::Node;
-use crate::partitions::losses::described;
+use crate::partitions::losses::{described, lost_ranges};
 
 /// Value of `from_broker_id` that says that no replica has survived.
 const NO_SURVIVOR: i32 = -1;
@@ -50,6 +52,12 @@ impl Runs<calls::RecoverPartition> for Node {
             let has_saved_schemas = is_registry && self.table.with(|table| table.archive().id().is_some());
             if !request.only_wait {
                 response = recover(self, &topic, (tp, &entry), &request).await.map_err(in_partition)?;
+                if !topic.internal && !self.table.with(|table| table.remembers_losses()) {
+                    response.detail += &format!("; {NOT_REMEMBERED}");
+                } else if has_key_index(&topic.overrides) {
+                    response.detail += "; after a loss, missing keys count as absent only once you have run `flowstone \
+                                        topic acknowledge-loss`";
+                }
                 if is_registry {
                     response.detail += "; schemas may be lost, and records that name one cannot be decoded";
                 }
@@ -144,11 +152,13 @@ async fn recover(
             return Ok(recovered);
         }
     }
+    let had_others = entry.places().any(|place| place.broker != from);
     let command = RecoverPartition {
         tp,
         survivor: place.replica,
         survives_as: None,
         known_lost: lost.known_lost,
+        lost: survey.as_ref().map(|survey| lost_ranges(survey, had_others, crate::clock::now())).unwrap_or_default(),
         reason: format!("an operator asked to recover from the replica on broker {from}"),
         seed: rand::random(),
         validate_only: request.validate_only,

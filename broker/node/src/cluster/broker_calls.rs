@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_broker_net::peer::PeerClient;
+use flowstone_protocol::internal::LostRangesChanged;
 use flowstone_protocol::peer::{
     AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
     CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, ReplicaSurvey, SurveyReplicaRequest, TokenKeys,
@@ -279,6 +280,9 @@ broker_calls! {
     CopyPaces(()) -> Paces, Harmless, "CopyPaces";
     Rebalance(pb::RebalanceRequest) -> pb::RebalanceResponse, Harmful, "Rebalance";
     RecoverPartition(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverPartition";
+    AcknowledgeLoss(pb::AcknowledgeLossRequest) -> pb::AcknowledgeLossResponse, Harmless, "AcknowledgeLoss";
+    /// Has the controller add lost ranges to a mirror's partition. Needs feature level 5.
+    AddLostRanges(LostRangesChanged) -> (), Harmless, "AddLostRanges";
     /// Raises the feature level to the newest that all brokers support.
     FinishUpgrade(()) -> pb::UpgradeStatus, Harmless, "FinishUpgrade";
     /// Asks a broker what a forced recovery would keep of its replica.

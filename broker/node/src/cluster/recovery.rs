@@ -281,6 +281,7 @@ async fn commit_recovery_locked(control: &ControllerClient) -> Result<(), Error>
         reason: format!("an operator asked to recover the metadata from the replica on broker {}", control.me),
         seed: rand::random(),
         validate_only: false,
+        lost: Vec::new(),
     };
     control.command(MetadataCommand::RecoverPartition(command)).await.map(|_| ())
 }

@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 
+use flowstone_protocol::lost::{LossCause, LostRange};
 use flowstone_protocol::peer::ReplicaSurvey;
-use flowstone_protocol::{BrokerId, pb};
+use flowstone_protocol::{BrokerId, Offset, Timestamp, pb};
 use flowstone_replication::RECOVERED_TERMS;
 
 /// Maximum number of gaps that the text names.
@@ -51,8 +52,7 @@ pub(crate) fn described(
         let brokers = brokers.join(", ");
         parts.push(format!("records that only brokers {brokers} had are lost, and their replicas start empty"));
     }
-    let may_be_shorter = survey.is_end_lost || (survey.has_read_files && survey.missing_entries.is_none());
-    if has_groups && (!given_up.is_empty() || may_be_shorter) {
+    if has_groups && (!given_up.is_empty() || may_be_shorter(survey)) {
         parts.push(format!(
             "offsets from {end} on may be used a second time, so move groups that are beyond it with `flowstone group \
              seek`"
@@ -68,6 +68,30 @@ pub(crate) fn described(
         set_aside: survey.set_aside.clone(),
         ..pb::RecoverPartitionResponse::default()
     }
+}
+
+fn may_be_shorter(survey: &ReplicaSurvey) -> bool {
+    survey.is_end_lost || (survey.has_read_files && survey.missing_entries != Some(0))
+}
+
+/// Returns what a partition lacks after a recovery from this replica. If it `had_others`, they may have been ahead.
+pub(crate) fn lost_ranges(survey: &ReplicaSurvey, had_others: bool, now: Timestamp) -> Vec<LostRange> {
+    let hole = |first, end, cause| LostRange::hole(Offset::new(first)..Offset::new(end), cause, now);
+    let point = |offset, cause| LostRange::end_at(Offset::new(offset), cause, now);
+    let mut lost = Vec::from_iter(hole(0, survey.log_start, LossCause::Recovery).filter(|_| survey.is_state_lost));
+    lost.extend(gaps(survey).filter_map(|gap| hole(gap.first, gap.end, LossCause::Recovery)));
+    let last_gap = gaps(survey).last();
+    // A survey lists only the first gaps.
+    if gaps(survey).map(|gap| gap.end.abs_diff(gap.first)).sum::<u64>() < survey.lost_offsets {
+        lost.extend(hole(last_gap.map_or(survey.log_start, |gap| gap.end), survey.end_offset, LossCause::Merged));
+    }
+    if had_others || may_be_shorter(survey) || has_no_files(survey) {
+        lost.push(point(survey.end_offset, LossCause::Recovery));
+    }
+    if survey.aborted_transactions > 0 {
+        lost.push(point(last_gap.map_or(survey.end_offset, |gap| gap.first), LossCause::Aborted));
+    }
+    lost
 }
 
 /// Returns a sentence for each kind of loss in the replica's own files.
@@ -140,6 +164,25 @@ mod tests {
             assert_eq!((best(&[&worse, &better]), best(&[&better, &worse])), (Some(1), Some(0)), "{why}");
         }
         assert_eq!(best(&[]), None);
+    }
+
+    #[test]
+    fn recovery_stores_each_loss_and_no_other() {
+        let whole = || ReplicaSurvey { has_read_files: true, missing_entries: Some(0), ..log(3, 9, 0) };
+        let holed = || ReplicaSurvey { gap_bounds: vec![2, 4], lost_offsets: 2, ..whole() };
+        for (survey, had_others, wanted) in [
+            (whole(), false, vec![]),
+            (whole(), true, vec![(9, None)]),
+            (ReplicaSurvey { missing_entries: None, ..whole() }, false, vec![(9, None)]),
+            (ReplicaSurvey { is_state_lost: true, log_start: 5, ..whole() }, false, vec![(0, Some(5))]),
+            (holed(), false, vec![(2, Some(4))]),
+            (ReplicaSurvey { lost_offsets: 3, ..holed() }, false, vec![(2, Some(4)), (4, Some(9))]),
+            (ReplicaSurvey { aborted_transactions: 1, ..holed() }, false, vec![(2, Some(4)), (2, None)]),
+        ] {
+            let lost = lost_ranges(&survey, had_others, Timestamp::new(1));
+            let found: Vec<_> = lost.iter().map(|range| (range.first.get(), range.end.map(Offset::get))).collect();
+            assert_eq!(found, wanted, "{survey:?}");
+        }
     }
 
     #[test]

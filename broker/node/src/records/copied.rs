@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::batch_rules::check_aside;
 use super::write::REQUEST_BYTES_MIN;
 use crate::access::{Caller, Operation, Resource};
+use crate::admin::lost_ranges::store_copied;
 use crate::metrics::Api;
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
@@ -49,6 +50,7 @@ pub fn append_copied<'a>(
                     result.source_epoch = state.source_epoch.get();
                     result.skipped_offsets = state.skipped_offsets;
                     result.log_start = log_start;
+                    result.remembers_losses = node.table.with(|table| table.remembers_losses());
                     (!is_appended && !only_asks).then(|| unexpected_offset(expected, end, state.source_epoch))
                 }
                 Err(error) => Some(error),
@@ -74,7 +76,7 @@ pub async fn set_writers(partition: &OpenPartition, writers: Writers, version: u
 async fn submit(
     node: &Arc<Node>,
     caller: &Caller,
-    request: pb::AppendCopiedRequest,
+    mut request: pb::AppendCopiedRequest,
 ) -> Result<(oneshot::Receiver<Result<WritersAnswer, Error>>, Offset), Error> {
     let partition = find(node, caller, Operation::Write, parse_tp(&request.topic_id, request.partition)?)?;
     let (expected_offset, bytes) = (Offset::new(request.expected_offset), request.batches.len());
@@ -85,7 +87,13 @@ async fn submit(
         if bytes > 0 {
             node.disk_space.check()?;
         }
-        check(node, request.batches, expected_offset).await
+        let batches = check(node, request.batches.clone(), expected_offset).await?;
+        if request.skipped_to > 0 || !request.lost.is_empty() {
+            let end = batches.last().map_or(expected_offset, |(header, _)| header.next_offset());
+            request.skipped_to = request.skipped_to.min(end.get());
+            Box::pin(store_copied(node, &partition, &request)).await?;
+        }
+        Ok::<_, Error>(batches)
     };
     let batches = checked.await.map_err(|error| node.explain(error, &partition))?;
     let records = batches.iter().map(|(header, _)| header.data_records()).sum();

@@ -15,6 +15,7 @@ enum Cause {
     Expired,
     Dropped,
     Removed,
+    Lost,
     BadDelay,
     Shortened,
     Letters,
@@ -27,7 +28,8 @@ pub(super) struct LossLog([Option<Instant>; Cause::Trouble as usize + 1]);
 
 impl LossLog {
     pub(super) fn counted(&mut self, queue: &Queue, source: &OpenPartition, counts: &Counts) {
-        let Counts { expired, dropped, removed, .. } = counts;
+        let Counts { expired, dropped, lost, .. } = counts;
+        let removed = counts.removed - lost;
         if *expired > 0 {
             let what = format_args!(
                 "{expired} locks have expired, because a worker has died or needs more time; raise the time with \
@@ -48,6 +50,14 @@ impl LossLog {
                  keep records longer"
             );
             self.log(Cause::Removed, queue, source, counts.removed_at, what);
+        }
+        if counts.lost_at.is_some() {
+            let number = if *lost > 0 { lost.to_string() } else { "an unknown number of".to_owned() };
+            let what = format_args!(
+                "the partition has lost {number} records that the queue will never deliver; `flowstone topic describe` \
+                 lists the lost offsets"
+            );
+            self.log(Cause::Lost, queue, source, counts.lost_at, what);
         }
         if counts.bad_delay_at.is_some() {
             let what = format_args!(

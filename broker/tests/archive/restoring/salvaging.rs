@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use flowstone_client::archive::{Restore, RestoreCluster, RestoreTopic};
-use flowstone_client::{Client, ErrorCode, Position, Record};
+use flowstone_client::{Client, Condition, ErrorCode, Event, Position, Record};
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::pb;
 
@@ -241,4 +241,49 @@ async fn object_that_is_known_to_be_damaged_is_not_taken_for_its_size() {
     assert_refused(restore(RestoreTopic::new("orders")).await, ErrorCode::CorruptLog, &["offsets 0 to 0"]);
     let restored = restore(RestoreTopic::new("orders").skip_lost(true)).await.expect("restored");
     assert_eq!(lost(&restored), [("orders", 0, Some(1))]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_range_makes_keys_unknown_until_acknowledged_and_outlives_restarts_and_restores() {
+    let archive = TestArchive::new();
+    let (mut world, before) = quiet(&archive).await;
+    create(&world, "old", 1, &[("flowstone.key.index", "true"), ("retention.ms", "-1")]).await.expect("created");
+    let (mut objects, event) = (Vec::new(), || [Event::new("event")]);
+    for key in ["ada", "lost", "eve"] {
+        before.keys("old").append(key, Condition::Any, event()).await.expect("stored");
+        new_object(&archive, &world, &mut objects).await;
+    }
+    // The living topic would put the object back.
+    before.admin().delete_topic("old").await.expect("deleted");
+    fs::remove_file(&objects[1]).expect("removed");
+    before.archive().restore_topic(RestoreTopic::new("old").skip_lost(true)).await.expect("restored");
+    assert_eq!(values(&before, "old").await.len(), 2);
+    backup(&world).await;
+    before.archive().restore_topic(RestoreTopic::new("old").new_name("new")).await.expect("restored again");
+    world.stop(1).await;
+    world.ended(1).await;
+    world.start(1).await;
+
+    let client = client(&world).await;
+    let (admin, keys) = (client.admin(), client.keys("new"));
+    let stored = admin.describe_topic("new").await.expect("described").partitions.remove(0).lost;
+    assert_eq!(Vec::from_iter(stored.iter().map(|it| (&*it.text, &*it.cause))), [("offset 1", "restore")]);
+    assert_eq!(admin.acknowledge_loss("new", None, true).await.expect("a dry run"), stored);
+    assert_refused(admin.acknowledge_loss("new", Some(1), false).await, ErrorCode::UnknownPartition, &[]);
+    let empty = keys.history("lost").await.expect("read");
+    assert_eq!((empty.is_complete(), empty.is_usable(), empty.lost_to()), (false, false, Some(2)));
+    assert_refused(keys.get("lost").await, ErrorCode::RecordsLost, &["offset 1", "acknowledge-loss"]);
+    assert_refused(keys.append("lost", empty.version(), event()).await, ErrorCode::RecordsLost, &[]);
+    assert_refused(keys.update("eve", |_| Ok(event())).await, ErrorCode::RecordsLost, &[]);
+    assert!(keys.get("ada").await.expect("read").may_be_stale());
+    assert!(!keys.get("eve").await.expect("read").may_be_stale());
+    assert!(keys.history_from("eve", 2).await.expect("read").is_complete());
+    let version = keys.append("bob", Condition::Any, event()).await.expect("stored without a condition");
+    keys.delete("bob", version).await.expect("deleted");
+    assert!(keys.get("bob").await.expect("known to be absent").record().is_none());
+
+    admin.acknowledge_loss("new", Some(0), false).await.expect("acknowledged");
+    keys.update("lost", |_| Ok(event())).await.expect("created");
+    assert!(!keys.history("lost").await.expect("read").is_complete());
+    assert_refused(client.keys("old").get("lost").await, ErrorCode::RecordsLost, &[]);
 }

@@ -117,5 +117,8 @@ async fn partition_continues_from_the_backup_unless_the_survivor_has_more() {
     {
         send(&client, name, &["new"]).await;
         assert_eq!(values(&client, name).await, wanted);
+        let lost = admin.describe_topic(name).await.expect("described").partitions.remove(0).lost;
+        let lost: Vec<_> = lost.iter().map(|range| (range.first_offset, range.end_offset)).collect();
+        assert_eq!(lost, [(wanted.len() as i64 - 1, None)], "{name}");
     }
 }

@@ -312,6 +312,7 @@ fn admin_cases() -> Vec<Case> {
             message!(AlterTopicRequest, name: NAME, set: set, validate_only: true),
             &[(AlterConfigs, Topic)],
         ),
+        case("Admin/AcknowledgeLoss", message!(AcknowledgeLossRequest, topic: NAME), &[(Alter, Topic)]),
         case("Admin/DeleteTopic", message!(DeleteTopicRequest, name: "missing"), &[(Delete, Topic)]),
         case("Admin/TrimPartition", message!(TrimPartitionRequest, topic: NAME), &[(Delete, Topic)]),
     ];

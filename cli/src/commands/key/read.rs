@@ -33,7 +33,8 @@ Examples:
 
 /// Print the value of a key's newest record
 ///
-/// The exit code is 3 if the key has no record, or if it is deleted.
+/// The exit code is 3 if the key has no record, or if it is deleted. It is 1 if
+/// the key may be among records that its partition has lost.
 #[derive(Args, Debug)]
 #[command(after_help = GET_EXAMPLES)]
 pub(crate) struct GetArgs {
@@ -101,6 +102,9 @@ pub(super) async fn get(args: GetArgs, common: &Common) -> Outcome {
     let (keys, mut printer) = (client.keys(&args.target.topic), Printer::new(form, &args.decode, common, &client)?);
     let (newest, ()) = tokio::join!(keys.get(&key), look_for_misplaced(&keys));
     let newest = newest?;
+    if newest.may_be_stale() {
+        say(format_args!("warning: a newer record of this key may be lost; see `flowstone topic describe`"));
+    }
     if newest.record().is_none() {
         look_for_binary_forms(&keys, &args.target, "get").await;
     }
@@ -119,6 +123,10 @@ pub(super) async fn history(args: HistoryArgs, common: &Common) -> Outcome {
         if !history.is_complete() && !std::mem::replace(&mut is_warned, true) {
             match history.doubt() {
                 Some(doubt) => say(format_args!("warning: the history is not complete: {}", doubt.message())),
+                None if history.lost_to() == Some(history.complete_from()) => say(format_args!(
+                    "warning: the history is not complete: the partition has lost records below offset {}",
+                    history.complete_from()
+                )),
                 None => say(format_args!(
                     "warning: retention or compaction may have removed records below offset {}; --from {0} silences this",
                     history.complete_from()

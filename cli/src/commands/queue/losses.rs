@@ -1,4 +1,4 @@
-//! Warns of what queues lose when a command removes records or topics.
+//! Warns of what queues lose when a command removes records or topics, and of what they have lost.
 
 use super::view::printable;
 use crate::failure::{Exit, exit_of};
@@ -41,6 +41,22 @@ pub(crate) async fn warn_of_trim(admin: &Admin, topic: &str, starts: &[(i32, i64
         if described.queue.dead_letter_topic.as_deref() == Some(topic) {
             say(format_args!("warning: {topic} has the dead letters of queue {name}"));
         }
+    }
+}
+
+/// Names the records that the topics of a queue have lost, until an operator has acknowledged that.
+pub(super) async fn warn_of_lost_ranges(admin: &Admin, described: &QueueDescription) {
+    for topic in &described.queue.topics {
+        // The queue's description shows a topic that is gone, hidden or out of reach.
+        let Ok(topic) = admin.describe_topic(&topic.name).await else { continue };
+        let all = topic.partitions.iter().flat_map(|partition| &partition.lost);
+        let mut open = all.filter(|range| !range.acknowledged && !range.expired);
+        let Some(first) = open.next() else { continue };
+        let more = if open.next().is_some() { "; `flowstone topic describe` lists further losses" } else { "" };
+        say(format_args!(
+            "warning: {}/{} has lost {}, so unfinished jobs there are never delivered{more}",
+            topic.name, first.partition, first.text
+        ));
     }
 }
 

@@ -76,6 +76,7 @@ pub(super) async fn describe(args: &DescribeArgs, common: &Common) -> Outcome {
     let (admin, mut all) = (connect(common).await?.admin(), Vec::new());
     for name in &args.queues {
         let described = admin.describe_queue(name, args.open.unwrap_or(0)).await?;
+        super::losses::warn_of_lost_ranges(&admin, &described).await;
         all.push(Described { described, shows_open: args.open.is_some() });
     }
     output::print(common.output, &if all.len() == 1 { OneOrMore::One(all.remove(0)) } else { OneOrMore::More(all) })

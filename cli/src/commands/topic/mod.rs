@@ -4,6 +4,7 @@ mod alter;
 pub(crate) mod change;
 mod describe;
 mod freeze;
+mod lost;
 mod remove;
 mod replicas;
 mod resend;
@@ -100,6 +101,8 @@ pub(crate) enum TopicCommand {
     Unfreeze(freeze::FreezeArgs),
     /// Bring a topic back from a backup, under its own name or another
     Restore(restore::TopicArgs),
+    /// Accept that records are lost, so that missing keys count as absent again
+    AcknowledgeLoss(lost::AcknowledgeArgs),
 }
 
 #[derive(Args, Debug)]
@@ -238,6 +241,7 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
         TopicCommand::Resend(args) => resend::run(&client, *args, common).await,
         TopicCommand::Freeze(args) => freeze::run(&client, &args, true, common.output).await,
         TopicCommand::Unfreeze(args) => freeze::run(&client, &args, false, common.output).await,
+        TopicCommand::AcknowledgeLoss(args) => lost::acknowledge(&client.admin(), &args, common.output).await,
         TopicCommand::Restore(args) => restore::topic(&client, args, common.output).await,
     }
 }

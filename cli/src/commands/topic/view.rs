@@ -151,10 +151,18 @@ pub(super) fn topic_tables(
         let (pinned, name) = (output::numbers(&pinned), &topic.name);
         pairs.push(("pinned", format!("partitions {pinned}; `flowstone partition move {name} --unpin` frees them")));
     }
+    let lost = super::lost::shown(topic);
+    if lost.iter().any(|range| !range.acknowledged && !range.expired) {
+        pairs.push((
+            "lost",
+            format!("records, as listed; `flowstone topic acknowledge-loss {}` accepts that", topic.name),
+        ));
+    }
     let mut parts = vec![output::pairs(pairs), output::table_of(&topic.partitions, wide)];
     if topic.partitions.iter().any(|partition| partition.local_start.is_some()) {
         parts.push(output::table_of(&topic.partitions.iter().map(Tiers).collect::<Vec<_>>(), wide));
     }
+    parts.extend((!lost.is_empty()).then(|| output::table_of(&lost, wide)));
     parts.extend(key_index);
     parts.push(output::table_of(&topic.configs, wide));
     parts.join("\n")

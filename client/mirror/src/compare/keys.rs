@@ -14,8 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use flowstone_protocol::{Offset, Record, Timestamp};
 
+use super::lost_keys::LostKeys;
 use super::{Digest, Step, Verdict, is_tombstone};
 use crate::batches::Decoded;
+use crate::losses::Losses;
 use crate::requests::MirrorRecords;
 
 /// Memory that a key takes besides its bytes.
@@ -31,6 +33,8 @@ pub(crate) struct Proof {
     pub(crate) tombstones: BTreeSet<Offset>,
     /// The keys whose deletion the mirror has missed, with the offsets of their values.
     pub(crate) deleted: BTreeMap<Bytes, Offset>,
+    /// Number of further keys whose value the source lacks. It may have lost them, so the mirror keeps them.
+    pub(crate) kept: usize,
     /// The offset after the last record that both logs were found to have. A key that the source lacks behind it may
     /// not be deleted, but lost.
     pub(crate) equal_to: Offset,
@@ -62,9 +66,10 @@ struct Key {
 
 impl Key {
     /// Returns the offset of a source's record that neither compaction nor a deletion explains. Both remove a key's
-    /// earlier values first, so a source that has only those has lost the later one.
-    fn unexplained(&self) -> Option<Offset> {
-        self.lacking.or(self.earlier.filter(|_| !self.is_at_source))
+    /// earlier values first, so a source that has only those has lost the later one. A known loss explains that.
+    fn unexplained(&self, lost: &LostKeys) -> Option<Offset> {
+        let is_explained = self.is_at_source || self.mirror.is_some_and(|last| lost.may_be_lost(last.offset));
+        self.lacking.filter(|offset| !lost.may_be_back(*offset)).or(self.earlier.filter(|_| !is_explained))
     }
 }
 
@@ -85,12 +90,13 @@ pub(crate) struct Keys {
     tail_end: Offset,
     /// The offsets that [`Pass::Confirm`] has yet to read.
     lacking: BTreeSet<Offset>,
+    lost: LostKeys,
     proof: Proof,
 }
 
 impl Keys {
     /// Begins the comparison of a mirror that ends at `end`, after the time `at`.
-    pub(crate) fn new(source_start: Offset, end: Offset, at: Timestamp, bytes_max: usize) -> Self {
+    pub(crate) fn new(source_start: Offset, end: Offset, at: Timestamp, bytes_max: usize, losses: &Losses) -> Self {
         let mut keys = Self {
             end,
             bytes_max,
@@ -103,6 +109,7 @@ impl Keys {
             source_start,
             tail_end: end,
             lacking: BTreeSet::new(),
+            lost: LostKeys::new(losses, end),
             proof: Proof { at, to: Offset::new(i64::MAX), ..Proof::default() },
         };
         keys.enter(Pass::Mirror);
@@ -119,6 +126,7 @@ impl Keys {
         }
         for record in &read.records {
             self.mirror_start.get_or_insert(record.offset);
+            self.lost.note_mirror_record(record.offset);
             if let Some(key) = self.entry(record) {
                 key.mirror = Some(Digest::of(record));
             }
@@ -144,7 +152,7 @@ impl Keys {
                     self.enter(Pass::Head);
                     return None;
                 }
-                self.lacking = self.keys.values().filter_map(Key::unexplained).collect();
+                self.lacking = self.keys.values().filter_map(|key| key.unexplained(&self.lost)).collect();
             }
             Pass::Head => {
                 let mut records = read.records.iter().filter(|record| record.offset < end);
@@ -195,6 +203,7 @@ impl Keys {
     /// Notes a record of the source before the mirror's end. Returns false if the mirror has another one there.
     fn note_old(&mut self, record: &Record) -> bool {
         let is_expected = self.mirror_start.is_some_and(|start| record.offset >= start);
+        let is_lost = self.lost.mirror_has_lost(record.offset);
         let Some(key) = self.entry(record) else { return true };
         match key.mirror {
             Some(last) if last.offset > record.offset => key.earlier = (!is_tombstone(record)).then_some(record.offset),
@@ -203,6 +212,7 @@ impl Keys {
                 self.proof.equal_to = self.proof.equal_to.max(record.offset.next());
                 return last.matches(record);
             }
+            _ if is_lost && !is_tombstone(record) => key.is_at_source = true,
             _ => key.lacking = (is_expected && !is_tombstone(record)).then_some(record.offset),
         }
         true
@@ -231,7 +241,12 @@ impl Keys {
         for (bytes, key) in std::mem::take(&mut self.keys) {
             // A mirror with a retention of its own keeps what the source's retention has deleted.
             let last = key.mirror.filter(|last| !last.is_tombstone && last.offset >= self.source_start);
-            self.proof.deleted.extend(last.filter(|_| !key.is_at_source).map(|last| (bytes, last.offset)));
+            let Some(last) = last.filter(|_| !key.is_at_source) else { continue };
+            if key.lacking.is_some_and(|offset| self.lost.may_be_back(offset)) || self.lost.may_be_lost(last.offset) {
+                self.proof.kept += 1;
+            } else {
+                self.proof.deleted.insert(bytes, last.offset);
+            }
         }
         let Some(next) = self.range.1.take() else { return Some(Verdict::Compared(std::mem::take(&mut self.proof))) };
         (self.range.0, self.bytes, self.mirror_start) = (next, 0, None);

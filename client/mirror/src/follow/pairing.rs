@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{Offset, Timestamp, TopicId, pb};
 
 use super::differences::lasting_differences;
 use super::topic_settings::{has_other_gaps, mirror_of, restored_ends, tombstone_time};
 use crate::context::Context;
+use crate::losses;
 use crate::partition::PartitionCopy;
 use crate::problems::Until;
 use crate::requests::{Destination, Listing, Note};
 use crate::settings::Start;
-use crate::source::{Cluster, Setting, Topic};
+use crate::source::{Cluster, Partition, Setting, Topic};
 use crate::stop::{SAVE_FIRST, Stop};
 use crate::topics::{Compaction, MirrorPartition, MirrorTopic, Standing, Topics};
 
@@ -87,6 +89,11 @@ pub(super) fn take_mirror(cx: &mut Context, topics: &mut Topics, destination: &D
                 partition.copy.forget_promotion();
             }
         }
+        for stored in &listed.partitions {
+            if let Some(partition) = topic.partitions.get_mut(stored.partition as usize) {
+                partition.copy.losses.mirror = LostRanges::from_pb(&stored.lost).unwrap_or_default();
+            }
+        }
         for stopped in listed.partitions.iter().filter(|partition| partition.stopped_for_good) {
             if let Some(partition) = topic.partitions.get_mut(stopped.partition as usize) {
                 partition.copy.stop(Stop::Earlier(stopped.stopped.clone()));
@@ -125,6 +132,18 @@ pub(super) fn take_source(cx: &mut Context, topics: &mut Topics, listing: &Listi
         }
         for (index, partition) in topic.partitions.iter_mut().enumerate() {
             let source = found.and_then(|(found, _)| found.partitions.get(index));
+            match (source, found.and_then(|(_, settings)| losses::in_settings(settings?, index))) {
+                (Some(source), Some(lost)) => partition.copy.learn_losses(lost, source.leader_epoch),
+                (Some(source), None) if partition.copy.losses.are_unknown_in(source.leader_epoch) => {
+                    let text =
+                        format!("{}/{index} waits until its recovered source tells what it has lost", topic.name);
+                    cx.problem(Until::Look, text);
+                    partition.source = Some(Partition { leader: None, ..source.clone() });
+                    partition.copy.distrust_source();
+                    continue;
+                }
+                _ => {}
+            }
             if partition.source.as_ref() != source {
                 partition.source = source.cloned();
                 partition.copy.distrust_source();

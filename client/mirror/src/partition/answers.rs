@@ -57,6 +57,7 @@ impl PartitionCopy {
             }
             None if self.phase != Phase::Unknown => {
                 self.committed = self.committed.max(Some(end));
+                self.losses.were_told(sent.losses.unwrap_or(0));
                 if self.rival_seen_at.take_if(|seen_at| sent.at >= *seen_at + settings.rival_pause).is_some() {
                     // A copier that waits compares only the last record.
                     self.distrust_source();

@@ -5,7 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_protocol::{Offset, Timestamp};
+use flowstone_protocol::lost::LostRanges;
+use flowstone_protocol::{LeaderEpoch, Offset, Timestamp};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::{Need, PartitionCopy, Phase};
@@ -29,6 +30,14 @@ impl PartitionCopy {
         }
     }
 
+    /// Takes the source's lost ranges. A comparison that did not know them is void.
+    pub(crate) fn learn_losses(&mut self, lost: LostRanges, epoch: LeaderEpoch) {
+        if self.losses.learn(lost, epoch) && (self.has_keys() || self.has_removals()) {
+            self.proof = None;
+            self.distrust_source();
+        }
+    }
+
     /// Waits for [`Self::begin_keys`].
     pub(super) fn compare_keys(&mut self) {
         (self.phase, self.comparison, self.proof) = (Phase::Comparing, None, None);
@@ -45,7 +54,7 @@ impl PartitionCopy {
 
     /// Begins the comparison of keys after the time `at`. Only a few partitions get the memory for that at once.
     pub(crate) fn begin_keys(&mut self, at: Timestamp, settings: &Settings) {
-        let keys = Keys::new(self.source_start, self.next, at, settings.key_bytes_max);
+        let keys = Keys::new(self.source_start, self.next, at, settings.key_bytes_max, &self.losses);
         self.comparison = Some(Comparison::Keys(Box::new(keys)));
     }
 
@@ -107,7 +116,9 @@ impl PartitionCopy {
         let is_seam = matches!(comparison, Comparison::Seam(_));
         match decode(fetched, from..if is_seam { self.next } else { Offset::new(i64::MAX) }) {
             Err(stop) => self.stop(stop),
-            Ok(decoded) => {
+            Ok(mut decoded) => {
+                // The mirror's own holes are no sign of another log.
+                decoded.records.retain(|record| !is_seam || !self.losses.mirror.contains(record.offset));
                 self.compared += u64::from(decoded.next > from);
                 if let Some(verdict) = comparison.source_read(&decoded) {
                     self.conclude(verdict);
@@ -118,6 +129,9 @@ impl PartitionCopy {
     }
 
     fn conclude(&mut self, verdict: Verdict) {
+        if let Verdict::Compared(proof) = &verdict {
+            self.losses.kept_keys = proof.kept;
+        }
         match verdict {
             Verdict::Equal => {
                 self.seam_cuts = self.seam_cuts.saturating_sub(1);

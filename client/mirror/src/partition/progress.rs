@@ -50,6 +50,7 @@ impl PartitionCopy {
     pub(crate) fn has(&self, end: End) -> bool {
         self.stopped().is_none()
             && !self.has_removals()
+            && self.losses.are_told(self.next)
             && self.confirmed_at.min(self.heard_at) >= end.at
             && self.committed >= Some(end.offset)
             && self.verified.is_some_and(|(offset, epoch)| offset >= end.offset && epoch >= end.leader_epoch)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flowstone_protocol::batch::{CopyLimits, split_copied};
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{BatchHeader, Error, ErrorCode, Offset, pb};
 
@@ -17,6 +18,7 @@ pub(super) struct Copy {
     pub(super) end: i64,
     epoch: Option<i32>,
     pub(super) skipped: u64,
+    pub(super) lost: LostRanges,
     pub(super) reported: pb::MirrorPartition,
 }
 
@@ -47,6 +49,7 @@ pub(super) struct Destination {
     pub(super) batch_bytes_max: usize,
     pub(super) stores_passed_at: bool,
     pub(super) denies_reads: bool,
+    pub(super) forgets_losses: bool,
     pub(super) created: u128,
 }
 
@@ -128,7 +131,11 @@ impl Destination {
             origin: Some(topic.origin.clone()),
             partition_count: topic.partitions.len() as i32,
             caught_up_at_ms: topic.caught_up_at_ms,
-            partitions: topic.partitions.iter().map(|partition| partition.reported.clone()).collect(),
+            partitions: topic
+                .partitions
+                .iter()
+                .map(|copy| pb::MirrorPartition { lost: copy.lost.to_pb(), ..copy.reported.clone() })
+                .collect(),
             ..Default::default()
         });
         let mirrors = vec![pb::Mirror { topics: topics.collect(), ..Default::default() }];
@@ -184,6 +191,7 @@ impl Destination {
         let limits = CopyLimits { max_bytes: self.batch_bytes_max, max_decompressed_bytes: 1 << 20 };
         assert!(request.batches.len() <= limits.max_bytes);
         let mut result = pb::AppendCopiedResult { request_id: request.request_id, ..Default::default() };
+        result.remembers_losses = !self.forgets_losses;
         let appended = self.with_id(&request.topic_id).and_then(|(_, topic)| {
             let copy = &mut topic.partitions[request.partition as usize];
             (result.end_offset, result.source_epoch) = (copy.end, copy.epoch.unwrap_or(-1));
@@ -193,6 +201,9 @@ impl Destination {
             }
             if (request.expected_offset, request.previous_epoch) != (result.end_offset, result.source_epoch) {
                 return Err(Error::new(ErrorCode::UnexpectedOffset, "another end"));
+            }
+            if result.remembers_losses {
+                copy.lost = copy.lost.with(copy.lost.news_in(&request, Offset::new(copy.end), 1.into()));
             }
             for (header, batch) in split_copied(request.batches, Offset::new(copy.end), limits)? {
                 copy.batches.extend((header.record_count > 0).then_some(batch));

@@ -24,7 +24,7 @@ pub(super) struct Log {
     pub(super) batches: Vec<(i64, i64, Bytes)>,
     pub(super) start: i64,
     pub(super) end: i64,
-    epoch: i32,
+    pub(super) epoch: i32,
     /// Where each epoch after the first begins.
     epochs: Vec<(i32, i64)>,
     /// The first offset of each producer's open transaction.

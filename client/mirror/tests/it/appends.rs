@@ -151,6 +151,18 @@ async fn moved_mirror_keeps_its_source_epoch_and_skips_although_their_entry_is_d
     assert_eq!((refused.end_offset, refused.source_epoch, refused.skipped_offsets), (6, 4, 5));
     assert_eq!(refusal(&topic, pb::AppendCopiedRequest { source_epoch: 4, previous_epoch: 4, ..next }).await, None);
     assert_eq!(records(&client, "orders", 0).await, [(6, "b".to_owned())], "no transaction is open");
+
+    // Only a possible range of an append that can succeed is stored.
+    for (expected_offset, first_offset, wanted) in
+        [(7, -1, Some(Code::InvalidRequest)), (6, 6, Some(Code::UnexpectedOffset)), (7, 7, None)]
+    {
+        let lost = vec![pb::LostRange { first_offset, cause: "source".into(), ..Default::default() }];
+        let question = pb::AppendCopiedRequest { lost, previous_epoch: 4, ..request(&topic, expected_offset, &[]) };
+        assert_eq!(refusal(&topic, question).await, wanted);
+    }
+    let lost = world.described(other, "orders").await.partitions.remove(0).lost;
+    let lost: Vec<_> = lost.iter().map(|range| (range.first_offset, range.end_offset, &*range.cause)).collect();
+    assert_eq!(lost, [(0, Some(5), "skip"), (7, None, "source")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1064,6 +1064,7 @@ impl Admin for Service {
     not_done! {
         list_topics: ListTopicsRequest -> ListTopicsResponse,
         trim_partition: TrimPartitionRequest -> TrimPartitionResponse,
+        acknowledge_loss: AcknowledgeLossRequest -> AcknowledgeLossResponse,
         describe_cluster_config: DescribeClusterConfigRequest -> DescribeClusterConfigResponse,
         alter_cluster_config: AlterClusterConfigRequest -> AlterClusterConfigResponse,
         describe_upgrade: DescribeUpgradeRequest -> DescribeUpgradeResponse,

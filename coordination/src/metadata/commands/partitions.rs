@@ -333,7 +333,7 @@ pub(super) fn replace(
 }
 
 pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Timestamp) -> Result<Decided, Error> {
-    let RecoverPartition { tp, survivor, survives_as, known_lost, reason, seed, validate_only } = recover;
+    let RecoverPartition { tp, survivor, survives_as, known_lost, lost, reason, seed, validate_only } = recover;
     let topic = table.topic(tp.topic).ok_or_else(|| unknown_topic(&tp.topic.to_string()))?;
     let entry = topic.partition(tp.partition).ok_or_else(|| unknown_partition(topic, tp.partition.get()))?;
     let refuse = |text: String| {
@@ -409,6 +409,7 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
     }
     let recovery = Recovery { tp, survivor: survives, given_up: given_up.clone(), at: now, reason, backup: 0 };
     let next = Assignment { is_pinned: entry.is_pinned(), ..Assignment::recovered(survives, survivor, others) };
+    records.extend(super::lost_ranges::recovered(table, topic, tp.partition, &lost));
     records.push(show_recovered(&recovery, &next));
     if validate_only {
         records.clear();

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{ClusterConfigChanged, RestoreBegan, RestoreEnded};
+use flowstone_protocol::lost::{LossCause, LostRange, LostRanges};
 use flowstone_protocol::{
-    ControlFormat, Error, ErrorCode, LeaderEpoch, RaftIndex, ReplicaId, Term, Timestamp, TopicPartition,
+    ControlFormat, Error, ErrorCode, LeaderEpoch, Offset, RaftIndex, ReplicaId, Term, Timestamp, TopicPartition,
 };
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
@@ -22,7 +23,10 @@ use super::super::usage::Usage;
 use super::archive::check_enabled;
 use super::partitions::{check_majority_lost, companions};
 use super::schemas::{self, RestoreSchemas};
-use super::{CreateTopic, Decided, MetadataReply, being_restored, queues, topics, unknown_partition, unknown_topic_id};
+use super::{
+    CreateTopic, Decided, MetadataReply, being_restored, lost_ranges, queues, topics, unknown_partition,
+    unknown_topic_id,
+};
 use crate::access::{AccessRules, Mode};
 use crate::config::cluster::SECURITY_ACCESS;
 
@@ -65,6 +69,8 @@ pub struct RestoreTopic {
     /// The topic's own hold; `None` if the whole cluster is being restored.
     pub hold: Option<HoldId>,
     pub writers: RestoredWriters,
+    /// What each partition lacks, in order.
+    pub lost: Vec<LostRanges>,
 }
 
 /// Who may write to a restored topic. The first three fields are those of [`Topic`].
@@ -82,6 +88,8 @@ pub struct RestoredWriters {
 pub struct RestorePartition {
     pub tp: TopicPartition,
     pub cut: CutSource,
+    /// Offset at which the cut ends. Later records are lost.
+    pub end: Offset,
     pub hold: HoldId,
     /// Replicas that have lost data and so can never vote again, although their brokers are alive.
     pub known_lost: Vec<ReplicaId>,
@@ -190,7 +198,7 @@ fn changed(set: &BTreeMap<String, String>, unset: Vec<String>) -> Kind {
 }
 
 fn create(table: &MetadataTable, usage: &Usage, restore: RestoreTopic, now: Timestamp) -> Result<Decided, Error> {
-    let RestoreTopic { create, control_format, origins, cuts, has_records, hold, writers } = restore;
+    let RestoreTopic { create, control_format, origins, cuts, has_records, hold, writers, lost } = restore;
     if let Some(existing) = table.topic_named(&create.name).filter(|it| it.id == create.topic_id) {
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
@@ -208,6 +216,7 @@ fn create(table: &MetadataTable, usage: &Usage, restore: RestoreTopic, now: Time
         topic.writers_version = topic.next_writers_version(now);
     }
     topic.mirror = mirror.map(Arc::new);
+    topic.lost = lost_ranges::restored(table, lost);
     let mut records = Vec::from_iter(hold.map(|hold| held(table, hold)).transpose()?);
     records.push(show_created(&topic));
     Ok((records, MetadataReply::Topic(Arc::new(topic))))
@@ -215,7 +224,7 @@ fn create(table: &MetadataTable, usage: &Usage, restore: RestoreTopic, now: Time
 
 /// Gives the partition one new voter, which begins with the backup's state. The other replicas copy from that one.
 fn recover(table: &MetadataTable, restore: RestorePartition, now: Timestamp) -> Result<Decided, Error> {
-    let RestorePartition { tp, mut cut, hold, known_lost, seed } = restore;
+    let RestorePartition { tp, mut cut, end, hold, known_lost, seed } = restore;
     let topic = table.topic(tp.topic).ok_or_else(|| unknown_topic_id(tp.topic))?;
     let entry = topic.partition(tp.partition).ok_or_else(|| unknown_partition(topic, tp.partition.get()))?;
     let refuse = |text: &str| {
@@ -239,6 +248,7 @@ fn recover(table: &MetadataTable, restore: RestorePartition, now: Timestamp) -> 
     let reason = format!("an operator asked to recover the partition, and it continues from backup {backup}");
     let recovery = Recovery { tp, survivor: first, given_up: given_up.clone(), at: now, reason, backup };
     let next = Assignment { is_pinned: entry.is_pinned(), ..Assignment::restored(first, cut, others) };
-    let records = vec![held(table, hold)?, show_recovered(&recovery, &next)];
+    let lost = lost_ranges::recovered(table, topic, tp.partition, &[LostRange::end_at(end, LossCause::Recovery, now)]);
+    let records = lost.into_iter().chain([held(table, hold)?, show_recovered(&recovery, &next)]).collect();
     Ok((records, MetadataReply::Recovered { given_up }))
 }

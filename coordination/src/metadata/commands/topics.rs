@@ -105,6 +105,7 @@ pub(super) fn planned(
         mirror: None,
         is_frozen: false,
         writers_version: 0,
+        lost: Default::default(),
         overrides,
         control_format: if level < feature_level::CONTROL_WITHOUT_OFFSET && !is_injected(Bug::CreateTooNewLogs) {
             ControlFormat::WithOffset
@@ -195,6 +196,7 @@ fn create_internal(
         mirror: None,
         is_frozen: false,
         writers_version: 0,
+        lost: Default::default(),
     };
     Ok((vec![show_created(&topic)], MetadataReply::Topic(Arc::new(topic))))
 }

@@ -49,6 +49,7 @@ impl MetadataTable {
             mirror: None,
             is_frozen: false,
             writers_version: 0,
+            lost: Default::default(),
         });
         self.bootstrap_record = Some(BootstrapEntry { cluster, feature_level: record.feature_level, voters });
         Ok(())
@@ -127,6 +128,7 @@ impl MetadataTable {
             mirror: mirror.transpose()?.map(Arc::new),
             is_frozen: record.is_frozen,
             writers_version: record.writers_version,
+            lost: record.lost.iter().map(|lost| records::parse_lost(lost, at)).collect::<Result<_, _>>()?,
             had_local_limit: record.had_local_limit,
             origins: origins.map_err(|field| malformed(at, field))?,
             replication_factor: record.replication_factor as u32,
@@ -438,6 +440,16 @@ impl MetadataTable {
             Kind::TopicDeleted(record) => self.delete(&record.topic_id, at),
             Kind::PartitionReassigned(record) => self.reassign(&record, at),
             Kind::PartitionRecovered(record) => self.recover(record, at),
+            Kind::LostRangesChanged(record) => {
+                let (partition, lost) = records::parse_lost(&record.lost.ok_or_else(|| malformed(at, "lost"))?, at)?;
+                let topic = self.topic_mut(records::parse_topic(&record.topic_id, at)?, at)?;
+                if lost.is_empty() {
+                    topic.lost.remove(&partition);
+                } else {
+                    topic.lost.insert(partition, lost);
+                }
+                Ok(())
+            }
             Kind::LeadersChanged(record) => self.lead(&record, at),
             Kind::PrincipalChanged(record) => {
                 Arc::make_mut(&mut self.access).change_principal(record);

@@ -217,10 +217,11 @@ impl Controller {
             // The metadata must have each topic to which a finished job has written, and followers may apply it first.
             self.confirm(id, Some(term)).await?;
         }
-        let table = match purpose {
+        let mut table = match purpose {
             Purpose::Sweep(with_objects) => round.capture(with_objects).await,
             Purpose::Plain | Purpose::ByHand | Purpose::Adoption => round.capture(&BTreeSet::new()).await,
         };
+        self.with_table(|later| table.add_mirror_losses(later));
         let write_metadata = async || {
             let table = table.clone();
             let file = blocking(env, move || encode_metadata(&table)).await;

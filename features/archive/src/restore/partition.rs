@@ -56,7 +56,7 @@ impl Restorer {
         let hold = HoldFile::new(loaded, self.env.random() as u64, me, Some(topic), self.env.now());
         let from = CutSource { backup: cut.backup, topic: tp.topic, after: epoch };
         let seed = self.env.random() as u64;
-        let command = RestorePartition { tp, cut: from, hold: hold.id, known_lost, seed };
+        let command = RestorePartition { tp, cut: from, end: cut.end, hold: hold.id, known_lost, seed };
         let command = RestoreCommand::Partition(command);
         plan::rehearse(table.clone(), vec![MetadataCommand::Restore(command.clone())])?;
         if validate_only {

@@ -6,14 +6,15 @@ use std::time::Duration;
 use flowstone_coordination::config::archive::ENABLE;
 use flowstone_coordination::config::cluster::{ClusterConfig, NAME, REPLICATION_FACTOR, TOPIC};
 use flowstone_coordination::config::given;
-use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicConfig, TopicOverrides, effective};
+use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicConfig, TopicOverrides, effective, has_key_index};
 use flowstone_coordination::config::units::show_duration;
 use flowstone_coordination::coordinator::StateMachine;
 use flowstone_coordination::metadata::archive::{BackupId, CutSource, ORIGINS_MAX, Origin};
 use flowstone_coordination::metadata::commands::{
-    CreateTopic, MetadataCommand, RestoreTopic, RestoredWriters, automatic_replicas, default_replicas,
+    CreateTopic, MetadataCommand, RestoreTopic, RestoredWriters, after_loss, automatic_replicas, default_replicas,
 };
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::lost::{LossCause, LostRange, LostRanges, NOT_REMEMBERED};
 use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp, TopicId, pb};
 
 use crate::backup::hold::{Gone, Omissions};
@@ -33,6 +34,7 @@ pub(super) struct Plan<'a> {
     brokers: u32,
     /// Number of replicas below which a topic is less safe than the cluster could make it.
     replicas_possible: u32,
+    remembers_losses: bool,
     now: Timestamp,
     topics: Vec<pb::RestoredTopic>,
     /// The names of the topics that each warning applies to.
@@ -97,6 +99,16 @@ fn writers(old: &Topic, name: &str, cuts: &[Option<&SavedCut>], backup: BackupId
     RestoredWriters { mirror, is_frozen: old.is_frozen, version: old.writers_version, promotes: name != old.name }
 }
 
+/// Returns what each partition of `old` lacks once it is restored: what it had lost before its cut, and what is `gone`.
+fn lost(old: &Topic, cuts: &[Option<&SavedCut>], gone: &[&Gone], is_copied: bool, now: Timestamp) -> Vec<LostRanges> {
+    let range = |gone: &&Gone| LostRange { end: gone.end, ..LostRange::end_at(gone.first, LossCause::Restore, now) };
+    let partitions = old.entries().zip(cuts).map(|((tp, _), cut)| {
+        let new: Vec<LostRange> = gone.iter().filter(|gone| gone.tp == tp).map(range).collect();
+        after_loss(old.lost(tp.partition).up_to(cut.map_or(Offset::ZERO, |cut| cut.end)), &new, is_copied)
+    });
+    partitions.collect()
+}
+
 /// Applies `commands` to a copy of the metadata, and returns the first refusal.
 pub(super) fn rehearse(mut table: MetadataTable, commands: Vec<MetadataCommand>) -> Result<(), Error> {
     for command in commands {
@@ -123,6 +135,7 @@ impl<'a> Plan<'a> {
             defaults,
             brokers,
             replicas_possible,
+            remembers_losses: table.remembers_losses(),
             now,
             topics: Vec::new(),
             warnings: BTreeMap::new(),
@@ -143,10 +156,17 @@ impl<'a> Plan<'a> {
         self.keep_records(name, &mut overrides, times.filter(|at| *at != Timestamp::NONE).min());
         let gone: Vec<&Gone> = self.omissions.offsets.iter().filter(|gone| gone.tp.topic == old.id).collect();
         let writers = writers(old, name, &cuts, backup, &gone);
+        let lost = lost(old, &cuts, &gone, old.live_mirror().is_some() && !writers.promotes, self.now);
+        let has_open_loss = lost.iter().flat_map(LostRanges::iter).any(|range| !range.is_acknowledged);
         let compacts = effective(&loaded.table.inherited(old), &old.overrides, "cleanup.policy").contains("compact");
         let warnings = [
             (!gone.is_empty(), "records are lost, so transactions may be torn"),
             (!gone.is_empty() && compacts, "keys may be missing or have older values, and deleted keys may be back"),
+            (!gone.is_empty() && !self.remembers_losses, NOT_REMEMBERED),
+            (
+                has_open_loss && self.remembers_losses && has_key_index(&old.overrides),
+                "because of lost records, missing keys may not count as absent until `flowstone topic acknowledge-loss`",
+            ),
             (
                 replicas < self.replicas_possible,
                 "fewer replicas than this cluster could give; add some with `flowstone topic alter TOPIC --replicas N`",
@@ -199,6 +219,7 @@ impl<'a> Plan<'a> {
             has_records,
             hold: None,
             writers,
+            lost,
         }
     }
 

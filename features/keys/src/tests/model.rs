@@ -112,8 +112,14 @@ impl Client {
         let (id, deletes) = (format!("{:x}", clock.random()), clock.below(3) == 0);
         for attempt in 0..=clock.below(3) {
             clock.sleep(clock.delay() * 20).await;
-            let append =
-                Append { key: self.key.as_bytes(), version, id: id.as_bytes(), is_resent: attempt > 0, deletes };
+            let append = Append {
+                key: self.key.as_bytes(),
+                version,
+                id: id.as_bytes(),
+                is_resent: attempt > 0,
+                deletes,
+                ignores_losses: false,
+            };
             let result = self.partition.append(&self.index, append).await;
             let log = self.partition.log.lock();
             let stored: Vec<_> = log.written.iter().filter(|record| record.id == id).map(|it| it.offset).collect();

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_archive::Env;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, PartitionId, RaftIndex};
 use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaStatus, Role};
 use flowstone_storage::sim_disk::Crash;
@@ -155,6 +156,10 @@ impl Remote for Peer {
         unreachable!("nothing is offloaded")
     }
 
+    fn lost(&self) -> LostRanges {
+        LostRanges::default()
+    }
+
     fn peers(&self) -> Vec<BrokerId> {
         self.0.lock().iter().map(|_| BrokerId::new(2)).collect()
     }
@@ -286,7 +291,14 @@ impl World {
     /// Appends with the id `id`. An id that begins with "again " is that of a resent append.
     pub(super) fn append(&self, key: &str, version: Version, id: &str) -> Result<Appended, Error> {
         let (is_resent, id) = id.strip_prefix("again ").map_or((false, id), |id| (true, id));
-        let append = Append { key: key.as_bytes(), version, id: id.as_bytes(), is_resent, deletes: false };
+        let append = Append {
+            key: key.as_bytes(),
+            version,
+            id: id.as_bytes(),
+            is_resent,
+            deletes: false,
+            ignores_losses: false,
+        };
         self.wait(self.partition.append(&self.index, append))
     }
 

@@ -10,7 +10,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use super::blocks::Found;
 use super::open::Open;
 use super::{Context, Partition};
-use crate::block::{Due, Entry};
+use crate::block::{Block, Due, Entry};
 use crate::delivery::{Delivery, Job, Place};
 use crate::rules::{DELAY_MAX, Rules};
 use crate::workers::{Holder, WorkerId, WorkerKind};
@@ -113,7 +113,7 @@ impl Partition {
         for index in block.index_from(self.next)..block.records.len() {
             let Entry { offset, key, .. } = block.records[index];
             if basket.is_full() || self.open.is_full() {
-                self.next = offset;
+                self.pass(&block, offset);
                 return true;
             }
             let record = OpenRecord { deliveries: 0, has_expired: false, key, phase: Phase::Available };
@@ -126,9 +126,22 @@ impl Partition {
             self.open.insert(offset, open, context.rules);
             self.rounds.changed(offset);
         }
-        self.next = block.offsets.end;
+        self.pass(&block, block.offsets.end);
         self.free_blocks(block.offsets());
         true
+    }
+
+    /// Moves `next` to the offset `to` of `block`, and counts the lost jobs in between.
+    fn pass(&mut self, block: &Block, to: Offset) {
+        if let Some((first, count)) = block.lost_in(self.next..to) {
+            let counts = self.rounds.counts();
+            counts.removed += count;
+            counts.lost += count;
+            counts.lost_at.get_or_insert(first);
+            // Otherwise the next leader would count them again.
+            self.rounds.store_next();
+        }
+        self.next = to;
     }
 
     /// Returns how long the record's header makes it wait.

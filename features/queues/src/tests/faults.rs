@@ -112,6 +112,25 @@ fn trimmed_records_are_counted_and_a_held_lock_still_blocks_its_key() {
 }
 
 #[test]
+fn lost_jobs_are_counted_once_and_other_gaps_not_at_all() {
+    let mut rig = Rig::new(RULES, 1);
+    (0..7).for_each(|_| rig.produce(0, ["a"]));
+    let log = &mut rig.logs[0];
+    log.batches = vec![log.batches[0].clone(), log.batches[3].clone()];
+    // Offset 4 is compacted.
+    let ranges = "0/4/merged/1/false;2/3/restore/2/true;5/7/recovery/3/false;7//recovery/3/false";
+    log.lost = flowstone_protocol::lost::LostRanges::from_setting(ranges).unwrap();
+    rig.join(1, WorkerKind::Stream);
+    assert_eq!((offsets(&rig.ask(1, 1)), rig.total(|it| it.removed)), (vec![0], 2));
+    assert_eq!((offsets(&rig.ask(1, 1)), rig.total(|it| it.removed)), (vec![3], 4));
+    rig.fail_over(false);
+    rig.produce(0, ["b"]);
+    rig.join(2, WorkerKind::Stream);
+    assert_eq!((offsets(&rig.ask(2, 1)), rig.total(|it| it.removed)), (vec![7], 4));
+    assert!(rig.counts.iter().any(|counts| counts.lost_at == Some(Offset::new(7))));
+}
+
+#[test]
 fn open_record_that_compaction_has_removed_is_counted() {
     let mut rig = three(RULES);
     let job = rig.ask(1, 1)[0];

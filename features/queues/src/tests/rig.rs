@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flowstone_deliveries::{DeliveryState, QueueStates};
 use flowstone_protocol::batch::{split_batches, stamped_prefix, verify_crc};
 use flowstone_protocol::internal::Deliveries;
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{
     BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Offset, PartitionId, RecordBatchBuilder, Term, Timestamp,
@@ -55,6 +56,7 @@ pub(super) fn offsets(jobs: &[Held]) -> Vec<i64> {
 
 #[derive(Default)]
 pub(super) struct Log {
+    pub(super) lost: LostRanges,
     pub(super) batches: Vec<Bytes>,
     pub(super) end: i64,
     pub(super) states: QueueStates,
@@ -232,7 +234,9 @@ impl Rig {
                 let chunks: Vec<_> = log.batches.iter().filter(is_wanted).take(3).cloned().collect();
                 let last = chunks.last().filter(|_| chunks.len() == 3);
                 let end = last.map_or(Offset::new(log.end), |it| BatchHeader::parse(it).unwrap().next_offset());
-                let block = Block::parse(from..end, &chunks, Parsing { hashes_keys: self.rules.is_ordered, ..PARSING });
+                let mut block =
+                    Block::parse(from..end, &chunks, Parsing { hashes_keys: self.rules.is_ordered, ..PARSING });
+                block.iter_mut().for_each(|block| block.note_losses(log.lost.clone()));
                 let block = if self.reads_fail { Err(Error::new(ErrorCode::CorruptLog, "damaged")) } else { block };
                 self.dispatcher.read(slot, from, block, self.now);
                 has_acted = true;

@@ -176,7 +176,8 @@ async fn append(caller: &Caller, key: u64, version: Version) -> Option<Version> 
         let batch = batch.clone();
         let attempt = async move |host: Host| {
             let (key, id) = (key.to_string(), id.to_string());
-            let append = Append { key: key.as_bytes(), version, id: id.as_bytes(), is_resent, deletes };
+            let append =
+                Append { key: key.as_bytes(), version, id: id.as_bytes(), is_resent, deletes, ignores_losses: false };
             host.append(append, batch).await
         };
         let result = caller.call(leader(), attempt).await;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use flowstone_archive::cache::Cache;
 use flowstone_archive::env::timeout;
 use flowstone_keys::{Budget, Index, Parts, Remote, Replica, Stop, Topic};
+use flowstone_protocol::lost::LostRanges;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, RaftIndex, ReplicaId, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaHandle, ReplicaStatus};
 use flowstone_storage::{Disk, Erasures};
@@ -143,6 +144,10 @@ impl Remote for Peers {
     fn complete(&self, answer: &mut ReadAnswer, bytes_max: usize) -> Result<Option<BoxFuture<'static, ()>>, Error> {
         let cache = self.cache.as_ref().expect("only a run with an archive offloads records");
         Ok(cache.complete(answer, bytes_max)?.map(FutureExt::boxed))
+    }
+
+    fn lost(&self) -> LostRanges {
+        LostRanges::default()
     }
 
     fn peers(&self) -> Vec<BrokerId> {

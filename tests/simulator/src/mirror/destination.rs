@@ -65,6 +65,7 @@ impl Host {
                 stopped_for_good,
                 skipped_offsets,
                 offsets_before_start: None,
+                lost: topic.lost(tp.partition).to_pb(),
             }
         });
         Some(pb::MirrorTopic {

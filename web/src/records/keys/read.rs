@@ -11,7 +11,7 @@ use flowstone_client::{ConsumerRecord, ErrorCode, Version};
 use flowstone_notation::record_json::{self, Shown};
 use flowstone_notation::{Decoding, RecordView};
 use flowstone_registry::{Decoder, Part};
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde_json::json;
 
 use super::Target;
@@ -26,22 +26,29 @@ use crate::records::slots::{Counted, Slot};
 use crate::response::response;
 use crate::route::Answer;
 
+/// Marks a record of which a newer one may be lost.
+const STALE_HEADER: HeaderName = HeaderName::from_static("flowstone-may-be-stale");
+
 pub(super) async fn newest(call: Call) -> Answer {
     let (shown, target) = (shown(&call.query)?, Target::open(&call, &[Operation::Read])?);
     let slot = take_slot(&call)?;
     let newest = read(target.keys.get(&target.key)).await?;
     let Some(record) = newest.record() else { return Err(unknown_key(&target, newest.version())) };
     let tag = tag(newest.version(), newest.complete_from());
+    let stale = newest.may_be_stale().then_some((STALE_HEADER, HeaderValue::from_static("true")));
     if is_known_to_reader(&call.headers, newest.version()) {
         let mut unchanged = Response::new(Body::empty());
         *unchanged.status_mut() = StatusCode::NOT_MODIFIED;
         unchanged.headers_mut().insert(header::ETAG, tag);
+        unchanged.headers_mut().extend(stale);
         return Ok(unchanged);
     }
     let mut text = Vec::new();
     write_records(&call, std::slice::from_ref(record), shown, &mut text).await?;
     text.push(b'\n');
-    answer(&call, text, Some(tag), slot)
+    let mut response = answer(&call, text, Some(tag), slot)?;
+    response.headers_mut().extend(stale);
+    Ok(response)
 }
 
 pub(super) async fn history(call: Call) -> Answer {
@@ -58,10 +65,12 @@ pub(super) async fn history(call: Call) -> Answer {
     write_records(&call, page.records(), shown, &mut text).await?;
     let (next, complete, complete_from) = (json!(page.next()), page.is_complete(), page.complete_from());
     let doubt = json!(page.doubt().map(flowstone_client::Error::message));
+    let (lost_to, usable) = (json!(page.lost_to()), page.is_usable());
     // Writing to memory cannot fail.
     let _ = writeln!(
         text,
-        "],\"next\":{next},\"complete\":{complete},\"complete_from\":{complete_from},\"doubt\":{doubt}}}"
+        "],\"next\":{next},\"complete\":{complete},\"complete_from\":{complete_from},\"doubt\":{doubt},\
+         \"lost_to\":{lost_to},\"usable\":{usable}}}"
     );
     // With a tag of an earlier page, a caller could append without having seen the newest records.
     answer(&call, text, page.next().is_none().then(|| tag(page.version(), complete_from)), slot)

@@ -140,6 +140,10 @@ impl Append {
             // Records of the key in other partitions matter only to a condition, or as an earlier attempt.
             self.target.keys = self.target.keys.clone().own_partition_only();
         }
+        if self.wanted == Wanted::Any && !self.needs_key {
+            // If an earlier attempt is lost, it is right to store the records again.
+            self.target.keys = self.target.keys.clone().ignore_losses();
+        }
         let tagged = match self.wanted {
             Wanted::Unchanged(version) if version.last_offset().is_some() || !self.needs_key => Some(version),
             _ => None,
@@ -239,7 +243,7 @@ impl Append {
                     ));
                 }
             }
-            is_certain &= page.is_complete();
+            is_certain &= page.is_usable();
             left = left.saturating_sub(page.records().len() as u32);
             let Some(next) = page.next().filter(|_| left > 0) else {
                 // The other conditions fail by themselves if an earlier attempt is in another partition.
@@ -262,7 +266,7 @@ impl Append {
         }
         let message = format!(
             "the key has {state}, so nothing was written now; whether this request was stored before is unknown, since \
-             retention or compaction has removed older records; read the key"
+             retention, compaction or a loss has removed older records; read the key"
         );
         Err(Failure::new(ErrorCode::TimedOut, message).with_status(StatusCode::CONFLICT))
     }

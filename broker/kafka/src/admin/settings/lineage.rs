@@ -25,7 +25,12 @@ pub(super) fn entries(topic: &Topic) -> impl Iterator<Item = Entry> {
     let sparse = (topic.control_format != ControlFormat::WithoutOffset && !topic.internal).then(|| {
         text("flowstone.dense.offsets", "Elections take offsets in this topic, which leaves gaps.", "false".to_owned())
     });
-    [restored, mirrored, promoted, sparse].into_iter().flatten()
+    let lost = topic.lost.iter().map(move |(partition, ranges)| {
+        let doc = "What the partition has lost, as FIRST/END/CAUSE/TIME_MS/IS_ACKNOWLEDGED, separated by `;`.";
+        let (name, value) = ranges.setting(*partition);
+        Entry { name: name.into(), ..text("", doc, value) }
+    });
+    [restored, mirrored, promoted, sparse].into_iter().flatten().chain(lost)
 }
 
 /// Lists the latest origins that fit. A copier stops at a restored source whose origin it does not find.

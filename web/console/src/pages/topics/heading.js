@@ -13,6 +13,7 @@ import { queuesLine } from '../queues/of-topic.js';
 import { subjectsLine } from '../schemas/of-topic.js';
 import { addPartitions, deleteTopic, trimTopic } from './changes.js';
 import { hasKeyIndex } from './key-index.js';
+import { lossNotice } from './losses.js';
 import { placementFact, placementNotice, pollPlacement } from './placement.js';
 import { freezeTopic, isWritable, liveMirror, readOnlyNotice } from './writers.js';
 
@@ -66,6 +67,7 @@ export function topicPage(page, described, view, { action, changed } = {}) {
     // The record browser reports a lost connection itself.
     error && tab && failure(error, 'The page shows older data.'),
     causes(troubles(topic, tab)),
+    lossNotice(topic, tab),
     placementNotice(topic, placement),
     readOnlyNotice(topic),
     subjectsLine(page, topic),

@@ -9,6 +9,7 @@ import { bar, cardWith, flag } from '../../kit/layout.js';
 import { loaded } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
 import { keyIndexCard } from './key-index.js';
+import { lossesCard } from './losses.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
 /** @import { Child } from '../../kit/dom.js' */
@@ -34,6 +35,7 @@ export function partitionsTab(page, name) {
   const history = pollHistory(page, { topic: [name] });
   const keyIndex = keyIndexCard(page);
   return (topic) => [
+    lossesCard(topic),
     h('div.row', h('h2', 'Traffic'), h('span.end', rangePicker(page, history.data))),
     loaded(history, (data) => charts(page, name, data), { need: { operation: 'describe', topic: name } }),
     cardWith('Partitions', h('a.link', { href: href(['replicas'], { topic: name }) }, 'Move replicas or leaders'),
