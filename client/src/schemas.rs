@@ -30,7 +30,9 @@ use crate::error::{ErrorCode, Result};
 
 pub use changes::{DeleteVersions, RegisterSchema, Registered};
 pub use reads::{CheckSchema, GetSchema, GetVersion, LookUpSchema, Schema, Verdict, VersionedSchema};
-pub use settings::{AlterSettings, AlteredSettings, Compatibility, DescribedSettings, Effective, Mode, Settings};
+pub use settings::{
+    AlterSettings, AlteredSettings, Compatibility, DescribedSettings, Effective, Mode, Policy, Settings,
+};
 pub use source::{Form, Format, Guid, LATEST, Reference, SchemaVersion, Source};
 pub use subjects::{ListSubjects, Subject, SubjectPage};
 

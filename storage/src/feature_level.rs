@@ -138,3 +138,7 @@ pub const MIRROR_OMISSIONS: u32 = 5;
 
 /// Minimum feature level at which the metadata stores the autopilot's history of actions. Older brokers cannot read it.
 pub const AUTOPILOT_HISTORY: u32 = 5;
+
+/// Minimum feature level for the registry settings `compatibilityPolicy` and `validateNewSchemas`, the topic setting
+/// `flowstone.schema.formats`, Protobuf texts with entry messages, and schemas that reach more than 100 others.
+pub const SCHEMA_OPTIONS: u32 = 5;

@@ -68,9 +68,10 @@ const CLUSTER_KEYS: [&str; 11] = [
     "archive.sweep_interval",
 ];
 /// Settings of a topic for which a broker has no default.
-const OWN_TOPIC_KEYS: [&str; 9] = [
+const OWN_TOPIC_KEYS: [&str; 10] = [
     "flowstone.key.index",
     "flowstone.key.partitioner",
+    "flowstone.schema.formats",
     "flowstone.schema.key",
     "flowstone.schema.subjects",
     "flowstone.schema.value",

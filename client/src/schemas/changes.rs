@@ -5,7 +5,7 @@ use flowstone_protocol::pb;
 use futures::future::BoxFuture;
 
 use super::Schemas;
-use super::source::{Guid, LATEST, SchemaVersion, Source};
+use super::source::{Guid, LATEST, SchemaVersion, Source, check_size};
 use crate::error::{ErrorCode, Result};
 
 /// Request to add a version to a subject.
@@ -23,6 +23,8 @@ pub struct Registered {
     pub source: Source,
     /// False if the subject had this schema. That includes the case that a lost attempt of this call had added it.
     pub created: bool,
+    /// What may go wrong with the schema's records, such as a pattern that cannot be checked.
+    pub warnings: Vec<String>,
 }
 
 /// Request to delete one version, or all of a subject.
@@ -44,6 +46,7 @@ impl RegisterSchema {
     }
 
     /// Sets the version that the schema must get; 0, the default, is the next one. Only an import may leave gaps.
+    /// With [`LATEST`] the schema becomes the latest version, even if an earlier version has it.
     pub fn version(mut self, version: i32) -> Self {
         self.0.version = version;
         self
@@ -80,6 +83,12 @@ impl RegisterSchema {
         self
     }
 
+    /// Sets whether to add the version even if it is incompatible. That also needs `alter-configs` on the subject.
+    pub fn force(mut self, force: bool) -> Self {
+        self.0.force = force;
+        self
+    }
+
     /// Sets whether to make all checks, and store nothing.
     pub fn validate_only(mut self, validate_only: bool) -> Self {
         self.0.validate_only = validate_only;
@@ -90,20 +99,26 @@ impl RegisterSchema {
 impl DeleteVersions {
     /// Creates a request to delete all versions of `subject`, and its level of compatibility.
     pub fn all(subject: impl Into<String>) -> Self {
-        Self(pb::DeleteSchemaVersionsRequest { subject: subject.into(), version: 0, permanent: false })
+        Self(pb::DeleteSchemaVersionsRequest { subject: subject.into(), version: 0, ..Default::default() })
     }
 
     /// Creates a request to delete this version, which may be [`LATEST`].
     pub fn one(subject: impl Into<String>, version: i32) -> Self {
         // The broker would take 0 for all versions. It has no version with the number that is sent instead.
         let version = if version == 0 { i32::MIN } else { version };
-        Self(pb::DeleteSchemaVersionsRequest { subject: subject.into(), version, permanent: false })
+        Self(pb::DeleteSchemaVersionsRequest { subject: subject.into(), version, ..Default::default() })
     }
 
     /// Sets whether to remove versions that were deleted before. A schema that no subject has any more is removed too,
     /// and **its records become unreadable**. Needs `alter` on the cluster.
     pub fn permanent(mut self, permanent: bool) -> Self {
         self.0.permanent = permanent;
+        self
+    }
+
+    /// Sets whether a permanent deletion passes in any mode, so that a read-only registry can follow another one.
+    pub fn import(mut self, import: bool) -> Self {
+        self.0.import = import;
         self
     }
 }
@@ -121,8 +136,15 @@ impl Schemas {
     #[inline(never)]
     fn register_boxed(&self, request: pb::RegisterSchemaRequest) -> BoxFuture<'_, Result<Registered>> {
         Box::pin(async move {
-            let pb::RegisterSchemaResponse { version, source, created } = self.coordinator.call(&request).await?;
-            Ok(Registered { version: SchemaVersion::from_pb(version)?, source: Source::from_pb(source)?, created })
+            check_size(request.source.as_ref())?;
+            let pb::RegisterSchemaResponse { version, source, created, warnings } =
+                self.coordinator.call(&request).await?;
+            Ok(Registered {
+                version: SchemaVersion::from_pb(version)?,
+                source: Source::from_pb(source)?,
+                created,
+                warnings,
+            })
         })
     }
 

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 
 use super::Schemas;
 use super::settings::Compatibility;
-use super::source::{Form, Guid, SchemaVersion, Source, present};
+use super::source::{Form, Guid, SchemaVersion, Source, check_size, present};
 use crate::error::Result;
 
 /// Request for the schema with an id or a GUID.
@@ -67,6 +67,8 @@ pub struct Verdict {
     pub reasons: Vec<String>,
     /// The level that was applied.
     pub compatibility: Compatibility,
+    /// What may go wrong with the schema's records, such as a pattern that cannot be checked.
+    pub warnings: Vec<String>,
 }
 
 impl GetSchema {
@@ -116,6 +118,12 @@ impl GetVersion {
         self.0.with_referrers = with_referrers;
         self
     }
+
+    /// Sets whether [`VersionedSchema::referenced_by`] also has the schemas whose versions are all deleted.
+    pub fn deleted_referrers(mut self, deleted: bool) -> Self {
+        self.0.deleted_referrers = deleted;
+        self
+    }
 }
 
 impl LookUpSchema {
@@ -147,7 +155,14 @@ impl LookUpSchema {
 impl CheckSchema {
     /// Creates a request to check a schema as a registration would. A subject that does not exist accepts any schema.
     pub fn new(subject: impl Into<String>, source: Source) -> Self {
-        Self(pb::CheckSchemaRequest { subject: subject.into(), source: Some(source.into_pb()), version: 0 })
+        Self(pb::CheckSchemaRequest { subject: subject.into(), source: Some(source.into_pb()), ..Default::default() })
+    }
+
+    /// Supplies the text of a schema that the checked one reaches under `name`, so that it need not be registered.
+    /// Supply each schema after those that it refers to.
+    pub fn supply(mut self, name: impl Into<String>, text: impl Into<String>) -> Self {
+        self.0.supplied.push(pb::SuppliedSchema { name: name.into(), text: text.into() });
+        self
     }
 
     /// Compares only with this version, which may be [`LATEST`](super::LATEST). 0 is the default.
@@ -204,6 +219,7 @@ impl Schemas {
     #[inline(never)]
     fn look_up_boxed(&self, request: pb::LookUpSchemaRequest) -> BoxFuture<'_, Result<VersionedSchema>> {
         Box::pin(async move {
+            check_size(request.source.as_ref())?;
             let answer = self.coordinator.call(&request).await?;
             let (version, source) = (SchemaVersion::from_pb(answer.version)?, Source::from_pb(answer.source)?);
             Ok(VersionedSchema { version, source, referenced_by: Vec::new() })
@@ -221,9 +237,10 @@ impl Schemas {
     #[inline(never)]
     fn check_boxed(&self, request: pb::CheckSchemaRequest) -> BoxFuture<'_, Result<Verdict>> {
         Box::pin(async move {
+            check_size(request.source.as_ref())?;
             let answer = self.coordinator.call(&request).await?;
             let compatibility = present(Compatibility::from_pb(answer.compatibility)?, "the level of compatibility")?;
-            Ok(Verdict { reasons: answer.reasons, compatibility })
+            Ok(Verdict { reasons: answer.reasons, compatibility, warnings: answer.warnings })
         })
     }
 }

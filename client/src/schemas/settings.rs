@@ -1,4 +1,4 @@
-//! Reads and changes the level of compatibility, the mode and `normalize`, globally or for a subject.
+//! Reads and changes the registry's settings, globally or for a subject.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 
 use super::Schemas;
 use super::source::{present, too_new};
-use crate::error::Result;
+use crate::error::{Error, ErrorCode, Result};
 
 /// Which earlier versions a new one must agree with, and in which direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +27,16 @@ pub enum Compatibility {
     ForwardTransitive,
     /// Both, with all versions that are not deleted.
     FullTransitive,
+}
+
+/// How the properties of two JSON Schemas are compared: Confluent's `compatibilityPolicy`. Other formats ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Policy {
+    /// An open object may have any value under a name that it does not list. This is the default.
+    Strict,
+    /// Optional properties may be added and removed, whether the object is open or closed.
+    Lenient,
 }
 
 /// Which changes a subject, or the registry, accepts.
@@ -53,6 +63,10 @@ pub struct Settings {
     pub mode: Option<Mode>,
     /// Whether new versions are stored in their normalized form.
     pub normalize: Option<bool>,
+    /// How the properties of JSON Schemas are compared.
+    pub policy: Option<Policy>,
+    /// Whether new versions are refused for the mistakes that an import accepts, such as invalid names in Avro.
+    pub validate_new: Option<bool>,
 }
 
 /// The settings that apply: a subject's own, else the global ones, else the defaults.
@@ -65,6 +79,10 @@ pub struct Effective {
     pub mode: Mode,
     /// Whether new versions are stored in their normalized form.
     pub normalize: bool,
+    /// How the properties of JSON Schemas are compared.
+    pub policy: Policy,
+    /// Whether new versions are refused for the mistakes that an import accepts, such as invalid names in Avro.
+    pub validate_new: bool,
 }
 
 /// Result of [`Schemas::settings`].
@@ -142,6 +160,41 @@ impl fmt::Display for Compatibility {
     }
 }
 
+impl Policy {
+    /// All policies.
+    pub const ALL: &'static [Self] = &[Self::Strict, Self::Lenient];
+
+    /// Returns the name in Confluent's API, such as `LENIENT`.
+    pub fn as_str(self) -> &'static str {
+        self.to_pb().as_str_name().trim_start_matches("SCHEMA_POLICY_")
+    }
+
+    /// Returns the policy with this [name](Self::as_str), in upper or lower case.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|it| it.as_str().eq_ignore_ascii_case(name))
+    }
+
+    fn from_pb(number: i32) -> Result<Option<Self>> {
+        match Self::ALL.iter().copied().find(|it| it.to_pb() as i32 == number) {
+            None if number != 0 => Err(too_new("policy", number)),
+            found => Ok(found),
+        }
+    }
+
+    fn to_pb(self) -> pb::SchemaPolicy {
+        match self {
+            Self::Strict => pb::SchemaPolicy::Strict,
+            Self::Lenient => pb::SchemaPolicy::Lenient,
+        }
+    }
+}
+
+impl fmt::Display for Policy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
 impl Mode {
     /// All modes.
     pub const ALL: &'static [Self] = &[Self::ReadWrite, Self::ReadOnly, Self::ReadOnlyOverride, Self::Import];
@@ -181,18 +234,26 @@ impl fmt::Display for Mode {
 
 impl Settings {
     pub(super) fn from_pb(settings: Option<pb::SchemaSettings>) -> Result<Self> {
-        let pb::SchemaSettings { compatibility, mode, normalize } = settings.unwrap_or_default();
-        Ok(Self { compatibility: Compatibility::from_pb(compatibility)?, mode: Mode::from_pb(mode)?, normalize })
+        let pb::SchemaSettings { compatibility, mode, normalize, policy, validate_new } = settings.unwrap_or_default();
+        Ok(Self {
+            compatibility: Compatibility::from_pb(compatibility)?,
+            mode: Mode::from_pb(mode)?,
+            normalize,
+            policy: Policy::from_pb(policy)?,
+            validate_new,
+        })
     }
 }
 
 impl Effective {
     fn from_pb(settings: Option<pb::SchemaSettings>) -> Result<Self> {
-        let Settings { compatibility, mode, normalize } = Settings::from_pb(settings)?;
+        let Settings { compatibility, mode, normalize, policy, validate_new } = Settings::from_pb(settings)?;
         Ok(Self {
             compatibility: present(compatibility, "the level of compatibility")?,
             mode: present(mode, "the mode")?,
             normalize: normalize.unwrap_or_default(),
+            policy: policy.unwrap_or(Policy::Strict),
+            validate_new: validate_new.unwrap_or(true),
         })
     }
 }
@@ -221,6 +282,20 @@ impl AlterSettings {
     pub fn normalize(mut self, normalize: Option<bool>) -> Self {
         self.0.reset_normalize = normalize.is_none();
         self.0.set.get_or_insert_default().normalize = normalize;
+        self
+    }
+
+    /// Sets the policy. `None` removes the setting. [`Policy::Lenient`] needs feature level 5.
+    pub fn policy(mut self, policy: Option<Policy>) -> Self {
+        self.0.reset_policy = policy.is_none();
+        self.0.set.get_or_insert_default().policy = policy.map_or(0, |it| it.to_pb().into());
+        self
+    }
+
+    /// Sets [`Settings::validate_new`]. `None` removes the setting. `false` needs feature level 5.
+    pub fn validate_new(mut self, validate: Option<bool>) -> Self {
+        self.0.reset_validate_new = validate.is_none();
+        self.0.set.get_or_insert_default().validate_new = validate;
         self
     }
 
@@ -274,7 +349,16 @@ impl Schemas {
         Box::pin(async move {
             let pb::AlterSchemaSettingsResponse { previous, own, effective } = self.coordinator.call(&request).await?;
             let (previous, own) = (Settings::from_pb(previous)?, Settings::from_pb(own)?);
-            Ok(AlteredSettings { previous, own, effective: Effective::from_pb(effective)? })
+            let (set, effective) = (Settings::from_pb(request.set)?, Effective::from_pb(effective)?);
+            // Release 0.3.0 ignores these two fields.
+            if set.policy.is_some_and(|it| it != effective.policy)
+                || set.validate_new.is_some_and(|it| it != effective.validate_new)
+            {
+                let what = "the broker is too old for `compatibilityPolicy` and `validateNewSchemas`, and has changed \
+                            only the other settings; upgrade all brokers";
+                return Err(Error::new(ErrorCode::Unsupported, what));
+            }
+            Ok(AlteredSettings { previous, own, effective })
         })
     }
 }

@@ -30,6 +30,8 @@ pub enum Form {
     Stored,
     /// Protobuf as a `FileDescriptorProto` in base64. Other formats are returned as they are stored.
     Serialized,
+    /// As it is stored, but Protobuf always has `map<K, V>`. `protoc` refuses a text that declares the entry of a map.
+    ShortMaps,
 }
 
 /// All that makes a schema's identity.
@@ -131,6 +133,7 @@ impl Form {
         match self {
             Self::Stored => pb::SchemaForm::Unspecified.into(),
             Self::Serialized => pb::SchemaForm::Serialized.into(),
+            Self::ShortMaps => pb::SchemaForm::ShortMaps.into(),
         }
     }
 }
@@ -210,6 +213,18 @@ impl SchemaVersion {
     pub(super) fn all_from_pb(versions: Vec<pb::SchemaVersion>) -> Result<Vec<Self>> {
         versions.into_iter().map(Some).map(Self::from_pb).collect()
     }
+}
+
+/// Refuses a text that the registry would refuse for its size. The transport has a limit too, and its error would name
+/// a setting that does not help.
+pub(super) fn check_size(source: Option<&pb::SchemaSource>) -> Result<()> {
+    const BYTES_MAX: usize = 1 << 20;
+    let bytes = source.map_or(0, |it| it.text.len() + it.metadata.len() + it.rule_set.len());
+    if bytes <= BYTES_MAX {
+        return Ok(());
+    }
+    let what = format!("the schema has {bytes} bytes, above the limit of {BYTES_MAX}");
+    Err(Error::new(ErrorCode::SchemaTooLarge, what + "; move parts of it into references"))
 }
 
 pub(super) fn present<T>(field: Option<T>, what: &str) -> Result<T> {

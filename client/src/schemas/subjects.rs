@@ -37,6 +37,9 @@ pub struct SubjectPage {
     pub subjects: Vec<Subject>,
     /// Whether more subjects follow. Pass the last name to [`ListSubjects::after`] to get them.
     pub has_more: bool,
+    /// Whether the registry has a subject, even a deleted one, that the caller may not describe. `None` if the request
+    /// has a prefix or is for a later page, or if the broker is too old to tell.
+    pub has_hidden: Option<bool>,
 }
 
 impl ListSubjects {
@@ -88,7 +91,7 @@ impl Schemas {
                 }
                 match last {
                     Some(last) if all_pages && answer.has_more => request.after = last,
-                    _ => return Ok(SubjectPage { subjects, has_more: answer.has_more }),
+                    _ => return Ok(SubjectPage { subjects, has_more: answer.has_more, has_hidden: answer.has_hidden }),
                 }
             }
         })

@@ -195,6 +195,13 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
         canonical: partitioner,
     },
     TopicKey {
+        name: validation::FORMATS,
+        default: "ignore",
+        doc: "With `check`, the validation `full` also checks the keyword `format` of a JSON Schema, such as \
+              `date-time` or `email`. It is listed only where it is set.",
+        canonical: schema_formats,
+    },
+    TopicKey {
         name: validation::KEY,
         default: "none",
         doc: "As `flowstone.schema.value`, for keys.",
@@ -317,7 +324,7 @@ pub fn inheritable_keys() -> impl Iterator<Item = &'static TopicKey> {
 
 /// Returns the settings that the description of a topic with these settings of its own lists.
 pub fn listed_keys(overrides: &TopicOverrides) -> impl Iterator<Item = &'static TopicKey> {
-    TOPIC_KEYS.iter().filter(|key| !validation::OF_CONFLUENT.contains(&key.name) || overrides.contains_key(key.name))
+    TOPIC_KEYS.iter().filter(|key| !validation::LISTED_IF_SET.contains(&key.name) || overrides.contains_key(key.name))
 }
 
 /// Returns the topic setting with this name; `None` if there is none.
@@ -697,6 +704,10 @@ fn partitioner(value: &str) -> Result<String, String> {
 
 fn schema_check(value: &str) -> Result<String, String> {
     one_of(value, &["none", "id", "full"])
+}
+
+fn schema_formats(value: &str) -> Result<String, String> {
+    one_of(value, &["ignore", "check"])
 }
 
 fn subjects(value: &str) -> Result<String, String> {

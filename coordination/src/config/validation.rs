@@ -8,13 +8,15 @@ use flowstone_protocol::{Error, ErrorCode};
 pub const KEY: &str = "flowstone.schema.key";
 pub const VALUE: &str = "flowstone.schema.value";
 pub const SUBJECTS: &str = "flowstone.schema.subjects";
+pub const FORMATS: &str = "flowstone.schema.formats";
 pub const CONFLUENT_KEY: &str = "confluent.key.schema.validation";
 pub const CONFLUENT_VALUE: &str = "confluent.value.schema.validation";
 pub const CONFLUENT_KEY_SUBJECTS: &str = "confluent.key.subject.name.strategy";
 pub const CONFLUENT_VALUE_SUBJECTS: &str = "confluent.value.subject.name.strategy";
 
-/// Confluent's names. A topic lists them only if it sets them.
-pub const OF_CONFLUENT: [&str; 4] = [CONFLUENT_KEY, CONFLUENT_KEY_SUBJECTS, CONFLUENT_VALUE, CONFLUENT_VALUE_SUBJECTS];
+/// The settings that a topic lists only if it sets them. Tools copy every listed value, also to older clusters.
+pub const LISTED_IF_SET: [&str; 5] =
+    [FORMATS, CONFLUENT_KEY, CONFLUENT_KEY_SUBJECTS, CONFLUENT_VALUE, CONFLUENT_VALUE_SUBJECTS];
 
 /// Values of Flowstone's and of Confluent's settings of subjects, in the order of the variants of [`Subjects`].
 pub(super) const SUBJECTS_NAMES: [&str; 3] = ["topic", "record", "topic-record"];
@@ -26,7 +28,7 @@ pub(super) const STRATEGIES: [&str; 3] = [
 
 /// Returns whether `key` is one of these settings.
 pub fn is_key(key: &str) -> bool {
-    [KEY, VALUE, SUBJECTS].contains(&key) || OF_CONFLUENT.contains(&key)
+    [KEY, VALUE, SUBJECTS].contains(&key) || LISTED_IF_SET.contains(&key)
 }
 
 /// Returns the error for one of these settings among the defaults of all topics.
@@ -54,6 +56,8 @@ pub enum Subjects {
 pub struct Demand {
     /// Whether the bytes must also decode with their schema (`full`).
     pub decodes: bool,
+    /// Whether decoded JSON must also satisfy its schema's `format` keywords.
+    pub checks_formats: bool,
     pub subjects: Subjects,
     /// Name of the setting that makes this demand.
     pub setting: &'static str,
@@ -98,7 +102,7 @@ fn demand(
         Some(2) => Subjects::TopicRecord,
         _ => Subjects::Topic,
     };
-    Some(Demand { decodes: get(own) == Some("full"), subjects, setting })
+    Some(Demand { decodes: get(own) == Some("full"), checks_formats: get(FORMATS) == Some("check"), subjects, setting })
 }
 
 #[cfg(test)]
@@ -119,8 +123,13 @@ mod tests {
             (CONFLUENT_VALUE, "false"),
             (SUBJECTS, "record"),
         ];
-        let key = Some(Demand { decodes: false, subjects: Subjects::TopicRecord, setting: CONFLUENT_KEY });
-        let value = Some(Demand { decodes: true, subjects: Subjects::Record, setting: VALUE });
+        let key = Some(Demand {
+            decodes: false,
+            checks_formats: false,
+            subjects: Subjects::TopicRecord,
+            setting: CONFLUENT_KEY,
+        });
+        let value = Some(Demand { decodes: true, checks_formats: false, subjects: Subjects::Record, setting: VALUE });
         assert_eq!(of(&both), Some(Validation { key, value }));
         assert!(of(&[(KEY, "none"), (CONFLUENT_KEY, "true")]).is_some());
     }

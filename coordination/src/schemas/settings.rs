@@ -1,6 +1,7 @@
 //! The settings that apply to a subject: its own, else the global ones, else the defaults.
 
-use flowstone_protocol::pb::{SchemaCompatibility as Level, SchemaMode as Mode, SchemaSettings};
+use flowstone_protocol::internal::SchemaSettingsValue;
+use flowstone_protocol::pb::{SchemaCompatibility as Level, SchemaMode as Mode, SchemaPolicy, SchemaSettings};
 use flowstone_protocol::{Error, ErrorCode};
 
 use super::table::{SchemaTable, Version};
@@ -8,8 +9,9 @@ use super::table::{SchemaTable, Version};
 impl SchemaTable {
     /// Returns what was set for `subject`; the global settings if it is empty.
     pub fn own_settings(&self, subject: &str) -> SchemaSettings {
-        let own = self.settings.get(subject).copied().unwrap_or_default();
-        SchemaSettings { compatibility: own.compatibility, mode: own.mode, normalize: own.normalize }
+        let SchemaSettingsValue { compatibility, mode, normalize, policy, validate_new } =
+            self.settings.get(subject).copied().unwrap_or_default();
+        SchemaSettings { compatibility, mode, normalize, policy, validate_new }
     }
 
     pub fn effective_settings(&self, subject: &str) -> SchemaSettings {
@@ -65,5 +67,7 @@ pub(super) fn effective(own: SchemaSettings, global: SchemaSettings) -> SchemaSe
         compatibility: first_set([own.compatibility, global.compatibility, Level::Backward.into()]),
         mode: first_set([own_mode, global.mode, Mode::Readwrite.into()]),
         normalize: own.normalize.or(global.normalize).or(Some(false)),
+        policy: first_set([own.policy, global.policy, SchemaPolicy::Strict.into()]),
+        validate_new: own.validate_new.or(global.validate_new).or(Some(true)),
     }
 }

@@ -85,7 +85,8 @@ impl Registry {
     }
 
     fn delete(&mut self, subject: &str, version: i32, permanent: bool) -> Result<Vec<i32>, ErrorCode> {
-        let request = pb::DeleteSchemaVersionsRequest { subject: subject.to_owned(), version, permanent };
+        let request =
+            pb::DeleteSchemaVersionsRequest { subject: subject.to_owned(), version, permanent, import: false };
         match self.run(SchemaCommand::Delete(request))? {
             SchemaReply::Deleted(versions) => Ok(versions),
             other => panic!("{other:?}"),
@@ -93,7 +94,7 @@ impl Registry {
     }
 
     fn set(&mut self, subject: &str, level: SchemaCompatibility, mode: SchemaMode) -> Result<(), ErrorCode> {
-        let set = Some(pb::SchemaSettings { compatibility: level.into(), mode: mode.into(), normalize: None });
+        let set = Some(pb::SchemaSettings { compatibility: level.into(), mode: mode.into(), ..Default::default() });
         let request = pb::AlterSchemaSettingsRequest { subject: subject.to_owned(), set, ..Default::default() };
         self.run(SchemaCommand::AlterSettings(request, LIMITS)).map(drop)
     }

@@ -50,6 +50,7 @@ pub const TOPIC_SETTINGS: &[(SettingGroup, &[&str])] = &[
             "confluent.key.subject.name.strategy",
             "confluent.value.schema.validation",
             "confluent.value.subject.name.strategy",
+            "flowstone.schema.formats",
             "flowstone.schema.key",
             "flowstone.schema.subjects",
             "flowstone.schema.value",

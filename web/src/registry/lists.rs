@@ -38,6 +38,12 @@ pub(super) async fn subjects(call: Call) -> Answer {
     answers::value(call.page(subjects)?.into_iter().map(|it| it.name).collect())
 }
 
+/// Tells a program that copies the registry whether its lists are complete. Confluent's API has no such route.
+pub(super) async fn visibility(call: Call) -> Answer {
+    let page = soon(call.schema_api()?.subject_page(ListSubjects::default())).await?;
+    answers::value(json!({"hasHiddenSubjects": page.has_hidden}))
+}
+
 pub(super) async fn versions(call: Call) -> Answer {
     let only_deleted = wants_only_deleted(&call);
     let deleted = only_deleted || call.is_set("deleted");

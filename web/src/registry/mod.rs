@@ -70,6 +70,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, "contexts", &[], lists::contexts),
         Route::new(GET, "v1/metadata/id", &[], cluster_id),
         Route::new(GET, "v1/metadata/version", &[], release),
+        Route::new(GET, "v1/metadata/visibility", &[], lists::visibility),
         Route::new(GET, "", &[], probe),
     ]
 }

@@ -22,6 +22,7 @@ pub(super) async fn text(call: Call) -> Answer {
 pub(super) async fn referrers(call: Call) -> Answer {
     let version = call.version()?.unwrap_or(LATEST);
     let request = GetVersion::new(call.subject()?, version).deleted(version != LATEST).with_referrers(true);
+    let request = request.deleted_referrers(call.is_set("deleted"));
     let ids = soon(call.schema_api()?.get_version(request)).await?.referenced_by;
     answers::value(call.page(ids)?.into())
 }

@@ -102,7 +102,7 @@ pub fn get_version<'a>(
             let version = table.described(subject, table.version(subject, request.version, request.deleted)?);
             let is_used = |id: &i32| table.holders(*id).any(|(it, number)| table.version(it, number, false).is_ok());
             let referrers = table.referrers(subject, version.version).take_while(|_| request.with_referrers);
-            let referenced_by = referrers.filter(is_used).collect();
+            let referenced_by = referrers.filter(|id| request.deleted_referrers || is_used(id)).collect();
             Ok::<_, Error>((version, referenced_by))
         })?;
         let source = Some(source(schemas, &coordinator, version.id, request.form()).await?);
@@ -126,7 +126,10 @@ pub fn list_subjects<'a>(
                 .filter(|subject| *deleted || table.versions(subject, false).next_back().is_some())
                 .filter(|subject| caller.may(Operation::Describe, Resource::Subject(subject)));
             let page = subjects.by_ref().take(SUBJECTS_MAX).map(|subject| summary(table, caller, subject)).collect();
-            pb::ListSubjectsResponse { subjects: page, has_more: subjects.next().is_some() }
+            let is_hidden = |subject: &str| !caller.may(Operation::Describe, Resource::Subject(subject));
+            let has_hidden =
+                (prefix.is_empty() && after.is_empty()).then(|| table.subjects_from(Bound::Unbounded).any(is_hidden));
+            pb::ListSubjectsResponse { subjects: page, has_more: subjects.next().is_some(), has_hidden }
         }))
     })
 }

@@ -122,9 +122,12 @@ impl Call<'_> {
             self.caller.check_change(operation, resource, &format_args!("{}", audited(&registration)))?;
         }
         match self.coordinator.submit(SchemaCommand::Register(Box::new(registration))).await? {
-            SchemaReply::Registered { version, created } => {
-                Ok(Some(pb::RegisterSchemaResponse { version: Some(version), source: Some(stored), created }))
-            }
+            SchemaReply::Registered { version, created } => Ok(Some(pb::RegisterSchemaResponse {
+                version: Some(version),
+                source: Some(stored),
+                created,
+                warnings: Vec::new(),
+            })),
             SchemaReply::Outdated => Ok(None),
             _ => Err(odd_reply()),
         }
@@ -200,7 +203,12 @@ pub fn register<'a>(
                 if let Some(version) = known {
                     let source =
                         Some(source(schemas, &call.coordinator, version.id, pb::SchemaForm::Unspecified).await?);
-                    return Ok(pb::RegisterSchemaResponse { version: Some(version), source, created: false });
+                    return Ok(pb::RegisterSchemaResponse {
+                        version: Some(version),
+                        source,
+                        created: false,
+                        warnings: Vec::new(),
+                    });
                 }
             }
             caller.check(operation, resource)?;
@@ -266,6 +274,6 @@ pub fn check<'a>(
             Some(version) => call.reasons(&candidate, &basis, &version).await?,
             None => call.reasons(&candidate, &basis, &basis.compared).await?,
         };
-        Ok(pb::CheckSchemaResponse { reasons, compatibility: basis.settings.compatibility })
+        Ok(pb::CheckSchemaResponse { reasons, compatibility: basis.settings.compatibility, warnings: Vec::new() })
     })
 }

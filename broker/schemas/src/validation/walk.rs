@@ -259,8 +259,10 @@ mod tests {
 
     use super::*;
 
-    const IDS: Validation =
-        Validation { key: None, value: Some(Demand { decodes: false, subjects: Subjects::Topic, setting: "s" }) };
+    const IDS: Validation = Validation {
+        key: None,
+        value: Some(Demand { decodes: false, checks_formats: false, subjects: Subjects::Topic, setting: "s" }),
+    };
 
     fn with_ids(ids: impl Iterator<Item = i32>) -> RecordIter {
         let mut batch = RecordBatchBuilder::new(Compression::None);

@@ -75,8 +75,11 @@ async fn each_level_compares_its_versions_and_directions() {
             registry.add(&subject, &with(&[d, a])).await.expect("version 1");
             registry.add(&subject, &with(&[d, optional_a, optional_b])).await.expect("version 2");
             registry.set_level(&subject, level).await;
-            let request =
-                pb::CheckSchemaRequest { subject: subject.clone(), source: Some(avro(candidate)), version: 0 };
+            let request = pb::CheckSchemaRequest {
+                subject: subject.clone(),
+                source: Some(avro(candidate)),
+                ..Default::default()
+            };
             let reasons = answer(registry.0.check_schema(request).await).expect("checked").reasons;
             let added = registry.add(&subject, candidate).await;
             assert_eq!((reasons.is_empty(), added.is_ok()), (expected[index], expected[index]), "{subject}");
@@ -85,7 +88,8 @@ async fn each_level_compares_its_versions_and_directions() {
     // An earlier version can be registered again, but the check still says that it cannot read the latest one.
     registry.add("rollback", &with(&[a])).await.expect("version 1");
     registry.add("rollback", &with(&[])).await.expect("version 2");
-    let request = pb::CheckSchemaRequest { subject: "rollback".into(), source: Some(avro(&with(&[a]))), version: 0 };
+    let request =
+        pb::CheckSchemaRequest { subject: "rollback".into(), source: Some(avro(&with(&[a]))), ..Default::default() };
     assert_eq!(answer(registry.0.check_schema(request).await).expect("checked").reasons.len(), 1);
     let refused = registry.add("Backward-1", &candidates[1]).await;
     assert_refused(refused, ErrorCode::IncompatibleSchema, "version 2: `c` is new and has no default");

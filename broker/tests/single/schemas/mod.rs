@@ -76,7 +76,7 @@ impl Registry {
     }
 
     async fn delete(&mut self, subject: &str, permanent: bool) -> Result<Vec<i32>, Error> {
-        let request = pb::DeleteSchemaVersionsRequest { subject: subject.into(), version: 0, permanent };
+        let request = pb::DeleteSchemaVersionsRequest { subject: subject.into(), version: 0, permanent, import: false };
         Ok(answer(self.0.delete_schema_versions(request).await)?.versions)
     }
 

@@ -1,10 +1,10 @@
-//! Finds the changes that give the destination the source's levels of compatibility, `normalize` and subjects' modes.
+//! Finds the changes that give the destination the source's configuration, and the modes of its subjects.
 //!
 //! The global mode is not copied: a source is made read-only for its last import, and the destination must not follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::schemas::{AlterSettings, Compatibility, Mode, Schemas, Settings, Subject};
+use flowstone_client::schemas::{AlterSettings, Compatibility, Mode, Policy, Schemas, Settings, Subject};
 use serde_json::Value;
 
 use super::report::{Item, Report};
@@ -75,10 +75,14 @@ fn wanted(
     let mut wanted = here;
     wanted.compatibility = config["compatibilityLevel"].as_str().map(level).transpose()?;
     wanted.normalize = config["normalize"].as_bool();
+    wanted.policy = policy_of(config);
+    wanted.validate_new = config["validateNewSchemas"].as_bool();
     if subject.is_none() {
         // A registry does not tell its global defaults from settings.
         wanted.compatibility.take_if(|level| *level == Compatibility::Backward && here.compatibility.is_none());
         wanted.normalize.take_if(|normalize| !*normalize && here.normalize.is_none());
+        wanted.policy.take_if(|policy| *policy == Policy::Strict && here.policy.is_none());
+        wanted.validate_new.take_if(|validates| *validates && here.validate_new.is_none());
         return Ok(wanted);
     }
     // Some registries answer with the global mode for a subject that has none of its own.
@@ -91,7 +95,7 @@ fn wanted(
     Ok(wanted)
 }
 
-fn change(subject: Option<&str>, here: Settings, wanted: Settings) -> Option<(AlterSettings, Item)> {
+pub(super) fn change(subject: Option<&str>, here: Settings, wanted: Settings) -> Option<(AlterSettings, Item)> {
     let (mut request, mut texts) = (AlterSettings::new(subject).import(true), Vec::new());
     let text =
         |name: &str, value: Option<String>| value.map_or(format!("unset {name}"), |it| format!("set {name} to {it}"));
@@ -103,6 +107,14 @@ fn change(subject: Option<&str>, here: Settings, wanted: Settings) -> Option<(Al
         request = request.normalize(wanted.normalize);
         texts.push(text("normalize", wanted.normalize.map(|it| it.to_string())));
     }
+    if wanted.policy != here.policy {
+        request = request.policy(wanted.policy);
+        texts.push(text("compatibilityPolicy", wanted.policy.map(|it| it.to_string())));
+    }
+    if wanted.validate_new != here.validate_new {
+        request = request.validate_new(wanted.validate_new);
+        texts.push(text("validateNewSchemas", wanted.validate_new.map(|it| it.to_string())));
+    }
     if wanted.mode != here.mode {
         request = request.mode(wanted.mode);
         texts.push(text("mode", wanted.mode.map(|it| it.to_string())));
@@ -110,7 +122,13 @@ fn change(subject: Option<&str>, here: Settings, wanted: Settings) -> Option<(Al
     (!texts.is_empty()).then(|| (request, Item::of(subject, texts.join(", "))))
 }
 
+fn policy_of(config: &Value) -> Option<Policy> {
+    config["compatibilityPolicy"].as_str().and_then(Policy::named)
+}
+
 fn note_of_left_out(subject: Option<&str>, config: &Value) -> Option<String> {
-    let keys = Vec::from_iter(LEFT_OUT.into_iter().filter(|key| !config[*key].is_null())).join(", ");
+    let unknown_policy = policy_of(config).is_none().then_some("compatibilityPolicy");
+    let keys =
+        Vec::from_iter(LEFT_OUT.into_iter().chain(unknown_policy).filter(|key| !config[*key].is_null())).join(", ");
     (!keys.is_empty()).then(|| Item::of(subject, format!("these settings are left out: {keys}")).to_string())
 }

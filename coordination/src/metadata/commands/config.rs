@@ -142,6 +142,7 @@ fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
         NAME => feature_level::CLUSTER_NAME,
         crate::config::cluster::COPY_LIMIT => feature_level::COPY_LIMIT,
         KEY_PARTITIONER => feature_level::KEY_PARTITIONER,
+        validation::FORMATS => feature_level::SCHEMA_OPTIONS,
         _ if validation::is_key(key) => feature_level::SCHEMAS,
         _ if autopilot::Key::named(key).is_some() => feature_level::AUTOPILOT,
         _ if is_of_topics || archive::Interval::named(key).is_some() => feature_level::ARCHIVE,

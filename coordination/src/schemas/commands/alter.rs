@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use flowstone_protocol::internal::{SchemaCounterValue, SchemaSettingsValue};
-use flowstone_protocol::pb::{SchemaCompatibility, SchemaMode};
+use flowstone_protocol::pb::{SchemaCompatibility, SchemaMode, SchemaPolicy};
 use flowstone_protocol::{Error, ErrorCode, pb};
 
 use crate::schemas::record::SchemaRecord;
@@ -18,8 +18,11 @@ pub(super) fn decide(
     records: &mut Vec<SchemaRecord>,
 ) -> Result<pb::AlterSchemaSettingsResponse, Error> {
     let (subject, set) = (&request.subject, request.set.unwrap_or_default());
-    if SchemaCompatibility::try_from(set.compatibility).is_err() || SchemaMode::try_from(set.mode).is_err() {
-        return Err(Error::new(ErrorCode::InvalidRequest, "this broker does not know that level or mode"));
+    if SchemaCompatibility::try_from(set.compatibility).is_err()
+        || SchemaMode::try_from(set.mode).is_err()
+        || SchemaPolicy::try_from(set.policy).is_err()
+    {
+        return Err(Error::new(ErrorCode::InvalidRequest, "this broker does not know that level, mode or policy"));
     }
     let previous = table.own_settings(subject);
     let changed = |old, reset, new| if new != 0 || reset { new } else { old };
@@ -27,6 +30,8 @@ pub(super) fn decide(
         compatibility: changed(previous.compatibility, request.reset_compatibility, set.compatibility),
         mode: changed(previous.mode, request.reset_mode, set.mode),
         normalize: set.normalize.or(previous.normalize.filter(|_| !request.reset_normalize)),
+        policy: changed(previous.policy, request.reset_policy, set.policy),
+        validate_new: set.validate_new.or(previous.validate_new.filter(|_| !request.reset_validate_new)),
     };
     if own != previous && own.mode == previous.mode && !request.import {
         table.check_changeable(subject)?;
@@ -39,7 +44,8 @@ pub(super) fn decide(
             let what = format!("the number of subjects with settings has reached limits.schemas ({subjects_max})");
             return Err(Error::new(ErrorCode::SchemaTooLarge, what + "; raise it, or remove settings"));
         }
-        let value = SchemaSettingsValue { compatibility: own.compatibility, mode: own.mode, normalize: own.normalize };
+        let pb::SchemaSettings { compatibility, mode, normalize, policy, validate_new } = own;
+        let value = SchemaSettingsValue { compatibility, mode, normalize, policy, validate_new };
         records.push(SchemaRecord::Settings(subject.clone(), (own != Default::default()).then_some(value)));
     }
     if request.reserve_ids_to > table.id_max() {

@@ -18,7 +18,9 @@ pub(super) fn decide(
 ) -> Result<Vec<i32>, Error> {
     let subject = &request.subject;
     let chosen = if request.version == 0 { all_versions(table, request)? } else { one_version(table, request)? };
-    table.check_changeable(subject)?;
+    if !(request.permanent && request.import) {
+        table.check_changeable(subject)?;
+    }
     let stays = |(holder, number): &(&str, i32)| holder != subject || !chosen.contains_key(number);
     for number in chosen.keys() {
         // A deleted schema is still read by its id, so what it refers to must not be removed or replaced.

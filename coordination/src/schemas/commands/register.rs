@@ -7,7 +7,7 @@ use flowstone_protocol::{Error, ErrorCode, Timestamp, pb};
 use prost::Message;
 
 use crate::schemas::record::SchemaRecord;
-use crate::schemas::table::{SchemaTable, Version, derived_guid};
+use crate::schemas::table::{LATEST, SchemaTable, Version, derived_guid};
 
 /// Number of ids that are skipped when the end of the log may have been lost. Records may name the lost ids, and an
 /// unknown id is better than a wrong schema.
@@ -60,7 +60,7 @@ pub struct Registration {
     pub subject: String,
     /// Its GUID is empty, unless an import gives one.
     pub schema: SchemaValue,
-    /// The version that it must get; 0 for the next one.
+    /// The version that it must get; 0 for the next one. With [`LATEST`], only the latest version counts as a repetition.
     pub version: i32,
     pub import: Option<Import>,
     pub basis: Basis,
@@ -159,7 +159,7 @@ fn next_version(table: &SchemaTable, subject: &str, new: &Registration) -> Resul
     let last = table.versions(subject, true).next_back().map_or(0, |(number, _)| number);
     match (new.version, last.checked_add(1)) {
         (number @ 1.., _) if new.import.is_some() => Ok(number),
-        (number, Some(next)) if number == 0 || number == next => Ok(next),
+        (number, Some(next)) if [0, LATEST, next].contains(&number) => Ok(next),
         (number, Some(next)) => {
             let what = format!("the next version of the subject `{subject}` is {next}, not {number}");
             Err(Error::new(ErrorCode::InvalidSchema, what))

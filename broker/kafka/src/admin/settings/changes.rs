@@ -107,6 +107,7 @@ impl<'a> Translator<'a> {
         // Below their levels these settings are not set, and an older controller would refuse their names.
         if setting == KEY_PARTITIONER && level() < feature_level::KEY_PARTITIONER
             || validation::is_key(&setting) && level() < feature_level::SCHEMAS
+            || setting == validation::FORMATS && level() < feature_level::SCHEMA_OPTIONS
         {
             return None;
         }

@@ -58,7 +58,7 @@ fn of_topics(key: &'static TopicKey) -> Key {
         // Kafka has no default of brokers for archiving, and a client that replaces their settings must not stop it.
         in_broker: (!is_own).then_some(in_broker),
         value_type,
-        default: (!validation::OF_CONFLUENT.contains(&key.name)).then_some(key.default),
+        default: (!validation::LISTED_IF_SET.contains(&key.name)).then_some(key.default),
         doc: key.doc,
         effect: Effect::Topic(key),
     }
