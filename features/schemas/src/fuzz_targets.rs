@@ -9,7 +9,14 @@ pub fn schema_and_record(format: Format, bytes: &[u8]) {
     let (text, record) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let Ok(text) = std::str::from_utf8(text) else { return };
     let Ok(schema) = Schema::parse(format, text, &[], Strictness::Strict) else { return };
-    for form in [Form::Canonical, Form::Normalized, Form::Serialized] {
+    for form in [
+        Form::Canonical,
+        Form::Normalized,
+        Form::Serialized,
+        Form::WithEntries,
+        Form::NormalizedWithEntries,
+        Form::MapsLast,
+    ] {
         let printed = schema.text(form);
         let again = Schema::parse(format, &printed, &[], Strictness::Strict).expect("a printed schema is valid");
         assert_eq!(again.text(form), printed, "printing is stable");
@@ -21,6 +28,7 @@ pub fn schema_and_record(format: Format, bytes: &[u8]) {
     drop(schema.record_name(payload));
     drop(schema.decode_for(&schema, payload));
     drop(schema.check(payload));
+    drop((schema.check_with_formats(payload), schema.other_record_name(payload)));
     if let Ok(json) = schema.decode(payload) {
         serde_json::from_str::<&serde_json::value::RawValue>(&json).expect("a decoded record is JSON");
     }

@@ -1,8 +1,8 @@
 //! Schemas in Avro, Protobuf and JSON Schema.
 //!
-//! A [`Schema`] is parsed from text and from the texts that it refers to. It prints itself in a canonical form, tells
-//! why it cannot read the records of another schema, and turns records into JSON and back. [`wire`] has the bytes with
-//! which a record names its schema.
+//! A [`Schema`] is parsed from text and from the texts that it refers to. It can be printed in a canonical form and
+//! checked for compatibility with another schema, and it converts records to JSON and back. [`wire`] reads and writes
+//! the schema id in a record's prefix or header.
 //!
 //! The crate uses no files, sockets or clocks. Any input gives a result or an error, within the [`limits`].
 //! Each format is a cargo feature.
@@ -22,11 +22,13 @@ pub mod json;
 #[cfg(feature = "json")]
 mod json_schema;
 pub mod limits;
+#[cfg(all(feature = "avro", feature = "json"))]
+pub mod names;
 #[cfg(feature = "protobuf")]
 mod protobuf;
 mod schema;
 pub mod wire;
 
-pub use dialect::{Form, Newer, Referenced, Strictness};
+pub use dialect::{Form, MapSpelling, Newer, Referenced, Strictness};
 pub use error::{RecordError, SchemaError};
 pub use schema::{Format, Schema};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::dialect::{Dialect, Form, Newer, Referenced, Strictness};
+use crate::dialect::{Dialect, Form, MapSpelling, Newer, Referenced, Strictness};
 use crate::error::{RecordError, SchemaError};
 use crate::limits::{REACHED_BYTES_MAX, REACHED_MAX, REASONS_MAX, SCHEMA_BYTES_MAX};
 use crate::wire::Payload;
@@ -30,7 +30,7 @@ impl fmt::Display for Format {
     }
 }
 
-/// A parsed schema, with all that it refers to. It is cheap to clone.
+/// A parsed schema, including the schemas that it references. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Schema {
     format: Format,
@@ -38,8 +38,8 @@ pub struct Schema {
 }
 
 impl Schema {
-    /// Parses `text`, which may begin with a byte order mark. `referenced` has every schema that it reaches, each once,
-    /// and each after those that it refers to. Call it on a stack of [`STACK_BYTES`](crate::limits::STACK_BYTES).
+    /// Parses `text`, which may begin with a byte order mark. `referenced` lists its direct and indirect references,
+    /// each once, with dependencies first. Call it on a stack of [`STACK_BYTES`](crate::limits::STACK_BYTES).
     ///
     /// # Errors
     /// If the schema is invalid, is beyond the [`limits`](crate::limits), or names a schema that is not referenced.
@@ -69,7 +69,7 @@ impl Schema {
         self.format
     }
 
-    /// Prints the schema, without those that it refers to.
+    /// Prints the schema, without the schemas that it references.
     pub fn text(&self, form: Form) -> String {
         self.dialect.text(form)
     }
@@ -77,13 +77,38 @@ impl Schema {
     /// Returns why this schema cannot read all records of `writer`; nothing if it can. Each reason names the field and
     /// a remedy. Call it on a stack of [`STACK_BYTES`](crate::limits::STACK_BYTES).
     pub fn cannot_read(&self, writer: &Self, newer: Newer) -> Vec<String> {
+        self.compare(writer, newer, || self.dialect.cannot_read(&*writer.dialect, newer))
+    }
+
+    /// As [`Self::cannot_read`], but a JSON Schema may add and remove optional properties, and close its objects.
+    pub fn cannot_read_leniently(&self, writer: &Self, newer: Newer) -> Vec<String> {
+        self.compare(writer, newer, || self.dialect.cannot_read_leniently(&*writer.dialect, newer))
+    }
+
+    fn compare(&self, writer: &Self, newer: Newer, find_reasons: impl FnOnce() -> Vec<String>) -> Vec<String> {
         if self.format != writer.format {
             let (old, new) = if newer == Newer::Reader { (writer, self) } else { (self, writer) };
             return vec![format!("the format changes from {} to {}; use another subject", old.format, new.format)];
         }
-        let mut reasons = self.dialect.cannot_read(&*writer.dialect, newer);
+        let mut reasons = find_reasons();
         reasons.truncate(REASONS_MAX);
         reasons
+    }
+
+    /// Describes the patterns and keywords of a JSON Schema that [`Self::check`] cannot evaluate.
+    pub fn unchecked_parts(&self) -> Vec<String> {
+        self.dialect.unchecked_parts()
+    }
+
+    /// Returns the name of a nested Protobuf message that follows a map of its parent, and how the input declared maps.
+    /// The index of such a message depends on whether a library counts the map's entry as a message.
+    pub fn message_behind_map(&self) -> Option<(&str, MapSpelling)> {
+        self.dialect.message_behind_map()
+    }
+
+    /// Returns a second Protobuf message that the record may be, because its writer may not have counted maps.
+    pub fn other_record_name(&self, payload: Payload<'_>) -> Option<String> {
+        self.dialect.other_record_name(payload)
     }
 
     /// Returns the name from which serializers derive a record's subject: the full name of the Avro type or of the
@@ -101,6 +126,14 @@ impl Schema {
     /// The first fault of the record.
     pub fn check(&self, payload: Payload<'_>) -> Result<(), RecordError> {
         self.dialect.check(payload)
+    }
+
+    /// As [`Self::check`], and strings must also satisfy the keyword `format` of a JSON Schema.
+    ///
+    /// # Errors
+    /// The first fault of the record.
+    pub fn check_with_formats(&self, payload: Payload<'_>) -> Result<(), RecordError> {
+        self.dialect.check_with_formats(payload)
     }
 
     /// Returns a record as JSON on one line. A record of a JSON Schema is not checked against it.

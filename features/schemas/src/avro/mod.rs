@@ -9,6 +9,7 @@ mod defaults;
 mod encode;
 mod example;
 mod fault;
+pub(crate) mod flat;
 mod parse;
 mod print;
 mod resolve;
@@ -36,7 +37,7 @@ pub(crate) struct Avro {
     types: Types,
     root: TypeId,
     canonical: String,
-    /// `None` if it is the canonical form. It is printed by the parser, which has a large stack.
+    /// The normalized text; `None` if it equals `canonical`. Printing recurses, so it is done on the parser's stack.
     normalized: Option<String>,
 }
 
@@ -50,7 +51,7 @@ impl Avro {
         matches!(self.types[self.root], Type::Bytes(_))
     }
 
-    /// Returns a record in Avro's own encoding.
+    /// Returns a record in Avro's standard encoding, by adding the length that a record of `bytes` lacks.
     fn standard<'a>(&self, body: &'a [u8]) -> Cow<'a, [u8]> {
         if !self.is_bytes() {
             return Cow::Borrowed(body);
@@ -63,10 +64,7 @@ impl Avro {
 
 impl Dialect for Avro {
     fn text(&self, form: Form) -> String {
-        match form {
-            Form::Canonical | Form::Serialized => self.canonical.clone(),
-            Form::Normalized | Form::Sought => self.normalized.as_ref().unwrap_or(&self.canonical).clone(),
-        }
+        self.normalized.as_ref().filter(|_| form.is_sorted()).unwrap_or(&self.canonical).clone()
     }
 
     fn cannot_read(&self, writer: &dyn Any, newer: Newer) -> Vec<String> {

@@ -15,9 +15,10 @@ use crate::error::SchemaError;
 use crate::json::{Json, Kind};
 use crate::limits::{LEVELS_MAX, SCHEMA_BYTES_MAX};
 
-/// A record takes four levels of JSON: its object, `fields`, the field and a union. A default adds its own levels.
-const JSON_LEVELS_MAX: usize = 5 * LEVELS_MAX + 1;
-/// Maximum size of all full names together. Each repeats its namespace, which the text has only once.
+/// Maximum nesting of a schema's JSON. Each nested record takes up to four levels (its object, `fields`, the field and
+/// a union), and one more in a default value.
+pub(super) const JSON_LEVELS_MAX: usize = 5 * LEVELS_MAX + 1;
+/// Maximum size of all full names together. They can be far larger than the text, since each repeats its namespace.
 const NAME_BYTES_MAX: usize = 32 << 20;
 
 /// A type, and its canonical form.
@@ -27,7 +28,7 @@ pub(crate) fn parse(text: &str, referenced: &[Referenced], strictness: Strictnes
     let mut parser = Parser {
         text: String::new(),
         first: TypeId(0),
-        // References are stored already, and may have been imported.
+        // A referenced schema is not checked again: an import may have accepted it with mistakes.
         strictness: Strictness::Lenient,
         types: Types::default(),
         named: BTreeMap::new(),
@@ -55,13 +56,13 @@ pub(crate) fn parse(text: &str, referenced: &[Referenced], strictness: Strictnes
 struct Parser {
     /// The text that is being parsed, without its comments.
     text: String,
-    /// The first type of `text`. Those before it are from references.
+    /// Id of the first type that `text` defines. Lower ids belong to referenced schemas.
     first: TypeId,
     strictness: Strictness,
     types: Types,
     /// The types by full name.
     named: BTreeMap<String, TypeId>,
-    /// Defaults are encoded at the end, because they can have a type that is not complete yet.
+    /// The default values of fields. They are encoded after parsing, because a default's type may still be incomplete.
     defaults: Defaults,
     name_bytes: usize,
 }
@@ -75,7 +76,7 @@ impl Parser {
         self.any(&json, "", 0)
     }
 
-    /// Parses a type inside `level` records, arrays and maps.
+    /// Parses any type. `level` is the number of records, arrays and maps around it.
     fn any(&mut self, json: &Json, namespace: &str, level: usize) -> Parsed {
         let keyword = match &json.kind {
             Kind::Array(branches) => return self.union(branches, namespace, level),
@@ -258,7 +259,7 @@ impl Parser {
         Ok(object.with("size", written.clone()))
     }
 
-    /// Returns whether two definitions of one name have the same records.
+    /// Returns whether two definitions of one name encode their values in the same way.
     fn is_same_definition(&self, a: TypeId, b: TypeId) -> bool {
         match (&self.types[a], &self.types[b]) {
             (Type::Enum(a), Type::Enum(b)) => a.symbols.list() == b.symbols.list(),
@@ -271,7 +272,7 @@ impl Parser {
         }
     }
 
-    /// Named types are compared by name: their definitions have been compared already.
+    /// Compares two types. For named types the name suffices, because their definitions have been compared already.
     fn is_same_type(&self, a: TypeId, b: TypeId) -> bool {
         match (&self.types[a], &self.types[b]) {
             (Type::Array(a), Type::Array(b)) | (Type::Map(a), Type::Map(b)) => self.is_same_type(*a, *b),
@@ -371,7 +372,7 @@ fn natural(json: &Json) -> Option<usize> {
 }
 
 /// Replaces `//` and `/* */` comments with spaces, and keeps lines and columns. Java accepts them, so files have them.
-fn without_comments(text: &str) -> String {
+pub(super) fn without_comments(text: &str) -> String {
     let (mut clean, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(start) = rest.find(['"', '/']) {
         clean.push_str(&rest[..start]);
@@ -390,7 +391,7 @@ fn without_comments(text: &str) -> String {
             [_, b'*', ..] => rest[2..].find("*/").map(|at| at + 4),
             _ => None,
         };
-        // The JSON parser reports what has no end.
+        // An unterminated string or comment is left for the JSON parser to report.
         let Some(end) = end else { break };
         if rest.starts_with('"') {
             clean.push_str(&rest[..end]);

@@ -1,10 +1,13 @@
 //! Reads the keywords of each draft, and builds the graph.
 //!
-//! The target of `$dynamicRef` and `$recursiveRef` depends on the resources through which a check came. A subschema
-//! gets a node for each such scope, so that all references in the graph are static.
+//! The target of `$dynamicRef` and `$recursiveRef` depends on the dynamic scope: the resources (documents, and
+//! subschemas with an `$id`) that validation has entered on its way. A subschema gets a separate node for each scope in
+//! which it can be reached, so every reference in the graph has a fixed target.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
+use super::format::StringFormat;
 use super::graph::{ANY, ARRAY, Graph, Id, Names, Node, OBJECT, Properties, Rule, STRING, TYPE_NAMES, Test};
 use super::link;
 use super::number::{DIVISOR_DIGITS_MAX, Number};
@@ -122,7 +125,9 @@ impl<'a> Builder<'a> {
         let sample = self.sample();
         self.graph_bytes +=
             [title, default.as_deref(), sample.as_deref()].into_iter().flatten().map(str::len).sum::<usize>();
+        let format = self.get("format").filter(|_| !is_hidden).and_then(Json::as_str).and_then(StringFormat::named);
         Ok(Node {
+            format: format.map(|it| Arc::new(Rule { test: Test::Format(it), schemas: Box::default() })),
             rules: std::mem::take(&mut self.rules).into(),
             types: ANY,
             at: json.at,
@@ -132,13 +137,13 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Checks the annotations and definitions, on which no record depends.
+    /// Checks the syntax of annotations and of definitions, including definitions that no `$ref` uses.
     fn unused_keywords(&mut self) -> Result<(), Fault> {
         let id = if self.draft() == Draft::V4 { "id" } else { "$id" };
         for keyword in ["$schema", id, "$anchor", "$dynamicAnchor", "title", "description", "format"] {
             self.string(keyword)?;
         }
-        // The references had their own check when they were registered, which may have been an import.
+        // Unused definitions of referenced schemas are skipped: an import may have accepted them with mistakes.
         if std::ptr::eq(self.resources.all[self.place.resource].document, self.resources.all[0].document) {
             for (_, json) in [self.object("definitions")?, self.object("$defs")?].concat() {
                 self.child(json);
@@ -408,7 +413,7 @@ impl<'a> Builder<'a> {
         self.id(self.resources.inside(self.place, json))
     }
 
-    /// Returns the id of a subschema that the present one uses.
+    /// Returns the node id of a subschema, and queues the subschema for building if it is new.
     fn id(&mut self, place: Place<'a>) -> Id {
         let scope = self.enter(place.resource);
         self.graph_bytes += size_of::<Id>();
@@ -420,7 +425,7 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Returns the present scope with the dynamic anchors of `resource` that it lacks.
+    /// Returns the scope inside `resource`: the current scope, plus the resource's dynamic anchors with new names.
     fn enter(&mut self, resource: usize) -> usize {
         let anchors = &self.resources.all[resource].dynamic_anchors;
         if anchors.is_empty() {
@@ -447,12 +452,12 @@ impl<'a> Builder<'a> {
         member(self.place.json, keyword)
     }
 
-    /// Returns a keyword that drafts before `first` do not have.
+    /// Returns the value of a keyword, unless the schema has a draft older than `first`, which introduced it.
     fn since(&self, first: Draft, keyword: &str) -> Option<&'a Json> {
         self.get(keyword).filter(|_| self.draft() >= first)
     }
 
-    /// Returns what `read` makes of a keyword, and fails if that is nothing.
+    /// Converts a keyword's value with `read`. Fails if the keyword is present and `read` returns `None`.
     fn typed<T>(&self, keyword: &str, expected: &str, read: fn(&'a Json) -> Option<T>) -> Result<Option<T>, Fault> {
         self.get(keyword)
             .map(|json| read(json).ok_or_else(|| fault(json, &format!("`{keyword}`"), expected)))

@@ -1,4 +1,5 @@
-//! Checks a record against a graph. A failure only notes its rule and value; it is put into words at the end.
+//! Validates a record against a graph. Failures inside alternatives are normal, so a failure only stores its rule and
+//! value. The error message is built once, at the end.
 
 use std::cmp::Ordering;
 
@@ -10,8 +11,8 @@ use super::stop::{DEPTH_MAX, Stop, steps_max};
 use super::wording;
 use crate::error::RecordError;
 
-pub(super) fn record(graph: &Graph, record: &Record<'_>) -> Result<(), RecordError> {
-    let mut checker = Checker::new(graph, record, steps_max(record.size()));
+pub(super) fn record(graph: &Graph, record: &Record<'_>, checks_formats: bool) -> Result<(), RecordError> {
+    let mut checker = Checker { checks_formats, ..Checker::new(graph, record, steps_max(record.size())) };
     match checker.accepts(ROOT, 0) {
         Ok(true) => Ok(()),
         Ok(false) => Err(checker.error(None)),
@@ -26,9 +27,10 @@ pub(super) struct Checker<'a> {
     record: &'a Record<'a>,
     steps_left: usize,
     depth: usize,
+    checks_formats: bool,
     /// Whether a subschema with `unevaluated*` is being checked for the present value.
     is_tracking: bool,
-    /// If so, the children of that value that subschemas have accepted.
+    /// While `is_tracking` is set: the value's properties or items that some subschema has accepted.
     evaluated: Vec<At>,
     /// The rule and the value that explain the last failure.
     failure: Option<(&'a Rule, At)>,
@@ -36,14 +38,23 @@ pub(super) struct Checker<'a> {
 
 impl<'a> Checker<'a> {
     pub(super) fn new(graph: &'a Graph, record: &'a Record<'a>, steps_left: usize) -> Self {
-        Self { graph, record, steps_left, depth: 0, is_tracking: false, evaluated: Vec::new(), failure: None }
+        Self {
+            graph,
+            record,
+            steps_left,
+            depth: 0,
+            checks_formats: false,
+            is_tracking: false,
+            evaluated: Vec::new(),
+            failure: None,
+        }
     }
 
     pub(super) fn steps_left(&self) -> usize {
         self.steps_left
     }
 
-    /// Puts the last failure into words.
+    /// Returns the error for the last failure.
     pub(super) fn error(&self, stop: Option<Stop>) -> RecordError {
         RecordError::new(wording::failure(self.graph, self.record, self.failure, stop))
     }
@@ -63,6 +74,9 @@ impl<'a> Checker<'a> {
             return Err(Stop::Depth);
         }
         let kind = self.record.kind(at);
+        if self.checks_formats && kind == STRING && !self.has_formats(id, at)? {
+            return Ok(false);
+        }
         let (was_tracking, first) = (self.is_tracking, self.evaluated.len());
         self.is_tracking |= matches!(node.rules.last(), Some(Rule { test: Test::Unevaluated(_), .. }));
         self.depth += 1;
@@ -92,7 +106,19 @@ impl<'a> Checker<'a> {
         verdict
     }
 
-    /// Checks a property, a name or an item of the present value.
+    /// Checks a string against the `format` of the node `id`, and against that of its target if it is an alias.
+    #[inline(never)]
+    fn has_formats(&mut self, id: Id, at: At) -> Verdict {
+        let graph = self.graph;
+        for rule in graph[id].alias().into_iter().chain([id]).filter_map(|id| graph[id].format.as_deref()) {
+            if !self.assertion(rule, at)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Checks a property, a property's name or an item. With `evaluates`, `unevaluated*` then skips an accepted child.
     fn accepts_child(&mut self, id: Id, child: At, evaluates: bool) -> Verdict {
         let was_tracking = std::mem::replace(&mut self.is_tracking, false);
         let verdict = self.accepts(id, child);
@@ -165,7 +191,8 @@ impl<'a> Checker<'a> {
         Ok(true)
     }
 
-    /// `first` is where the present subschema's part of `self.evaluated` begins.
+    /// Checks the children that no other rule has accepted. The current subschema's accepted children are
+    /// `self.evaluated[first..]`.
     fn unevaluated(&mut self, rule: &Rule, first: usize, at: At) -> Verdict {
         let end = self.evaluated.len();
         self.spend(end - first)?;
@@ -194,7 +221,7 @@ impl<'a> Checker<'a> {
             }
         }
         if (tried, passed) == (1, 0) {
-            // The failure of the only alternative for this type says more.
+            // Only one alternative allows this type. Its own failure is more precise, so that one is kept.
             return Ok(false);
         }
         self.note(rule, at, Ok(passed == 1 || passed > 1 && !is_exclusive))
@@ -221,7 +248,7 @@ impl<'a> Checker<'a> {
         Ok(true)
     }
 
-    /// Checks a rule without subschemas. Its locals stay off the stack of the functions that recurse.
+    /// Checks a rule without subschemas. It is not inlined, to keep the frames of the recursive functions small.
     #[inline(never)]
     fn assertion(&mut self, rule: &'a Rule, at: At) -> Verdict {
         let record = self.record;
@@ -245,6 +272,10 @@ impl<'a> Checker<'a> {
                 Ok(if *is_max { size <= *limit } else { size >= *limit })
             }
             Test::Pattern(pattern) => self.matches(pattern, &record.text(at)),
+            Test::Format(format) => {
+                self.spend(raw.len() / 4)?;
+                Ok((format.accepts)(&record.text(at)))
+            }
             Test::Unique => {
                 self.spend(raw.len())?;
                 let mut items: Vec<_> = record.children(at).map(|item| record.identity(item)).collect();
@@ -260,8 +291,7 @@ impl<'a> Checker<'a> {
     }
 
     fn matches(&mut self, pattern: &Pattern, text: &str) -> Verdict {
-        self.spend(pattern.steps(text))?;
-        pattern.matches(text).ok_or(Stop::Unusable)
+        pattern.matches(text, &mut |steps| self.spend(steps))
     }
 
     fn has(&mut self, name: &str, at: At) -> Verdict {
@@ -298,7 +328,7 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Returns whether `value` keeps a bound.
+/// Returns whether `value` satisfies a minimum or maximum.
 pub(super) fn is_within(value: Number<'_>, limit: Number<'_>, is_max: bool, is_exclusive: bool) -> bool {
     match value.compare(limit) {
         Ordering::Equal => !is_exclusive,

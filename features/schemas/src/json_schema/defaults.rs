@@ -94,8 +94,10 @@ impl Printer<'_> {
         self.checker.spend(name.len() / 16)?;
         found.extend(properties.names.find(name).map(|index| schemas[index]));
         for (pattern, id) in properties.patterns.iter().zip(of_patterns) {
-            self.checker.spend(pattern.steps(name))?;
-            found.extend((pattern.matches(name) == Some(true)).then_some(*id));
+            match pattern.matches(name, &mut |steps| self.checker.spend(steps)) {
+                Err(Stop::Unusable) => {}
+                matches => found.extend(matches?.then_some(*id)),
+            }
         }
         found.extend(rest.filter(|_| found.len() == before));
         Ok(())

@@ -1,8 +1,10 @@
-//! A parsed schema: nodes with rules, which name other nodes by index. All drafts look alike here.
+//! The parsed form of a schema, independent of its draft. Each subschema is a node with a list of rules, and a rule
+//! refers to its subschemas by their indexes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use super::format::StringFormat;
 use super::pattern::Pattern;
 
 /// Index of a node in its graph.
@@ -37,11 +39,13 @@ pub(super) const TYPE_NAMES: [(&str, Types); 7] = [
 /// A subschema. It accepts the values that pass all its rules.
 #[derive(Debug, Default)]
 pub(super) struct Node {
-    /// In a fixed order of keywords, with `unevaluated*` last.
+    /// The rules, in a fixed order of keywords with `unevaluated*` last.
     pub(super) rules: Box<[Rule]>,
-    /// The node accepts no value of another type.
+    /// The keyword `format`. It is not among the `rules`, because comparisons and most checks ignore it.
+    pub(super) format: Option<Arc<Rule>>,
+    /// The JSON types that an accepted value can have.
     pub(super) types: Types,
-    /// Offset in its document, which gives the order in which properties were written.
+    /// Byte offset of the subschema in its document. Examples list properties in this order.
     pub(super) at: usize,
     pub(super) title: Option<Arc<str>>,
     /// `default`, as JSON.
@@ -58,7 +62,8 @@ pub(super) struct Rule {
     pub(super) schemas: Box<[Id]>,
 }
 
-/// What a rule demands. It names no nodes, so that tests of two graphs can be compared.
+/// The condition of a rule. It contains no node ids, so tests of different graphs can be compared for equality. The
+/// comments of the variants describe [`Rule::schemas`] where a rule has subschemas.
 #[derive(Debug, PartialEq)]
 pub(super) enum Test {
     /// The schema `false` is `Type(0)`.
@@ -78,6 +83,8 @@ pub(super) enum Test {
         is_max: bool,
     },
     Pattern(Arc<Pattern>),
+    /// Occurs only in [`Node::format`].
+    Format(StringFormat),
     Unique,
     /// One schema for each of the first `prefix` items, then possibly one for the rest.
     Items {
@@ -89,7 +96,7 @@ pub(super) enum Test {
         max: Option<usize>,
         evaluates: bool,
     },
-    /// `required`, or with `when` the properties that this property requires.
+    /// The object must have these properties. With `when`, that applies only if it has the property `when`.
     Required {
         names: Names,
         when: Option<Box<str>>,
@@ -110,7 +117,7 @@ pub(super) enum Test {
     If,
     /// `unevaluatedItems` or `unevaluatedProperties`.
     Unevaluated(Types),
-    /// Why a keyword of an imported schema is invalid. No record gets past it.
+    /// An invalid keyword of an imported schema, with the cause. A record that reaches it fails.
     Invalid(Box<str>),
 }
 
@@ -146,7 +153,7 @@ impl Test {
 }
 
 impl Node {
-    /// Returns the node that this one stands for, if it is only a reference. That node is not only a reference.
+    /// Returns the target if this node consists of a single reference. Linking ensures that the target is no alias.
     #[inline]
     pub(super) fn alias(&self) -> Option<Id> {
         match &*self.rules {
@@ -203,14 +210,14 @@ impl Properties {
     }
 }
 
-/// A set of strings, in which each property of each record is looked up.
+/// A set of strings with fast lookups. Validation looks up every property of every record in such a set.
 #[derive(Debug, PartialEq)]
 pub(super) struct Names {
     pub(super) sorted: Box<[Box<str>]>,
     /// The size of the set in memory.
     pub(super) bytes: usize,
-    /// For each slot, the index of one name that has it, or `u32::MAX`. Other names with that slot are found by binary
-    /// search, so names that were chosen to collide cost little.
+    /// A hash table of indexes into `sorted`; `u32::MAX` marks an empty slot. After a collision, the lookup falls back
+    /// to binary search, so names that were chosen to collide cost little.
     slots: Box<[u32]>,
 }
 

@@ -10,10 +10,10 @@ enum Visit {
     Done,
 }
 
-/// Fails with a node that reaches itself for the same value.
+/// Finishes all nodes. The error is a node on a cycle that descends into no property or item, and so would never end.
 pub(super) fn link(graph: &mut Graph) -> Result<(), Id> {
     let mut visits = vec![Visit::New; graph.len()];
-    // A node is on the stack a second time, with `true`, below the nodes that it uses.
+    // A depth-first search. A node is pushed again with `true`, so that it is finished after its subschemas.
     let mut stack: Vec<(Id, bool)> = (0..graph.len()).rev().map(|id| (id, false)).collect();
     while let Some((id, is_ready)) = stack.pop() {
         match visits[id] {
@@ -35,7 +35,7 @@ pub(super) fn link(graph: &mut Graph) -> Result<(), Id> {
     Ok(())
 }
 
-/// The nodes that get the same value as `id` are finished.
+/// Computes a node's types, and resolves it if it is an alias. Its in-place subschemas must be finished already.
 fn finish(graph: &mut Graph, id: Id) {
     graph[id].types = graph[id].rules.iter().fold(ANY, |types, rule| {
         let used = rule.schemas.iter().map(|used| &graph[*used]);
@@ -44,15 +44,17 @@ fn finish(graph: &mut Graph, id: Id) {
                 Test::Type(allowed) | Test::Values(_, allowed) => allowed,
                 Test::All => used.fold(ANY, |all, node| all & node.types),
                 Test::Alternatives { .. } => used.fold(0, |any, node| any | node.types),
-                Test::Not if graph[rule.schemas[0]].rules.is_empty() => 0,
+                Test::Not if graph[rule.schemas[0]].rules.is_empty() && graph[rule.schemas[0]].format.is_none() => 0,
                 _ => ANY,
             }
     });
     if let Some(target) = graph[id].alias() {
         let (title, default) = (graph[target].title.clone(), graph[target].default.clone());
+        let format = graph[target].format.clone();
         let last = graph[target].alias().unwrap_or(target);
         let node = &mut graph[id];
         node.rules[0].schemas[0] = last;
+        node.format = node.format.take().or(format);
         node.title = node.title.take().or(title);
         node.default = node.default.take().or(default);
     }

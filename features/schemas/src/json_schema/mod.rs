@@ -1,13 +1,15 @@
 //! JSON Schema, drafts 4 to 2020-12.
 //!
-//! [`parse`] turns a schema and its references into one [`graph`], in which all drafts look alike and every reference
-//! is resolved. Records are checked, and schemas are compared, on that graph. Nothing is ever opened or fetched.
+//! [`parse`] turns a schema and its references into one [`graph`], which is independent of the draft and has every
+//! `$ref` resolved. Both validation and the compatibility check use that graph. No file or URL is ever opened.
 
+mod backtracking;
 mod build;
 mod check;
 mod compare;
 mod defaults;
 mod example;
+mod format;
 mod graph;
 mod link;
 mod number;
@@ -19,7 +21,7 @@ mod stop;
 mod tests;
 #[cfg(test)]
 mod twin;
-mod url;
+pub(crate) mod url;
 mod wording;
 
 use std::any::Any;
@@ -57,7 +59,7 @@ impl JsonSchema {
 
 impl Dialect for JsonSchema {
     fn text(&self, form: Form) -> String {
-        if !matches!(form, Form::Normalized | Form::Sought) {
+        if !form.is_sorted() {
             return self.canonical.clone();
         }
         let mut json = Json::parse(&self.canonical, LEVELS_MAX).expect("printed JSON is valid");
@@ -66,7 +68,15 @@ impl Dialect for JsonSchema {
     }
 
     fn cannot_read(&self, writer: &dyn Any, newer: Newer) -> Vec<String> {
-        compare::cannot_read(&self.graph, &Self::of(writer).graph, newer)
+        compare::cannot_read(&self.graph, &Self::of(writer).graph, newer, false)
+    }
+
+    fn cannot_read_leniently(&self, writer: &dyn Any, newer: Newer) -> Vec<String> {
+        compare::cannot_read(&self.graph, &Self::of(writer).graph, newer, true)
+    }
+
+    fn unchecked_parts(&self) -> Vec<String> {
+        wording::unchecked_parts(&self.graph)
     }
 
     fn record_name(&self, _: Payload<'_>) -> Result<Option<String>, RecordError> {
@@ -74,7 +84,11 @@ impl Dialect for JsonSchema {
     }
 
     fn check(&self, payload: Payload<'_>) -> Result<(), RecordError> {
-        check::record(&self.graph, &Record::from_bytes(payload.body)?)
+        check::record(&self.graph, &Record::from_bytes(payload.body)?, false)
+    }
+
+    fn check_with_formats(&self, payload: Payload<'_>) -> Result<(), RecordError> {
+        check::record(&self.graph, &Record::from_bytes(payload.body)?, true)
     }
 
     fn decode(&self, payload: Payload<'_>) -> Result<String, RecordError> {
@@ -86,9 +100,9 @@ impl Dialect for JsonSchema {
     }
 
     fn encode(&self, json: &str, _: Option<&str>, out: &mut Vec<u8>) -> Result<(), RecordError> {
-        // The limit of steps depends on the size, so the check gets the bytes that a broker will get.
+        // The step limit depends on the record's size. Checking the compact text gives the same verdict as a broker.
         let compact = Record::parse(json.strip_prefix('\u{feff}').unwrap_or(json))?.compact();
-        check::record(&self.graph, &Record::parse(&compact)?)?;
+        check::record(&self.graph, &Record::parse(&compact)?, false)?;
         out.extend_from_slice(compact.as_bytes());
         Ok(())
     }

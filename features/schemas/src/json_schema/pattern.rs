@@ -1,24 +1,37 @@
-//! The regular expressions of ECMA-262, run by the crate `regex` in linear time.
+//! Translates the regular expressions of ECMA-262, and compiles them. The crate `regex` runs most of them in linear
+//! time, and [`Backtracking`] runs the rest.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 
+use super::backtracking::Backtracking;
+use super::stop::Stop;
 use crate::dialect::Strictness;
 
 /// Maximum number of different patterns in a schema and its references.
 const PATTERNS_MAX: usize = 1_000;
 /// Maximum size of a pattern's text, in bytes.
 const SOURCE_BYTES_MAX: usize = 16 << 10;
-/// `regex` does not tell the size of a compiled pattern. So it gets each of these limits until one suffices.
+/// Size limits that are tried in turn. `regex` does not report the size of a compiled pattern, so the first limit
+/// that suffices stands for it.
 const COMPILED_BYTES: [usize; 5] = [16 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20];
 /// Maximum sum of the limits that a schema's patterns needed, in bytes.
 const ALL_COMPILED_BYTES_MAX: usize = 32 << 20;
-/// What each attempt adds to that sum for a `\p`, and for a class in a pattern that ignores case. Expanding one can
+/// Bytes that each attempt adds to that sum for a `\p`, and for a class that ignores case. Expanding such a class can
 /// take milliseconds, and happens before the limit on the size applies.
 const SLOW_CLASS_BYTES: usize = 64 << 10;
+/// Maximum sum of the estimated sizes of a schema's backtracking patterns, in bytes.
+const ALL_BACKTRACKING_BYTES_MAX: usize = 32 << 20;
+/// Maximum [`Pattern::width`] of a backtracking pattern.
+const BACKTRACKING_WIDTH_MAX: usize = 200_000;
+/// Width of a counted repetition above which a backtracking pattern runs it as a loop, and does not expand it.
+const EXPANDED_WIDTH_MAX: usize = 64;
 
+/// Closes the group around a repeated part. The empty look-ahead always matches. It keeps `fancy-regex` from passing the
+/// repetition to `regex`, which would copy the part once for each count.
+const LOOP_END: &str = "(?=))";
 const WORD: &str = "0-9A-Za-z_";
 const SPACE: &str = r"\t-\r \xA0\x{1680}\x{2000}-\x{200A}\x{2028}\x{2029}\x{202F}\x{205F}\x{3000}\x{FEFF}";
 
@@ -26,9 +39,15 @@ const SPACE: &str = r"\t-\r \xA0\x{1680}\x{2000}-\x{200A}\x{2028}\x{2029}\x{202F
 pub(super) struct Pattern {
     pub(super) source: Box<str>,
     /// The error tells why the pattern cannot be run.
-    pub(super) regex: Result<Regex, String>,
-    /// An estimate of the most states that a search has at once.
+    engine: Result<Engine, String>,
+    /// The pattern's length with its counts multiplied out, which estimates the work for each character of a text.
     width: usize,
+}
+
+#[derive(Debug)]
+enum Engine {
+    Linear(Regex),
+    Backtracking(Box<Backtracking>),
 }
 
 impl PartialEq for Pattern {
@@ -38,14 +57,21 @@ impl PartialEq for Pattern {
 }
 
 impl Pattern {
-    /// Returns `None` if the pattern cannot be run.
-    pub(super) fn matches(&self, text: &str) -> Option<bool> {
-        self.regex.as_ref().ok().map(|regex| regex.is_match(text))
+    /// Searches `text`. Before any work, it calls `spend` with the number of steps, and stops if that fails.
+    pub(super) fn matches(&self, text: &str, spend: &mut dyn FnMut(usize) -> Result<(), Stop>) -> Result<bool, Stop> {
+        match &self.engine {
+            Ok(Engine::Linear(regex)) => {
+                spend(text.len().saturating_mul(self.width.saturating_add(4)) / 16 + 1)?;
+                Ok(regex.is_match(text))
+            }
+            Ok(Engine::Backtracking(engine)) => engine.matches(text, self.width, spend),
+            Err(_) => spend(1).and(Err(Stop::Unusable)),
+        }
     }
 
-    /// Returns the steps that a search in `text` counts for.
-    pub(super) fn steps(&self, text: &str) -> usize {
-        text.len().saturating_mul(self.width.saturating_add(4)) / 16 + 1
+    /// Returns why the pattern cannot be run; `None` if it can.
+    pub(super) fn fault(&self) -> Option<&str> {
+        self.engine.as_ref().err().map(String::as_str)
     }
 }
 
@@ -54,26 +80,28 @@ impl Pattern {
 pub(super) struct Patterns {
     known: HashMap<String, Arc<Pattern>>,
     compiled_bytes: usize,
+    backtracking_bytes: usize,
 }
 
 impl Patterns {
-    /// Fails if the pattern is malformed or beyond a limit, and the schema is new.
+    /// Returns the compiled pattern. With `Strict`, fails if it is malformed or beyond a limit.
     pub(super) fn get(&mut self, source: &str, strictness: Strictness) -> Result<Arc<Pattern>, String> {
         if let Some(pattern) = self.known.get(source) {
             return Ok(Arc::clone(pattern));
         }
-        let (translated, width) = translate(source);
-        let regex = match self.compile(source, &translated) {
+        let (translated, width) = translate(source, false);
+        let engine = match self.compile(source, &translated) {
             Err(refusal) if strictness == Strictness::Strict => return Err(refusal),
             compiled => compiled.flatten(),
         };
-        let pattern = Arc::new(Pattern { source: source.into(), regex, width });
+        let pattern = Arc::new(Pattern { source: source.into(), engine, width });
         self.known.insert(source.to_owned(), Arc::clone(&pattern));
         Ok(pattern)
     }
 
-    /// The inner error is for a pattern that other engines may run, such as one with look-around.
-    fn compile(&mut self, source: &str, translated: &str) -> Result<Result<Regex, String>, String> {
+    /// Chooses an engine. The outer error refuses a new schema. The inner one is only a warning, because other
+    /// validators may run the pattern.
+    fn compile(&mut self, source: &str, translated: &str) -> Result<Result<Engine, String>, String> {
         if self.known.len() >= PATTERNS_MAX {
             return Err(format!("the schema has more than {PATTERNS_MAX} different patterns"));
         } else if source.len() > SOURCE_BYTES_MAX {
@@ -83,6 +111,50 @@ impl Patterns {
         let ignores_case = translated.split("(?").skip(1).any(has_flag_i);
         let count = |text| translated.matches(text).count();
         let slow_classes = count(r"\p") + count(r"\P") + if ignores_case { count("[") } else { 0 };
+        let (looped, width) = translate(source, true);
+        let can_loop = looped.contains(LOOP_END) && width <= BACKTRACKING_WIDTH_MAX;
+        // A few patterns such as `\p{L}{1,80}` would otherwise use up the memory of all others.
+        if can_loop && self.compiled_bytes > ALL_COMPILED_BYTES_MAX / 2 {
+            return Ok(self.backtracking(&looped, width, slow_classes));
+        }
+        let before = self.compiled_bytes;
+        match self.linear(translated, slow_classes)? {
+            Ok(regex) => Ok(Ok(Engine::Linear(regex))),
+            Err(regex::Error::CompiledTooBig(_)) if can_loop => Ok(self.backtracking(&looped, width, slow_classes)),
+            Err(regex::Error::CompiledTooBig(_)) => {
+                Err("the pattern is too large; replace a long repetition such as `{1,9999}` with `maxLength`"
+                    .to_owned())
+            }
+            Err(error) => {
+                let error = error.to_string();
+                let cause = error.rsplit("error: ").next().unwrap_or_default();
+                let has = |words: &[&str]| words.iter().any(|it| cause.contains(it));
+                if has(&["unclosed", "unopened", "repetition operator missing", "the start must be <="]) {
+                    Err(format!("the pattern is invalid: {cause}"))
+                } else if has(&["look-around", "backreferences"]) || source.contains(r"\k<") {
+                    self.compiled_bytes = before;
+                    Ok(self.backtracking(&looped, width, slow_classes))
+                } else {
+                    Ok(Err(cause.to_owned()))
+                }
+            }
+        }
+    }
+
+    fn backtracking(&mut self, pattern: &str, width: usize, slow_classes: usize) -> Result<Engine, String> {
+        // The estimate includes the copies that are compiled for higher limits.
+        self.backtracking_bytes += (pattern.len() << 10) + 4 * slow_classes * SLOW_CLASS_BYTES;
+        if self.backtracking_bytes > ALL_BACKTRACKING_BYTES_MAX {
+            Err("the schema has too many patterns with look-around or large counts".to_owned())
+        } else if width > BACKTRACKING_WIDTH_MAX {
+            Err("its counts are too large".to_owned())
+        } else {
+            Backtracking::new(pattern).map(|it| Engine::Backtracking(Box::new(it)))
+        }
+    }
+
+    /// Compiles a pattern with `regex`. The outer error means that the schema's patterns have used up their memory.
+    fn linear(&mut self, translated: &str, slow_classes: usize) -> Result<Result<Regex, regex::Error>, String> {
         let mut before = self.compiled_bytes;
         for limit in COMPILED_BYTES {
             before += slow_classes * SLOW_CLASS_BYTES;
@@ -92,40 +164,45 @@ impl Patterns {
                 return Err(format!("the schema's patterns need more than {mebibytes} MiB; use fewer or simpler ones"));
             }
             match RegexBuilder::new(translated).size_limit(limit).dfa_size_limit(limit * 2).nest_limit(64).build() {
-                Ok(regex) => return Ok(Ok(regex)),
                 Err(regex::Error::CompiledTooBig(_)) => {}
-                Err(error) => {
-                    let error = error.to_string();
-                    let cause = error.rsplit("error: ").next().unwrap_or_default();
-                    let is_malformed = ["unclosed", "unopened", "repetition operator missing", "the start must be <="];
-                    return match is_malformed.iter().any(|words| cause.contains(words)) {
-                        true => Err(format!("the pattern is invalid: {cause}")),
-                        false => Ok(Err(cause.to_owned())),
-                    };
-                }
+                built => return Ok(built),
             }
         }
-        Err("the pattern is too large; replace a long repetition such as `{1,9999}` with `maxLength`".to_owned())
+        Ok(Err(regex::Error::CompiledTooBig(self.compiled_bytes - before)))
     }
 }
 
-/// Returns a pattern in the syntax of `regex`, and its [`Pattern::width`].
-fn translate(source: &str) -> (String, usize) {
+/// Returns a pattern in the syntax of `regex`, or of `fancy-regex` if it `backtracks`, and its [`Pattern::width`].
+fn translate(source: &str, backtracks: bool) -> (String, usize) {
     let mut out = String::new();
     let mut rest = source;
-    // The widths of the unfinished groups around this one, of this one, and of its last part.
+    // `width` is that of the current group, and `last` that of its last part, which begins at `last_start` in `out`.
+    // `outer` has the width before each open group, and the start of that group.
     let (mut outer, mut width, mut last) = (Vec::new(), 0_usize, 0_usize);
-    let mut choices = 0;
+    let (mut choices, mut last_start) = (0, 0);
     while let Some(next) = take(&mut rest) {
         choices += usize::from(matches!(next, '{' | '*' | '+' | '?' | '|'));
         if let Some((count, after)) = repetition(rest).filter(|_| next == '{') {
+            let is_large = |part: &str| {
+                last.saturating_mul(count) > EXPANDED_WIDTH_MAX || part.contains(r"\p") || part.contains(r"\P")
+            };
+            if backtracks && is_large(&out[last_start..]) {
+                out.insert_str(last_start, "(?:");
+                out.push_str(LOOP_END);
+            }
             out.push('{');
             out.push_str(&rest[..rest.len() - after.len()]);
             rest = after;
             width = width.saturating_add(last.saturating_mul(count));
             continue;
         }
+        last_start = out.len();
         match next {
+            '\\' if backtracks && rest.starts_with(['b', 'B']) => {
+                // The word boundary of `fancy-regex` takes all letters of Unicode for parts of a word.
+                let (after_word, after_other) = if take(&mut rest) == Some('b') { ('!', '=') } else { ('=', '!') };
+                out += &format!("(?:(?<=[{WORD}])(?{after_word}[{WORD}])|(?<![{WORD}])(?{after_other}[{WORD}]))");
+            }
             '\\' => out.push_str(&escape(&mut rest, false)),
             '[' => class(&mut rest, &mut out),
             '.' => out.push_str(r"[^\n\r\x{2028}\x{2029}]"),
@@ -134,14 +211,15 @@ fn translate(source: &str) -> (String, usize) {
         }
         last = 1;
         if next == '(' {
-            outer.push(std::mem::take(&mut width));
+            outer.push((std::mem::take(&mut width), last_start));
         } else if next == ')' {
-            last = std::mem::replace(&mut width, outer.pop().unwrap_or_default());
+            last = width;
+            (width, last_start) = outer.pop().unwrap_or_default();
         }
         width = width.saturating_add(last);
     }
-    // A search for `^[a-z]{1,9999}$` is in one place of the repetition at a time.
-    (out, if source.starts_with('^') && choices <= 1 { width.min(source.len()) } else { width })
+    // An anchored pattern with a single choice, such as `^[a-z]{1,9999}$`, has one active state whatever its count is.
+    (out, if !backtracks && source.starts_with('^') && choices <= 1 { width.min(source.len()) } else { width })
 }
 
 fn take(rest: &mut &str) -> Option<char> {

@@ -1,16 +1,16 @@
-//! The URLs in `$id` and `$ref`, which are only names: RFC 3986, section 5.
+//! Resolves the URLs in `$id` and `$ref` as in RFC 3986, section 5. They only identify schemas, and are never fetched.
 
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 
 /// Returns a URL without its fragment, and the fragment.
-pub(super) fn split(url: &str) -> (&str, &str) {
+pub(crate) fn split(url: &str) -> (&str, &str) {
     url.split_once('#').unwrap_or((url, ""))
 }
 
 /// Returns the URL that `reference` means in a document at `base`, which may be relative. Neither has a fragment.
-pub(super) fn resolve(base: &str, reference: &str) -> String {
+pub(crate) fn resolve(base: &str, reference: &str) -> String {
     if reference.is_empty() {
         return base.to_owned();
     }
@@ -33,7 +33,7 @@ pub(super) fn resolve(base: &str, reference: &str) -> String {
 
 /// Returns the text that a fragment stands for, or `None` if that is not UTF-8. A `%` without two hexadecimal digits
 /// after it stands for itself.
-pub(super) fn decode(fragment: &str) -> Option<String> {
+pub(crate) fn decode(fragment: &str) -> Option<String> {
     percent_decode_str(fragment).decode_utf8().ok().map(Cow::into_owned)
 }
 
@@ -51,7 +51,7 @@ fn without_dots(path: &str) -> String {
     for segment in path.split('/') {
         match (segment, kept.as_slice()) {
             (".", _) | ("..", [""]) => {}
-            // A relative path keeps the steps that leave its folder.
+            // A relative path keeps each `..` that has no folder before it to cancel.
             ("..", [.., last]) if *last != ".." => drop(kept.pop()),
             _ => kept.push(segment),
         }

@@ -1,7 +1,7 @@
-//! Puts failed checks and incompatible changes into words. No message has a record's values, which may be secret.
+//! Builds the messages for failed checks and incompatible changes. No message quotes a record's values, which may be secret.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::graph::{ARRAY, FRACTION, Graph, NUMBER, OBJECT, Rule, STRING, TYPE_NAMES, Test, Types};
 use super::pattern::Pattern;
@@ -43,7 +43,7 @@ fn types(mut types: Types) -> String {
     if names.len() == TYPE_NAMES.len() - 1 { "any".to_owned() } else { names.join(" or ") }
 }
 
-/// Returns a test as a schema has it.
+/// Returns the keyword of a test for a message, such as `maxLength: 5`.
 fn keyword(test: &Test) -> String {
     let end = |is_max: &bool| if *is_max { "max" } else { "min" };
     let text = match test {
@@ -58,6 +58,7 @@ fn keyword(test: &Test) -> String {
         Test::Size { of: ARRAY, limit, is_max } => format!("{}Items: {limit}", end(is_max)),
         Test::Size { limit, is_max, .. } => format!("{}Properties: {limit}", end(is_max)),
         Test::Pattern(pattern) => format!("pattern: {}", pattern.source),
+        Test::Format(format) => format!("format: {}", format.name),
         Test::Unique => "uniqueItems".to_owned(),
         Test::Items { .. } => "items".to_owned(),
         Test::Contains { .. } => "contains".to_owned(),
@@ -97,7 +98,7 @@ pub(super) fn failure(graph: &Graph, record: &Record<'_>, failure: Option<(&Rule
     let (it, kind) = (subject(&path), record.kind(at));
     let mismatch = |expected| format!("{it} has the type {}, not {}", types(kind), types(expected));
     let unusable = |patterns: &[std::sync::Arc<Pattern>]| {
-        let found = patterns.iter().find_map(|pattern| Some((short(&pattern.source), pattern.regex.as_ref().err()?)));
+        let found = patterns.iter().find_map(|pattern| Some((short(&pattern.source), pattern.fault()?)));
         let cause = found.map(|(source, cause)| format!("the pattern `{source}`: {cause}")).unwrap_or_default();
         format!("{it} cannot be checked against {cause}; change the pattern")
     };
@@ -120,6 +121,29 @@ pub(super) fn failure(graph: &Graph, record: &Record<'_>, failure: Option<(&Rule
         },
         test => format!("{it} does not satisfy {}", keyword(test)),
     }
+}
+
+/// Describes the patterns that cannot be run and the invalid keywords, up to ten of them.
+pub(super) fn unchecked_parts(graph: &Graph) -> Vec<String> {
+    const NAMED_MAX: usize = 10;
+    let mut parts = BTreeSet::new();
+    for rule in graph.iter().flat_map(|node| &node.rules) {
+        let patterns = match &rule.test {
+            Test::Pattern(pattern) => std::slice::from_ref(pattern),
+            Test::Properties(properties) => &properties.patterns,
+            Test::Invalid(cause) => {
+                parts.insert(format!("a keyword is invalid ({cause})"));
+                continue;
+            }
+            _ => continue,
+        };
+        for (pattern, cause) in patterns.iter().filter_map(|it| Some((short(&it.source), short(it.fault()?)))) {
+            parts.insert(format!("the pattern `{pattern}` cannot be checked ({cause})"));
+        }
+    }
+    let more = (parts.len() > NAMED_MAX).then(|| format!("{} more parts cannot be checked", parts.len() - NAMED_MAX));
+    let named = parts.into_iter().take(NAMED_MAX);
+    named.map(|part| part + ", so validation refuses every record that reaches it").chain(more).collect()
 }
 
 /// Why the reader's schema refuses some values that the writer's schema allows. A [`Test`] is one constraint of the
@@ -195,11 +219,12 @@ pub(super) fn reason(conflict: &Conflict<'_>, path: &str, newer: Newer) -> Strin
         }
         (Conflict::OpenWriter, Newer::Reader) => format!(
             "{it} is new, but the old object is open: without `\"additionalProperties\": false`, old records may have \
-             any value under that name; use the level FORWARD, or close the object once under the level NONE"
+             any value under that name; set the subject's `compatibilityPolicy` to LENIENT (`flowstone schema config \
+             SUBJECT --policy lenient`), use the level FORWARD, or close the object once under the level NONE"
         ),
         (Conflict::OpenWriter, Newer::Writer) => format!(
             "{it} is removed from an open object, so new records may have any value under that name; keep it, or set \
-             `\"additionalProperties\": false`"
+             `\"additionalProperties\": false`, or set the subject's `compatibilityPolicy` to LENIENT"
         ),
         (Conflict::ClosedReader, Newer::Reader) => format!(
             "{it} is removed, and `\"additionalProperties\": false` refuses the old records that have it; keep it as \

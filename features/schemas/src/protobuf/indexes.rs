@@ -1,5 +1,17 @@
-//! The indexes with which a record names its message: their count, then one for each level, all as zigzag varints.
-//! A lone 0 means the first message. Indexes count the entries of maps and the bodies of groups, as descriptors do.
+//! Reads and writes the message indexes, which tell which message of a schema a record is.
+//!
+//! They are zigzag varints: the number of indexes, then the message's position at each level of nesting. A single 0
+//! means the file's first message. Libraries disagree on the positions:
+//!
+//! ```text
+//! message Events {                   in a descriptor    in Java, if the text has `map<K, V>`
+//!   map<string, string> tags = 1;    [0, 0]             not counted
+//!   message Paid {}                  [0, 1]             [0, 0]
+//!   message Refunded {}              [0, 2]             [0, 1]
+//! }
+//! ```
+//!
+//! Flowstone counts as descriptors do. It counts as Java does only if it finds no message otherwise.
 
 use prost::encoding::encode_varint;
 
@@ -11,6 +23,15 @@ use crate::wire::Payload;
 
 /// Returns a record's message and its encoded fields.
 pub(super) fn read<'a>(types: &Types, payload: Payload<'a>) -> Result<(MessageId, &'a [u8]), RecordError> {
+    read_counting(types, payload, true)
+}
+
+/// As [`read`]. `counts_entries` selects the way of counting that is tried first.
+pub(super) fn read_counting<'a>(
+    types: &Types,
+    payload: Payload<'a>,
+    counts_entries: bool,
+) -> Result<(MessageId, &'a [u8]), RecordError> {
     let mut reader = Reader::new(payload.indexes.unwrap_or(payload.body));
     let count = if payload.indexes.is_some_and(<[u8]>::is_empty) { 0 } else { index(&mut reader)? };
     if count > LEVELS_MAX {
@@ -26,9 +47,7 @@ pub(super) fn read<'a>(types: &Types, payload: Payload<'a>) -> Result<(MessageId
         Some(_) => payload.body,
         None => reader.rest,
     };
-    // Java's serializer does not count entries if it has the schema as text with `map<K, V>`, or normalizes it. No
-    // record is an entry, so that is tried second.
-    let message = find(types, indexes, true).or_else(|| find(types, indexes, false));
+    let message = find(types, indexes, counts_entries).or_else(|| find(types, indexes, !counts_entries));
     let missing = || RecordError::new(format!("the record names the message {indexes:?}, which the schema lacks"));
     Ok((message.ok_or_else(missing)?, body))
 }
@@ -44,6 +63,13 @@ pub(super) fn write(types: &Types, name: Option<&str>, out: &mut Vec<u8>) -> Res
     }
     indexes.iter().for_each(|index| encode_varint(2 * *index as u64, out));
     Ok(message)
+}
+
+/// Returns a message among `siblings`, or nested in them, whose index depends on whether map entries are counted.
+pub(super) fn behind_map(types: &Types, siblings: &[MessageId]) -> Option<MessageId> {
+    let is_declared = |id: &MessageId| !types[*id].is_entry;
+    let here = siblings.iter().copied().skip_while(is_declared).find(is_declared);
+    here.or_else(|| siblings.iter().find_map(|id| behind_map(types, &types[*id].nested)))
 }
 
 fn malformed() -> RecordError {

@@ -7,8 +7,8 @@
 //!                                                        Types -> compatibility, check, decode, encode, example
 //! ```
 //!
-//! A schema is what its canonical text says. Other input is printed and parsed again, so text and descriptor give the
-//! same schema, and the text that the registry stores is known to parse.
+//! Input that is not in the canonical form is printed in that form and parsed again. This makes a text and its
+//! descriptor equal, and proves that the printed text can be parsed.
 
 mod builtin;
 mod check;
@@ -42,12 +42,12 @@ use self::decode::Longs;
 use self::link::Linker;
 use self::source::Source;
 use self::types::{MessageId, Types};
-use crate::dialect::{Dialect, Form, Newer, Referenced, Strictness};
+use crate::dialect::{Dialect, Form, MapSpelling, Newer, Referenced, Strictness};
 use crate::error::{RecordError, SchemaError};
 use crate::limits::{COMPARISON_STEPS_MAX, LEVELS_MAX, SCHEMA_BYTES_MAX};
 use crate::wire::Payload;
 
-/// Maximum number of times that a schema is parsed. The last time, its text must be canonical.
+/// Maximum number of times that a schema is parsed. By the last pass, printing must no longer change its text.
 const PASSES_MAX: usize = 3;
 
 /// A `.proto` file with the types of all its imports.
@@ -55,23 +55,36 @@ const PASSES_MAX: usize = 3;
 pub(crate) struct Protobuf {
     canonical: String,
     normalized: String,
-    /// `None` if the schema has no map.
+    /// The text in [`Form::Sought`]; `None` if the schema has no map.
     sought: Option<String>,
     descriptor: Vec<u8>,
     types: Types,
+    maps: MapSpelling,
+    behind_map: Option<BehindMap>,
+}
+
+/// A nested message that follows a map, and the texts that only a schema with such a message needs.
+#[derive(Debug)]
+struct BehindMap {
+    message: MessageId,
+    with_entries: String,
+    normalized_with_entries: String,
+    maps_last: String,
 }
 
 /// Parses the text of a `.proto` file, or a `FileDescriptorProto` in base64.
 pub(crate) fn parse(text: &str, referenced: &[Referenced], strictness: Strictness) -> Result<Protobuf, SchemaError> {
     let mut printed: Option<String> = None;
+    let mut maps_of_input = None;
     for _ in 0..PASSES_MAX {
         let schema = match &printed {
             None => compile(text, referenced, strictness)?,
             Some(printed) => compile(printed, referenced, strictness)
                 .map_err(|error| SchemaError::new(format!("it is not valid as `.proto` text: {error}")))?,
         };
+        let maps = *maps_of_input.get_or_insert(schema.maps);
         if schema.canonical == printed.as_deref().unwrap_or(text) {
-            return Ok(schema);
+            return Ok(Protobuf { maps, ..schema });
         }
         if schema.canonical.len() > SCHEMA_BYTES_MAX {
             let what = format!("with full names the schema is above the limit of {SCHEMA_BYTES_MAX} bytes");
@@ -87,14 +100,29 @@ fn compile(text: &str, referenced: &[Referenced], strictness: Strictness) -> Res
     let mut linker = Linker::new(referenced);
     linker.link(&mut file, &source)?;
     let types = Types::new(linker.imported(), &file);
+    // A file that only re-exports another one has the maps of that one.
+    let exported = referenced.iter().find(|it| it.name == types.file_name && !it.name.is_empty());
+    let maps = match exported {
+        Some(exported) => Source::read(&exported.text)?.1.maps,
+        None => source.maps,
+    };
     validate::linked(&mut file, &types, strictness).map_err(|fault| source.error(fault))?;
     options::interpret(&mut file, linker.pool(), strictness).map_err(|fault| source.error(fault))?;
     let canonical = print::file(&file, &types, Form::Canonical)?;
     let normalized = print::file(&file, &types, Form::Normalized)?;
     let sought = canonical.contains("map<").then(|| print::file(&file, &types, Form::Sought)).transpose()?;
-    // A schema has no file name. This is the one in Confluent's answers.
+    let behind_map = match indexes::behind_map(&types, &types.roots) {
+        Some(message) => Some(BehindMap {
+            message,
+            with_entries: print::file(&file, &types, Form::WithEntries)?,
+            normalized_with_entries: print::file(&file, &types, Form::NormalizedWithEntries)?,
+            maps_last: print::file(&file, &types, Form::MapsLast)?,
+        }),
+        None => None,
+    };
+    // A descriptor needs a file name, and a schema has none. Confluent's registry uses this name too.
     file.name = "default".into();
-    Ok(Protobuf { canonical, normalized, sought, descriptor: file.encode_to_vec(), types })
+    Ok(Protobuf { canonical, normalized, sought, descriptor: file.encode_to_vec(), types, maps, behind_map })
 }
 
 impl Protobuf {
@@ -109,11 +137,14 @@ impl Protobuf {
 
 impl Dialect for Protobuf {
     fn text(&self, form: Form) -> String {
-        match form {
-            Form::Canonical => self.canonical.clone(),
-            Form::Normalized => self.normalized.clone(),
-            Form::Sought => self.sought.as_ref().unwrap_or(&self.normalized).clone(),
-            Form::Serialized => BASE64_STANDARD.encode(&self.descriptor),
+        match (form, &self.behind_map) {
+            (Form::WithEntries, Some(texts)) => texts.with_entries.clone(),
+            (Form::NormalizedWithEntries, Some(texts)) => texts.normalized_with_entries.clone(),
+            (Form::MapsLast, Some(texts)) => texts.maps_last.clone(),
+            (Form::Canonical | Form::WithEntries, _) => self.canonical.clone(),
+            (Form::Normalized | Form::NormalizedWithEntries | Form::MapsLast, _) => self.normalized.clone(),
+            (Form::Sought, _) => self.sought.as_ref().unwrap_or(&self.normalized).clone(),
+            (Form::Serialized, _) => BASE64_STANDARD.encode(&self.descriptor),
         }
     }
 
@@ -126,6 +157,17 @@ impl Dialect for Protobuf {
         Ok(Some(self.types[message].name.clone()))
     }
 
+    fn message_behind_map(&self) -> Option<(&str, MapSpelling)> {
+        self.behind_map.as_ref().map(|it| (self.types[it.message].name.as_str(), self.maps))
+    }
+
+    fn other_record_name(&self, payload: Payload<'_>) -> Option<String> {
+        self.behind_map.as_ref().filter(|_| self.maps == MapSpelling::Short)?;
+        let (message, body) = indexes::read(&self.types, payload).ok()?;
+        let (other, _) = indexes::read_counting(&self.types, payload, false).ok()?;
+        (other != message && check::record(&self.types, other, body).is_ok()).then(|| self.types[other].name.clone())
+    }
+
     fn check(&self, payload: Payload<'_>) -> Result<(), RecordError> {
         let (message, body) = indexes::read(&self.types, payload)?;
         Ok(check::record(&self.types, message, body)?)
@@ -133,7 +175,10 @@ impl Dialect for Protobuf {
 
     fn decode(&self, payload: Payload<'_>) -> Result<String, RecordError> {
         let (message, body) = indexes::read(&self.types, payload)?;
-        self.json(message, body, Longs::Strings)
+        self.json(message, body, Longs::Strings).map_err(|error| match self.other_record_name(payload) {
+            Some(other) => RecordError::new(format!("{error}; if Java wrote it, it may be a `{other}`")),
+            None => error,
+        })
     }
 
     fn has_unknown_fields(&self, payload: Payload<'_>) -> bool {
@@ -145,7 +190,7 @@ impl Dialect for Protobuf {
         let (message, body) = indexes::read(&self.types, payload)?;
         let (reader, name) = (Self::of(reader), &self.types[message].name);
         let missing = || RecordError::new(format!("the record is a `{name}`, which the reader's schema lacks"));
-        // The result fills a program's types, whose integers are not read from strings.
+        // The caller deserializes the result with `serde`, which does not read integers from strings.
         reader.json(reader.types.message(name).ok_or_else(missing)?, body, Longs::Numbers)
     }
 

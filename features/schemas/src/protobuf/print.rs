@@ -1,7 +1,7 @@
 //! Prints a linked file as `.proto` text. The registry stores hashes of this text, so it must never change.
 //!
-//! Records name their message by index, and maps and groups take indexes too. So nested messages are printed between
-//! the fields where that is needed to keep their indexes.
+//! A record identifies its message by its position among the nested messages. Each map and group implicitly declares
+//! a nested message too. To keep all positions, nested messages are printed between the fields where necessary.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -17,11 +17,10 @@ use crate::limits::SCHEMA_BYTES_MAX;
 /// Largest number of a field.
 const NUMBER_MAX: i32 = (1 << 29) - 1;
 
-/// The normalized form also sorts imports, fields, enum values, ranges, reserved names, and options that stay text.
+/// Prints `file`. The normalized forms sort imports, fields, enum values, ranges, reserved names and unknown options.
 pub(super) fn file(file: &File, types: &Types, form: Form) -> Result<String, SchemaError> {
-    let (out, is_proto3, sorts) = (String::new(), file.is_proto3(), form != Form::Canonical);
-    let keeps_indexes = form != Form::Sought;
-    let mut printer = Printer { types, is_proto3, sorts, keeps_indexes, out, level: 0, needs_gap: false, fault: None };
+    let (out, is_proto3, sorts) = (String::new(), file.is_proto3(), form.is_sorted());
+    let mut printer = Printer { types, is_proto3, sorts, form, out, level: 0, needs_gap: false, fault: None };
     printer.file(file);
     printer.fault.map_or(Ok(printer.out), |fault| Err(SchemaError::new(fault)))
 }
@@ -30,8 +29,7 @@ struct Printer<'a> {
     types: &'a Types,
     is_proto3: bool,
     sorts: bool,
-    /// Whether nested messages keep their places among the entries of maps.
-    keeps_indexes: bool,
+    form: Form,
     out: String,
     level: usize,
     /// Whether an empty line precedes the next line.
@@ -50,7 +48,7 @@ struct Pending<'a> {
     extensions: VecDeque<Declared<'a>>,
 }
 
-/// What declares a message.
+/// The statement that declares a message: its own `message` block, a map or group field, or a group in `extend`.
 #[derive(Clone, Copy)]
 enum Owner {
     Itself,
@@ -74,6 +72,23 @@ impl<'a> Pending<'a> {
         let (fields, extensions) = (declare(fields, Owner::Field), declare(extensions, Owner::Extension).into());
         (Self { scope, messages: messages.iter().zip(owners).collect(), extensions }, fields)
     }
+
+    /// Turns each map into a repeated field and an ordinary nested message. The entries fill their positions in the
+    /// `order` in which their fields are printed, as they would with `map<K, V>`.
+    fn declare_entries(&mut self, fields: &mut [Declared<'a>], order: &[usize]) {
+        let entries: Vec<&Message> = order
+            .iter()
+            .filter_map(|index| {
+                let (field, included) = &mut fields[*index];
+                included.take_if(|_| field.kind() != Type::Group)
+            })
+            .collect();
+        let names: HashSet<&str> = entries.iter().map(|it| it.name.as_str()).collect();
+        let positions = self.messages.iter_mut().filter(|(message, _)| names.contains(message.name.as_str()));
+        for (position, entry) in positions.zip(entries) {
+            *position = (entry, Owner::Itself);
+        }
+    }
 }
 
 impl Printer<'_> {
@@ -96,9 +111,9 @@ impl Printer<'_> {
         self.needs_gap = true;
     }
 
-    /// Returns `name = value` for each option. `kind` is the start of the name of their type.
+    /// Returns `name = value` for each option. `kind` selects the type, as `Field` does `FieldOptions`.
     fn options(&mut self, kind: &str, scope: &str, bytes: &[u8]) -> Vec<String> {
-        // Such a text is refused, so it need not grow further.
+        // The caller refuses a text above the limit, so further options would only waste memory.
         if self.out.len() > SCHEMA_BYTES_MAX {
             return Vec::new();
         }
@@ -111,7 +126,7 @@ impl Printer<'_> {
         self.options(kind, scope, bytes).iter().for_each(|option| self.line(&format!("option {option};")));
     }
 
-    /// Sorts `items` in the normalized form.
+    /// Returns `items` in the order of printing: sorted by `key` in a normalized form, and otherwise unchanged.
     fn ordered<'a, T>(&self, items: &'a [T], key: fn(&T) -> (i32, &str)) -> Vec<&'a T> {
         let keys: Vec<_> = items.iter().map(key).collect();
         order(&keys, self.sorts).into_iter().map(|index| &items[index]).collect()
@@ -139,7 +154,7 @@ impl Printer<'_> {
         file.services.iter().for_each(|it| self.service(&file.package, it));
     }
 
-    /// Prints the messages that precede the next one that a field declares, or all if there is none.
+    /// Prints pending messages up to the next map entry or group body, and drops that one: its field will print it.
     fn advance(&mut self, pending: &mut Pending<'_>) {
         while let Some((message, owner)) = pending.messages.pop_front() {
             match owner {
@@ -179,11 +194,20 @@ impl Printer<'_> {
         let scope = &qualified(scope, &message.name);
         self.option_lines("Message", scope, &message.options);
         self.reserved(&message.reserved_ranges, &message.reserved_names, true);
-        let (mut pending, fields) = Pending::new(scope, &message.fields, &message.extensions, &message.messages);
+        let (mut pending, mut fields) = Pending::new(scope, &message.fields, &message.extensions, &message.messages);
         // A group may be a record's message, so it must keep its place.
         let keys: Vec<_> = message.fields.iter().map(|it| (it.number, "")).collect();
         let has_group = message.fields.iter().any(|it| it.kind() == Type::Group);
         let order = order(&keys, self.sorts && !has_group);
+        match self.form {
+            Form::WithEntries | Form::NormalizedWithEntries => pending.declare_entries(&mut fields, &order),
+            Form::MapsLast if !has_group => {
+                while !pending.messages.is_empty() {
+                    self.advance(&mut pending);
+                }
+            }
+            _ => {}
+        }
         let mut oneofs: BTreeMap<usize, Vec<Declared<'_>>> = BTreeMap::new();
         for declared in order.iter().map(|index| fields[*index]) {
             declared.0.oneof().into_iter().for_each(|oneof| oneofs.entry(oneof).or_default().push(declared));
@@ -191,7 +215,7 @@ impl Printer<'_> {
         let mut printed = HashSet::new();
         for declared in order.iter().map(|index| fields[*index]) {
             let Some(index) = declared.0.oneof() else {
-                if declared.1.is_some() && (self.keeps_indexes || has_group) {
+                if declared.1.is_some() && (self.form != Form::Sought || has_group) {
                     self.advance(&mut pending);
                 }
                 self.field(scope, declared);
@@ -317,7 +341,7 @@ fn default(field: &Field) -> Option<String> {
     let value = field.default_value.as_ref()?;
     Some(match field.kind() {
         Type::String => literals::string(value.as_bytes()),
-        // A descriptor has these with their escapes.
+        // A descriptor stores a default of bytes already escaped.
         Type::Bytes => format!("\"{value}\""),
         Type::Double => literals::double(value.parse().ok()?),
         Type::Float => literals::float(value.parse().ok()?),

@@ -4,11 +4,12 @@ use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use prost::Message as _;
-use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::prost_types::source_code_info::Location;
+use prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto};
 
 use super::descriptor::{Fault, File};
 use super::{scan, validate};
+use crate::dialect::MapSpelling;
 use crate::error::SchemaError;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -18,18 +19,19 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 const INVALID_IMPORT: &str = "the path of an import must be relative, as `shop/a.proto` is, and have no `.` or `..` as a part, no `//` and no `\\`";
 
-/// The text of a file, and where its elements are. A descriptor has no locations.
+/// The text of a file, and the location of each element in it. A descriptor has no locations.
 pub(super) struct Source<'a> {
     text: &'a str,
     locations: Vec<Location>,
+    pub(super) maps: MapSpelling,
 }
 
 impl<'a> Source<'a> {
-    /// Returns the file, whose type names are not linked yet.
+    /// Parses text or a descriptor in base64. The type names in the result are not resolved yet.
     pub(super) fn read(text: &'a str) -> Result<(File, Self), SchemaError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let mut source = Self { text, locations: Vec::new() };
-        // Each statement of a `.proto` file has a `;` or a `{`.
+        let mut source = Self { text, ..Self::none() };
+        // Text is never taken for base64, because each of its statements has a `;` or a `{`.
         let is_base64 = !text.starts_with("//")
             && text.trim().bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=\r\n".contains(&byte));
         let file = if is_base64 { from_base64(text) } else { from_parsed(&source.parse()?) };
@@ -42,7 +44,7 @@ impl<'a> Source<'a> {
 
     /// Returns the source of a built-in file.
     pub(super) fn none() -> Self {
-        Self { text: "", locations: Vec::new() }
+        Self { text: "", locations: Vec::new(), maps: MapSpelling::Descriptor }
     }
 
     /// Returns an error at the innermost element that has a location.
@@ -71,7 +73,7 @@ impl<'a> Source<'a> {
             let debug = format!("{error:?}");
             let mut numbers = debug.split(':').skip(1).map(|it| it.parse::<usize>().ok()?.checked_sub(1));
             match (numbers.next().flatten(), numbers.next().flatten()) {
-                // `protox` has the same text for a group's name and for an import's path, which is in quotes.
+                // `protox` reports an invalid import path as an invalid group name. Only a path is in quotes.
                 (Some(line), Some(column))
                     if error.to_string() == "invalid group name" && self.has_quote_at(line, column) =>
                 {
@@ -83,8 +85,16 @@ impl<'a> Source<'a> {
         })?;
         let mut parsed = FileDescriptorProto::from(parsed);
         self.locations = parsed.source_code_info.take().unwrap_or_default().location;
+        self.maps = if has_short_map(&parsed.message_type) { MapSpelling::Short } else { MapSpelling::Entries };
         Ok(parsed)
     }
+}
+
+/// Returns whether the text has a `map<K, V>`. For those `protox` sets `map_entry`; a written option stays uninterpreted.
+fn has_short_map(messages: &[DescriptorProto]) -> bool {
+    messages
+        .iter()
+        .any(|it| it.options.as_ref().is_some_and(|options| options.map_entry()) || has_short_map(&it.nested_type))
 }
 
 pub(super) fn from_parsed(parsed: &FileDescriptorProto) -> Result<File, String> {

@@ -6,15 +6,17 @@ use std::ops::Index;
 use super::descriptor::{self, File, Label, Type, camel_case, flag, included_messages, qualified};
 use super::reader::{DELIMITED, FIXED32, FIXED64, GROUP, Reader, VARINT, Value};
 
-/// A message's place in [`Types`].
+/// The index of a message in [`Types`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct MessageId(usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Types {
-    /// Package of the schema's own file.
+    /// Import path of the [`main_file`]; empty for the schema's own file.
+    pub file_name: String,
+    /// Package of the [`main_file`].
     pub package: String,
-    /// Outermost messages of the schema's own file, in their order.
+    /// Top-level messages of the [`main_file`], in the order of their declarations.
     pub roots: Vec<MessageId>,
     messages: Vec<Message>,
     enums: Vec<Enum>,
@@ -25,7 +27,7 @@ pub(super) struct Types {
 pub(super) struct Message {
     /// Full name.
     pub name: String,
-    /// Where `name` continues after the package.
+    /// Byte offset in `name` of the part after the package.
     local_start: usize,
     /// Fields and extensions, sorted by number.
     pub fields: Vec<Field>,
@@ -33,7 +35,7 @@ pub(super) struct Message {
     by_name: HashMap<String, usize>,
     pub oneofs: Vec<String>,
     pub nested: Vec<MessageId>,
-    /// Whether `map<K, V>` declares it. It then has the fields 1 and 2.
+    /// Whether this is the entry of a map. Field 1 is then the key, and field 2 the value.
     pub is_entry: bool,
     pub required_count: u32,
     pub well_known: Option<WellKnown>,
@@ -41,7 +43,7 @@ pub(super) struct Message {
 
 #[derive(Debug)]
 pub(super) struct Field {
-    /// An extension has its full name in square brackets.
+    /// Name of the field. For an extension, this is its full name in square brackets.
     pub name: String,
     pub number: u32,
     pub kind: Type,
@@ -57,9 +59,9 @@ pub(super) struct Field {
     pub is_packed: bool,
     pub is_map: bool,
     pub is_extension: bool,
-    /// Strings of `proto2` may have any bytes.
+    /// Whether the value must be valid UTF-8. Strings of `proto2` may have any bytes.
     pub needs_utf8: bool,
-    /// A bit of its own for each of a message's first 64 required fields, else 0.
+    /// The field's bit in a mask of required fields. It is 0 unless the field is among the first 64 required ones.
     pub required_bit: u64,
 }
 
@@ -81,7 +83,7 @@ pub(super) struct Enum {
     numbers: HashMap<String, i32>,
 }
 
-/// A message of `google.protobuf` with JSON of its own.
+/// A message of `google.protobuf` that has a special representation in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WellKnown {
     Any,
@@ -89,7 +91,7 @@ pub(super) enum WellKnown {
     Duration,
     FieldMask,
     Value,
-    /// Its JSON is that of its only field.
+    /// A message that is represented by the JSON of its only field.
     Wrapper,
 }
 
@@ -97,12 +99,16 @@ pub(super) enum WellKnown {
 pub(super) type Values<'a> = BTreeMap<usize, Vec<Value<'a>>>;
 
 impl Types {
-    /// All files are linked.
+    /// Builds the tables. The type names in all files must be resolved already.
     pub(super) fn new(imported: &[File], own: &File) -> Self {
-        let mut types = Self { package: own.package.clone(), ..Self::default() };
+        let main = main_file(imported, own);
+        let mut types = Self { file_name: main.name.clone(), package: main.package.clone(), ..Self::default() };
         let files = || imported.iter().chain([own]);
         for file in files() {
-            types.roots = types.declare(file, &file.package, &file.messages, &file.enums);
+            let roots = types.declare(file, &file.package, &file.messages, &file.enums);
+            if std::ptr::eq(file, main) {
+                types.roots = roots;
+            }
         }
         for file in files() {
             types.define(file, &file.package, &file.messages, &file.extensions);
@@ -225,6 +231,16 @@ impl Types {
     }
 }
 
+/// Returns the file whose messages a record's indexes select. That is `own`, unless it only re-exports one other file
+/// with `import public`. Java's serializer then counts the messages of that file.
+fn main_file<'a>(imported: &'a [File], own: &'a File) -> &'a File {
+    // Each file follows its imports, so one pass backwards follows a chain of such files.
+    imported.iter().rev().fold(own, |file, earlier| {
+        let only_exports = file.messages.is_empty() && file.enums.is_empty() && !file.public_imports.is_empty();
+        if only_exports && matches!(&file.imports[..], [name] if *name == earlier.name) { earlier } else { file }
+    })
+}
+
 impl Index<MessageId> for Types {
     type Output = Message;
 
@@ -303,7 +319,7 @@ impl Message {
     }
 }
 
-/// Any schema may declare a message of such a name, so its fields are compared too.
+/// Recognizes a well-known type. Any schema may declare a message with such a name, so the fields must match too.
 fn well_known(name: &str, fields: &[Field]) -> Option<WellKnown> {
     use Type::{Bool, Bytes, Double, Enum, Float, Int32, Int64, Message, String, Uint32, Uint64};
     let (which, kinds): (_, &[Type]) = match name {
@@ -334,7 +350,7 @@ impl Field {
         self.label == Label::Repeated
     }
 
-    /// Returns whether a value of this wire type has several of the field's values.
+    /// Returns whether a value of this wire type is a packed list of the field's values.
     #[inline]
     pub(super) fn accepts_packed(&self, wire: u8) -> bool {
         wire == DELIMITED && self.is_repeated() && !matches!(self.wire, DELIMITED | GROUP)

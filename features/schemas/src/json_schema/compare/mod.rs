@@ -1,8 +1,8 @@
 //! Decides whether a reader accepts all records of a writer. What cannot be proved counts as incompatible.
 //!
-//! The writer's side of a question is a set of nodes that all hold, and the reader's side is one node. Each rule of the
-//! reader must follow from the writer's rules. A question that comes up again inside itself counts as answered, which
-//! ends recursive schemas.
+//! The comparison is a tree of [`Question`]s: does one node of the reader accept every value that satisfies a set of
+//! the writer's nodes? It does if each of its rules follows from the writer's rules. In a recursive schema, a question
+//! comes up again while it is still being answered. The inner one is then assumed to hold, which ends the recursion.
 //!
 //! Four changes pass although some record may then fail, because Confluent's registry lets them pass:
 //! 1. A property with a `default` becomes required.
@@ -26,12 +26,14 @@ use crate::limits::{COMPARISON_STEPS_MAX, REASONS_MAX};
 /// Maximum number of questions inside each other. It bounds the stack.
 const DEPTH_MAX: usize = 8_000;
 
-pub(super) fn cannot_read(reader: &Graph, writer: &Graph, newer: Newer) -> Vec<String> {
+/// Returns the incompatibilities. `is_lenient` selects Confluent's policy `LENIENT`, which [`objects`] describes.
+pub(super) fn cannot_read(reader: &Graph, writer: &Graph, newer: Newer, is_lenient: bool) -> Vec<String> {
     let mut comparison = Comparison {
         reader,
         writer,
         is_swapped: false,
         newer,
+        is_lenient,
         answers: HashMap::new(),
         assumed: Vec::new(),
         steps: 0,
@@ -51,12 +53,12 @@ pub(super) fn cannot_read(reader: &Graph, writer: &Graph, newer: Newer) -> Vec<S
     comparison.reasons
 }
 
-/// What is known about a value of the writer.
+/// A set of values that the writer may produce at one place in a record.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 struct Written {
-    /// The nodes that accept it, with those that they include.
+    /// The writer's nodes that all accept these values, including those reached through `$ref` and `allOf`.
     nodes: Vec<Id>,
-    /// The `anyOf` and `oneOf` whose alternatives can still be looked at one by one: the node, and the rule's index.
+    /// The `anyOf` and `oneOf` that have not been split into their alternatives yet, as node and index of the rule.
     choices: Vec<(Id, usize)>,
     types: Types,
 }
@@ -73,7 +75,7 @@ enum Question {
 enum Answer {
     Yes,
     No,
-    /// No, and the reasons have it.
+    /// No, and the cause has been added to the reasons.
     Reported,
 }
 
@@ -83,9 +85,11 @@ struct Comparison<'a> {
     /// Whether the two graphs have changed places, as they do under `not`.
     is_swapped: bool,
     newer: Newer,
-    /// By `is_swapped` and the question.
+    is_lenient: bool,
+    /// Cached answers, keyed by `is_swapped` and the question.
     answers: HashMap<(bool, Question), Answer>,
-    /// The questions with the answer `Yes`, in the order of asking. An answer may rest on an earlier, unfinished one.
+    /// The questions with the answer `Yes`, in the order of asking. If an assumed answer turns out
+    /// wrong, all later ones are discarded, because they may depend on it.
     assumed: Vec<(bool, Question)>,
     steps: usize,
     depth: usize,
@@ -151,7 +155,7 @@ impl<'a> Comparison<'a> {
             })
     }
 
-    /// Answers a question from memory, or else with `find`.
+    /// Returns the cached answer to a question, or computes it with `find`.
     fn ask(&mut self, question: Question, find: &mut dyn FnMut(&mut Self) -> bool) -> bool {
         self.steps += if self.depth < DEPTH_MAX { 1 } else { COMPARISON_STEPS_MAX };
         let key = (self.is_swapped, question);
@@ -199,7 +203,7 @@ impl<'a> Comparison<'a> {
         }) || self.reads_each(id, written, *first)
     }
 
-    /// Looks at each of the writer's alternatives.
+    /// Returns whether the reader's node `id` accepts every alternative of one `anyOf` or `oneOf` of the writer.
     fn reads_each(&mut self, id: Id, written: &Written, (node, index): (Id, usize)) -> bool {
         let alternatives = &self.writer[node].rules[index].schemas;
         self.all(alternatives.len(), &mut |this, position| {
@@ -209,7 +213,8 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Checks each value, if the writer has a list of them. Returns `None` if it has none, or a check has no verdict.
+    /// Validates each of the writer's values against the reader, if they can be enumerated, as with `enum`. Returns
+    /// `None` if they cannot, or if a validation gives up.
     fn reads_listed(&mut self, id: Id, written: &Written) -> Option<bool> {
         let listed = self.rules(written).into_iter().find_map(|rule| match &rule.test {
             Test::Values(values, _) => Some(values.sorted.iter().map(|it| &**it).collect()),

@@ -1,8 +1,12 @@
 //! Compares the properties of objects: open ones, closed ones, and those that limit their other properties.
+//!
+//! The lenient policy compares only what both schemas describe. It passes a property that only one of them names, and
+//! an object that becomes closed or gets its first schema for other properties. `required` is compared as always.
 
 use super::Comparison;
 use crate::json_schema::graph::{Id, Names, Properties, Rule, Test};
 use crate::json_schema::pattern::Pattern;
+use crate::json_schema::stop::Stop;
 use crate::json_schema::wording::{Conflict, property};
 
 /// The properties of a node, and their schemas.
@@ -37,7 +41,13 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    pub(super) fn reads_properties(&mut self, rule: &'a Rule, ours: &'a Properties, given: &[&'a Rule]) -> bool {
+    pub(super) fn reads_properties(
+        &mut self,
+        rule: &'a Rule,
+        ours: &'a Properties,
+        given: &[&'a Rule],
+        is_lenient: bool,
+    ) -> bool {
         let object = |rule: &&'a Rule| match &rule.test {
             Test::Properties(properties) => Some((properties, &*rule.schemas)),
             _ => None,
@@ -48,9 +58,13 @@ impl<'a> Comparison<'a> {
         let names: Vec<&str> = ours.names.sorted.iter().chain(only_theirs).map(|name| &**name).collect();
         self.steps += names.len() / 4;
         let ours = (ours, &*rule.schemas);
+        let is_in_both =
+            |name: &str| ours.0.names.find(name).is_some() && theirs.iter().any(|it| it.0.names.find(name).is_some());
+        self.steps += if is_lenient { names.len() * theirs.len() / 4 } else { 0 };
         self.all(names.len() + 1, &mut |this, index| match names.get(index) {
+            Some(name) if is_lenient && !is_in_both(name) => true,
             Some(name) => this.inside(&|path| property(path, name), &mut |this| this.reads_named(name, ours, &theirs)),
-            None => this.reads_unnamed(ours, &theirs),
+            None => this.reads_unnamed(ours, &theirs, is_lenient),
         })
     }
 
@@ -72,8 +86,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Returns the schemas of the property `name`. A pattern that cannot be run may or may not match: its schema is
-    /// returned if `assume` says so, and that for other properties if `assume_rest`.
+    /// Returns the schemas that apply to the property `name`. For a pattern that cannot be run, `assume` decides whether
+    /// the pattern's schema applies, and `assume_rest` whether `additionalProperties` still does.
     fn schemas_of(
         &mut self,
         name: &str,
@@ -86,11 +100,14 @@ impl<'a> Comparison<'a> {
         let mut is_other = found.is_empty();
         self.steps += 1 + name.len() / 64;
         for (pattern, id) in properties.patterns.iter().zip(of_patterns) {
-            self.steps = self.steps.saturating_add(pattern.steps(name).min(u32::MAX as usize));
+            let mut spend = |steps: usize| {
+                self.steps = self.steps.saturating_add(steps.min(u32::MAX as usize));
+                if self.is_exhausted() { Err(Stop::Steps) } else { Ok(()) }
+            };
+            let matches = pattern.matches(name, &mut spend).ok();
             if self.is_exhausted() {
                 break;
             }
-            let matches = pattern.matches(name);
             found.extend(matches.unwrap_or_else(|| assume(pattern)).then_some(*id));
             is_other &= !matches.unwrap_or(!assume_rest);
         }
@@ -99,7 +116,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares the schemas of the properties that neither side names.
-    fn reads_unnamed(&mut self, ours: Object<'a>, theirs: &[Object<'a>]) -> bool {
+    fn reads_unnamed(&mut self, ours: Object<'a>, theirs: &[Object<'a>], is_lenient: bool) -> bool {
         let (of_patterns, rest) = ours.0.unnamed(ours.1);
         let their_rests: Vec<Id> =
             theirs.iter().filter_map(|(properties, schemas)| properties.unnamed(schemas).1).collect();
@@ -125,7 +142,10 @@ impl<'a> Comparison<'a> {
         self.all(pairs.len(), &mut |this, index| {
             let (name, wanted, given) = &pairs[index];
             let mut reads = |this: &mut Self| this.reads_all(*wanted, given);
-            if name == "*" && this.reader[*wanted].types == 0 {
+            let is_closed = this.reader[*wanted].types == 0;
+            if is_lenient && (is_closed || given.iter().all(|id| this.writer[*id].rules.is_empty())) {
+                true
+            } else if name == "*" && is_closed {
                 this.attempt(&mut reads) || this.refuse(&Conflict::Closed)
             } else {
                 this.inside(&|path| property(path, name), &mut reads)

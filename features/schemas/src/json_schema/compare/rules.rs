@@ -16,7 +16,7 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// `given` has the rules of `written`.
+    /// Returns whether the writer's values pass one rule of the reader's node `id`. `given` are the rules of `written`.
     fn keeps(&mut self, id: Id, rule: &'a Rule, written: &Written, given: &[&'a Rule]) -> bool {
         let (test, schemas) = (&rule.test, &rule.schemas);
         let is_kept = match test {
@@ -24,7 +24,11 @@ impl<'a> Comparison<'a> {
             Test::All => return self.all(schemas.len(), &mut |this, index| this.reads(schemas[index], written)),
             Test::Alternatives { .. } => return self.has_alternatives(rule, written),
             Test::Items { prefix } => return self.reads_items(id, *prefix, written, given),
-            Test::Properties(properties) => return self.reads_properties(rule, properties, given),
+            Test::Properties(properties) => {
+                // While the writer has alternatives left, a property that seems new may be declared in one of them.
+                let is_lenient = self.is_lenient && !self.is_swapped && written.choices.is_empty();
+                return self.reads_properties(rule, properties, given, is_lenient);
+            }
             Test::Required { names, when } => return self.has_required(id, test, names, when.as_deref(), given),
             Test::If | Test::Unevaluated(_) => {
                 return self.attempt(&mut |this| this.keeps_nested(rule, written, given))
@@ -40,7 +44,7 @@ impl<'a> Comparison<'a> {
         is_kept || self.refuse(&Conflict::Stricter(test))
     }
 
-    /// Judges the rules whose subschemas give no reasons of their own.
+    /// Compares a rule such as `not` or `contains`. A failure is reported for the whole rule, not for its subschemas.
     fn keeps_nested(&mut self, rule: &Rule, written: &Written, given: &[&Rule]) -> bool {
         let first = rule.schemas[0];
         let alike = || given.iter().filter(|it| it.test == rule.test).map(|it| &it.schemas);
@@ -68,7 +72,7 @@ impl<'a> Comparison<'a> {
                 alike().any(|theirs| keeps_branches(self, theirs))
                     || (1..3).all(|at| self.reads(rule.schemas[at], written))
             }
-            // What is unevaluated depends on all other rules of the node, and those are not the same.
+            // `unevaluated*` depends on the node's other rules, which have changed. It is safe only if it accepts anything.
             _ => self.reads_all(first, &[]),
         }
     }
@@ -94,7 +98,7 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Gives the reasons of the alternative with the writer's title, or else a general one.
+    /// Reports why no alternative fits. If one has the writer's `title`, its reasons are reported in detail.
     fn explain_alternatives(&mut self, rule: &Rule, candidates: &[Id], written: &Written) -> bool {
         if self.path.is_none() {
             return false;

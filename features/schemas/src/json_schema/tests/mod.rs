@@ -1,10 +1,12 @@
 //! JSON in these tests has `'` for `"`.
 
 mod compatibility;
+mod lenient;
 mod limits;
 mod parsing;
 mod random;
 mod records;
+mod strings;
 
 use crate::wire::Payload;
 use crate::{Format, Referenced, Schema, Strictness};

@@ -90,12 +90,20 @@ fn fault_names_the_field() {
 }
 
 #[test]
-fn pattern_with_look_around_fails_the_records_that_reach_it() {
-    let schema =
-        schema("{'properties':{'a':{'not':{'pattern':'^(?!x)'}},'b':{'patternProperties':{'(.)\\\\1':true}}}}");
+fn unusable_pattern_is_named_and_fails_the_records_that_reach_it() {
+    let schema = schema(
+        r"{'properties':{'a':{'not':{'pattern':'\\p{Elvish}'}},'b':{'patternProperties':{'(?=.)(.)\\g<1>':true}}}}",
+    );
     assert_eq!(fault(&schema, "{'b':{},'c':'y'}"), "");
-    assert!(fault(&schema, "{'a':'x'}").starts_with("`a` cannot be checked against the pattern `^(?!x)`: look-around"));
-    assert!(fault(&schema, "{'b':{'c':1}}").starts_with("`b.c` cannot be checked against the pattern `(.)\\1`: back"));
+    assert!(
+        fault(&schema, "{'a':'x'}").starts_with(r"`a` cannot be checked against the pattern `\p{Elvish}`: Unicode")
+    );
+    assert!(
+        fault(&schema, "{'b':{'c':1}}")
+            .starts_with(r"`b.c` cannot be checked against the pattern `(?=.)(.)\g<1>`: it has")
+    );
+    let parts = schema.unchecked_parts();
+    assert!(parts.len() == 2 && parts[1].starts_with(r"the pattern `\p{Elvish}` cannot be checked"), "{parts:?}");
 }
 
 #[test]

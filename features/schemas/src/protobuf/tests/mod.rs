@@ -1,6 +1,7 @@
 //! Tests of Protobuf through [`Schema`].
 
 mod compatibility;
+mod maps;
 mod parsing;
 mod printing;
 mod random;
