@@ -21,6 +21,7 @@ mod tests;
 pub use decoder::{Decoded, Decoder, Named, Part};
 pub use encoder::Encoder;
 pub use error::{Error, ErrorKind};
+pub use flowstone_schemas::names::Names;
 pub use flowstone_schemas::wire::SchemaId;
 pub use flowstone_schemas::{Format, Schema};
 pub use registry::{Loaded, Registry, SchemaCache, Version};

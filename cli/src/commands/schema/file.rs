@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 /// Largest schema, in bytes of UTF-8.
 const SCHEMA_BYTES_MAX: usize = 1 << 20;
 /// Folders of the `.proto` files that the registry has built in.
-const BUILT_IN: [&str; 3] = ["google/protobuf/", "google/type/", "confluent/"];
+pub(super) const BUILT_IN: [&str; 3] = ["google/protobuf/", "google/type/", "confluent/"];
 
 #[derive(Args, Debug)]
 pub(super) struct FileArgs {
@@ -39,6 +39,10 @@ enum FormatName {
 }
 
 impl FileArgs {
+    pub(super) fn of(file: PathBuf) -> Self {
+        Self { file, format: None, references: Vec::new() }
+    }
+
     /// Returns the file's name for messages.
     pub(super) fn name(&self) -> String {
         if self.file == Path::new("-") { "stdin".to_owned() } else { self.file.display().to_string() }
@@ -141,7 +145,7 @@ fn format_of(path: &Path, text: &str) -> Option<Format> {
 }
 
 /// Returns the paths that a `.proto` file imports. The registry parses the file, and reports its mistakes.
-fn imports(text: &str) -> Vec<String> {
+pub(super) fn imports(text: &str) -> Vec<String> {
     let (mut paths, mut is_import, mut rest) = (Vec::new(), false, text.trim_start());
     let is_of_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     while let Some(first) = rest.chars().next() {

@@ -3,7 +3,9 @@
 mod delete;
 mod diff;
 mod file;
+mod folder;
 mod import;
+mod push;
 mod register;
 mod settings;
 mod show;
@@ -42,6 +44,15 @@ Examples:
   flowstone schema check orders-value order.avsc                # as its level of compatibility demands
   flowstone schema check orders-value order.avsc --version 3    # only with this version")]
     Check(register::CheckArgs),
+    /// Register all .proto, .avsc and .json files of a folder, each after the files that it uses
+    #[command(after_help = "\
+Examples:
+  flowstone schema push schemas --subject orders-value=shop/order.proto
+  flowstone schema push schemas --subject orders-value=shop/order.proto --dry-run    # in CI
+
+A file's subject is its path in the folder, or the full name of its Avro type. The command can be repeated, and adds
+only what has changed. It exits with 0 only if the registry accepts every file.")]
+    Push(push::PushArgs),
     /// Print a schema
     #[command(
         aliases = ["describe", "show"],
@@ -111,6 +122,7 @@ pub(crate) async fn run(command: SchemaCommand, common: &Common) -> Outcome {
     match command {
         SchemaCommand::Create(args) => register::create(args, common).await,
         SchemaCommand::Check(args) => register::check(args, common).await,
+        SchemaCommand::Push(args) => push::run(args, common).await,
         SchemaCommand::Get(args) => show::get(args, common).await,
         SchemaCommand::List(args) => show::list(args, common).await,
         SchemaCommand::Diff(args) => diff::run(args, common).await,

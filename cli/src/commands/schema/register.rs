@@ -10,7 +10,7 @@ use crate::output::{self, Shown};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use flowstone_client::ErrorCode;
-use flowstone_client::schemas::{CheckSchema, RegisterSchema};
+use flowstone_client::schemas::{CheckSchema, LATEST, RegisterSchema};
 use serde::Serialize;
 
 #[derive(Args, Debug)]
@@ -23,6 +23,12 @@ pub(crate) struct CreateArgs {
     /// Store the normalized form, in which the order of attributes, imports and options does not count
     #[arg(long)]
     normalize: bool,
+    /// Make it the latest version even if an earlier version has it, to roll a change back
+    #[arg(long)]
+    latest: bool,
+    /// Add it even if it is incompatible; that needs alter-configs on the subject
+    #[arg(long)]
+    force: bool,
     /// Make all checks, and store nothing
     #[arg(long)]
     dry_run: bool,
@@ -62,11 +68,13 @@ struct Checked {
 }
 
 pub(super) async fn create(args: CreateArgs, common: &Common) -> Outcome {
-    let CreateArgs { subject, schema, normalize, dry_run } = args;
+    let CreateArgs { subject, schema, normalize, latest, force, dry_run } = args;
     let (source, schemas) = (schema.read()?, connect(common).await?.schemas());
     let request = RegisterSchema::new(&subject, with_imports(source, &schemas).await?);
+    let request = request.version(if latest { LATEST } else { 0 }).force(force);
     let registered = schemas.register(request.normalize(normalize).validate_only(dry_run)).await;
     let registered = registered.map_err(|error| refused(error, &schema))?;
+    warn(&schema.name(), &registered.warnings);
     let (version, id, created) = (registered.version.version, registered.version.id, registered.created);
     match (created, dry_run) {
         (false, _) => say(format_args!("{subject} has this schema already: version {version}, id {id}")),
@@ -82,6 +90,7 @@ pub(super) async fn check(args: CheckArgs, common: &Common) -> Outcome {
     let (source, schemas) = (schema.read()?, connect(common).await?.schemas());
     let request = CheckSchema::new(&subject, with_imports(source, &schemas).await?).version(version.unwrap_or(0));
     let verdict = schemas.check(request).await.map_err(|error| refused(error, &schema))?;
+    warn(&schema.name(), &verdict.warnings);
     let (name, level, compatible) = (schema.name(), verdict.compatibility.as_str(), verdict.reasons.is_empty());
     if compatible {
         // A mistyped subject accepts every schema.
@@ -97,6 +106,12 @@ pub(super) async fn check(args: CheckArgs, common: &Common) -> Outcome {
         // A closed stdout must not turn the verdict into exit code 0.
         printed if compatible => printed,
         _ => Err(Failure::failed(format!("{name} is not compatible with {} at the level {level}", checked.subject))),
+    }
+}
+
+pub(super) fn warn(file: &str, warnings: &[String]) {
+    for warning in warnings {
+        say(format_args!("warning: {file}: {}", warning.replace(char::is_control, " ")));
     }
 }
 

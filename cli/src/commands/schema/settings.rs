@@ -8,7 +8,7 @@ use crate::output::{self, Shown};
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use flowstone_client::ErrorCode;
-use flowstone_client::schemas::{AlterSettings, Compatibility, Effective, Mode, Schemas, Settings};
+use flowstone_client::schemas::{AlterSettings, Compatibility, Effective, Mode, Policy, Schemas, Settings};
 use serde::Serialize;
 
 const LEVELS: [&str; 7] =
@@ -27,8 +27,15 @@ pub(crate) struct ConfigArgs {
     /// Set whether new versions are stored in their normalized form
     #[arg(long, value_name = "BOOL")]
     normalize: Option<bool>,
-    /// Remove both settings, so that the global ones or the defaults apply
-    #[arg(long, conflicts_with_all = ["compatibility", "normalize"])]
+    /// Set how JSON Schemas are compared; with lenient, an open object can gain an optional property
+    #[arg(long, ignore_case = true,
+          value_parser = PossibleValuesParser::new(["strict", "lenient"]).try_map(|name| Policy::named(&name).ok_or("unknown")))]
+    policy: Option<Policy>,
+    /// Set whether new versions are refused for mistakes that older registries allowed, such as invalid Avro names
+    #[arg(long, value_name = "BOOL")]
+    validate_new: Option<bool>,
+    /// Remove these settings, so that the global ones or the defaults apply
+    #[arg(long, conflicts_with_all = ["compatibility", "normalize", "policy", "validate_new"])]
     reset: bool,
 }
 
@@ -57,12 +64,14 @@ struct Applied {
     compatibility: &'static str,
     normalize: bool,
     mode: &'static str,
+    policy: &'static str,
+    validate_new: bool,
     /// Names of the settings that are set here. The others are inherited.
     own: Vec<&'static str>,
 }
 
 pub(super) async fn config(args: ConfigArgs, common: &Common) -> Outcome {
-    let ConfigArgs { subject, compatibility, normalize, reset } = args;
+    let ConfigArgs { subject, compatibility, normalize, policy, validate_new, reset } = args;
     let mut request = AlterSettings::new(subject.as_deref());
     if reset || compatibility.is_some() {
         request = request.compatibility(compatibility);
@@ -70,7 +79,15 @@ pub(super) async fn config(args: ConfigArgs, common: &Common) -> Outcome {
     if reset || normalize.is_some() {
         request = request.normalize(normalize);
     }
-    let request = (reset || compatibility.is_some() || normalize.is_some()).then_some(request);
+    if reset || policy.is_some() {
+        request = request.policy(policy);
+    }
+    if reset || validate_new.is_some() {
+        request = request.validate_new(validate_new);
+    }
+    let request =
+        (reset || compatibility.is_some() || normalize.is_some() || policy.is_some() || validate_new.is_some())
+            .then_some(request);
     let meant = subject.as_deref().and_then(Compatibility::named).map(|level| format!("--compatibility {level}"));
     run(subject, request, meant, common).await
 }
@@ -111,19 +128,38 @@ async fn is_unknown(schemas: &Schemas, subject: &str) -> bool {
 
 impl Applied {
     fn new(subject: Option<String>, own: Settings, effective: Effective) -> Self {
-        let own =
-            [own.compatibility.map(|_| "compatibility"), own.normalize.map(|_| "normalize"), own.mode.map(|_| "mode")];
-        let Effective { compatibility, normalize, mode, .. } = effective;
+        let own = [
+            own.compatibility.map(|_| "compatibility"),
+            own.normalize.map(|_| "normalize"),
+            own.mode.map(|_| "mode"),
+            own.policy.map(|_| "policy"),
+            own.validate_new.map(|_| "validate_new"),
+        ];
+        let Effective { compatibility, normalize, mode, policy, validate_new, .. } = effective;
         let own = own.into_iter().flatten().collect();
-        Self { subject, compatibility: compatibility.as_str(), normalize, mode: mode.as_str(), own }
+        Self {
+            subject,
+            compatibility: compatibility.as_str(),
+            normalize,
+            mode: mode.as_str(),
+            policy: policy.as_str(),
+            validate_new,
+            own,
+        }
     }
 }
 
 impl Shown for Applied {
     fn table(&self, _wide: bool) -> String {
         let inherited = if self.subject.is_some() { " (global)" } else { " (default)" };
-        let normalize = self.normalize.to_string();
-        let values = [("compatibility", self.compatibility), ("normalize", normalize.as_str()), ("mode", self.mode)];
+        let (normalize, validate_new) = (self.normalize.to_string(), self.validate_new.to_string());
+        let values = [
+            ("compatibility", self.compatibility),
+            ("normalize", normalize.as_str()),
+            ("mode", self.mode),
+            ("policy", self.policy),
+            ("validate_new", validate_new.as_str()),
+        ];
         output::pairs(
             values.map(|(name, value)| {
                 (name, format!("{value}{}", if self.own.contains(&name) { "" } else { inherited }))

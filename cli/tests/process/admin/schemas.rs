@@ -123,3 +123,48 @@ fn ordinary_topic_with_the_name_of_the_registry_is_named_to_operators_and_produc
     assert!(health.contains(remedy), "{health}");
     broker.feed(&["produce", "t"], b"\0\0\0\0\x01x").fails(1, &[remedy]);
 }
+
+#[test]
+fn folder_is_checked_and_registered_in_the_order_of_its_imports() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (broker, tree) = (Daemon::start(&folder.path().join("data")), folder.path().join("tree"));
+    std::fs::create_dir_all(tree.join("shop")).expect("created");
+    let write = |path: &str, text: &str| std::fs::write(tree.join(path), text).expect("written");
+    write("bill.proto", BILL);
+    write("shop/money.proto", MONEY);
+    write("all.avsc", r#"["null", "Order"]"#);
+    write("shop/order.avsc", ORDER);
+    write("shop/visit.json", r#"{"properties": {"on": {"$ref": "../when.json"}}}"#);
+    write("when.json", r#"{"type": "string", "format": "date"}"#);
+    let push = |flags: &[&str]| {
+        let command = ["schema", "push", tree.to_str().expect("text"), "--subject", "visits-value=shop/visit.json"];
+        broker.run(&[&command, flags].concat())
+    };
+    push(&["--dry-run"]).fails(0, &["dry run: 7 new"]);
+    assert_eq!(schema(&broker, "list -o name", "").text(), "");
+    push(&[]).fails(0, &["7 new"]);
+    push(&[]).fails(0, &["7 unchanged"]);
+
+    // The change passes in its own subject, and breaks the file that imports it.
+    write("shop/money.proto", &MONEY.replace("int64", "string"));
+    push(&["--dry-run"]).fails(1, &["bill.proto: it uses shop/money.proto", "2 failed"]);
+    schema(&broker, "config shop/money.proto --compatibility none", "").ok();
+    for flags in [&["--dry-run"][..], &[]] {
+        push(flags).fails(1, &["bill.proto: ", "incompatible", "1 new, 5 unchanged, 1 failed"]);
+    }
+
+    let produce = |day: &str| broker.feed(&["produce", "visits"], json!({"on": day}).to_string().as_bytes());
+    broker
+        .run(&[
+            "topic",
+            "create",
+            "visits",
+            "-c",
+            "flowstone.schema.value=full",
+            "-c",
+            "flowstone.schema.formats=check",
+        ])
+        .ok();
+    produce("2030-01-31").ok();
+    produce("yesterday").fails(1, &["`on` does not satisfy `format: date`"]);
+}
