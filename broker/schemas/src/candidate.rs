@@ -7,7 +7,7 @@ use flowstone_protocol::internal::{SchemaReferenceValue, SchemaValue};
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_schemas::json::{Json, Kind};
 use flowstone_schemas::limits::{LEVELS_MAX, REACHED_MAX, SCHEMA_BYTES_MAX};
-use flowstone_schemas::{Form, Schema, Strictness};
+use flowstone_schemas::{Form, MapSpelling, Schema, Strictness};
 use prost::Message;
 
 use crate::sources::{Sources, format_of, invalid};
@@ -18,7 +18,7 @@ const NAME_BYTES_MAX: usize = 1 << 10;
 /// A schema whose references are resolved. It is not parsed yet.
 #[derive(Debug)]
 pub(crate) struct Unparsed {
-    sources: Sources,
+    pub(crate) sources: Sources,
     /// Each with the identity of the schema that it names.
     references: Vec<(SchemaReferenceValue, Bytes)>,
     metadata: String,
@@ -26,12 +26,78 @@ pub(crate) struct Unparsed {
     strictness: Strictness,
 }
 
-/// A valid schema, in both forms that the registry can store.
+/// A valid schema, in each form that the registry can store.
 #[derive(Debug)]
 pub(crate) struct Candidate {
     pub(crate) schema: Schema,
     pub(crate) as_given: SchemaValue,
     pub(crate) normalized: SchemaValue,
+    pub(crate) sources: Sources,
+    /// From feature level 5, for Protobuf in which a nested message follows a map.
+    pub(crate) map_forms: Option<MapForms>,
+}
+
+/// Further forms of a schema whose message indexes depend on whether the entries of maps are counted. Java's deserializer
+/// counts the messages that the stored text declares, so that text must declare what the writer has counted.
+#[derive(Debug)]
+pub(crate) struct MapForms {
+    pub(crate) spelling: MapSpelling,
+    pub(crate) with_entries: SchemaValue,
+    normalized_with_entries: SchemaValue,
+    pub(crate) maps_last: SchemaValue,
+}
+
+/// Who has asked for the normalized form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Normalizer {
+    Nobody,
+    /// The subject's setting. The writer does not know of it.
+    Registry,
+    /// The request. Java's serializer then does not count the entries of maps.
+    Client,
+}
+
+impl Normalizer {
+    pub(crate) fn of(in_request: bool, in_settings: bool) -> Self {
+        match (in_request, in_settings) {
+            (true, _) => Self::Client,
+            (false, true) => Self::Registry,
+            (false, false) => Self::Nobody,
+        }
+    }
+}
+
+impl Candidate {
+    /// Returns the form with `map<K, V>`, which is the only one below feature level 5.
+    pub(crate) fn plain(&self, normalizer: Normalizer) -> &SchemaValue {
+        if normalizer == Normalizer::Nobody { &self.as_given } else { &self.normalized }
+    }
+
+    /// Returns the form in which all readers understand the sender's records.
+    pub(crate) fn preferred(&self, normalizer: Normalizer) -> &SchemaValue {
+        let Some(forms) = &self.map_forms else { return self.plain(normalizer) };
+        match (forms.spelling, normalizer) {
+            (MapSpelling::Entries, Normalizer::Client) => &forms.maps_last,
+            (MapSpelling::Short, _) | (_, Normalizer::Client) => self.plain(normalizer),
+            (_, Normalizer::Registry) => &forms.normalized_with_entries,
+            (_, Normalizer::Nobody) => &forms.with_entries,
+        }
+    }
+
+    /// Returns what may go wrong with records, if this schema is stored as `text`.
+    pub(crate) fn warnings(&self, text: &str) -> Vec<String> {
+        let mut warnings = self.schema.unchecked_parts();
+        if let Some((name, _)) = self.schema.message_behind_map()
+            && text.contains("map<")
+            && (text == self.as_given.text || text == self.normalized.text)
+        {
+            warnings.push(format!(
+                "the nested message `{name}` follows a map, and Java numbers such messages differently from other \
+                 libraries; if it is sent as a record of its own, declare it before the map"
+            ));
+        }
+        warnings
+    }
 }
 
 impl Unparsed {
@@ -82,16 +148,37 @@ impl Unparsed {
     }
 
     /// Call it on a thread of the [`Parser`](crate::parser::Parser).
-    pub(crate) fn parse(mut self) -> Result<Candidate, Error> {
+    /// `has_map_forms` tells whether the feature level allows [`MapForms`].
+    pub(crate) fn parse(mut self, has_map_forms: bool) -> Result<Candidate, Error> {
         let schema = self.sources.parse_as(self.strictness)?;
         self.metadata = sorted_object("metadata", &self.metadata)?;
         self.rule_set = sorted_object("ruleSet", &self.rule_set)?;
         let mut as_given = self.stored(schema.text(Form::Canonical))?;
+        let spelling = schema.message_behind_map().filter(|_| has_map_forms).map(|(_, spelling)| spelling);
+        // The entries can take a text above the size limit. Only a sender that needs them is refused for that.
+        let with_entries = match spelling.map(|_| self.stored(schema.text(Form::WithEntries))).transpose() {
+            Err(_) if spelling != Some(MapSpelling::Entries) => None,
+            stored => stored?.filter(|it| it.identity != as_given.identity),
+        };
         self.references.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let mut normalized = self.stored(schema.text(Form::Normalized))?;
         normalized.normalized_identity = self.stored(schema.text(Form::Sought))?.identity;
         as_given.normalized_identity = normalized.normalized_identity.clone();
-        Ok(Candidate { schema, as_given, normalized })
+        let map_forms = match spelling.zip(with_entries) {
+            Some((spelling, mut with_entries)) => {
+                // These forms number their messages in other ways, so a search for the normalized form must not find them.
+                let apart = |form| {
+                    self.stored(schema.text(form))
+                        .map(|it| SchemaValue { normalized_identity: it.identity.clone(), ..it })
+                };
+                let (normalized_with_entries, maps_last) =
+                    (apart(Form::NormalizedWithEntries)?, apart(Form::MapsLast)?);
+                with_entries.normalized_identity = normalized_with_entries.identity.clone();
+                Some(MapForms { spelling, with_entries, normalized_with_entries, maps_last })
+            }
+            None => None,
+        };
+        Ok(Candidate { schema, as_given, normalized, sources: self.sources, map_forms })
     }
 
     fn stored(&self, text: String) -> Result<SchemaValue, Error> {

@@ -2,7 +2,7 @@
 
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::schemas::table::{SchemaTable, Version};
-use flowstone_protocol::pb::SchemaCompatibility as Level;
+use flowstone_protocol::pb::{SchemaCompatibility as Level, SchemaPolicy, SchemaSettings};
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_schemas::limits::REASONS_MAX;
 use flowstone_schemas::{Newer, Schema};
@@ -15,7 +15,7 @@ pub(crate) async fn reasons(
     parser: &Parser,
     table: &Published<SchemaTable>,
     new: &Schema,
-    level: Level,
+    settings: SchemaSettings,
     versions: &[Version],
 ) -> Result<Vec<String>, Error> {
     for &(number, value) in versions {
@@ -25,7 +25,7 @@ pub(crate) async fn reasons(
             Err(error) => return Ok(vec![unreadable(number, &error)]),
         };
         let new = new.clone();
-        let reasons = parser.run(move || compare(&new, number, &old, level)).await?;
+        let reasons = parser.run(move || compare(&new, number, &old, settings)).await?;
         if !reasons.is_empty() {
             return Ok(reasons);
         }
@@ -37,18 +37,20 @@ fn unreadable(number: i32, error: &Error) -> String {
     format!("version {number} cannot be read ({}); delete it", error.message)
 }
 
-fn compare(new: &Schema, number: i32, old: &Sources, level: Level) -> Vec<String> {
+fn compare(new: &Schema, number: i32, old: &Sources, settings: SchemaSettings) -> Vec<String> {
     let old = match old.parse() {
         Ok(old) => old,
         Err(error) => return vec![unreadable(number, &error)],
     };
-    let mut reasons = Vec::new();
+    let cannot_read =
+        if settings.policy() == SchemaPolicy::Lenient { Schema::cannot_read_leniently } else { Schema::cannot_read };
+    let (level, mut reasons) = (settings.compatibility(), Vec::new());
     if !matches!(level, Level::None | Level::Forward | Level::ForwardTransitive) {
-        let found = new.cannot_read(&old, Newer::Reader).into_iter();
+        let found = cannot_read(new, &old, Newer::Reader).into_iter();
         reasons.extend(found.map(|why| format!("it cannot read the records of version {number}: {why}")));
     }
     if !matches!(level, Level::None | Level::Backward | Level::BackwardTransitive) {
-        let found = old.cannot_read(new, Newer::Writer).into_iter();
+        let found = cannot_read(&old, new, Newer::Writer).into_iter();
         reasons.extend(found.map(|why| format!("version {number} cannot read its records: {why}")));
     }
     reasons.truncate(REASONS_MAX);

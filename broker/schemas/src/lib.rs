@@ -10,6 +10,7 @@ mod broker_calls;
 pub mod calls;
 mod candidate;
 mod compatibility;
+mod matching;
 mod parser;
 mod sources;
 mod state;

@@ -1,5 +1,7 @@
 //! Collects the texts that are needed to parse a schema: its own, and those of all schemas that it reaches.
 
+use std::collections::HashSet;
+
 use flowstone_coordination::schemas::table::SchemaTable;
 use flowstone_protocol::internal::SchemaReferenceValue;
 use flowstone_protocol::{Error, ErrorCode, pb};
@@ -54,9 +56,23 @@ impl Sources {
         text: String,
         references: &[SchemaReferenceValue],
     ) -> Result<Self, Error> {
-        let mut walk = Walk { table, direct: references, names: Vec::new(), reached: Vec::new(), bytes: 0 };
+        let mut walk = Walk { table, direct: references, names: HashSet::new(), reached: Vec::new(), bytes: 0 };
         walk.follow(references, 1)?;
         Ok(Self { format, text, reached: walk.reached })
+    }
+
+    /// Adds schemas that are not registered. Each replaces a reached schema with its name.
+    pub(crate) fn supply(&mut self, supplied: &[pb::SuppliedSchema]) {
+        self.reached.retain(|reached| supplied.iter().all(|it| it.name != reached.name));
+        self.reached.extend(supplied.iter().map(|it| Reached { name: it.name.clone(), text: it.text.clone() }));
+    }
+
+    pub(crate) fn reached_count(&self) -> usize {
+        self.reached.len()
+    }
+
+    pub(crate) fn referenced(&self) -> Vec<Referenced> {
+        self.reached.iter().map(|it| Referenced { name: it.name.clone(), text: it.text.clone() }).collect()
     }
 
     /// Returns the size of all texts.
@@ -71,9 +87,7 @@ impl Sources {
 
     pub(crate) fn parse_as(&self, strictness: Strictness) -> Result<Schema, Error> {
         let format = format_of(self.format)?;
-        let referenced = self.reached.iter().map(|it| Referenced { name: it.name.clone(), text: it.text.clone() });
-        Schema::parse(format, &self.text, &referenced.collect::<Vec<_>>(), strictness)
-            .map_err(|error| refusal(format, &error))
+        Schema::parse(format, &self.text, &self.referenced(), strictness).map_err(|error| refusal(format, &error))
     }
 }
 
@@ -88,7 +102,7 @@ struct Walk<'a> {
     table: &'a SchemaTable,
     direct: &'a [SchemaReferenceValue],
     /// The names that were followed, or are being followed.
-    names: Vec<&'a str>,
+    names: HashSet<&'a str>,
     reached: Vec<Reached>,
     bytes: usize,
 }
@@ -107,7 +121,7 @@ impl<'a> Walk<'a> {
             }
             // A name means one schema. Where two versions are reached under it, the schema's own choice wins.
             let reference = self.direct.iter().find(|direct| direct.name == reference.name).unwrap_or(reference);
-            self.names.push(&reference.name);
+            self.names.insert(&reference.name);
             let (_, version) = self.table.version(&reference.subject, reference.version, true)?;
             let schema = self.table.schema(version.id)?;
             self.bytes += schema.text.len();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use flowstone_client::schemas::{AlterSettings, Format, LookUpSchema, Mode, Policy, RegisterSchema, Source};
 use flowstone_protocol::{ErrorCode, pb};
 use flowstone_test_worlds::registry::{coordinator, name_of, register};
 use futures::future::{join, join_all};
@@ -56,4 +57,40 @@ async fn feature_level_3_refuses_the_registry_and_stores_nothing() {
     let error = coordinator(world.running[&1].client_addr).await.expect_err("refused");
     assert!(error.code == ErrorCode::Unsupported && error.message.contains("needs feature level 4"), "{error:?}");
     assert_eq!(world.any().describe("__schemas").await.expect_err("missing").code, ErrorCode::UnknownTopic);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn javas_spelling_of_maps_gets_its_own_id_from_level_5_and_still_finds_its_old_one() {
+    let text = "syntax = 'proto3'; message A { repeated TagsEntry tags = 1;
+        message TagsEntry { option map_entry = true; string key = 1; string value = 2; } message B {} }";
+    let java = || Source::new(Format::Protobuf, text);
+    let (registration, settings) = (|| RegisterSchema::new("a", java()), || AlterSettings::new(Some("a")));
+    let connect = async |world: &World| {
+        flowstone_client::Client::connect(&world.running[&1].client_addr.to_string()).await.expect("connected")
+    };
+    let mut world = World::places(1).await;
+    world.install(1, 4);
+    world.start(1).await;
+    let schemas = connect(&world).await.schemas();
+    let old = schemas.register(registration()).await.expect("registered");
+    assert!(old.source.text.contains("map<") && old.warnings.len() == 1, "{old:?}");
+    for relaxed in [settings().policy(Some(Policy::Lenient)), settings().validate_new(Some(false))] {
+        assert!(schemas.alter_settings(relaxed).await.expect_err("refused").to_string().contains("feature level 5"));
+    }
+    let altered = schemas.alter_settings(settings().validate_new(Some(true)).mode(Some(Mode::ReadOnly))).await;
+    assert_eq!(altered.expect("altered").own.validate_new, None);
+
+    world.stop(1).await;
+    world.install(1, 5);
+    world.start(1).await;
+    let schemas = connect(&world).await.schemas();
+    let lenient = || AlterSettings::new(None).policy(Some(Policy::Lenient));
+    until("level 5", async || schemas.alter_settings(lenient()).await.map_err(|error| error.to_string())).await;
+    assert_eq!(schemas.look_up(LookUpSchema::new("a", java())).await.expect("found").version, old.version);
+    for repeated in [registration(), registration().id(old.version.id).import(true)] {
+        assert_eq!(schemas.register(repeated).await.expect("known").version, old.version);
+    }
+    schemas.alter_settings(settings().mode(None)).await.expect("altered");
+    let new = schemas.register(registration()).await.expect("registered");
+    assert!(new.version.id != old.version.id && new.source.text.contains("message TagsEntry"), "{new:?}");
 }

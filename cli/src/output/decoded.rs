@@ -28,6 +28,7 @@ pub(crate) struct Undecoded {
     left_out: u64,
     is_denied: bool,
     has_met_unknown_fields: bool,
+    has_met_two_readings: bool,
 }
 
 impl Schemas {
@@ -72,6 +73,18 @@ impl Schemas {
                  copy, leave out --decode (not repeated for further records)",
                 place(decoding.record, *part)
             ));
+        }
+        for part in &self.printed {
+            if let Some(decoded) = decoding.get(*part)
+                && let (Some(name), Some(other)) = (&decoded.record_name, &decoded.other_record_name)
+                && !std::mem::replace(&mut undecoded.has_met_two_readings, true)
+            {
+                say(format_args!(
+                    "warning: {} is shown as a {name}, but it may be a {other} if Java wrote it; declare nested \
+                     messages before maps in the schema (not repeated for further records)",
+                    place(decoding.record, *part)
+                ));
+            }
         }
         let Some((part, error)) = decoding.failures().find(|(part, _)| self.printed.contains(part)) else { return };
         undecoded.printed += 1;

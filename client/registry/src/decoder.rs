@@ -51,6 +51,8 @@ pub struct Decoded {
     pub record_name: Option<String>,
     /// Whether the JSON leaves out fields of Protobuf that the schema does not describe.
     pub has_unknown_fields: bool,
+    /// Another Protobuf message that the record is if its writer did not count the entries of maps, as Java may not.
+    pub other_record_name: Option<String>,
 }
 
 /// Decodes the records of one reader, a batch at a time: [`note`](Self::note) its keys and values,
@@ -198,6 +200,7 @@ impl Decoder {
                 json: Ok(json),
                 record_name: schema.record_name(payload).ok().flatten(),
                 has_unknown_fields: schema.has_unknown_fields(payload),
+                other_record_name: schema.other_record_name(payload),
             },
             Err(error) => Decoded::failed(id, format, misfit(error)),
         }
@@ -206,7 +209,7 @@ impl Decoder {
 
 impl Decoded {
     fn failed(id: SchemaId, format: Option<&'static str>, error: Error) -> Self {
-        Self { id, format, json: Err(error), record_name: None, has_unknown_fields: false }
+        Self { id, format, json: Err(error), record_name: None, has_unknown_fields: false, other_record_name: None }
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::answers::{self, Shown};
-use super::errors::{TOO_LARGE, refusal};
+use super::errors::{NOT_PERMITTED, TOO_LARGE, refusal};
 use super::paths::unqualified;
 use super::request::soon;
 use crate::call::Call;
@@ -56,6 +56,12 @@ pub(super) async fn versions(call: Call) -> Answer {
 
 /// Lists versions with their schemas. It is no snapshot: what is deleted meanwhile is left out.
 pub(super) async fn schemas(call: Call) -> Answer {
+    let filters = ["ruleType", "resourceType", "associationType", "lifecycle"];
+    // No subject here has an association, so `lifecycle=NONE` selects all.
+    let selects_all = |name| name != "ruleType" && call.query.all("lifecycle").any(|it| it == "NONE");
+    if let Some(name) = filters.into_iter().find(|name| !call.parameter(name).is_empty() && !selects_all(*name)) {
+        return Err(refusal(NOT_PERMITTED, format!("the filter `{name}` is not supported; leave it out")));
+    }
     let (registry, deleted) = (call.schema_api()?, call.is_set("deleted"));
     let versions = call.page(all_versions(&call, deleted).await?)?;
     let mut reserved = call.shared.bodies.reserve(LIST_BYTES_MAX).await?;

@@ -2,7 +2,7 @@
 //! [`Client::schemas`](flowstone_client::Client::schemas): the registry's coordinator decides, and checks permissions.
 //!
 //! Unlike below `/api/v1/`, unknown parameters and fields are ignored, since each client sends some of its own.
-//! Only `dry_run` is refused: its sender expects that nothing changes.
+//! `dry_run` is refused, and so are those values of Confluent's API whose ignoring would give a wrong result.
 
 mod answers;
 mod errors;

@@ -46,12 +46,30 @@ impl Call {
     }
 
     pub(super) fn form(&self) -> Form {
-        if self.parameter("format").eq_ignore_ascii_case("serialized") { Form::Serialized } else { Form::Stored }
+        // Confluent's client for Go cannot parse the entry messages that Java needs. It counts entries without them.
+        let is_go = self.headers.get("confluent-client-version").is_some_and(|it| it.as_bytes().starts_with(b"go/"));
+        if self.parameter("format").eq_ignore_ascii_case("serialized") {
+            Form::Serialized
+        } else if is_go {
+            Form::ShortMaps
+        } else {
+            Form::Stored
+        }
     }
 
-    /// Refuses a `format` that is not supported, if it could change the text of this schema.
+    /// Refuses `findTags` and the values of `format` that are not supported, if they could change the answer for this schema.
     pub(super) fn check_format(&self, source: &Source) -> Result<(), Failure> {
+        let text = &source.text;
+        if !self.parameter("findTags").is_empty()
+            && (text.contains("confluent:tags") || text.contains("_meta)") && text.contains("tags"))
+        {
+            return Err(refusal(
+                NOT_PERMITTED,
+                "`findTags` is not supported; leave it out, and read the tags in the schema",
+            ));
+        }
         let format = match source.format {
+            _ if self.parameter("format").eq_ignore_ascii_case("logical") => "logical",
             Format::Avro if !source.references.is_empty() => "resolved",
             Format::Protobuf => "ignore_extensions",
             _ => return Ok(()),
@@ -82,7 +100,12 @@ impl Call {
 
     /// Reads the body as a JSON object, whatever its media type is.
     pub(super) async fn document<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        let bytes = self.bytes().await?;
+        let bytes = self.bytes().await.map_err(|failure| match failure.status() {
+            http::StatusCode::PAYLOAD_TOO_LARGE => {
+                refusal(413, format!("a schema may have 1 MiB, and {}", failure.message()))
+            }
+            _ => failure,
+        })?;
         if bytes.len() > BODY_BYTES_MAX {
             let message = format!("the body is larger than {BODY_BYTES_MAX} bytes; a schema may have 1 MiB");
             return Err(refusal(413, message));

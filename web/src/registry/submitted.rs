@@ -5,8 +5,8 @@ use flowstone_client::schemas::{
     CheckSchema, Format, GetVersion, Guid, LATEST, LookUpSchema, Reference, RegisterSchema, Source,
 };
 use serde::Deserialize;
-use serde_json::json;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use super::answers::{self, Shown};
 use super::errors::{INVALID_SCHEMA, INVALID_VERSION, refusal};
@@ -16,7 +16,7 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Answer;
 
-/// The body of these routes. Clients write null, an empty text, 0 or -1 for a field that they do not set.
+/// The body of these routes. Clients write null, an empty text, 0 or the id -1 for a field that they do not set.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Submitted {
@@ -46,7 +46,12 @@ pub(super) async fn register(call: Call) -> Answer {
     match body.version.unwrap_or(0) {
         0 | LATEST => {}
         version @ 1.. => request = request.version(version),
-        _ => return Err(refusal(INVALID_VERSION, "`version` is not valid; give a number from 1, or leave it out")),
+        _ => {
+            return Err(refusal(
+                INVALID_VERSION,
+                "`version` is not valid; give a number from 1 or -1, or leave it out",
+            ));
+        }
     }
     if let Some(id) = body.id.filter(|id| *id > 0) {
         request = request.id(id).reuse_id(call.is_set("force"));
@@ -55,13 +60,30 @@ pub(super) async fn register(call: Call) -> Answer {
             request = request.guid(Guid::parse(guid).ok_or_else(malformed)?);
         }
     }
-    let stored = soon(call.schema_api()?.register(request.normalize(call.is_set("normalize")))).await?;
+    let (registry, request) =
+        (call.schema_api()?, request.normalize(call.is_set("normalize")).force(call.is_set("force")));
+    let mut stored = soon(registry.register(request.clone())).await?;
+    // During an upgrade the coordinator may be too old for -1. So that is sent only where it changes the result.
+    if body.version == Some(LATEST) && !stored.created && body.id.is_none_or(|id| id <= 0) {
+        let latest = soon(registry.get_version(GetVersion::new(call.subject()?, LATEST))).await?;
+        if latest.version.version != stored.version.version {
+            stored = soon(registry.register(request.version(LATEST))).await?;
+        }
+    }
     let version = &stored.version;
     if body.schema.is_none() {
         return Shown::version(version, &stored.source).answer();
     }
     // Without the schema: Python's client would cache that text, and use it where it has asked for a descriptor.
-    answers::value(json!({"id": version.id, "guid": version.guid.to_string(), "version": version.version}))
+    let answer = json!({"id": version.id, "guid": version.guid.to_string(), "version": version.version});
+    with_warnings(answer, stored.warnings)
+}
+
+fn with_warnings(mut answer: Value, warnings: Vec<String>) -> Answer {
+    if !warnings.is_empty() {
+        answer["warnings"] = warnings.into();
+    }
+    answers::value(answer)
 }
 
 pub(super) async fn look_up(call: Call) -> Answer {
@@ -83,14 +105,17 @@ pub(super) async fn check(call: Call) -> Answer {
     if version == Some(LATEST) && verdict.as_ref().is_err_and(|it| it.code() == ErrorCode::UnknownSubject) {
         verdict = soon(registry.check(request)).await;
     }
-    let reasons = match verdict {
-        Ok(verdict) => verdict.reasons,
-        Err(failure) if is_verbose && failure.code() == ErrorCode::InvalidSchema => vec![failure.message().to_owned()],
+    let (reasons, warnings) = match verdict {
+        Ok(verdict) => (verdict.reasons, verdict.warnings),
+        Err(failure) if is_verbose && failure.code() == ErrorCode::InvalidSchema => {
+            (vec![failure.message().to_owned()], Vec::new())
+        }
         Err(failure) => return Err(failure),
     };
     let mut answer = json!({"is_compatible": reasons.is_empty()});
     if is_verbose {
         answer["messages"] = reasons.into();
+        return with_warnings(answer, warnings);
     }
     answers::value(answer)
 }

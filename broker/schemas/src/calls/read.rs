@@ -27,9 +27,14 @@ pub(super) async fn source(
     form: pb::SchemaForm,
 ) -> Result<pb::SchemaSource, Error> {
     let mut source = coordinator.table().with(|table| table.schema(id).map(|schema| source_of(schema)))?;
-    if form == pb::SchemaForm::Serialized && source.format() == pb::SchemaFormat::Protobuf {
+    let form = match form {
+        pb::SchemaForm::Serialized => Form::Serialized,
+        pb::SchemaForm::ShortMaps if source.text.contains("map_entry") => Form::Canonical,
+        _ => return Ok(source),
+    };
+    if source.format() == pb::SchemaFormat::Protobuf {
         let sources = coordinator.table().with(|table| Sources::of(table, id))?;
-        source.text = schemas.parser.run(move || sources.parse().map(|it| it.text(Form::Serialized))).await??;
+        source.text = schemas.parser.run(move || sources.parse().map(|it| it.text(form))).await??;
     }
     Ok(source)
 }

@@ -2,21 +2,26 @@
 
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::schemas_routing::SchemasCoordinator;
+use flowstone_coordination::metadata::upgrade::check_level;
 use flowstone_coordination::schemas::commands::{Basis, Import, Registration, SchemaCommand, SchemaReply};
 use flowstone_coordination::schemas::table::{GUID_BYTES, LATEST, SchemaTable, Version};
 use flowstone_protocol::internal::SchemaValue;
 use flowstone_protocol::{Error, ErrorCode, pb};
-use flowstone_schemas::Strictness;
 use flowstone_schemas::wire::SchemaId;
+use flowstone_schemas::{MapSpelling, Strictness};
+use flowstone_storage::feature_level::SCHEMA_OPTIONS;
 
 use super::access::{Answer, check_name, check_subject, check_version, current, limits, odd_reply};
 use super::read::source;
-use crate::candidate::{Candidate, Unparsed, source_of};
+use crate::candidate::{Candidate, Normalizer, Unparsed, source_of};
 use crate::compatibility;
+use crate::matching::{Search, without_version};
 use crate::state::Schemas;
 
 /// Number of times that a schema is checked while its subject keeps changing. Then the client has to try again.
 const CHECKS_MAX: usize = 16;
+/// Maximum number of schemas that a schema may reach below feature level 5. Release 0.3.0 reads no more.
+const REACHED_BEFORE_LEVEL_5: usize = 100;
 
 /// One call about a subject, on the coordinator.
 struct Call<'a> {
@@ -27,57 +32,127 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
+    fn check_level(&self, what: &str) -> Result<(), Error> {
+        self.schemas.node.table.with(|table| check_level(table, SCHEMA_OPTIONS, what))
+    }
+
+    fn has_map_forms(&self) -> bool {
+        self.schemas.node.table.with(|table| table.feature_level() >= SCHEMA_OPTIONS.cast_signed())
+    }
+
     /// Parses a schema. Also returns what a registration of it has to be checked against.
-    async fn parse(&self, source: &pb::SchemaSource, strictness: Strictness) -> Result<(Candidate, Basis), Error> {
-        let (unparsed, basis) = self.coordinator.table().with(|table| {
+    async fn parse(
+        &self,
+        source: &pb::SchemaSource,
+        supplied: &[pb::SuppliedSchema],
+        strictness: Strictness,
+    ) -> Result<(Candidate, Basis), Error> {
+        let (mut unparsed, basis) = self.coordinator.table().with(|table| {
             for reference in &source.references {
                 check_version(table, self.caller, &reference.subject, reference.version)?;
             }
-            let unparsed = Unparsed::resolve(table, source, strictness)?;
+            let validates = table.effective_settings(self.subject).validate_new();
+            let unparsed = Unparsed::resolve(table, source, if validates { strictness } else { Strictness::Lenient })?;
             let basis = Basis::of(table, self.subject, &unparsed.references());
             Ok::<_, Error>((unparsed, basis))
         })?;
-        Ok((self.schemas.parser.run(move || unparsed.parse()).await??, basis))
+        unparsed.sources.supply(supplied);
+        if unparsed.sources.reached_count() > REACHED_BEFORE_LEVEL_5 {
+            let what = format!("a schema that reaches more than {REACHED_BEFORE_LEVEL_5} others");
+            self.check_level(&what).map_err(|error| Error::new(ErrorCode::InvalidSchema, error.message))?;
+        }
+        let has_map_forms = self.has_map_forms();
+        Ok((self.schemas.parser.run(move || unparsed.parse(has_map_forms)).await??, basis))
     }
 
-    /// Returns the subject's version that has `candidate`. With `normalize`, one with the same normalized form counts.
-    fn known(&self, candidate: &Candidate, normalize: bool, deleted: bool) -> Option<pb::SchemaVersion> {
-        let given = &candidate.as_given;
-        self.coordinator.table().with(|table| {
-            let find = |deleted| {
-                table.find(self.subject, deleted, &|stored| stored.identity == given.identity).or_else(|| {
-                    let is_alike = |stored: &SchemaValue| stored.normalized_identity == given.normalized_identity;
-                    normalize.then(|| table.find(self.subject, deleted, &is_alike)).flatten()
-                })
-            };
-            let found = find(false).or_else(|| deleted.then(|| find(true)).flatten());
-            found.map(|version| table.described(self.subject, version))
-        })
+    fn search(&self, normalize: bool, basis: &Basis, is_lookup: bool) -> Search<'_> {
+        let normalizer = Normalizer::of(normalize, basis.settings.normalize());
+        Search { subject: self.subject, normalizer, is_lookup, counts_entries: false, deleted: false }
+    }
+
+    /// Returns the subject's version that has `candidate`.
+    async fn known(&self, candidate: &Candidate, search: Search<'_>) -> Result<Option<pb::SchemaVersion>, Error> {
+        let table = self.coordinator.table();
+        let found = search.run(&self.schemas.parser, table, candidate).await?;
+        Ok(found.map(|version| table.with(|table| table.described(self.subject, version))))
     }
 
     async fn reasons(&self, new: &Candidate, basis: &Basis, versions: &[Version]) -> Result<Vec<String>, Error> {
-        let (parser, level) = (&self.schemas.parser, basis.settings.compatibility());
-        compatibility::reasons(parser, self.coordinator.table(), &new.schema, level, versions).await
+        compatibility::reasons(&self.schemas.parser, self.coordinator.table(), &new.schema, basis.settings, versions)
+            .await
     }
 
-    /// Returns the version that a request repeats. Such a request needs no permission to write, and passes in any mode.
+    /// Answers a request that repeats a version. Such a request needs no permission to write, and passes in any mode.
+    ///
+    /// `was_refused` is for a Java producer from before feature level 5, whose spelling of maps is now a new version. If
+    /// it cannot add that, it keeps the version that it had.
     async fn repeated(
         &self,
         request: &pb::RegisterSchemaRequest,
-        source: &pb::SchemaSource,
-    ) -> Result<Option<pb::SchemaVersion>, Error> {
+        given: &pb::SchemaSource,
+        was_refused: bool,
+    ) -> Result<Option<pb::RegisterSchemaResponse>, Error> {
         // A stored schema may be one that only an import accepts. The full check reports what is wrong with any other.
-        let (candidate, basis) = match self.parse(source, Strictness::Lenient).await {
+        let (candidate, basis) = match self.parse(given, &[], Strictness::Lenient).await {
             Err(error) if error.code == ErrorCode::InvalidSchema => return Ok(None),
             parsed => parsed?,
         };
-        let known = self.known(&candidate, request.normalize || basis.settings.normalize(), false);
-        let is_meant = |known: &pb::SchemaVersion| {
-            [0, known.version].contains(&request.version)
-                && request.id.is_none_or(|id| id == known.id)
-                && (request.guid.is_empty() || request.guid == known.guid)
+        let search =
+            self.search(request.normalize, &basis, was_refused && is_spelled(&candidate, MapSpelling::Entries));
+        let Some(known) = self.known(&candidate, search).await? else { return Ok(None) };
+        let is_meant = self.is_requested(request, known.version)
+            && request.id.is_none_or(|id| id == known.id)
+            && (request.guid.is_empty() || request.guid == known.guid);
+        if !is_meant {
+            return Ok(None);
+        }
+        let source = source(self.schemas, &self.coordinator, known.id, pb::SchemaForm::Unspecified).await?;
+        let warnings = candidate.warnings(&source.text);
+        Ok(Some(pb::RegisterSchemaResponse { version: Some(known), source: Some(source), created: false, warnings }))
+    }
+
+    /// Returns whether the request's `version` allows the existing version `number` as its result.
+    fn is_requested(&self, request: &pb::RegisterSchemaRequest, number: i32) -> bool {
+        let named = |table: &SchemaTable| table.version(self.subject, request.version, false);
+        request.version == 0 || self.coordinator.table().with(named).is_ok_and(|it| it.0 == number)
+    }
+
+    /// Returns the form of `candidate` that a registration stores.
+    fn form_to_store(&self, request: &pb::RegisterSchemaRequest, candidate: &Candidate, basis: &Basis) -> SchemaValue {
+        let normalizer = match request.id {
+            // The records of an imported schema exist, and their indexes must keep their meaning.
+            Some(_) => Normalizer::of(false, request.normalize),
+            None => Normalizer::of(request.normalize, basis.settings.normalize()),
         };
-        Ok(known.filter(is_meant))
+        let plain = candidate.plain(normalizer);
+        // A repeated import keeps the form that its id has. So does a descriptor that has an id from before level 5.
+        let keeps_plain = self.coordinator.table().with(|table| {
+            table.ids_of(&plain.identity).any(|id| match request.id {
+                Some(imported) => imported == id,
+                None => {
+                    is_spelled(candidate, MapSpelling::Descriptor)
+                        && table.schema(id).is_ok_and(|it| !it.has_maps_as_sent)
+                }
+            })
+        });
+        let form = if keeps_plain { plain } else { candidate.preferred(normalizer) };
+        let has_maps_as_sent =
+            request.id.is_none() && form.format == i32::from(pb::SchemaFormat::Protobuf) && self.has_map_forms();
+        SchemaValue { guid: request.guid.clone(), has_maps_as_sent, ..form.clone() }
+    }
+
+    /// Returns whether the subject has `schema` as the version that the request asks for.
+    fn has(&self, request: &pb::RegisterSchemaRequest, schema: &SchemaValue) -> bool {
+        self.coordinator.table().with(|table| {
+            let is_it = |stored: &SchemaValue| stored.identity == schema.identity;
+            match request.version {
+                0 => table.find(self.subject, false, &is_it).is_some(),
+                number => table
+                    .version(self.subject, number, false)
+                    .and_then(|it| table.schema(it.1.id))
+                    .is_ok_and(|it| is_it(it)),
+            }
+        })
     }
 
     /// Checks a schema and submits it. Returns `None` if the check is outdated.
@@ -86,6 +161,11 @@ impl Call<'_> {
         request: &pb::RegisterSchemaRequest,
         source: &pb::SchemaSource,
     ) -> Result<Option<pb::RegisterSchemaResponse>, Error> {
+        let (operation, resource) = permission(request);
+        self.caller.check(operation, resource)?;
+        if !request.import {
+            self.coordinator.table().with(|table| table.check_takes_versions(self.subject, request.id.is_some()))?;
+        }
         let import = request.id.map(|id| Import {
             id,
             deleted: request.deleted,
@@ -93,23 +173,28 @@ impl Call<'_> {
             reuses_id: request.reuse_id,
         });
         let strictness = if import.is_some() { Strictness::Lenient } else { Strictness::Strict };
-        let (candidate, basis) = self.parse(source, strictness).await?;
-        let normalize = request.normalize || (import.is_none() && basis.settings.normalize());
-        if import.is_none() && self.known(&candidate, false, false).is_none() {
+        let (candidate, basis) = self.parse(source, &[], strictness).await?;
+        let schema = self.form_to_store(request, &candidate, &basis);
+        let mut warnings = candidate.warnings(&schema.text);
+        if import.is_none() && !self.has(request, &schema) {
             let reasons = self.reasons(&candidate, &basis, &basis.compared).await?;
             if !reasons.is_empty() {
-                let references = &candidate.as_given.references;
-                let is_current =
-                    self.coordinator.table().with(|table| Basis::of(table, self.subject, references) == basis);
-                let refusal = || compatibility::refusal(self.subject, basis.settings.compatibility(), &reasons);
-                return if is_current { Err(refusal()) } else { Ok(None) };
+                let refusal = compatibility::refusal(self.subject, basis.settings.compatibility(), &reasons);
+                if !request.force {
+                    let references = &candidate.as_given.references;
+                    let is_current =
+                        self.coordinator.table().with(|table| Basis::of(table, self.subject, references) == basis);
+                    return if is_current { Err(refusal) } else { Ok(None) };
+                }
+                // Otherwise every producer could override the subject's level.
+                self.caller.check(Operation::AlterConfigs, Resource::Subject(self.subject))?;
+                warnings.push(refusal.message);
             }
         }
-        let schema = if normalize { candidate.normalized } else { candidate.as_given };
         let stored = source_of(&schema);
         let registration = Registration {
             subject: self.subject.to_owned(),
-            schema: SchemaValue { guid: request.guid.clone(), ..schema },
+            schema,
             version: request.version,
             import,
             basis,
@@ -118,20 +203,21 @@ impl Call<'_> {
             validate_only: request.validate_only,
         };
         if !request.validate_only {
-            let (operation, resource) = permission(request);
-            self.caller.check_change(operation, resource, &format_args!("{}", audited(&registration)))?;
+            let forced = if request.force { " with force" } else { "" };
+            self.caller.check_change(operation, resource, &format_args!("{}{forced}", audited(&registration)))?;
         }
         match self.coordinator.submit(SchemaCommand::Register(Box::new(registration))).await? {
-            SchemaReply::Registered { version, created } => Ok(Some(pb::RegisterSchemaResponse {
-                version: Some(version),
-                source: Some(stored),
-                created,
-                warnings: Vec::new(),
-            })),
+            SchemaReply::Registered { version, created } => {
+                Ok(Some(pb::RegisterSchemaResponse { version: Some(version), source: Some(stored), created, warnings }))
+            }
             SchemaReply::Outdated => Ok(None),
             _ => Err(odd_reply()),
         }
     }
+}
+
+fn is_spelled(candidate: &Candidate, spelling: MapSpelling) -> bool {
+    candidate.map_forms.as_ref().is_some_and(|it| it.spelling == spelling)
 }
 
 /// Fills in what a new version leaves out from the subject's latest one, as Confluent's registry does. So a producer
@@ -141,9 +227,20 @@ fn inherited(table: &SchemaTable, subject: &str, given: &pb::SchemaSource) -> pb
     let Ok(latest) = latest else { return given.clone() };
     let or_latest = |given: &String, latest: &String| if given.is_empty() { latest.clone() } else { given.clone() };
     let (metadata, rule_set) =
-        (or_latest(&given.metadata, &latest.metadata), or_latest(&given.rule_set, &latest.rule_set));
+        (or_latest(&given.metadata, &without_version(&latest.metadata)), or_latest(&given.rule_set, &latest.rule_set));
     let changes_only_those = given.text.is_empty() && !(given.metadata.is_empty() && given.rule_set.is_empty());
     pb::SchemaSource { metadata, rule_set, ..if changes_only_those { source_of(latest) } else { given.clone() } }
+}
+
+fn not_found(subject: &str, candidate: &Candidate) -> Error {
+    let mut what = format!("the subject `{subject}` does not have this schema");
+    if let Some((name, MapSpelling::Entries)) = candidate.schema.message_behind_map() {
+        what += &format!(
+            "; a version with `map<K, V>` does not count, because Java would misread records of `{name}`. To write \
+             with such a version, set `normalize.schemas=true` or `use.latest.version=true`"
+        );
+    }
+    Error::new(ErrorCode::UnknownSchema, what)
 }
 
 /// Describes a registration for the audit log. A new id is not known yet, but the GUID finds the schema.
@@ -164,7 +261,8 @@ fn permission(request: &pb::RegisterSchemaRequest) -> (Operation, Resource<'_>) 
 
 fn check_request(request: &pb::RegisterSchemaRequest) -> Result<(), Error> {
     let what = match request.id {
-        _ if request.version < 0 => "a version is 1 or higher",
+        _ if request.version < LATEST => "a version is 1 or higher, or -1 for the latest",
+        Some(_) if request.version == LATEST => "an imported version is 1 or higher",
         Some(..0) => "an id is 0 or higher",
         Some(_) if ![0, GUID_BYTES].contains(&request.guid.len()) => "a GUID has 16 bytes",
         None if request.import || request.deleted || !request.guid.is_empty() => "an import must give the schema's id",
@@ -196,27 +294,24 @@ pub fn register<'a>(
                 None => call.coordinator.table().with(|table| inherited(table, subject, &given)),
             };
             if !request.import && !request.deleted {
-                let mut known = call.repeated(&request, &completed).await?;
-                if known.is_none() && completed != given {
-                    known = call.repeated(&request, &given).await?;
-                }
-                if let Some(version) = known {
-                    let source =
-                        Some(source(schemas, &call.coordinator, version.id, pb::SchemaForm::Unspecified).await?);
-                    return Ok(pb::RegisterSchemaResponse {
-                        version: Some(version),
-                        source,
-                        created: false,
-                        warnings: Vec::new(),
-                    });
+                for source in [&completed].into_iter().chain((completed != given).then_some(&given)) {
+                    if let Some(response) = call.repeated(&request, source, false).await? {
+                        return Ok(response);
+                    }
                 }
             }
-            caller.check(operation, resource)?;
-            if !request.import {
-                call.coordinator.table().with(|table| table.check_takes_versions(subject, request.id.is_some()))?;
-            }
-            if let Some(response) = call.add(&request, &completed).await? {
-                return Ok(response);
+            let refusals = [ErrorCode::PermissionDenied, ErrorCode::SchemaChangeRefused, ErrorCode::IncompatibleSchema];
+            match call.add(&request, &completed).await {
+                Ok(Some(response)) => return Ok(response),
+                Ok(None) => {}
+                Err(error)
+                    if request.id.is_none()
+                        && given.format() == pb::SchemaFormat::Protobuf
+                        && refusals.contains(&error.code) =>
+                {
+                    return call.repeated(&request, &completed, true).await?.ok_or(error);
+                }
+                Err(error) => return Err(error),
             }
         }
         let what = format!("the subject `{subject}` keeps changing while this schema is checked; try again");
@@ -236,19 +331,17 @@ pub fn look_up<'a>(
         check_subject(caller, Operation::Describe, subject)?;
         let call = Call { schemas, caller, coordinator: current(schemas).await?, subject };
         call.coordinator.table().with(|table| table.version(subject, LATEST, request.deleted))?;
-        let (mut candidate, basis) = call.parse(&given, Strictness::Lenient).await?;
-        if request.normalize || basis.settings.normalize() {
-            candidate.as_given = candidate.normalized.clone();
-        }
-        let mut known = call.known(&candidate, true, request.deleted);
+        let (candidate, basis) = call.parse(&given, &[], Strictness::Lenient).await?;
+        let counts_entries = request.form() == pb::SchemaForm::ShortMaps;
+        let search =
+            Search { deleted: request.deleted, counts_entries, ..call.search(request.normalize, &basis, true) };
+        let mut known = call.known(&candidate, search).await?;
         // A producer must find what it has registered, although that has inherited more than it sent.
         let completed = call.coordinator.table().with(|table| inherited(table, subject, &given));
         if known.is_none() && completed != given {
-            known = call.known(&call.parse(&completed, Strictness::Lenient).await?.0, true, request.deleted);
+            known = call.known(&call.parse(&completed, &[], Strictness::Lenient).await?.0, search).await?;
         }
-        let unknown =
-            || Error::new(ErrorCode::UnknownSchema, format!("the subject `{subject}` does not have this schema"));
-        let version = known.ok_or_else(unknown)?;
+        let version = known.ok_or_else(|| not_found(subject, &candidate))?;
         let source = Some(source(schemas, &call.coordinator, version.id, request.form()).await?);
         Ok(pb::LookUpSchemaResponse { version: Some(version), source })
     })
@@ -269,11 +362,12 @@ pub fn check<'a>(
             0 => None,
             number => Some([call.coordinator.table().with(|table| table.version(subject, number, false))?]),
         };
-        let (candidate, basis) = call.parse(&given, Strictness::Strict).await?;
+        let (candidate, basis) = call.parse(&given, &request.supplied, Strictness::Strict).await?;
         let reasons = match named {
             Some(version) => call.reasons(&candidate, &basis, &version).await?,
             None => call.reasons(&candidate, &basis, &basis.compared).await?,
         };
-        Ok(pb::CheckSchemaResponse { reasons, compatibility: basis.settings.compatibility, warnings: Vec::new() })
+        let warnings = candidate.warnings(&candidate.preferred(Normalizer::Nobody).text);
+        Ok(pb::CheckSchemaResponse { reasons, compatibility: basis.settings.compatibility, warnings })
     })
 }

@@ -11,7 +11,7 @@ use flowstone_coordination::config::validation::{Demand, Subjects, Validation};
 use flowstone_protocol::record::{RecordLayout, headers_at};
 use flowstone_protocol::{BatchError, RecordIter};
 use flowstone_schemas::wire::{self, KEY_HEADER, Payload, SchemaId, VALUE_HEADER};
-use flowstone_schemas::{Format, Schema};
+use flowstone_schemas::{Format, RecordError, Schema};
 
 use super::cache::{Answer, Fact, Found, Question};
 use super::name_taken;
@@ -62,6 +62,10 @@ impl Side {
             Subjects::TopicRecord => [topic, "-"].concat(),
         };
         Self { is_key, demand, subject }
+    }
+
+    fn check(&self, schema: &Schema, payload: Payload<'_>) -> Result<(), RecordError> {
+        if self.demand.checks_formats { schema.check_with_formats(payload) } else { schema.check(payload) }
     }
 
     fn header(&self) -> &'static str {
@@ -171,7 +175,7 @@ fn with_id(answers: &mut Answers<'_>, side: &Side, id: SchemaId, payload: Payloa
         &by_name
     };
     let (found, _) = answers.find(Some(subject), Some(id), side.demand.decodes)?;
-    if side.demand.decodes { parsed(found)?.check(payload).map_err(mismatch) } else { Ok(()) }
+    if side.demand.decodes { side.check(parsed(found)?, payload).map_err(mismatch) } else { Ok(()) }
 }
 
 /// Checks bytes that name no schema. They pass only as plain JSON.
@@ -181,7 +185,7 @@ fn without_id(answers: &mut Answers<'_>, side: &Side, bytes: &[u8]) -> Result<()
     }
     let (latest, is_new) = answers.find(Some(&side.subject), None, true)?;
     let checked = parsed(latest).and_then(|schema| match schema.format() {
-        Format::Json => schema.check(Payload::new(bytes)).map_err(|error| {
+        Format::Json => side.check(schema, Payload::new(bytes)).map_err(|error| {
             let (id, subject) = (latest.id, &side.subject);
             Stop::Fail(MISMATCH, format!("does not match schema {id}, the latest of the subject `{subject}`: {error}"))
         }),

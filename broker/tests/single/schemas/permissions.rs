@@ -44,6 +44,9 @@ async fn topics_permissions_reach_its_subjects_and_their_references() {
     let stolen = writer.register("orders-key", using("Secret", "secret-value")).await;
     assert_refused(stolen, ErrorCode::PermissionDenied, "secret-value");
     writer.add("orders-key", r#""int""#).await.expect("registered");
+    let source = Some(avro(r#""string""#));
+    let forced = pb::RegisterSchemaRequest { subject: "orders-key".into(), source, force: true, ..Default::default() };
+    assert_refused(writer.send(forced).await, ErrorCode::PermissionDenied, "alter-configs");
     secured.add_acls(vec![pb::Acl { denies: true, ..allow("writer", Write, Subject, "*") }]).await;
     assert_refused(writer.add("orders-key", r#""long""#).await, ErrorCode::PermissionDenied, "write");
     writer.add("orders-key", r#""int""#).await.expect("it is known");

@@ -3,6 +3,7 @@
 mod access;
 mod faults;
 mod formats;
+mod options;
 mod requests;
 mod versions;
 

@@ -129,4 +129,7 @@ async fn modes_refuse_changes_and_an_import_keeps_ids() {
     assert_eq!(get(&api, "/config").await, json!({"compatibilityLevel": "BACKWARD"}));
     mode("/mode?force=True", "IMPORT").await.ok();
     assert_eq!(get(&api, "/mode/a?defaultToGlobal=true").await, json!({"mode": "IMPORT"}));
+    get(&api, "/mode/c").await;
+    api.delete("/mode?recursive=true").await.ok();
+    api.get("/mode/c").await.is_refused(40409, "");
 }

@@ -40,7 +40,7 @@ pub fn add_decoded(decoding: &Decoding<'_>, shown: Shown, out: &mut Vec<u8>) {
 }
 
 fn write_result(
-    Decoded { id, format, json, record_name, has_unknown_fields, .. }: &Decoded,
+    Decoded { id, format, json, record_name, has_unknown_fields, other_record_name, .. }: &Decoded,
     shown: Shown,
     out: &mut Vec<u8>,
 ) {
@@ -56,6 +56,10 @@ fn write_result(
     };
     if let Some(name) = record_name {
         out.extend_from_slice(b",\"record_name\":");
+        beginning(name, NAME_BYTES_MAX, out);
+    }
+    if let Some(name) = other_record_name {
+        out.extend_from_slice(b",\"other_record_name\":");
         beginning(name, NAME_BYTES_MAX, out);
     }
     if *has_unknown_fields {

@@ -47,14 +47,15 @@ export function addVersion(subject, base) {
     ],
     plan: async (values, signal) => {
       const [name, input] = [nameOf(values), { body: sourceOf(values, base), query: { verbose: true }, signal }];
-      /** @type {{ messages: string[] }} */
-      const { messages } = await ask('POST', `${pathOf('compatibility/subjects', name)}/versions`, input);
+      /** @type {{ messages: string[], warnings?: string[] }} */
+      const { messages, warnings = [] } = await ask('POST', `${pathOf('compatibility/subjects', name)}/versions`, input);
       /** @type {Version | undefined} */
       const known = await unless(ask('POST', pathOf('subjects', name), input), 404, 422);
-      return { reasons: known ? [] : messages, known };
+      return { reasons: known ? [] : messages, warnings, known };
     },
-    showPlan: ({ reasons, known }) => h('div.plan', { role: 'status', ref: (element) => element.scrollIntoView({ block: 'center' }) },
+    showPlan: ({ reasons, warnings, known }) => h('div.plan', { role: 'status', ref: (element) => element.scrollIntoView({ block: 'center' }) },
       reasons.map((reason) => h('p.notice.is-bad', flag('bad'), h('span', sentence(reason)))),
+      warnings.map((warning) => h('p.notice.is-warn', flag('warn'), h('span', sentence(warning)))),
       reasons.length === 0 && !known && h('p', h('b', 'The schema is valid, and the subject’s level of compatibility accepts it.'))),
     refuse: ({ reasons, known }) => {
       if (known) return `The subject has this schema already, as version ${known.version}.`;
