@@ -2,6 +2,7 @@
 
 mod clusters;
 mod history;
+mod left_out;
 mod records;
 mod salvaging;
 mod schemas;

@@ -13,6 +13,7 @@ mod groups;
 mod history;
 mod http;
 mod idempotence;
+mod inventory;
 mod log_end;
 mod metadata_log;
 mod records;

@@ -12,8 +12,6 @@ use flowstone_protocol::ErrorCode;
 use crate::single::http::get;
 use crate::single::world::*;
 
-const MARK: &str = "<!-- What follows is written by the test `the_reference_is_the_code`. -->\n";
-
 fn page(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name)
 }
@@ -35,20 +33,20 @@ fn reference() -> String {
     text
 }
 
+/// Checks that the page `name` ends with `wanted`, which the test `test` has made. `UPDATE_DOCS` writes the page.
+pub(super) fn check_generated(name: &str, test: &str, wanted: &str) {
+    let (text, mark) = (text_of(name), format!("<!-- What follows is written by the test `{test}`. -->\n"));
+    let (before, after) = text.split_once(&mark).expect("the mark");
+    if after != wanted {
+        let updates = std::env::var_os("UPDATE_DOCS").is_some();
+        assert!(updates, "docs/{name} is old: run this test with UPDATE_DOCS=1, and look at what changed");
+        std::fs::write(page(name), format!("{before}{mark}{wanted}")).expect("written");
+    }
+}
+
 #[test]
 fn the_reference_is_the_code() {
-    let text = text_of("configuration.md");
-    let (before, after) = text.split_once(MARK).expect("the mark");
-    let wanted = reference();
-    if after != wanted {
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(page("configuration.md"), format!("{before}{MARK}{wanted}")).expect("written");
-            return;
-        }
-        panic!(
-            "the reference in docs/configuration.md is old: run this test with UPDATE_DOCS=1, and look at what changed"
-        );
-    }
+    check_generated("configuration.md", "the_reference_is_the_code", &reference());
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! `flowstone export`: prints a cluster's topics, queues, roles, ACLs, quotas and levels of compatibility as a file for `apply`.
 
+mod left_out;
+
 use crate::command_line::args::Common;
 use crate::commands::apply::state::{self, Section};
 use crate::commands::apply::write::write;
@@ -16,8 +18,8 @@ Examples:
   flowstone export > cluster.toml
   flowstone export --only topics > topics.toml
 
-The file has no records, positions of queues, schemas, passwords, mirror topics, pins or settings of the cluster, such as the autopilot's. The
-users, topics and queues that it leaves out are named on stderr.")]
+The file has no records, positions of queues, schemas, passwords, mirror topics, pins or settings of the cluster, such as the autopilot's. What the
+cluster has of these is named on stderr.")]
 pub(crate) struct ExportArgs {
     /// Only these sections
     #[arg(long, value_name = "SECTION,...", value_delimiter = ',', ignore_case = true)]
@@ -29,11 +31,15 @@ pub(crate) async fn run(args: ExportArgs, common: &Common) -> Outcome {
         return Err(Failure::usage("`flowstone export` writes only TOML; leave out -o"));
     }
     let sections = if args.only.is_empty() { Section::ALL.into() } else { args.only.iter().copied().collect() };
-    let (mut state, _) = state::fetch(&connect(common).await?, &sections, |_| true).await?;
+    let client = connect(common).await?;
+    let (mut state, topics) = state::fetch(&client, &sections, |_| true).await?;
     for left_out in state.leave_out() {
         say(format_args!("warning: {left_out}"));
     }
     if args.only.is_empty() {
+        for left_out in left_out::find(&client, &Vec::from_iter(topics.into_values())).await {
+            say(format_args!("note: {left_out}"));
+        }
         state.leave_out_empty_sections();
     }
     output::print_line(&write(&state))

@@ -7,6 +7,7 @@
 //! | `source` | holds a backup, and checks that the archive has its objects |
 //! | `salvage`, `survey`, `mend` | replace what the archive has lost of a backup |
 //! | `plan` | decides what is created, and tries that on a copy of the metadata |
+//! | `left_out` | names what the old cluster had and the restore does not bring |
 //! | `cluster`, `topic`, `partition` | the steps of each kind of restore, on the controller |
 //! | `offsets` | brings the groups' offsets to their coordinators |
 //! | `schemas` | brings the schemas to the registry's coordinator |
@@ -16,6 +17,7 @@
 mod cluster;
 mod cuts;
 mod history;
+mod left_out;
 mod lost_schemas;
 mod mend;
 mod offsets;

@@ -5,8 +5,9 @@ use crate::kind::Kind;
 use crate::setting::SettingGroup;
 
 const ARCHIVED: Answer = Partly("a backup has the records of a topic only with `remote.storage.enable=true`");
-const AUDIT: Answer = LeftOut("they tell of one cluster; to keep them, read `__audit` into a file or another system");
-const PINS: Answer = LeftOut("restored partitions get other brokers; pin them again with `flowstone partition pin`");
+const AUDIT: Answer = LeftOut("each cluster has its own; to keep them, read `__audit` into a file or another system");
+const ERASURES: Answer = Partly("a key that was erased after the backup is back; erase it again");
+const PINS: Answer = LeftOut("restored partitions get other brokers; `flowstone partition move` pins them again");
 
 pub(crate) fn backup(kind: Kind) -> Answer {
     match kind {
@@ -41,20 +42,19 @@ pub(crate) fn cluster_restore(kind: Kind) -> Answer {
         | Kind::SchemaSettings
         | Kind::Roles
         | Kind::Acls
-        | Kind::Quotas
         | Kind::LostRanges => Carried,
+        Kind::Quotas => Partly("a user or an address that has quotas in the new cluster already keeps those"),
         Kind::Records => ARCHIVED,
         Kind::Users => Partly("a user that the new cluster has already keeps its new password"),
         Kind::ClusterSettings => Partly(
-            "the new cluster keeps its own name, asks for no more replicas than it has brokers, and never relaxes its `security.access`",
+            "the new cluster keeps its own name and the state of its autopilot, asks for no more replicas than it has \
+             brokers, and never relaxes its `security.access`",
         ),
         Kind::Erasures => ERASURES,
         Kind::Pins => PINS,
         Kind::AuditLog => AUDIT,
     }
 }
-
-const ERASURES: Answer = Partly("a key that was erased after the backup is back; erase it again");
 
 pub(crate) fn topic_restore(kind: Kind) -> Answer {
     match kind {
@@ -64,12 +64,12 @@ pub(crate) fn topic_restore(kind: Kind) -> Answer {
         Kind::Queues => {
             LeftOut("a topic's restore changes no queue; use `flowstone queue create` or `flowstone queue alter`")
         }
-        Kind::QueueProgress => Partly(
-            "only a queue that has read a topic of this name since the backup continues; any other begins at the first record",
-        ),
-        Kind::Schemas | Kind::SchemaSettings => {
-            LeftOut("the registry belongs to the whole cluster; `flowstone schema import` copies another one")
+        Kind::QueueProgress => {
+            Partly("a queue that was created or moved after the backup begins at its own start, and may repeat jobs")
         }
+        Kind::Schemas | Kind::SchemaSettings => LeftOut(
+            "the registry belongs to the whole cluster; `flowstone schema import --from URL` copies another one",
+        ),
         Kind::Acls => LeftOut("the ACLs that this cluster has for the topic's name apply; see `flowstone acl list`"),
         Kind::Users | Kind::Roles | Kind::Quotas | Kind::ClusterSettings | Kind::AuditLog => {
             LeftOut("they belong to the whole cluster")

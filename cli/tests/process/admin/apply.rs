@@ -112,7 +112,11 @@ fn standby_is_told_of_missing_users_and_apply_leaves_its_copies_alone() {
     let (primary, standby) = (setup("primary").set(&format!("listen.kafka={kafka}")).start(), setup("standby").start());
     primary.run(&["user", "create", "shop"]).ok();
     apply(&primary, FILE, &[]).ok();
-    primary.run(&["export"]).fails(0, &["warning", "`flowstone user create`", "file: shop\n"]);
+    let said = primary.run(&["export"]).fails(0, &["warning", "`flowstone user create`", "file: shop\n"]);
+    assert!(!said.contains("left out: pins") && !said.contains("unknown"), "{said}");
+    primary.run(&["partition", "move", "orders.eu", "0", "--to", "1"]).ok();
+    primary.run(&["cluster", "config", "set", "cluster.name=prod"]).ok();
+    primary.run(&["export"]).fails(0, &["left out: pins (`orders.eu/0`)", "`cluster.name`"]);
 
     let path = folder.path().join("m.toml");
     let path = path.to_str().expect("text");

@@ -18,7 +18,7 @@ use super::history::{Choice, Which};
 use super::plan::{self, Plan};
 use super::salvage::{Salvage, Scope};
 use super::source::Care;
-use super::{Restorer, is_of_request, offsets, own_cluster, parse_cluster, schemas, source, step};
+use super::{Restorer, is_of_request, left_out, offsets, own_cluster, parse_cluster, schemas, source, step};
 use crate::backup::{self, HoldFile, Report};
 use crate::env::blocking;
 
@@ -194,12 +194,7 @@ impl Restorer {
                 .warnings
                 .push("permissions are enforced after the restore: log in as one of the old users".to_owned());
         }
-        let exists = |(name, _): &(&str, _)| name.starts_with("User:") && access.principal(name).is_some();
-        if let Some((name, _)) =
-            table.access().principals().find(exists).filter(|_| table.archive().restore().is_none())
-        {
-            summary.warnings.push(format!("users that exist here already, such as `{name}`, keep their new passwords"));
-        }
+        summary.warnings.extend(left_out::of_cluster(table, old, &settings));
         Steps { settings: RestoreCommand::Settings(settings.settings().clone()), topics, summary }
     }
 

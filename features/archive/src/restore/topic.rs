@@ -11,7 +11,7 @@ use super::history::{Choice, Which, named};
 use super::plan::{self, Plan};
 use super::salvage::{Salvage, Scope};
 use super::source::Care;
-use super::{Restorer, is_of_request, offsets, own_cluster, parse_cluster};
+use super::{Restorer, is_of_request, left_out, offsets, own_cluster, parse_cluster};
 use crate::backup::{self, HoldFile, Report};
 
 /// The topic that a request creates.
@@ -134,16 +134,7 @@ impl Restorer {
             offsets: offsets::shown(loaded, old.id),
             ..plan.summary()
         };
-        let (from, name) = (loaded.manifest.summary.id.cluster, &old.name);
-        // A cluster that was restored from that one has its schemas.
-        let is_related = [table.cluster_id(), table.archive().restore().map(|it| it.hold.backup.cluster)];
-        if loaded.schemas.is_some() && !is_related.contains(&Some(from)) {
-            summary.warnings.push(format!(
-                "schemas are not restored with a topic, and the same ids may mean other schemas here; if the records of \
-                 `{name}` name schemas, run `flowstone schema import --from URL` with the registry of cluster {from}, or \
-                 of a cluster that is restored from its backup"
-            ));
-        }
+        summary.warnings.extend(left_out::of_topic(table, loaded, old, target.name));
         (command, summary)
     }
 }

@@ -1,0 +1,73 @@
+//! Finds what a cluster holds and an exported file lacks, kind by kind.
+
+use flowstone_client::schemas::{ListSubjects, Settings};
+use flowstone_client::{Client, ConfigSource, ErrorCode, PartitionDescription, Result, TopicDescription};
+use flowstone_inventory::{Kind, Way, some_of};
+use futures::future::join_all;
+use std::time::Duration;
+
+/// Time after which a kind is unknown. The file does not depend on these calls, so they must not hold it up.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Returns one line for each kind that the file lacks, unless the cluster has none of it.
+pub(super) async fn find(client: &Client, topics: &[TopicDescription]) -> Vec<String> {
+    let lines = Kind::ALL.iter().map(|&kind| async move {
+        let what = match tokio::time::timeout(PATIENCE, held(client, topics, kind)).await {
+            Ok(Ok(what)) => what?,
+            // The cluster's release has no such state.
+            Ok(Err(error)) if error.code() == ErrorCode::Unsupported => return None,
+            Ok(Err(error)) => format!("unknown: {error}"),
+            Err(_) => "unknown: the cluster has not answered".to_owned(),
+        };
+        Some(Way::Export.answer(kind).warning(kind, &what))
+    });
+    join_all(lines).await.into_iter().flatten().collect()
+}
+
+/// Names what the cluster has of `kind` beyond the file.
+async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Result<Option<String>> {
+    let (admin, schemas) = (client.admin(), client.schemas());
+    let partitions = |is_named: fn(&PartitionDescription) -> bool| {
+        some_of(topics.iter().flat_map(|topic| {
+            topic.partitions.iter().filter(|it| is_named(it)).map(|it| format!("{}/{}", topic.name, it.partition))
+        }))
+    };
+    Ok(match kind {
+        // `State::leave_out` names the mirror topics and the users, also with `--only`.
+        Kind::Topics | Kind::Users => None,
+        Kind::TopicSettings | Kind::Queues | Kind::Roles | Kind::Acls | Kind::Quotas => None,
+        Kind::Records => {
+            let filled = topics.iter().filter(|it| it.partitions.iter().any(|it| it.records > 0 || it.error.is_some()));
+            some_of(filled.map(|topic| &topic.name))
+        }
+        Kind::GroupOffsets => some_of(admin.list_groups().await?.iter().map(|it| &it.group)),
+        Kind::QueueProgress => some_of(admin.list_queues(false).await?.iter().map(|it| &it.queue.name)),
+        // Any other call would create the registry's topic.
+        Kind::Schemas | Kind::SchemaSettings if !schemas.is_in_use().await? => None,
+        Kind::Schemas => some_of(schemas.subjects(ListSubjects::default()).await?.iter().map(|it| &it.name)),
+        Kind::SchemaSettings => {
+            let global = has_more_than_a_level(schemas.settings(None).await?.own).then_some("the whole registry");
+            let subjects = schemas.subjects(ListSubjects::default().deleted(true)).await?;
+            let set = subjects.iter().filter(|it| it.settings.is_some_and(has_more_than_a_level));
+            some_of(global.into_iter().chain(set.map(|it| it.name.as_str())))
+        }
+        Kind::ClusterSettings => {
+            let settings = admin.cluster_config().await?;
+            some_of(settings.iter().filter(|it| it.source != ConfigSource::Default).map(|it| &it.key))
+        }
+        Kind::Erasures => {
+            let erasable = some_of(admin.list_topics().await?.iter().filter(|it| it.key_index).map(|it| &it.name));
+            erasable.map(|names| format!("in {names}, if there are any"))
+        }
+        Kind::LostRanges => partitions(|partition| !partition.lost.is_empty()),
+        Kind::Pins => partitions(|partition| partition.pinned),
+        Kind::AuditLog => {
+            some_of(admin.list_all_topics().await?.iter().map(|it| &it.name).filter(|it| *it == "__audit"))
+        }
+    })
+}
+
+fn has_more_than_a_level(mut settings: Settings) -> bool {
+    settings.compatibility = None;
+    settings != Settings::default()
+}
