@@ -21,6 +21,10 @@ pub(crate) enum Exit {
     Denied = 5,
     /// A key does not meet the condition of `--if-last`, so nothing was written.
     Changed = 6,
+    /// A copy is behind its original, and equal in all else.
+    Behind = 7,
+    /// Two clusters are not known to differ, but something could not be compared.
+    Unknown = 8,
 }
 
 /// The reason why a command ended early.

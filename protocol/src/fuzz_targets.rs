@@ -163,6 +163,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         ReportMirrorRequest, ListMirrorsRequest, EndMirrorRequest, FreezeTopicsRequest,
         // Keys
         KeyRequest, DescribeKeyIndexRequest, VerifyKeyIndexRequest, EraseKeyRequest, DescribeErasureRequest,
+        ListErasuresRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,

@@ -28,7 +28,7 @@ Examples:
 `flowstone COMMAND --help` has examples of each command.
 
 Exit codes: 0 ok, 1 failed, 2 usage or invalid config, 3 not found, 4 unreachable or timed out,
-5 denied, 6 the key has changed.";
+5 denied, 6 the key has changed, 7 a copy is behind, 8 a comparison is incomplete.";
 
 /// Flowstone: a distributed commit log.
 #[derive(Debug, Parser)]
@@ -112,6 +112,7 @@ impl Command {
             Command::Dev(_)
                 | Command::Broker(_)
                 | Command::Cert(_)
+                | Command::Cluster(cluster::ClusterCommand::Compare(_))
                 | Command::Profile(_)
                 | Command::Config(_)
                 | Command::Debug(debug::DebugCommand::Segment { .. })

@@ -7,6 +7,7 @@ use crate::failure::{Failure, Outcome};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flowstone_client::{ClientBuilder, Login, Secret, Tls};
+use flowstone_mirror::source::SourceSettings;
 use std::path::Path;
 
 /// Whether a command may wait for a password, which the user types or another program writes to a pipe.
@@ -53,6 +54,19 @@ impl Prepared {
             (Some(password), Some(user)) => builder.login(Login::password(user, password)),
             (Some(token), None) => builder.login(Login::token(token)),
             (None, _) => builder,
+        }
+    }
+
+    /// Gives a client of Kafka's protocol the settings for TLS and login. A password is sent with `mechanism`.
+    pub(crate) fn apply_to_kafka(&self, mut settings: SourceSettings, mechanism: &str) -> Outcome<SourceSettings> {
+        if let Some(tls) = &self.tls {
+            settings = settings.with_tls(tls.clone())?;
+        }
+        let unknown = || Failure::usage(format!("`{mechanism}` is no mechanism for passwords"));
+        match (self.secret.clone(), &self.credentials.user) {
+            (Some(password), Some(user)) => settings.with_password(user, password, mechanism).ok_or_else(unknown),
+            (Some(token), None) => Ok(settings.with_token(token)),
+            (None, _) => Ok(settings),
         }
     }
 

@@ -61,7 +61,9 @@ fn own_commands() -> BTreeMap<Vec<String>, BTreeSet<String>> {
         // These commands would start a broker, or create a profile or files that other commands then use.
         let acts =
             arguments.first().is_some_and(|command| ["broker", "cert", "dev", "profile"].contains(&command.as_str()));
-        if !is_whole || acts {
+        // A comparison names its clusters itself, so a missing profile would not stop it.
+        let compares = arguments.get(1).is_some_and(|command| command == "compare");
+        if !is_whole || acts || compares {
             // With `--help`, the parser does not complain about missing arguments, which the page may have left out.
             arguments.push("--help".to_owned());
         }

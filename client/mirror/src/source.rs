@@ -13,6 +13,8 @@ mod client;
 #[cfg(feature = "net")]
 mod connection;
 #[cfg(feature = "net")]
+mod direct;
+#[cfg(feature = "net")]
 mod flowstone;
 #[cfg(feature = "net")]
 mod groups;

@@ -90,6 +90,11 @@ impl Remote {
         Self { timeout, ..self }
     }
 
+    /// Returns whether requests carry a password or a token.
+    pub fn has_login(&self) -> bool {
+        self.login.is_some()
+    }
+
     /// Returns a name, such as a subject, as one segment of a path.
     pub fn segment(name: &str) -> impl fmt::Display {
         utf8_percent_encode(name, ESCAPED)

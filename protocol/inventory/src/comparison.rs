@@ -13,14 +13,14 @@ pub(crate) fn answer(kind: Kind) -> Answer {
         | Kind::QueueProgress
         | Kind::Schemas
         | Kind::SchemaSettings
-        | Kind::Users
         | Kind::Roles
         | Kind::Acls
         | Kind::Quotas
-        | Kind::ClusterSettings
         | Kind::Erasures
-        | Kind::LostRanges
-        | Kind::Pins => Carried,
+        | Kind::LostRanges => Carried,
+        Kind::Users => Partly("a password is equal only if it was copied, and not set in each cluster by itself"),
+        Kind::ClusterSettings => Partly("`cluster.name` may differ"),
+        Kind::Pins => Partly("the pinned partitions are compared, but not their brokers"),
         Kind::Records => Partly("without `--records`, only the first and last offsets are compared"),
         Kind::AuditLog => LeftOut("each cluster has its own"),
     }

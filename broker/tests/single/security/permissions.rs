@@ -97,6 +97,7 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
         case("Keys/Exchange", by_key(pb::key_request::Call::GetCurrent(Default::default())), &[(Read, Topic)]),
         case("Keys/EraseKey", message!(EraseKeyRequest, topic_id: id.clone()), &[(Delete, Topic)]),
         case("Keys/DescribeErasure", message!(DescribeErasureRequest, topic_id: id.clone()), &[(Delete, Topic)]),
+        case("Keys/ListErasures", message!(ListErasuresRequest, topic_id: id.clone()), &[(Describe, Topic)]),
         case("Keys/VerifyKeyIndex", message!(VerifyKeyIndexRequest, topic_id: id.clone()), &[(Read, Topic)]),
         case("Coordinators/FindCoordinators", find(pb::CoordinatorKind::Group), &[(Describe, Group)]),
         case("Coordinators/FindCoordinators", find(pb::CoordinatorKind::Transaction), &[(Describe, TransactionalId)]),

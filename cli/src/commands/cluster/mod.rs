@@ -1,5 +1,6 @@
 //! `flowstone cluster`: shows the state of the cluster, and shows and changes its configuration, and restores it.
 
+pub(crate) mod compare;
 mod health;
 mod upgrade;
 
@@ -40,6 +41,8 @@ Examples:
     Upgrade(upgrade::UpgradeArgs),
     /// Fill a new cluster from a backup of an old one
     Restore(restore::ClusterArgs),
+    /// Compare a standby or a restore with its original, which may be Kafka; exits with 0 only if they are equal
+    Compare(Box<compare::CompareArgs>),
 }
 
 #[derive(Debug, Subcommand)]
@@ -156,6 +159,7 @@ pub(crate) async fn run(command: ClusterCommand, common: &Common) -> Outcome {
         ClusterCommand::Health(args) => health::run(&args, common).await,
         ClusterCommand::Config(command) => configure(command, common).await,
         ClusterCommand::Upgrade(args) => upgrade::run(args, common).await,
+        ClusterCommand::Compare(args) => compare::run(&args, common).await,
         ClusterCommand::Restore(args) => restore::cluster(&args, common).await,
     }
 }

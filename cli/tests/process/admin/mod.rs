@@ -4,6 +4,7 @@ mod apply;
 mod autopilot;
 mod backups;
 mod bundle;
+mod comparing;
 mod configuring;
 mod doctor;
 mod groups;

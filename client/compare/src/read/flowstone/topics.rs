@@ -1,0 +1,168 @@
+//! Reads the kinds that belong to topics and their partitions.
+
+use std::collections::BTreeSet;
+
+use flowstone_client::{Admin, ConfigSource, OffsetSpec, TopicDescription};
+use flowstone_protocol::pb;
+
+use crate::calls::{Known, each, why};
+use crate::facts::{Facts, Log, Value};
+use crate::options::View;
+use crate::read::spelling::{CLEANUP_POLICY, topic_setting};
+use crate::report::counted;
+
+/// The selected topics.
+pub(super) struct Topics {
+    listed: Vec<Topic>,
+    /// Why there may be more.
+    pub(super) hidden: Option<String>,
+}
+
+struct Topic {
+    /// The name that the topic has in A.
+    name: String,
+    summary: pb::TopicSummary,
+    description: Known<TopicDescription>,
+}
+
+impl Topics {
+    pub(super) async fn read(admin: &Admin, view: View<'_>, hidden: Option<String>) -> Self {
+        let summaries = match admin.call_controller(&pb::ListTopicsRequest { include_internal: false }).await {
+            Ok(answer) => answer.topics,
+            Err(error) => return Self { listed: Vec::new(), hidden: Some(why(error)) },
+        };
+        let selected = summaries.into_iter().filter_map(|it| Some((view.topic(&it.name)?.to_owned(), it)));
+        let listed = each(selected.map(|(name, summary)| async move {
+            let description = admin.describe_topic(&summary.name).await.map_err(why);
+            Topic { name, summary, description }
+        }))
+        .await;
+        let has_all = view.has_all_topics(&Vec::from_iter(listed.iter().map(|topic| topic.name.as_str())));
+        Self { listed, hidden: hidden.filter(|_| !has_all) }
+    }
+
+    pub(super) fn names(&self) -> Facts {
+        let mut facts = Facts::missing(self.hidden.as_ref());
+        for topic in &self.listed {
+            facts.text(&[&topic.name], counted(topic.summary.partitions as u64, "partition"));
+        }
+        facts
+    }
+
+    pub(super) fn settings(&self, view: View<'_>) -> Facts {
+        let (mut facts, described) = self.described();
+        for (Topic { name, .. }, description) in described {
+            facts.set(&[name], Value::Present);
+            if description.configs.is_empty() {
+                facts.gap(&[name], "the login lacks `describe-configs` on the topic");
+            }
+            for it in &description.configs {
+                topic_setting(&mut facts, view, [name, &it.key, &it.value], it.source == ConfigSource::Default);
+            }
+        }
+        facts
+    }
+
+    pub(super) async fn logs(&self, admin: &Admin) -> Facts {
+        let (mut facts, served) = self.served();
+        let answers = each(served.iter().map(|(topic, partitions)| async move {
+            let ends = Vec::from_iter(partitions.iter().map(|it| (topic.summary.name.as_str(), *it, OffsetSpec::End)));
+            admin.list_offsets_linearizable(&ends).await
+        }))
+        .await;
+        for ((topic, _), answer) in served.iter().zip(answers) {
+            let policy = topic.description.iter().flat_map(|it| &it.configs).find(|it| it.key == CLEANUP_POLICY);
+            let is_compacted = policy.map(|policy| policy.value.contains("compact"));
+            for it in facts.known(&[&topic.name], answer).unwrap_or_default() {
+                let (start, end) = (it.log_start, it.high_watermark);
+                let log = Log { start, stable: it.last_stable_offset.max(start), end, is_compacted };
+                facts.set(&[&topic.name, &it.partition.to_string()], Value::Log(log));
+            }
+        }
+        facts
+    }
+
+    pub(super) async fn erasures(&self, admin: &Admin) -> Facts {
+        let (mut facts, served) = self.served();
+        let partitions = served.iter().flat_map(|(topic, partitions)| partitions.iter().map(move |it| (*topic, *it)));
+        let calls = partitions.map(|(topic, partition)| async move {
+            let request = pb::ListErasuresRequest { topic_id: topic.summary.topic_id.clone(), partition };
+            (topic, partition.to_string(), admin.call_leader(&topic.summary.name, partition, &request).await)
+        });
+        for (topic, partition, answer) in each(calls).await {
+            let item = [topic.name.as_str(), &partition];
+            if let Some(answer) = facts.known(&item, answer).filter(|answer| !answer.erasures.is_empty()) {
+                facts.set(&item, Value::Erased(answer.erasures.iter().map(|it| (it.key_mark, it.end)).collect()));
+            }
+        }
+        facts
+    }
+
+    pub(super) fn lost_ranges(&self) -> Facts {
+        let (mut facts, described) = self.described();
+        for (topic, description) in described {
+            for partition in &description.partitions {
+                let current = partition.lost.iter().filter(|range| !range.expired);
+                let ranges = BTreeSet::from_iter(current.map(|it| (it.acknowledged, it.first_offset, it.end_offset)));
+                let item = [topic.name.as_str(), &partition.partition.to_string()];
+                match &partition.error {
+                    _ if ranges.is_empty() => {}
+                    // Without the log start, it is unknown which ranges have expired.
+                    Some(error) => facts.gap(&item, error),
+                    None => facts.text(&item, lost_text(ranges, partition.log_start)),
+                }
+            }
+        }
+        facts
+    }
+
+    pub(super) fn pins(&self) -> Facts {
+        let (mut facts, described) = self.described();
+        for (topic, description) in described {
+            for partition in description.partitions.iter().filter(|partition| partition.pinned) {
+                facts.set(&[&topic.name, &partition.partition.to_string()], Value::Present);
+            }
+        }
+        facts
+    }
+
+    /// Returns the topics that were described, and facts with a gap for all others.
+    fn described(&self) -> (Facts, Vec<(&Topic, &TopicDescription)>) {
+        let mut facts = Facts::missing(self.hidden.as_ref());
+        let described =
+            self.listed.iter().filter_map(|it| Some((it, facts.known(&[&it.name], it.description.as_ref())?)));
+        let described = described.collect();
+        (facts, described)
+    }
+
+    /// Returns the partitions whose leaders have answered, and facts with a gap for all others.
+    fn served(&self) -> (Facts, Vec<(&Topic, Vec<i32>)>) {
+        let ((mut facts, described), mut served) = (self.described(), Vec::new());
+        for (topic, description) in described {
+            let mut partitions = Vec::new();
+            for partition in &description.partitions {
+                match &partition.error {
+                    Some(error) => facts.gap(&[&topic.name, &partition.partition.to_string()], error),
+                    None => partitions.push(partition.partition),
+                }
+            }
+            served.push((topic, partitions));
+        }
+        (facts, served)
+    }
+}
+
+/// Spells lost ranges, given as (acknowledged, first, end). Joins those that touch, since a copy may divide them.
+fn lost_text(ranges: BTreeSet<(bool, i64, Option<i64>)>, log_start: i64) -> String {
+    let (mut joined, mut texts) = (Vec::<(&str, i64, i64)>::new(), Vec::new());
+    for (is_acknowledged, first, end) in ranges {
+        let state = if is_acknowledged { " (acknowledged)" } else { "" };
+        match (end, joined.last_mut()) {
+            (None, _) => texts.push(format!("an end at offset {first}{state}")),
+            (Some(end), Some(last)) if last.0 == state && first <= last.2 => last.2 = last.2.max(end),
+            (Some(end), _) => joined.push((state, if end > log_start { first.max(log_start) } else { first }, end)),
+        }
+    }
+    texts.extend(joined.iter().map(|(state, first, end)| format!("offsets {first} to {}{state}", end - 1)));
+    texts.join(", ")
+}

@@ -1,0 +1,74 @@
+//! Reduces records to checksums, which do not depend on batches, compression or producers.
+
+use std::hash::{BuildHasher, Hash, Hasher};
+use std::sync::LazyLock;
+
+use foldhash::quality::RandomState;
+use siphasher::sip128::SipHasher24;
+
+/// Each process has another seed, so a collision does not repeat.
+static SEED: LazyLock<RandomState> = LazyLock::new(RandomState::default);
+/// Bytes that a record takes in a batch besides its key, value and headers, about.
+const RECORD_OVERHEAD: usize = 8;
+
+/// What a comparison needs of one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Sum {
+    pub(super) offset: i64,
+    /// Checksum of the timestamp, key, value and headers.
+    pub(super) content: u64,
+    /// Hash of the key, whose low half is the mark of an erasure. `None` for null, or if keys are not needed.
+    pub(super) key: Option<u64>,
+    pub(super) is_tombstone: bool,
+}
+
+/// The checksums of the committed records in a range of offsets.
+#[derive(Debug, Default)]
+pub(super) struct Sums {
+    pub(super) records: Vec<Sum>,
+    /// The offset after the range.
+    pub(super) next: i64,
+    /// Uncompressed size of the records.
+    pub(super) bytes: usize,
+    pub(super) with_keys: bool,
+}
+
+impl Sums {
+    pub(super) fn add<'a>(
+        &mut self,
+        (offset, timestamp): (i64, i64),
+        [key, value]: [Option<&[u8]>; 2],
+        headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    ) {
+        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        let mut hasher = SEED.build_hasher();
+        (timestamp, key, value).hash(&mut hasher);
+        self.bytes += RECORD_OVERHEAD + length(key) + length(value);
+        for header in headers {
+            header.hash(&mut hasher);
+            self.bytes += header.0.len() + length(header.1);
+        }
+        let key = key
+            .filter(|_| self.with_keys)
+            .map(|key| u128::from_le_bytes(SipHasher24::new().hash(key).as_bytes()) as u64);
+        self.records.push(Sum { offset, content: hasher.finish(), key, is_tombstone: value.is_none() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_part_of_a_record_changes_its_checksum() {
+        let (mut sums, x, empty) = (Sums::default(), Some(&b"x"[..]), Some(&b""[..]));
+        for timestamp in [1, 2] {
+            for parts in [[x, None], [None, x], [x, empty], [empty, x], [x, x]] {
+                for header in [None, Some((&b"h"[..], None)), Some((&b"h"[..], empty)), Some((&b"i"[..], empty))] {
+                    sums.add((0, timestamp), parts, header.into_iter());
+                }
+            }
+        }
+        assert_eq!(std::collections::BTreeSet::from_iter(sums.records.iter().map(|it| it.content)).len(), 40);
+    }
+}

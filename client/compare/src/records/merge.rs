@@ -1,0 +1,233 @@
+//! Compares the checksums of two logs, range by range. It is pure.
+//!
+//! Each cluster compacts at its own time. So a compacted log may lack a record if it has a later one of that key, and a
+//! tombstone if it has no value of that key:
+//!
+//! ```text
+//!   A   | k=1 | k=2 |        | k=1 | k deleted |        | k=1 | k deleted |        | k=1 | k=2 |
+//!   B   |     | k=2 |        |     |           |        | k=1 |           |        | k=1 |     |
+//!        equal                equal                      different                  different
+//! ```
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::{Range, RangeInclusive};
+
+use super::checksum::Sum;
+use crate::report::{Found, SIDES, counted};
+
+pub(super) struct Merge<'a> {
+    is_compacted: [Option<bool>; 2],
+    erased: &'a BTreeSet<(u32, i64)>,
+    /// The hashes of the keys that this pass decides. The range is halved whenever `lacked` is full.
+    keys: RangeInclusive<u64>,
+    keys_max: usize,
+    /// The keys whose latest record so far is missing in a compacted log.
+    lacked: HashMap<u64, Lacked>,
+    /// Number of offsets at which both sides have a record.
+    pub(super) records: u64,
+    unequal: Tally,
+    /// For each side, the records that it lacks without a reason.
+    missing: [Tally; 2],
+    /// The first offset that B has deleted before it was read, while A still had it.
+    deleted: Option<i64>,
+}
+
+struct Lacked {
+    offset: i64,
+    /// The side that lacks the record.
+    side: u8,
+    is_tombstone: bool,
+    is_explained: bool,
+}
+
+/// A number of records, with the lowest and the highest of their offsets.
+#[derive(Default)]
+struct Tally(Option<(u64, i64, i64)>);
+
+impl<'a> Merge<'a> {
+    pub(super) fn new(is_compacted: [Option<bool>; 2], erased: &'a BTreeSet<(u32, i64)>, keys_max: usize) -> Self {
+        let (lacked, unequal, missing) = Default::default();
+        Self { is_compacted, erased, keys: 0..=u64::MAX, keys_max, lacked, records: 0, unequal, missing, deleted: None }
+    }
+
+    pub(super) fn needs_keys(&self) -> bool {
+        self.is_compacted.contains(&Some(true)) || !self.erased.is_empty()
+    }
+
+    pub(super) fn is_first_pass(&self) -> bool {
+        *self.keys.start() == 0
+    }
+
+    /// Compares all records that the sides have in one range of offsets. Ranges come in ascending order.
+    pub(super) fn range(&mut self, [mut a, mut b]: [&[Sum]; 2]) {
+        loop {
+            match (a, b) {
+                ([], []) => return,
+                ([of_a, rest_a @ ..], [of_b, rest_b @ ..]) if of_a.offset == of_b.offset => {
+                    self.both(of_a, of_b);
+                    (a, b) = (rest_a, rest_b);
+                }
+                _ if b.is_empty() || a.first().is_some_and(|of_a| of_a.offset < b[0].offset) => {
+                    self.lacks(1, &a[0]);
+                    a = &a[1..];
+                }
+                _ => {
+                    self.lacks(0, &b[0]);
+                    b = &b[1..];
+                }
+            }
+        }
+    }
+
+    /// Handles retention that has overtaken the reading. Of the skipped offsets, A still has `kept`.
+    pub(super) fn skip(&mut self, kept: Range<i64>) {
+        // The records that would explain these may be among the skipped ones.
+        self.lacked.clear();
+        self.deleted = self.deleted.or((!kept.is_empty()).then_some(kept.start));
+    }
+
+    fn both(&mut self, a: &Sum, b: &Sum) {
+        if self.is_first_pass() {
+            self.records += 1;
+            if a.content != b.content {
+                self.unequal.add(a.offset);
+            }
+        }
+        if let Some(key) = a.key.filter(|_| !self.lacked.is_empty()) {
+            self.lacked.remove(&key);
+        }
+    }
+
+    fn lacks(&mut self, side: usize, &Sum { offset, key, is_tombstone, .. }: &Sum) {
+        let is_erased =
+            |key: u64| self.erased.range((key as u32, offset)..=(key as u32, i64::MAX)).any(|it| it.1 > offset);
+        match key {
+            Some(key) if is_erased(key) => {}
+            Some(key) if self.is_compacted[side] == Some(true) => {
+                if self.keys.contains(&key) {
+                    self.lacked
+                        .insert(key, Lacked { offset, side: side as u8, is_tombstone, is_explained: is_tombstone });
+                }
+                while self.lacked.len() > self.keys_max {
+                    self.keys = *self.keys.start()..=self.keys.start().midpoint(*self.keys.end());
+                    self.lacked = self.lacked.drain().filter(|(key, _)| self.keys.contains(key)).collect();
+                }
+            }
+            _ if self.is_first_pass() => self.missing[side].add(offset),
+            _ => {}
+        }
+    }
+
+    /// Returns the offset from which [`Self::searched`] must see the records of `side`; `None` if it need not.
+    pub(super) fn search_from(&self, side: usize, walked_to: i64) -> Option<i64> {
+        let lacked = self.lacked.values().filter(|it| usize::from(it.side) == side);
+        lacked.map(|it| if it.is_tombstone { 0 } else { walked_to }).min()
+    }
+
+    /// Takes records of `side`, in ascending order, after all ranges of a pass.
+    pub(super) fn searched(&mut self, side: usize, records: &[Sum]) {
+        for record in records {
+            let lacked = record.key.and_then(|key| self.lacked.get_mut(&key));
+            if let Some(lacked) = lacked.filter(|it| usize::from(it.side) == side) {
+                lacked.is_explained = record.offset > lacked.offset || (lacked.is_tombstone && record.is_tombstone);
+            }
+        }
+    }
+
+    /// Ends a pass, and returns whether another one is needed for further keys.
+    pub(super) fn end_pass(&mut self) -> bool {
+        for (_, lacked) in self.lacked.drain().filter(|(_, lacked)| !lacked.is_explained) {
+            self.missing[usize::from(lacked.side)].add(lacked.offset);
+        }
+        let Some(next) = self.keys.end().checked_add(1) else { return false };
+        self.keys = next..=next.saturating_add(self.keys.end() - self.keys.start());
+        true
+    }
+
+    pub(super) fn found(&self) -> Vec<Found> {
+        let mut found =
+            Vec::from_iter(self.unequal.text().map(|it| Found::Different(format!("other content in {it}"))));
+        for ((side, missing), is_compacted) in SIDES.into_iter().zip(&self.missing).zip(self.is_compacted) {
+            found.extend(missing.text().map(|records| match is_compacted {
+                Some(_) => Found::Different(format!("{side} lacks {records}")),
+                None => Found::Unknown(format!("{side} lacks {records}, and it is unknown whether it compacts them")),
+            }));
+        }
+        found.extend(self.deleted.map(|at| Found::Unknown(format!("B has deleted offset {at} before it was read"))));
+        found
+    }
+}
+
+impl Tally {
+    fn add(&mut self, offset: i64) {
+        let (count, first, last) = self.0.unwrap_or((0, offset, offset));
+        self.0 = Some((count + 1, first.min(offset), last.max(offset)));
+    }
+
+    fn text(&self) -> Option<String> {
+        self.0.map(|(count, first, last)| match count {
+            1 => format!("the record at offset {first}"),
+            _ => format!("{} from offset {first} to {last}", counted(count, "record")),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    fn merged(logs: [&[Sum]; 2], end: i64, mut merge: Merge<'_>) -> Vec<Found> {
+        loop {
+            merge.range(logs.map(|log| &log[..log.partition_point(|it| it.offset < end)]));
+            assert!(merge.lacked.len() <= merge.keys_max);
+            for (side, log) in logs.into_iter().enumerate() {
+                let from = merge.search_from(side, end).unwrap_or(i64::MAX);
+                merge.searched(side, &log[log.partition_point(|it| it.offset < from)..]);
+            }
+            if !merge.end_pass() {
+                return merge.found();
+            }
+        }
+    }
+
+    #[test]
+    fn compacted_logs_are_equal_exactly_if_their_keys_have_the_same_values() {
+        let mut verdicts = [0, 0];
+        for seed in 0..1000 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let whole = Vec::from_iter((0..20).map(|offset| {
+                let key = Some(random.random_range(0..4u64) << 62);
+                Sum { offset, content: 0, key, is_tombstone: random.random_bool(0.4) }
+            }));
+            let [a, b] =
+                [0.9, 0.7].map(|kept| Vec::from_iter(whole.iter().copied().filter(|_| random.random_bool(kept))));
+            let values = |log: &[Sum]| {
+                let last = BTreeMap::from_iter(log.iter().map(|it| (it.key, *it)));
+                Vec::from_iter(last.into_values().filter(|it| !it.is_tombstone))
+            };
+            let [few, many] =
+                [1, 9].map(|max| merged([&a, &b], 20, Merge::new([Some(true); 2], &BTreeSet::new(), max)));
+            assert_eq!((many.is_empty(), &few), (values(&a) == values(&b), &many), "seed {seed}");
+            verdicts[usize::from(many.is_empty())] += 1;
+        }
+        assert!(verdicts.iter().all(|count| *count > 100), "{verdicts:?}");
+    }
+
+    #[test]
+    fn missing_record_needs_compaction_or_an_erasure_as_its_reason() {
+        let at = |offset| [Sum { offset, content: 0, key: Some(7), is_tombstone: false }];
+        let found =
+            |is_compacted, erasure| merged([&at(5), &at(0)], 1, Merge::new([is_compacted; 2], &[erasure].into(), 9));
+        assert_eq!(found(Some(true), (8, 1)), [], "A has a later record, which B has yet to get");
+        assert_eq!(found(Some(false), (7, 1)), []);
+        for erasure in [(7, 0), (8, 1)] {
+            assert_eq!(found(Some(false), erasure), [Found::Different("A lacks the record at offset 0".into())]);
+        }
+        assert!(matches!(found(None, (8, 1))[..], [Found::Unknown(_)]));
+    }
+}

@@ -1,0 +1,39 @@
+//! One of the two clusters.
+
+use flowstone_client::Client;
+use flowstone_mirror::source::{Source, SourceError};
+use flowstone_registry::Remote;
+
+/// A cluster with its login.
+#[derive(Clone, Debug)]
+pub struct Side {
+    pub(crate) api: Api,
+    pub(crate) registry: Option<Remote>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Api {
+    Flowstone(Client),
+    Kafka(Source),
+}
+
+impl Side {
+    /// Reads a Flowstone cluster. A `registry` takes the place of the cluster's own.
+    pub fn flowstone(client: Client, registry: Option<Remote>) -> Self {
+        Self { api: Api::Flowstone(client), registry }
+    }
+
+    /// Reads a cluster with Kafka's protocol.
+    pub fn kafka(source: Source, registry: Option<Remote>) -> Self {
+        Self { api: Api::Kafka(source), registry }
+    }
+
+    pub(crate) fn is_kafka(&self) -> bool {
+        matches!(self.api, Api::Kafka(_))
+    }
+}
+
+/// Returns the message of an error of Kafka's client, which is worded for a copier.
+pub(crate) fn reworded(error: SourceError) -> String {
+    error.message.replace("the source at", "the broker at").replace("the copier's user", "this user")
+}
