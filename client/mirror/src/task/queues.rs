@@ -189,11 +189,12 @@ impl QueueCalls {
             }
         };
         let has_hidden = queue.topics.iter().any(|topic| topic.name.is_empty());
+        let lacking = self.lacking_topics(cluster, &queue, &exact.removed_topics);
         exact.removed_topics.retain(|name| !has_hidden && queue.topics.iter().all(|topic| topic.name != *name));
         exact.needs_no_offsets |= !exact.is_deleted && !has_hidden && partitions.is_empty();
         partitions.retain(|it| self.file.topics.matches(&it.topic));
         if exact.needs_no_offsets || !partitions.is_empty() {
-            unread.extend(self.lacking_topics(cluster, &queue));
+            unread.extend(lacking);
         }
         let mut offsets = Vec::new();
         for of_topic in partitions.chunk_by(|a, b| a.topic == b.topic) {
@@ -211,12 +212,17 @@ impl QueueCalls {
     }
 
     /// Names the queue's topics, and its dead-letter topic, that the copier does not copy.
-    fn lacking_topics(&self, cluster: &Cluster, queue: &pb::QueueDefinition) -> Option<UnreadGroups> {
+    fn lacking_topics(
+        &self,
+        cluster: &Cluster,
+        queue: &pb::QueueDefinition,
+        of_copy: &[String],
+    ) -> Option<UnreadGroups> {
         let (mut lacking, letters) = (Vec::new(), queue.dead_letter_topic.as_str());
         for pb::QueueTopicName { name, topic_id } in &queue.topics {
             if name.is_empty() {
                 lacking.push("a topic that the copier's user may not describe".to_owned());
-            } else if topic_id.is_empty() {
+            } else if topic_id.is_empty() && !of_copy.contains(name) {
                 lacking.push(format!("its topic {name}, which the source has deleted"));
             } else if !self.file.topics.matches(name) {
                 lacking.push(format!("its topic {name}, which the file does not name"));

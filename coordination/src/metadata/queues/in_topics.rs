@@ -26,7 +26,7 @@ impl Queue {
     }
 
     /// Returns whether the copier of `mirror` may replace the queue with the source's. That holds for its copies, and
-    /// for the queues of a former source, which have read their topics since before those were mirrors.
+    /// for the queues of a former source, which have read their topics since before those were mirrors, or have none.
     pub fn yields_to(&self, table: &MetadataTable, mirror: &str) -> bool {
         let was_read_before = |topic: &Arc<Topic>| {
             let began = topic.live_mirror().filter(|it| it.name == mirror)?.created_at;
@@ -34,8 +34,8 @@ impl Queue {
             Some(self.was_reversed_with(topic) || self.topics[&topic.name].generation.0.cast_signed() < began.get())
         };
         let takes_over = table.feature_level() >= QUEUE_PROGRESS.cast_signed();
-        self.mirror.as_deref() == Some(mirror)
-            || (takes_over && self.topics_in(table).filter_map(was_read_before).min() == Some(true))
+        let is_former = self.topics_in(table).filter_map(was_read_before).min().unwrap_or(self.topics.is_empty());
+        self.mirror.as_deref() == Some(mirror) || (takes_over && is_former)
     }
 
     /// Returns the mirror whose copier may delete the queue. All topics of the queue belong to that mirror, and the
