@@ -40,9 +40,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let services = cfg!(feature = "grpc");
     // Payloads stay reference-counted on their way between socket and disk.
     let generator = || tonic_prost_build::configure().bytes(".").build_client(services).build_server(services);
-    generator().compile_fds(descriptors)?;
     generator().extern_path(".flowstone.v1", "crate::pb").compile_fds(protox::compile(internal, ["proto"])?)?;
     generator().extern_path(".flowstone.v1", "crate::pb").compile_fds(peer)?;
+    // Last, because the passes above write the same file for the public services that they import.
+    generator().compile_fds(descriptors)?;
     Ok(())
 }
 
