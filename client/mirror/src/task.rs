@@ -2,6 +2,7 @@
 
 mod appender;
 mod continuation;
+mod deleted_groups;
 mod destination_calls;
 mod metrics;
 mod mirror_records;
@@ -24,6 +25,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use self::appender::Appender;
+use self::deleted_groups::DeletedGroups;
 use self::destination_calls::DestinationCalls;
 pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror, lacked_a_topic};
 pub use self::metrics::Metrics;
@@ -117,6 +119,7 @@ impl Task {
         let schemas = Arc::new(SchemaCalls::new(file, settings, mode, *timeout));
         let mut surveys = Surveys::start(file, settings, mode, *timeout);
         let queues = Arc::new(QueueCalls::new(file, *timeout));
+        let deleted_groups = DeletedGroups::start(file, (settings, mode), destination.clone(), *timeout);
         let mut appender = Appender::new(destination.clone());
         let (mut calls, mut links) = (JoinSet::<Called>::new(), HashMap::new());
         loop {
@@ -146,6 +149,7 @@ impl Task {
                     }
                     Effect::Ask(id, mut request) => {
                         if let Request::Report(report) = &mut request {
+                            report.problems.extend(deleted_groups.problem());
                             report.omissions = surveys.latest(&schemas.left_out());
                         }
                         let (destination, request) = (destination.clone(), access.with_problems(request));

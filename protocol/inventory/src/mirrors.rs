@@ -44,7 +44,9 @@ pub(crate) fn reversal(kind: Kind) -> Answer {
 pub fn removal(kind: Kind) -> Answer {
     match kind {
         Kind::Topics => LeftOut("the copier never deletes a topic, since the deletion may be the disaster"),
-        Kind::GroupOffsets => LeftOut("offsets that the source deletes stay until they expire"),
+        Kind::GroupOffsets => OnRequest(
+            "with `everything = true`, a group that a Flowstone source deletes is deleted; other offsets stay until they expire",
+        ),
         Kind::Records => Partly("a mirror with a retention of its own keeps them"),
         Kind::Schemas => Partly("with `registry`, a permanent deletion becomes a soft one, or is only reported"),
         Kind::Users | Kind::Roles | Kind::Acls | Kind::Quotas => {

@@ -4,12 +4,13 @@ use super::run::{plan, tell_groups, warn};
 use super::view::{printable, stops, time_and_age};
 use super::{PromoteArgs, describe, read_file, refused, selection, starts};
 use crate::command_line::args::Common;
+use crate::commands::cluster::compare::before_promotion;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::status::LongWait;
 use crate::output::stdio::{confirm, say};
 use crate::output::{self, Done, List, counted};
-use flowstone_client::Client;
 use flowstone_client::mirror::{Mirror, MirrorTopic};
+use flowstone_client::{Client, ErrorCode};
 use flowstone_inventory::Way;
 use flowstone_mirror::file::MirrorFile;
 use flowstone_mirror::source::Group;
@@ -69,6 +70,7 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         super::schemas::import(&file, true, common).await.map_err(|it| it.context("nothing would be promoted"))?;
         check_positions(&client, &mirror, &file, &copied).await;
         super::queues::warn(&file, common).await;
+        before_promotion(&file, &selection, common).await;
         let stopped: String = copied.iter().copied().flat_map(stops).collect();
         if !stopped.is_empty() {
             return Err(Failure::failed(format!(
@@ -87,6 +89,7 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
         super::schemas::import(&file, false, common).await.map_err(|it| it.context("not promoted"))?;
         let warned = super::access::warn(&file, common).await;
         super::access::check_whole(&file, &warned).map_err(|it| it.context("not promoted"))?;
+        before_promotion(&file, &selection, common).await;
         confirm(&format!("Promote {what}? This cannot be undone."), args.yes)?;
         super::access::copy_last(&file, common, &warned).await.map_err(|it| it.context("not promoted"))?;
         return planned(file, selection, common).await;
@@ -203,7 +206,7 @@ async fn check_positions(client: &Client, mirror: &Mirror, file: &MirrorFile, to
                     "warning: queue {shown} has workers at the destination, so it may not continue at the source's \
                      offsets; stop them first"
                 )),
-                Err(error) if !error.is_not_found() => {
+                Err(error) if error.code() != ErrorCode::UnknownQueue => {
                     say(format_args!("warning: cannot check queue {shown} at the destination: {error}"));
                 }
                 _ => {}

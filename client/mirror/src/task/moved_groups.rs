@@ -1,7 +1,7 @@
 //! Finds the groups that do not take the source's offsets, without changing anything.
 
-use flowstone_client::Client;
 use flowstone_client::mirror::Mirror;
+use flowstone_client::{Client, ErrorCode};
 use flowstone_protocol::{TopicId, pb};
 
 /// Returns whether a group of the destination has members, or offsets in the mirror that it has committed itself.
@@ -10,7 +10,7 @@ use flowstone_protocol::{TopicId, pb};
 /// If the group cannot be described, or its offsets may not be copied.
 pub async fn has_moved(client: &Client, mirror: &Mirror, group: &str) -> flowstone_client::Result<bool> {
     let described = match client.admin().describe_group(group).await {
-        Err(error) if error.is_not_found() => return Ok(false),
+        Err(error) if error.code() == ErrorCode::UnknownGroup => return Ok(false),
         described => described?,
     };
     let offsets = described.offsets.into_iter().filter_map(|offset| {

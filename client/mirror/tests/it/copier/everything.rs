@@ -207,6 +207,17 @@ async fn plain_mirror_names_what_it_leaves_out_even_after_source_copier_and_cont
         lines.contains(&"flowstone.schema.value=id".to_owned()).then_some(()).ok_or_else(|| format!("{lines:?}"))
     })
     .await;
+    let groups_are = async |wanted: &[&str]| {
+        until("the groups", async || {
+            let names = Vec::from_iter(to.admin().list_groups().await.unwrap().into_iter().map(|it| it.group));
+            (names == wanted).then_some(()).ok_or_else(|| format!("{names:?}"))
+        })
+        .await
+    };
+    to.admin().reset_offsets("drill", &[Position::new("t", 0, 0)], false).await.unwrap();
+    groups_are(&["drill", "g"]).await;
+    from.admin().delete_group("g").await.unwrap();
+    groups_are(&["drill"]).await;
     let rest = ["erasures", "audit_log"];
     described(&to, "the rest", |mirror| kinds(mirror) == rest && mirror.problems.is_empty()).await;
 
