@@ -174,7 +174,8 @@ fn options(args: &CompareArgs, common: &Common) -> Outcome<Options> {
 fn keep_to_file(options: &mut Options, file: &MirrorFile) {
     let (of_file, selected): (Names, Option<Filter>) = (file.topics.clone(), options.topics.take());
     let is_selected = move |topic: &str| of_file.matches(topic) && selected.as_ref().is_none_or(|it| it(topic));
-    (options.topics, options.prefix) = (Some(Arc::new(is_selected)), file.prefix.clone());
+    options.topics = Some(Arc::new(is_selected));
+    options.prefix.clone_from(&file.prefix);
     if !file.prefix.is_empty() {
         options.keep_to_topics();
     }
