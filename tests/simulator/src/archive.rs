@@ -30,6 +30,7 @@ use flowstone_archive::backup::Loaded;
 use flowstone_coordination::metadata::table::MetadataTable;
 
 pub(crate) use self::archiver::Archiver;
+pub(crate) use self::judge::Restored;
 use self::ledger::Ledger;
 pub use self::losses::Loss;
 use self::losses::Lost;
@@ -48,7 +49,7 @@ pub(crate) struct Archive {
     lost: Lost,
     pub(crate) ledger: Ledger,
     /// The newest committed metadata.
-    table: Option<MetadataTable>,
+    pub(crate) table: Option<MetadataTable>,
     /// Every backup that was ever offered for a restore.
     offered: Vec<Loaded>,
     /// The store as it was when the faults ended, if the run restores from that state.

@@ -221,6 +221,7 @@ impl World {
         self.start_copiers();
         self.start_key_clients();
         self.start_queue_clients();
+        self.start_combined();
     }
 
     fn add_producer(&mut self, group: usize, id: i64, kind: SenderKind, acks: Acks) {

@@ -103,10 +103,11 @@ impl World {
             }
             Call::Recover { tp, survivor } => match &running.upkeep {
                 Some((_, upkeep)) if self.plan.archive.is_some() => {
-                    let (lost, command) = (upkeep.known_lost(tp), upkeep.recover(tp, survivor, seed));
+                    let (lost, command) =
+                        (upkeep.known_lost(tp), upkeep.recover(tp, survivor, self.lost_end(tp, survivor), seed));
                     return self.recover_with_archive(to, (tp, survivor), lost, command);
                 }
-                Some((_, upkeep)) => upkeep.recover(tp, survivor, seed),
+                Some((_, upkeep)) => upkeep.recover(tp, survivor, None, seed),
                 None => return,
             },
         };
@@ -188,7 +189,7 @@ impl World {
                 self.call(Node::Clients, Call::CreateTopic { kind, partitions });
             }
         }
-        for group in self.plan.expendable() {
+        for group in self.plan.expendable().chain(self.group_with(Kind::Indexed)) {
             let Some(since) = self.groups[group].helpless_since else { continue };
             // A mirror's source should get new records before the short run ends.
             let is_short = self.plan.has_features() || self.plan.autopilot.is_some();

@@ -31,6 +31,7 @@ use flowstone_coordination::metadata::wanted_replica::{RestoredVoter, WantedRepl
 use flowstone_coordination::partition_machine::{
     PartitionCommand, PartitionMachine, PartitionReply, QueueCommand, QueueReply,
 };
+use flowstone_protocol::lost::LostRange;
 use flowstone_protocol::{
     BatchHeader, BrokerId, ClusterId, ControlFormat, ControlType, DirectoryId, Error, LeaderEpoch, Marker, Offset,
     ProducerId, ReplicaId, Term, Timestamp, TopicId, TopicPartition, TransactionNumber, WritersState,
@@ -589,7 +590,13 @@ impl ControllerUpkeep {
 
     /// Returns the command with which an operator recovers a partition that has lost its majority. The partition
     /// continues with the data of the replica `survivor`. `seed` is the random seed for the ids of new replicas.
-    pub(crate) fn recover(&self, tp: TopicPartition, survivor: ReplicaId, seed: u64) -> Command {
+    pub(crate) fn recover(
+        &self,
+        tp: TopicPartition,
+        survivor: ReplicaId,
+        lost_end: Option<LostRange>,
+        seed: u64,
+    ) -> Command {
         Command::metadata(MetadataCommand::RecoverPartition(RecoverPartition {
             tp,
             survivor,
@@ -598,7 +605,7 @@ impl ControllerUpkeep {
             reason: "the majority is gone for good".to_owned(),
             seed,
             validate_only: false,
-            lost: Vec::new(),
+            lost: Vec::from_iter(lost_end),
         }))
     }
 }

@@ -25,10 +25,13 @@ macro_rules! counts {
 
 impl Counts {
     /// Returns the kinds of events that have not occurred: those of runs with the autopilot for the `prefix`
-    /// `autopilot_`, those of runs with a queue for `queue_`, and all others for an empty one.
+    /// `autopilot_`, those of runs with a queue for `queue_`, those of runs with all features for `combined_`, and all
+    /// others for an empty one.
     pub fn missing(&self, prefix: &str) -> Vec<&'static str> {
         let missing = self.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name);
-        let prefix_of = |name: &str| ["autopilot_", "queue_"].into_iter().find(|it| name.starts_with(it)).unwrap_or("");
+        let prefix_of = |name: &str| {
+            ["autopilot_", "queue_", "combined_"].into_iter().find(|it| name.starts_with(it)).unwrap_or("")
+        };
         missing.filter(|name| prefix_of(name) == prefix).collect()
     }
 }
@@ -363,4 +366,30 @@ counts! {
     queue_seeks,
     /// Number of transactions in the queue's topic that were aborted.
     queue_transactions_aborted,
+    /// Number of workers' results that were jobs in the queue's other partition.
+    combined_results_as_jobs,
+    /// Number of workers' results that were committed in a transaction.
+    combined_results_in_transactions,
+    /// Number of finished jobs whose effects were found in a complete backup, summed over these backups.
+    combined_jobs_finished,
+    /// Number of jobs that such a backup would deliver again, although it has their effects.
+    combined_jobs_repeated,
+    /// Number of complete backups with an offset of the consumer.
+    combined_offsets,
+    /// Number of forced recoveries that continued a backup.
+    combined_recoveries_from_backups,
+    /// Number of forced recoveries that lost records.
+    combined_ends_lost,
+    /// Number of those whose lost end a mirror has passed.
+    combined_ends_mirrored,
+    /// Number of batches that a mirror has skipped, and lists as lost.
+    combined_batches_skipped,
+    /// Number of lost ranges that a backup has brought into a restored cluster.
+    combined_ranges_restored,
+    /// Number of records that a restore past lost objects has left out.
+    combined_records_lost,
+    /// Number of those that were unfinished jobs.
+    combined_jobs_lost,
+    /// Number of reads of a key that were refused, because its records may be lost.
+    combined_keys_unknown,
 }

@@ -210,7 +210,7 @@ impl World {
                     self.lose_majority(expendable.start + any_group % expendable.len());
                 }
             }
-            Fault::LoseRecords if self.plan.queue.is_some() => self.lose_queue_entries(),
+            Fault::LoseRecords if self.plan.queue.is_some() => self.lose_entries(0),
             Fault::LoseRecords => self.lose_copied_records(),
             Fault::DeposeController if self.plan.autopilot.is_some() => {
                 self.transfer(self.metadata());

@@ -72,6 +72,9 @@ impl World {
         if self.plan.queue.is_some() {
             self.finish_queue();
         }
+        if let Some(plan) = self.plan.combined {
+            self.finish_combined(plan);
+        }
     }
 
     /// Waits for the clients that must finish. Fails the run with `what` if they do not.

@@ -82,6 +82,10 @@ impl IndexPlan {
         }
     }
 
+    pub(crate) fn without_retention(self) -> Self {
+        Self { cleanup: if self.tombstones_kept().is_some() { self.cleanup } else { Cleanup::None }, ..self }
+    }
+
     /// Returns how long the topic keeps tombstones; `None` if it is not compacted.
     pub(crate) fn tombstones_kept(&self) -> Option<Duration> {
         if let Cleanup::Compact { tombstones_kept } = self.cleanup { Some(tombstones_kept) } else { None }

@@ -21,7 +21,7 @@
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
 //! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index),
 //! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers),
-//! `moves` (runs in which a zone fails during a move).
+//! `moves` (runs in which a zone fails during a move), `combined` (runs with backups, mirrors, a queue, keys and moves).
 
 #![forbid(unsafe_code)]
 
@@ -29,6 +29,7 @@ mod archive;
 mod autopilot;
 mod broker;
 mod clients;
+mod combined;
 mod controller;
 mod coordination;
 mod counts;
@@ -57,6 +58,7 @@ use std::ops::Range;
 
 pub use archive::{ArchivePlan, Begun, Loss};
 pub use autopilot::AutopilotPlan;
+pub use combined::{CombinedPlan, Focus};
 pub use counts::Counts;
 pub use index::{Cleanup, IndexPlan};
 pub use mirror::{MirrorPlan, Promotion};

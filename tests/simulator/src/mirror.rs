@@ -123,7 +123,7 @@ pub(crate) struct Mirroring {
 
 impl World {
     /// Returns each source partition with its mirror.
-    fn mirrored(&self) -> Vec<(TopicPartition, TopicPartition)> {
+    pub(crate) fn mirrored(&self) -> Vec<(TopicPartition, TopicPartition)> {
         let mirror = |tp: TopicPartition| {
             let (_, kind) = PAIRS.into_iter().find(|(source, _)| source.topic_id() == tp.topic)?;
             Some((tp, TopicPartition::new(kind.topic_id(), tp.partition)))
@@ -138,12 +138,14 @@ impl World {
         self.mirroring.has_ended |= view.published().with(has_ended);
     }
 
-    fn is_compacted(&self, source: TopicPartition) -> bool {
-        source == Kind::Indexed.first() && self.plan.index.as_ref().is_some_and(|it| it.tombstones_kept().is_some())
+    /// Returns whether `tp` belongs to the indexed topic or its mirror, and these are compacted.
+    pub(crate) fn is_compacted(&self, tp: TopicPartition) -> bool {
+        matches!(Kind::of(tp.topic), Kind::Indexed | Kind::IndexedMirror)
+            && self.plan.index.as_ref().is_some_and(|it| it.tombstones_kept().is_some())
     }
 
     /// Returns whether a partition may have lost committed records, or is about to.
-    fn may_have_lost(&self, tp: TopicPartition) -> bool {
+    pub(crate) fn may_have_lost(&self, tp: TopicPartition) -> bool {
         let group = &self.groups[self.group_of(tp)];
         group.was_recovered || group.helpless_since.is_some()
     }

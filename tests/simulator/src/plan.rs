@@ -10,6 +10,7 @@ use flowstone_storage::{RetentionConfig, feature_level};
 
 use super::archive::ArchivePlan;
 use super::autopilot::AutopilotPlan;
+use super::combined::{CombinedPlan, Focus};
 use super::coordination::METADATA;
 use super::groups::{Kind, RESTORED_IDS};
 use super::index::{Cleanup, IndexPlan};
@@ -266,6 +267,8 @@ pub struct Plan {
     pub autopilot: Option<AutopilotPlan>,
     /// Settings of the queue that reads the main topic; `None` if there is none.
     pub queue: Option<QueuePlan>,
+    /// Further settings of a run with all features; `None` in other runs.
+    pub combined: Option<CombinedPlan>,
     /// Whether the run consists of one move, during which a zone fails.
     pub has_move: bool,
     /// Whether every event is printed.
@@ -312,6 +315,7 @@ impl Plan {
             index: None,
             autopilot: None,
             queue: None,
+            combined: None,
             has_move: false,
             prints: false,
         }
@@ -384,6 +388,7 @@ impl Plan {
             index: None,
             autopilot: None,
             queue: None,
+            combined: None,
             has_move: false,
             prints: false,
         }
@@ -421,7 +426,7 @@ impl Plan {
             return topics;
         }
         topics.extend(self.keyed.then_some((Kind::Keyed, 1)));
-        if let Some(archive) = &self.archive {
+        if let Some(archive) = self.archive.as_ref().filter(|_| self.combined.is_none()) {
             let copied = if archive.copied == Kind::Records { self.groups as i32 } else { 1 };
             topics.extend([(Kind::Temporary, 1), (Kind::Copy, copied)]);
         }
@@ -431,8 +436,9 @@ impl Plan {
             topics.push((Kind::Mirror, self.groups as i32));
             topics.extend(self.index.as_ref().map(|_| (Kind::IndexedMirror, 1)));
         }
-        topics.extend((self.transactional_ids > 0).then_some((Kind::Transactions, 1)));
-        topics.extend((self.members > 0).then_some((Kind::Groups, 1)));
+        let has_coordinators = self.has_focus(Focus::Transactions);
+        topics.extend((has_coordinators || self.transactional_ids > 0).then_some((Kind::Transactions, 1)));
+        topics.extend((has_coordinators || self.members > 0).then_some((Kind::Groups, 1)));
         topics
     }
 

@@ -28,7 +28,8 @@ use flowstone_random::Random;
 use self::connections::Connection;
 use self::judge::Judge;
 use self::ledger::Ledger;
-pub(crate) use self::server::Inbox;
+pub(crate) use self::ledger::{state_in, value_of};
+pub(crate) use self::server::{Inbox, QUEUE};
 use self::workers::Worker;
 use crate::invariants::Held;
 use crate::network::Weather;
@@ -140,13 +141,13 @@ impl World {
         }
     }
 
-    /// Cuts a replica of the queue's first partition off, and a little later destroys all others.
-    pub(crate) fn lose_queue_entries(&mut self) {
-        let Some(survivor) = self.groups[0].wanted.last().map(|place| place.broker) else { return };
+    /// Cuts a replica of a partition off, and a little later destroys all others.
+    pub(crate) fn lose_entries(&mut self, group: usize) {
+        let Some(survivor) = self.groups[group].wanted.last().map(|place| place.broker) else { return };
         self.sever(&[survivor], true);
         let after = self.random.millis(100, 800);
         self.later(after, move |world| {
-            world.lose_majority(0);
+            world.lose_majority(group);
             world.sever(&[survivor], false);
         });
     }

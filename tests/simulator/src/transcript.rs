@@ -129,13 +129,14 @@ impl Transcripts {
         }
     }
 
-    /// Records that a partition without transactions has lost its entries after `index`.
-    pub(crate) fn recovered(&mut self, tp: TopicPartition, index: u64) {
+    /// Records that a partition without transactions has lost its entries after `index`. A log that continues a backup
+    /// skips the next index.
+    pub(crate) fn recovered(&mut self, tp: TopicPartition, index: u64, is_from_backup: bool) {
         let Some(it) = self.all.get_mut(&tp) else { return };
         it.before_recoveries.push(it.batches.clone());
         it.batches.retain(|batch| batch.index <= index);
         it.writers.retain(|(at, _)| *at <= index);
         it.has_gap |= it.last_index() < index;
-        it.entries = index.saturating_sub(CREATION_INDEX.get());
+        it.entries = index.saturating_sub(CREATION_INDEX.get()) + u64::from(is_from_backup);
     }
 }

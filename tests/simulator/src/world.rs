@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use flowstone_checker::{History, LogId};
 use flowstone_protocol::{ControlType, ErrorCode, Offset, RaftIndex, ReplicaId, Term, TopicPartition};
 use flowstone_random::{Random, mix};
-use flowstone_replication::{GroupMessage, JobKind, PeerBody, Role};
+use flowstone_replication::{GroupMessage, JobKind, Machine, PeerBody, Role};
 use flowstone_storage::LogStart;
 use flowstone_storage::sim_disk::Crash;
 
@@ -25,6 +25,7 @@ use super::archive::{Archive, Archiver};
 use super::autopilot::Piloting;
 use super::broker::{Running, SimBroker, broker_id, broker_index};
 use super::clients::{Client, Operation};
+use super::combined::Effects;
 use super::counts::Counts;
 use super::faults::{Behind, Strikes};
 use super::groups::{Group, Kind};
@@ -113,6 +114,7 @@ pub struct World {
     pub(crate) key_log: KeyLog,
     pub(crate) piloting: Piloting,
     pub(crate) queueing: Queueing,
+    pub(crate) effects: Effects,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
     /// Raft appends and vote requests that a scenario test records to deliver again later, each with its sender and
@@ -174,6 +176,7 @@ impl World {
             key_log: KeyLog::default(),
             piloting: Piloting::new(&plan),
             queueing: Queueing::default(),
+            effects: Effects::default(),
             strikes: Strikes::default(),
             behind: None,
             copies: None,
@@ -649,11 +652,15 @@ impl World {
                 invariant.recovered(who.tp, cut);
                 Ok(())
             });
-            self.transcripts.recovered(who.tp, cut.index);
-            self.on_recovered_for_queue(who.tp, cut.index);
+            let is_from_backup = from == who.replica;
+            self.counts.combined_recoveries_from_backups += u64::from(is_from_backup && self.plan.combined.is_some());
+            self.transcripts.recovered(who.tp, cut.index, is_from_backup);
+            self.on_recovered_for_queue(who.tp, cut.index, is_from_backup.then(|| replica.machine().checkpoint()));
             self.committed[group].truncate(cut.index as usize + 1);
             self.with_records[group].split_off(&cut.offset);
-            self.history.recovered(self.logs[group], cut.offset);
+            if let Some(log) = self.logs.get(group) {
+                self.history.recovered(*log, cut.offset);
+            }
             self.on_recovered(group, cut.offset);
         }
     }

@@ -171,7 +171,9 @@ impl World {
         let send = move |world: &mut Self| {
             // A late call lets the brokers take the same step of a backup far apart.
             let is_late = world.plan.archive.as_ref().is_some_and(|plan| plan.has_late_calls) && !world.is_healing;
-            let late = if is_late && world.random.one_in(8) { world.random.millis(0, 450) } else { Duration::ZERO };
+            let one_in = if world.plan.combined.is_some() { 5 } else { 8 };
+            let late =
+                if is_late && world.random.one_in(one_in) { world.random.millis(0, 450) } else { Duration::ZERO };
             for at in world.network.deliveries(Node::Broker(from), Node::Broker(to), world.now).all() {
                 let (work, respond) = (work.clone(), respond.clone());
                 world.later(at - world.now + late, move |world| {

@@ -19,18 +19,18 @@ use crate::coordination::LogMachine;
 
 /// The batches of a partition from the offset `start` to the offset `end`.
 #[derive(Debug, Default)]
-pub(super) struct Records {
-    pub(super) start: Offset,
-    pub(super) end: Offset,
-    pub(super) batches: Vec<Batch>,
+pub(crate) struct Records {
+    pub(crate) start: Offset,
+    pub(crate) end: Offset,
+    pub(crate) batches: Vec<Batch>,
 }
 
 #[derive(Debug)]
-pub(super) struct Batch {
-    pub(super) header: BatchHeader,
-    pub(super) bytes: Bytes,
+pub(crate) struct Batch {
+    pub(crate) header: BatchHeader,
+    pub(crate) bytes: Bytes,
     /// Whether a reader with `read_committed` gets its records.
-    pub(super) is_visible: bool,
+    pub(crate) is_visible: bool,
 }
 
 impl Records {

@@ -59,13 +59,46 @@ impl World {
         let (is_drill, files) = (disaster.is_none(), disaster.unwrap_or_else(|| self.archive.store.files.clone()));
         let mut new = Self::new(self.plan.of_restored());
         let restored = self.restore_into(&mut new, files, is_drill, &transactions);
+        self.end_restored(new);
+        restored
+    }
+
+    /// Takes over the counts, the trace and the failure of the restored cluster.
+    pub(crate) fn end_restored(&mut self, mut new: Self) {
         (0..new.brokers.len()).for_each(|broker| new.count(broker));
         self.counts.add(&new.counts);
         self.note("restored", &[new.trace.hash()], || "the new cluster has ended");
         if let Some(what) = new.broken() {
             self.fail(&format!("in the restored cluster, {what}"));
         }
-        restored
+    }
+
+    /// Restores a random backup into the cluster `new`, and returns it. First, a copy of the store loses the objects that
+    /// `lose` chooses.
+    pub(crate) fn restore_without(
+        &mut self,
+        new: &mut Self,
+        lose: impl FnOnce(&mut Self, &Loaded) -> Vec<String>,
+    ) -> Option<Loaded> {
+        let files = self.archive.store.files.snapshot();
+        let loaded = self.hand_over_backup(new, files.clone())?;
+        let lost = lose(self, &loaded);
+        lost.iter().for_each(|key| files.set(key, None));
+        new.restore(self.plan.cluster(), loaded.manifest.summary.id.number, !lost.is_empty())?;
+        Some(loaded)
+    }
+
+    /// Gives the cluster `new` the store `files` and a later time. Returns a random backup in that store.
+    fn hand_over_backup(&mut self, new: &mut Self, files: Files) -> Option<Loaded> {
+        let old = self.plan.cluster();
+        let kept = at_once(backup::list(&files, old)).ok()?;
+        let number = self.random.pick(&kept)?.id.number;
+        let loaded = at_once(async { backup::load(&files, backup::manifest(&files, old, Some(number)).await?).await });
+        let loaded = loaded.expect("it was loaded when it was offered");
+        let start = moment_of_wall(kept[0].at).max(self.now) + RESTORED_AFTER;
+        new.brokers.iter().for_each(|broker| broker.clock.jump_wall(start.as_millis() as i64));
+        new.archive.store.files = files;
+        Some(loaded)
     }
 
     fn restore_into(
@@ -75,15 +108,9 @@ impl World {
         is_drill: bool,
         transactions: &[TransactionWrites],
     ) -> Option<()> {
-        let old = self.plan.cluster();
-        let kept = at_once(backup::list(&files, old)).ok()?;
-        let number = self.random.pick(&kept)?.id.number;
-        let loaded = at_once(async { backup::load(&files, backup::manifest(&files, old, Some(number)).await?).await });
-        let loaded = loaded.expect("it was loaded when it was offered");
-        let start = moment_of_wall(kept[0].at).max(self.now) + RESTORED_AFTER;
-        new.brokers.iter().for_each(|broker| broker.clock.jump_wall(start.as_millis() as i64));
-        new.archive.store.files = files;
-        new.restore(old, number)?;
+        let loaded = self.hand_over_backup(new, files)?;
+        let (old, number) = (self.plan.cluster(), loaded.manifest.summary.id.number);
+        new.restore(old, number, false)?;
         if is_drill {
             self.delete_everything(&[old], Some((new.plan.cluster(), loaded.keys())))?;
         }
@@ -124,7 +151,7 @@ impl World {
     }
 
     /// Takes backups until one is complete.
-    fn back_up(&mut self) -> Option<()> {
+    pub(crate) fn back_up(&mut self) -> Option<()> {
         self.on_controller("a complete backup", async |it| {
             let summary = it.backups.create(&|_| {}).await?;
             if summary.is_complete() { Ok(()) } else { Err(not_yet(summary.partial)) }
@@ -147,14 +174,15 @@ impl World {
     }
 
     /// Restores a backup of the cluster `old` into this new cluster, while faults happen.
-    fn restore(&mut self, old: ClusterId, backup: u64) -> Option<()> {
+    fn restore(&mut self, old: ClusterId, backup: u64, skip_lost: bool) -> Option<()> {
         self.run_until(STEP_MAX, |world| world.registered == world.brokers.len());
         if !self.plan.faults.is_empty() {
             let after = self.random.millis(0, 300);
             self.schedule(after, Event::Fault);
             self.later(Duration::from_secs(2), Self::heal);
         }
-        let request = pb::RestoreClusterRequest { cluster_id: old.to_string(), backup, ..Default::default() };
+        let request =
+            pb::RestoreClusterRequest { cluster_id: old.to_string(), backup, skip_lost, ..Default::default() };
         self.on_controller("restore", async move |it| {
             it.restorer.begin_cluster(&request, &|_| {}).await?;
             it.restorer.finish_cluster().await
@@ -164,7 +192,7 @@ impl World {
     }
 
     /// Reads all that this restored cluster has of the backup `loaded`.
-    fn read_restored(&mut self, loaded: &Loaded) -> Option<Restored> {
+    pub(crate) fn read_restored(&mut self, loaded: &Loaded) -> Option<Restored> {
         let mut restored = Restored::default();
         for (&old, cut) in &loaded.cuts {
             let tp = TopicPartition::new(self.plan.topic_id(Kind::of(old.topic)), old.partition);

@@ -18,15 +18,15 @@ use crate::world::World;
 
 /// What a restore of a backup gives, by the partitions of the cluster that made the backup.
 #[derive(Debug, Default)]
-pub(super) struct Restored {
+pub(crate) struct Restored {
     /// The partitions whose records the backup has.
-    pub(super) partitions: BTreeMap<TopicPartition, Records>,
+    pub(crate) partitions: BTreeMap<TopicPartition, Records>,
     /// The consumer group's offsets.
     pub(super) offsets: BTreeMap<TopicPartition, Offset>,
 }
 
 impl Records {
-    fn visible(&self) -> impl Iterator<Item = Record> {
+    pub(crate) fn visible(&self) -> impl Iterator<Item = Record> {
         let batches = self.batches.iter().filter(|batch| batch.is_visible);
         let all = batches.flat_map(|batch| records(batch.bytes.clone(), 1 << 20).into_iter().flatten().flatten());
         all.filter(|record| record.offset >= self.start)
@@ -35,24 +35,37 @@ impl Records {
 
 impl World {
     /// Judges every backup that was ever offered, by the content of its files.
-    pub(super) fn judge_backups(&mut self, transactions: &[TransactionWrites]) {
+    pub(crate) fn judge_backups(&mut self, transactions: &[TransactionWrites]) {
         for loaded in std::mem::take(&mut self.archive.offered) {
-            let cuts = loaded.cuts.iter().filter_map(|(tp, cut)| Some((*tp, cut.checkpoint.as_deref()?)));
-            let offsets = loaded.groups.iter().filter(|it| it.group == GROUP).flat_map(|it| &it.offsets);
-            let restored = Restored {
-                partitions: cuts.map(|(tp, cut)| (tp, Records::of_cut(&self.archive.store.ever, cut))).collect(),
-                offsets: offsets.map(|(tp, committed)| (*tp, committed.offset)).collect(),
-            };
-            if let Err(what) = self.judge(&loaded, &restored, transactions) {
+            let restored = self.contents_of(&loaded);
+            let mut held = self.judge(&loaded, &restored, transactions);
+            if self.plan.combined.is_some() {
+                held = held.and(self.judge_effects(&loaded, &restored)).and(self.judge_losses_in(&loaded));
+            }
+            if let Err(what) = held {
                 return self.fail(&format!("backup {}: {what}", loaded.manifest.summary.id.number));
             }
         }
     }
 
-    pub(super) fn judge(&self, loaded: &Loaded, restored: &Restored, transactions: &[TransactionWrites]) -> Held {
+    /// Reads a backup from its files as they were written.
+    pub(crate) fn contents_of(&self, loaded: &Loaded) -> Restored {
+        let cuts = loaded.cuts.iter().filter_map(|(tp, cut)| Some((*tp, cut.checkpoint.as_deref()?)));
+        let offsets = loaded.groups.iter().filter(|it| it.group == GROUP).flat_map(|it| &it.offsets);
+        Restored {
+            partitions: cuts.map(|(tp, cut)| (tp, Records::of_cut(&self.archive.store.ever, cut))).collect(),
+            offsets: offsets.map(|(tp, committed)| (*tp, committed.offset)).collect(),
+        }
+    }
+
+    /// Returns the true time of a backup's recovery point; zero if the controller's wall clock may have jumped.
+    pub(crate) fn recovery_point(&self, loaded: &Loaded) -> Duration {
+        if self.counts.clock_jumps == 0 { moment_of_wall(loaded.manifest.summary.at) } else { Duration::ZERO }
+    }
+
+    pub(crate) fn judge(&self, loaded: &Loaded, restored: &Restored, transactions: &[TransactionWrites]) -> Held {
         let summary = &loaded.manifest.summary;
-        // The recovery point is a time of the controller's wall clock.
-        let point = if self.counts.clock_jumps == 0 { moment_of_wall(summary.at) } else { Duration::ZERO };
+        let point = self.recovery_point(loaded);
         for (topic, tp, _) in loaded.table.entries().filter(|(topic, ..)| !topic.internal) {
             let is_own = loaded.cuts.get(&tp).is_some_and(|cut| cut.backup == summary.id);
             let is_kept = !self.groups[self.group_of(tp)].was_recovered && Kind::of(tp.topic) != Kind::Temporary;
@@ -93,7 +106,9 @@ impl World {
         let kind = Kind::of(tp.topic);
         let copied = self.plan.archive.as_ref().filter(|_| kind == Kind::Copy).map(|plan| plan.copied);
         let origin = TopicPartition::new(copied.map_or(tp.topic, |kind| self.plan.topic_id(kind)), tp.partition);
-        let trimmed_to = self.groups[self.group_of(origin)].trimmed_to;
+        let trimmed_to =
+            self.groups[self.group_of(origin)].trimmed_to.max(self.transcripts.of(tp).start_at(self.now).get());
+        let is_compacted = kind == Kind::Keyed || self.is_compacted(tp);
         let mut next = records.start;
         for (at, batch) in records.batches.iter().enumerate() {
             let header = &batch.header;
@@ -101,7 +116,7 @@ impl World {
             if header.base_offset > next || (header.base_offset < next && at > 0 && !header.is_gap()) {
                 return Err(format!("gap: the batch after offset {next} begins at {}", header.base_offset));
             }
-            if kind != Kind::Keyed && header.data_records() > 0 && !self.archive.ledger.has(origin, header) {
+            if !is_compacted && header.data_records() > 0 && !self.archive.ledger.has(origin, header) {
                 return Err(format!("phantom: the batch at offset {} was never committed", header.base_offset));
             }
             next = header.next_offset();

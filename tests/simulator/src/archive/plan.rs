@@ -90,6 +90,21 @@ impl ArchivePlan {
         }
     }
 
+    /// Returns settings for a run with all features. Its backups begin at once, and their steps are far apart.
+    pub(crate) fn of_combined(random: &mut Random) -> Self {
+        let (drawn, pause) = (Self::drawn(random), Duration::from_secs(1));
+        Self {
+            enabled_at: Duration::ZERO,
+            backups_kept: Duration::from_secs(60),
+            extra_sweeps_within: None,
+            store_faults_permille: drawn.store_faults_permille / 4,
+            has_late_calls: true,
+            is_disaster: false,
+            timing: Timing { pause, call: pause * 5 / 2, recent: Duration::from_secs(60), ..drawn.timing },
+            ..drawn
+        }
+    }
+
     fn drawn(random: &mut Random) -> Self {
         let millis = Duration::from_millis;
         let pause = millis([200, 600][random.index(2)]);
@@ -178,7 +193,7 @@ impl Plan {
     }
 
     /// Returns the settings of the cluster, of another size, into which this run restores a backup.
-    pub(super) fn of_restored(&self) -> Self {
+    pub(crate) fn of_restored(&self) -> Self {
         let mut random = Random::for_purpose(self.seed, 23);
         let brokers = [1, 2, 2, 7 - self.brokers.min(4)][random.index(4)];
         let faults = [Fault::Kill, Fault::PowerOff, Fault::CrashSoon, Fault::CutLeader, Fault::StoreDown];

@@ -49,7 +49,7 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
-    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues` or `moves`); by default, some seeds have the first two.
+    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves` or `all`); by default, some seeds have the first two.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
     with: Vec<Feature>,
     /// Number of seeds to run in parallel.
@@ -76,12 +76,15 @@ enum Feature {
     Queues,
     /// One move, during which a zone fails. Such runs have no other feature or fault.
     Moves,
+    /// Backups, mirrors, a queue, a key index and moves at once.
+    All,
 }
 
 impl Arguments {
     fn plan(&self, seed: u64) -> Plan {
         let (has_mirror, has_index) = (self.with.contains(&Feature::Mirrors), self.with.contains(&Feature::Keys));
         let mut plan = match (self.coordinators, self.archive) {
+            _ if self.with.contains(&Feature::All) => Plan::combined(seed),
             _ if self.with.contains(&Feature::Autopilot) => Plan::with_autopilot(seed),
             _ if self.with.contains(&Feature::Queues) => Plan::with_queue(seed),
             _ if self.with.contains(&Feature::Moves) => Plan::with_move(seed),
@@ -146,6 +149,7 @@ fn bugs_named(names: &str) -> Vec<Bug> {
         &Bug::OF_AUTOPILOT,
         &Bug::OF_QUEUES,
         &Bug::OF_MOVES,
+        &Bug::OF_COMBINATIONS,
     ];
     all.concat().into_iter().filter(is_named).collect()
 }
@@ -160,6 +164,7 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
         Feature::Autopilot => Bug::OF_AUTOPILOT.to_vec(),
         Feature::Queues => Bug::OF_QUEUES.to_vec(),
         Feature::Moves => Bug::OF_MOVES.to_vec(),
+        Feature::All => Bug::OF_COMBINATIONS.to_vec(),
     };
     let all = match arguments.archive {
         _ if !arguments.with.is_empty() => arguments.with.iter().flat_map(of_feature).collect(),
@@ -255,6 +260,7 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     let prefix = match arguments.with[..] {
         [Feature::Autopilot] => "autopilot_",
         [Feature::Queues] => "queue_",
+        [Feature::All] => "combined_",
         _ => "",
     };
     let is_whole = arguments.only.is_empty()

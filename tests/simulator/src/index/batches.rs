@@ -8,7 +8,7 @@ use flowstone_protocol::{BatchHeader, Error, Offset, Record, RecordBatchBuilder,
 
 use crate::clients::keyed::parse_written;
 use crate::groups::Kind;
-use crate::transcript::Fate;
+use crate::transcript::{Committed, Fate};
 use crate::world::World;
 
 /// Number of keys for which all writers compete.
@@ -99,8 +99,12 @@ impl World {
 
     /// Returns the committed records of the indexed topic that are not aborted or undecided, in order.
     pub(crate) fn visible_records(&self) -> impl Iterator<Item = Stored> {
-        let batches = self.transcripts.of(Kind::Indexed.first()).batches.iter();
-        batches.filter(|batch| batch.fate == Fate::Visible).flat_map(|batch| {
+        self.records_in(&self.transcripts.of(Kind::Indexed.first()).batches)
+    }
+
+    /// Returns the same of some batches of that topic.
+    pub(crate) fn records_in<'a>(&'a self, batches: &'a [Committed]) -> impl Iterator<Item = Stored> {
+        batches.iter().filter(|batch| batch.fate == Fate::Visible).flat_map(|batch| {
             let header = &batch.header;
             let (records, append) = &self.key_log.batches[&(header.max_timestamp, header.crc)];
             records.iter().enumerate().map(move |(place, &written)| Stored {

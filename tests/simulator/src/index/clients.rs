@@ -185,7 +185,9 @@ async fn append(caller: &Caller, key: u64, version: Version) -> Option<Version> 
         let is_broken = caller.with(|world| !world.is_healing && world.random.one_in(8)).await;
         match result {
             _ if is_broken => caller.idle(0, 2_000).await,
-            Err(error) if error.code != ErrorCode::KeyChanged && !is_unknown(&error) => {
+            Err(error)
+                if !matches!(error.code, ErrorCode::KeyChanged | ErrorCode::RecordsLost) && !is_unknown(&error) =>
+            {
                 refused(caller, error);
                 caller.idle(10, 200).await;
             }

@@ -65,7 +65,7 @@ impl Indexes {
         Self { budget: Budget::new(plan.index.as_ref().map_or(0, |plan| plan.memory_bytes)), open: Rc::default() }
     }
 
-    pub(super) fn get(&self, tp: TopicPartition) -> Result<Index, Error> {
+    pub(crate) fn get(&self, tp: TopicPartition) -> Result<Index, Error> {
         let index = self.open.borrow().get(&tp).filter(|it| !it.is_stopping).map(|it| it.index.clone());
         index.ok_or_else(|| Error::new(ErrorCode::IndexNotReady, "the replica has no index yet"))
     }
@@ -147,7 +147,7 @@ impl Remote for Peers {
     }
 
     fn lost(&self) -> LostRanges {
-        LostRanges::default()
+        self.process.view.published().with(|table| table.lost(self.tp))
     }
 
     fn peers(&self) -> Vec<BrokerId> {

@@ -14,6 +14,11 @@ impl World {
         self.transcripts.of(Kind::Indexed.first())
     }
 
+    /// Returns whether the transcript has the log from which all answers have come.
+    fn has_one_indexed_log(&self) -> bool {
+        !self.indexed().has_gap && !self.may_have_lost(Kind::Indexed.first())
+    }
+
     fn records_of(&self, key: u64) -> Vec<Stored> {
         self.visible_records().filter(|record| record.written.0 == key).collect()
     }
@@ -46,7 +51,7 @@ impl World {
     }
 
     pub(super) fn judge_newest(&self, key: u64, newest: &Newest, stable: Offset) -> Held {
-        if self.indexed().has_gap {
+        if !self.has_one_indexed_log() {
             return Ok(());
         }
         let records = self.records_of(key);
@@ -58,7 +63,7 @@ impl World {
     }
 
     pub(super) fn judge_page(&self, key: u64, request: &PageRequest, page: &Page, stable: Offset) -> Held {
-        if self.indexed().has_gap {
+        if !self.has_one_indexed_log() {
             return Ok(());
         }
         let records = self.records_of(key);
@@ -84,7 +89,7 @@ impl World {
 
     /// Checks each conditional append against the whole log. Every transaction must have ended.
     pub(super) fn judge_appends(&self) -> Held {
-        if self.indexed().has_gap {
+        if !self.has_one_indexed_log() {
             return Ok(());
         }
         let all: Vec<_> = self.visible_records().collect();

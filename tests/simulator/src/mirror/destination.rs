@@ -5,10 +5,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 use flowstone_archive::Env;
 use flowstone_coordination::groups::commands::{GroupCommand, GroupReply, NewOffset};
-use flowstone_coordination::metadata::commands::{CreateTopic, MetadataCommand, MirrorCommand, copy_target};
+use flowstone_coordination::metadata::commands::{
+    CreateTopic, LossCommand, MetadataCommand, MirrorCommand, copy_target,
+};
 use flowstone_coordination::metadata::mirror::{MirrorProgress, MirrorSource, Trouble, if_ever};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_mirror::{Destination, MirrorRecords};
@@ -50,6 +53,25 @@ impl Host {
 
     async fn decide(&self, command: MirrorCommand) -> Result<(), Error> {
         self.process.submit(METADATA, Command::metadata(MetadataCommand::Mirror(command))).await.map(drop)
+    }
+
+    /// Has the controller store the lost ranges that an append brings.
+    async fn store_losses(&self, tp: TopicPartition, request: &pb::AppendCopiedRequest) -> Result<(), Error> {
+        let (handle, known, now) = (self.process.handle(tp)?, self.table(|table| table.lost(tp)), self.process.now());
+        if known.news_in(request, handle.status().high_watermark, now).is_empty() {
+            return Ok(());
+        }
+        let ranges = known.news_in(request, reply_to(|reply| handle.read_index(reply)).await?, now);
+        let stored = self.process.ask(move |world, waiting| {
+            world.add_caller(async move |caller| {
+                let command = MetadataCommand::Losses(LossCommand::Copied { tp, ranges });
+                let store =
+                    async move |host: Host| host.process.submit(METADATA, Command::metadata(command)).await.map(drop);
+                let result = caller.call(To::Leader(METADATA), store).await;
+                caller.tell(move |world| waiting.answer(world, Duration::ZERO, result));
+            });
+        });
+        stored.await
     }
 
     fn listed(&self, topic: &Topic) -> Option<pb::MirrorTopic> {
@@ -155,6 +177,9 @@ pub(super) async fn append(caller: &Caller, request: pb::AppendCopiedRequest) ->
     // As in a broker, a question that names an end is refused if the partition has another.
     let only_asks = is_question && request.expected_offset < 0;
     let append = async move |host: Host| {
+        if host.process.plan.combined.is_some() {
+            host.store_losses(tp, &request).await?;
+        }
         let limits = CopyLimits { max_bytes: BATCH_BYTES_MAX, max_decompressed_bytes: BATCH_BYTES_MAX };
         let copied = Copied {
             expected_offset,

@@ -92,7 +92,7 @@ impl World {
     /// Checks the records that a reader has got from the mirror of the indexed topic, from `start` to `end`.
     pub(super) fn judge_mirrored_keys(&self, records: &[Record], start: Offset, end: Offset) -> Held {
         let source = self.transcripts.of(Kind::Indexed.first());
-        if source.has_gap {
+        if source.has_gap || self.may_have_lost(Kind::Indexed.first()) {
             return Ok(());
         }
         let all: BTreeMap<_, _> = self.visible_records().map(|it| (it.offset, it.written)).collect();

@@ -91,7 +91,13 @@ pub(super) async fn topics(caller: &Caller, with_settings: bool) -> source::Resu
         if topics.len() < 1 + usize::from(plan.index.is_some()) {
             return Err(nobody_there());
         }
-        let settings = topics.iter().filter(|_| with_settings).map(|topic| Ok(settings(plan, Kind::of(topic.id))));
+        let settings = topics.iter().filter(|_| with_settings).map(|topic| {
+            let lost = host.table(|table| table.topic(topic.id).map(|it| it.lost.clone())).unwrap_or_default();
+            let lost = lost.into_iter().map(|(partition, ranges)| ranges.setting(partition));
+            let mut all = settings(plan, Kind::of(topic.id));
+            all.extend(lost.map(|(name, value)| Setting { name, value, is_own: false }));
+            Ok(all)
+        });
         let brokers = (0..plan.brokers).map(broker_id).map(broker).collect();
         Ok(Listing {
             hidden: Vec::new(),

@@ -5,11 +5,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_coordination::partition_machine::{QueueCommand, QueueReply};
 use flowstone_deliveries::{DeliveryState, OpenRecord, Phase, QueueStates};
-use flowstone_protocol::{BatchHeader, ControlType, Offset, Record, Timestamp, TopicPartition};
+use flowstone_protocol::{BatchHeader, ControlType, Offset, Record, Term, Timestamp, TopicPartition};
 use flowstone_queues::{Counts, Generation, Outcome};
+use flowstone_replication::Machine;
 
 use super::producers::POISON;
+use super::server::QUEUE;
+use crate::coordination::{Command, LogMachine};
 use crate::groups::Kind;
 use crate::invariants::Held;
 use crate::machine::{CommittedBody, CommittedEntry};
@@ -27,8 +31,19 @@ pub(super) struct Job {
 }
 
 /// Returns the value of a job's record. No job has that of a malformed one.
-pub(super) fn value_of(record: &Record) -> u64 {
+pub(crate) fn value_of(record: &Record) -> u64 {
     record.value.as_deref().and_then(|value| value.try_into().ok()).map_or(u64::MAX, u64::from_be_bytes)
+}
+
+/// Returns the queue's state in the checkpoint of a partition's state machine.
+pub(crate) fn state_in(checkpoint: &[u8]) -> Option<DeliveryState> {
+    let mut machine = LogMachine::records();
+    machine.restore(checkpoint).expect("the state of a partition");
+    machine.lead(Term::new(1));
+    match machine.command(Command::queues(QueueCommand::Load(QUEUE)), Timestamp::NONE).reply.map(|it| it.of_queues()) {
+        Ok(QueueReply::Loaded(loaded)) => loaded.state,
+        other => unreachable!("a leader answers a load with {other:?}"),
+    }
 }
 
 /// The timestamp and the checksum of a batch, by which it is found in a transcript.
@@ -118,6 +133,7 @@ impl World {
                 self.fail(&format!("queue: the dead letter of {tp} at {offset} has {value:?}, but the log {stored:?}"));
             }
         }
+        self.effects.add(letters.iter().filter_map(|(_, value)| *value), (Kind::Plain.first(), *batch));
         let origins = letters.into_iter().map(|(offset, _)| (tp, offset)).collect();
         self.queueing.ledger.letters_sent.insert((batch.max_timestamp, batch.crc), origins);
     }
@@ -147,12 +163,16 @@ impl World {
         }
     }
 
-    /// Notes that a partition has lost its entries after `index`.
-    pub(crate) fn on_recovered_for_queue(&mut self, tp: TopicPartition, index: u64) {
+    /// Notes that a partition has lost its entries after `index`. `restored` is its state if it continues a backup, whose
+    /// queue is older than its records.
+    pub(crate) fn on_recovered_for_queue(&mut self, tp: TopicPartition, index: u64, restored: Option<Bytes>) {
         let Some(entries) = self.queueing.ledger.partitions.get_mut(&tp) else { return };
         self.counts.queue_entries_lost += entries.payloads.extract_if(.., |(at, _)| *at > index).count() as u64;
         entries.states = QueueStates::default();
-        entries.payloads.iter().for_each(|(_, payload)| entries.states.committed(payload));
+        match restored {
+            Some(restored) => entries.states.restore(state_in(&restored).map(|state| state.whole(QUEUE)).as_slice()),
+            None => entries.payloads.iter().for_each(|(_, payload)| entries.states.committed(payload)),
+        }
     }
 
     fn judge_entry(&mut self, tp: TopicPartition, mut before: DeliveryState, after: &DeliveryState) -> Held {
@@ -174,6 +194,7 @@ impl World {
             self.explain(tp, generation, offset, job, open)
                 .map_err(|what| format!("{what}: offset {offset}, {job:?}, {open:?}"))?;
             self.queueing.ledger.finished.insert((generation, tp, offset));
+            self.effects.finished_at.insert(job.value, self.now);
             // A queue cannot know of a record that compaction removed before it was read.
             to_count += u64::from(open.is_some() || !self.is_superseded(tp, offset, job));
         }

@@ -49,7 +49,7 @@ impl World {
         }
     }
 
-    fn new_jobs(&mut self, mut builder: RecordBatchBuilder) -> (Bytes, BatchHeader) {
+    pub(crate) fn new_jobs(&mut self, mut builder: RecordBatchBuilder) -> (Bytes, BatchHeader) {
         self.brokers[0].clock.set(self.now);
         let wall = self.brokers[0].clock.wall();
         let mut jobs = Vec::new();
@@ -87,7 +87,7 @@ impl World {
 
 /// Waits for up to `millis`, and returns a random partition of the topic. Returns `None` once the faults have ended.
 async fn turn(caller: &Caller, millis: u64) -> Option<i32> {
-    caller.until(|world| world.groups[0].version > 0).await;
+    caller.until(World::has_queue).await;
     caller.idle(1, millis).await;
     caller.with(|world| (!world.stops_sending).then(|| world.random.index(world.plan.groups) as i32)).await
 }

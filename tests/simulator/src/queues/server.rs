@@ -27,7 +27,7 @@ use crate::groups::Kind;
 use crate::transactions::nobody_there;
 use crate::world::World;
 
-const QUEUE: QueueId = QueueId(77);
+pub(crate) const QUEUE: QueueId = QueueId(77);
 
 /// The way to a broker's server.
 pub(crate) type Inbox = mpsc::UnboundedSender<Input>;
@@ -307,11 +307,11 @@ impl Server {
 }
 
 impl Host {
-    async fn command_queues(&self, tp: TopicPartition, command: QueueCommand) -> Result<QueueReply, Error> {
+    pub(crate) async fn command_queues(&self, tp: TopicPartition, command: QueueCommand) -> Result<QueueReply, Error> {
         Ok(self.process.submit(tp, Command::queues(command)).await?.of_queues())
     }
 
-    async fn read_block(&self, tp: TopicPartition, from: Offset, bytes_max: usize) -> Result<Block, Error> {
+    pub(crate) async fn read_block(&self, tp: TopicPartition, from: Offset, bytes_max: usize) -> Result<Block, Error> {
         let request = ReadRequest { wait: true, committed: true, ..ReadRequest::new(from, bytes_max) };
         let answer = self.read(tp, request).await?;
         if answer.bytes.next <= from {
@@ -319,7 +319,9 @@ impl Host {
         }
         let hashes_keys = self.process.plan.queue.as_ref().is_some_and(|plan| plan.rules.is_ordered);
         let parsing = Parsing { aborted: &answer.aborted, hashes_keys, bytes_max, decompressed_bytes_max: 1 << 20 };
-        Block::parse(from..answer.bytes.next, &answer.bytes.chunks, parsing)
+        let mut block = Block::parse(from..answer.bytes.next, &answer.bytes.chunks, parsing)?;
+        block.note_losses(self.table(|table| table.lost(tp)));
+        Ok(block)
     }
 
     /// Writes one batch of dead letters at the leader of their topic, which may be another broker.

@@ -100,11 +100,12 @@ impl World {
         }
         let (lock, life) = (self.queue_plan().rules.lock, self.queueing.workers[place].life);
         let settle_after = move |world: &mut Self, after, outcomes| {
-            world.later(after, move |world| {
+            let settle = move |world: &mut Self, outcomes| {
                 if world.queueing.workers[place].life == life {
                     world.settle_jobs(place, Some(from), outcomes);
                 }
-            });
+            };
+            world.later(after, move |world| world.after_result(outcomes, settle));
         };
         let mut outcomes: Outcomes = jobs.into_iter().map(|job| (job, self.outcome_of(job))).collect();
         if self.goes_wrong(8) {
@@ -120,6 +121,23 @@ impl World {
             let after = self.random.millis(1, 60);
             settle_after(self, after, outcomes);
         }
+    }
+
+    /// Passes `outcomes` to `settle`. In a run with all features, the accepted jobs first get a result, and are released
+    /// if that fails.
+    fn after_result(&mut self, mut outcomes: Outcomes, settle: impl FnOnce(&mut Self, Outcomes) + 'static) {
+        let given = &self.queueing.judge.given;
+        let accepted = outcomes.iter().filter(|(_, outcome)| *outcome == Outcome::Accept);
+        let (tp, values) = (given[outcomes[0].0].tp, Vec::from_iter(accepted.map(|(job, _)| given[*job].value)));
+        if values.is_empty() || self.plan.combined.is_none() {
+            return settle(self, outcomes);
+        }
+        self.write_result(tp, values, move |world, is_written| {
+            for (_, outcome) in outcomes.iter_mut().filter(|(_, outcome)| !is_written && *outcome == Outcome::Accept) {
+                *outcome = Outcome::Release(None);
+            }
+            settle(world, outcomes);
+        });
     }
 
     fn outcome_of(&mut self, job: usize) -> Outcome {

@@ -7,11 +7,13 @@
 //! - `autopilot`: seeds with the autopilot, and its injected bugs.
 //! - `queues`: the same with a queue.
 //! - `moves`: the same with a zone that fails during a move.
+//! - `combined`: the same with all features.
 //! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
 //!   the other tests are not affected.
 
 mod archive;
 mod autopilot;
+mod combined;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod feature_bugs;
 mod features;
