@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 
 use super::describe::well_named;
 use super::odd_answer;
+use super::spread::spread_rules;
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Running, Runs};
 use crate::node::Node;
@@ -30,8 +31,12 @@ pub fn acknowledge<'a>(
         caller.check_change(Operation::Alter, Resource::Topic(&request.topic), &request)?;
         // An older controller does not know the call.
         node.table.with(check_loss_level)?;
+        let is_change = !request.validate_only;
         let response = node.control.run(node, caller, calls::AcknowledgeLoss(request)).await?;
-        node.control.caught_up_soon().await;
+        if is_change && !response.partitions.is_empty() {
+            // This lets all brokers catch up with the metadata, so that a script's next append is not refused.
+            spread_rules(node).await;
+        }
         Ok(response)
     })
 }
