@@ -44,7 +44,6 @@ pub use answers::{
 };
 #[cfg(feature = "net")]
 pub(crate) use {
-    access::lacks_authorizer,
     census::Census,
     flowstone::Product,
     login::{Login, Mechanism},

@@ -163,32 +163,32 @@ impl Task {
                 return outcome.clone();
             }
             tokio::select! {
-                            Some(called) = calls.join_next() => {
-                                let (id, answer, link) = finished(called);
-                                links.extend(link);
-                                if let Answer::Mirror(Ok(destination)) = &answer {
-                                    source.expect(&destination.listed);
-            surveys.mirrored(&destination.listed);
-                                }
-                                if let Answer::Topics(Ok(listing)) = &answer {
-                                    surveys.listed(listing);
-                                }
-                                copier.answered(began.elapsed(), id, answer);
-                            }
-                            results = appender.results() => {
-                                for result in results {
-                                    copier.answered(began.elapsed(), RequestId(result.request_id), Answer::Appended(result));
-                                }
-                            }
-                            news = surveys.news() => {
-                                news.into_iter().for_each(|note| self.tell(note));
-                                copier.report_soon();
-                            }
-                            note = access.note() => self.tell(note),
-                            _ = ticks.tick() => {
-                                status.send_replace(Status { is_access_in_step: access.is_in_step(), ..copier.status() });
-                            }
-                        }
+                Some(called) = calls.join_next() => {
+                    let (id, answer, link) = finished(called);
+                    links.extend(link);
+                    if let Answer::Mirror(Ok(destination)) = &answer {
+                        source.expect(&destination.listed);
+                        surveys.mirrored(&destination.listed);
+                    }
+                    if let Answer::Topics(Ok(listing)) = &answer {
+                        surveys.listed(listing);
+                    }
+                    copier.answered(began.elapsed(), id, answer);
+                }
+                results = appender.results() => {
+                    for result in results {
+                        copier.answered(began.elapsed(), RequestId(result.request_id), Answer::Appended(result));
+                    }
+                }
+                news = surveys.news() => {
+                    news.into_iter().for_each(|note| self.tell(note));
+                    copier.report_soon();
+                }
+                note = access.note() => self.tell(note),
+                _ = ticks.tick() => {
+                    status.send_replace(Status { is_access_in_step: access.is_in_step(), ..copier.status() });
+                }
+            }
         }
     }
 }

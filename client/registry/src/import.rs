@@ -167,7 +167,9 @@ impl Importer {
             let used: BTreeSet<String> = versions.iter().filter(|it| !it.deleted).map(|it| it.key.0.clone()).collect();
 
             let (here, imported) = ((&kept[..], &present), &self.imported);
+            let noted = report.notes.len();
             let removed = removed::find(&versions, here, imported, id_max, &mut report);
+            let of_destination = report.notes.split_off(noted);
 
             let id_max = id_max.max(self.id_listed).unwrap_or_default();
             let mut plan = Plan { report, purged, versions: Vec::new(), settings: Vec::new(), id_max };
@@ -190,6 +192,8 @@ impl Importer {
             let changes = plan.purged.iter().chain(&plan.versions).map(|(_, item)| item);
             let changes = changes.chain(plan.settings.iter().map(|(_, item)| item));
             plan.report.changes = changes.cloned().collect();
+            plan.report.left_out = plan.report.notes.clone();
+            plan.report.notes.extend(of_destination);
             (self.id_given, self.is_settled) = (id_given, plan.report.changes.is_empty());
             Ok(plan)
         })

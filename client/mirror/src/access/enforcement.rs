@@ -12,8 +12,7 @@ pub(super) enum Enforcement {
 
 /// Sets `security.access=enforce`, unless that would lock out the copier, or clients whose rights are not all copied.
 pub(super) async fn raise(to: &Client, has_rights: bool, dry_run: bool) -> flowstone_client::Result<Enforcement> {
-    let admin = to.admin();
-    if admin.cluster_config().await?.iter().any(|it| it.key == SECURITY_ACCESS && it.value == "enforce") {
+    if is_enforced(to).await? {
         return Ok(Enforcement::Unchanged);
     }
     let is_admin = to.security().who_am_i().await?.memberships.iter().any(|it| it == "Role:admin");
@@ -25,7 +24,11 @@ pub(super) async fn raise(to: &Client, has_rights: bool, dry_run: bool) -> flows
         )));
     }
     if !dry_run {
-        admin.alter_cluster_config(AlterClusterConfig::new().set(SECURITY_ACCESS, "enforce")).await?;
+        to.admin().alter_cluster_config(AlterClusterConfig::new().set(SECURITY_ACCESS, "enforce")).await?;
     }
     Ok(Enforcement::Raised(format!("set `{SECURITY_ACCESS}` to enforce")))
+}
+
+pub(super) async fn is_enforced(cluster: &Client) -> flowstone_client::Result<bool> {
+    Ok(cluster.admin().cluster_config().await?.iter().any(|it| it.key == SECURITY_ACCESS && it.value == "enforce"))
 }

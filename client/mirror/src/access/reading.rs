@@ -3,14 +3,16 @@
 use std::fmt;
 use std::time::Duration;
 
+use flowstone_client::Client;
 use flowstone_coordination::config::cluster::SECURITY_ACCESS;
 use flowstone_inventory::Kind;
 use flowstone_inventory::census::COPIED;
 use flowstone_protocol::pb;
 
+use super::enforcement;
 use crate::file::{AccessKinds, MirrorFile, Names};
 use crate::problems::some_of;
-use crate::source::{self, Broker, Cluster, ErrorKind, Link, Product, Source, lacks_authorizer};
+use crate::source::{self, Broker, Cluster, ErrorKind, Link, Product, Source};
 
 /// What the source has handed out.
 #[derive(Default)]
@@ -73,6 +75,12 @@ impl Reader {
             let mut settings = census.values(Kind::ClusterSettings.name());
             read.is_enforced = settings.any(|it| it.split_once('=') == Some((SECURITY_ACCESS, "enforce")));
         }
+        if self.everything && matches!(product, Product::EarlyFlowstone) {
+            match self.is_enforced(&cluster).await {
+                Ok(is_enforced) => read.is_enforced = is_enforced,
+                Err(why) => read.failures.push(format!("cannot read the source's `{SECURITY_ACCESS}`: {why}")),
+            }
+        }
         // `everything` asks only for what the source has and can hand out.
         let is_needless = self.everything && (has_no_users(&product) || matches!(product, Product::Kafka));
         if self.kinds.users && !is_needless {
@@ -92,10 +100,18 @@ impl Reader {
         Ok(())
     }
 
+    async fn client(&mut self, cluster: &Cluster) -> Result<Client, String> {
+        let client = self.source.client(cluster, self.timeout).await.map_err(|error| error.message)?;
+        client.ok_or_else(|| "set `from.server` to its client ports".to_owned())
+    }
+
+    async fn is_enforced(&mut self, cluster: &Cluster) -> Result<bool, String> {
+        enforcement::is_enforced(&self.client(cluster).await?).await.map_err(|error| error.to_string())
+    }
+
     async fn with_users(&mut self, cluster: &Cluster) -> Result<pb::CopyAccessRequest, String> {
         let request = pb::ReadAccessRequest { known_digest: self.known.digest };
-        let client = self.source.client(cluster, self.timeout).await.map_err(|error| error.message)?;
-        let answer = client.ok_or("set `from.server` to its client ports")?.security().read_access(request).await;
+        let answer = self.client(cluster).await?.security().read_access(request).await;
         let answer = answer.inspect_err(|_| self.source.forget_client()).map_err(|error| error.to_string())?;
         self.known = pb::ReadAccessResponse { lists: answer.lists.or(self.known.lists.take()), ..answer };
         let mut lists = self.known.lists.clone().ok_or("the answer has no lists")?;
@@ -130,9 +146,8 @@ async fn without_users(
     let lacks_subjects = !matches!(product, Product::Flowstone(_));
     let (mut lists, mut password_users) = (pb::AccessLists::default(), Vec::new());
     if kinds.acls {
-        match link.acls(!lacks_subjects).await {
-            Ok(acls) => lists.acls = Some(pb::ListAclsResponse { acls, copied: Vec::new() }),
-            Err(error) if everything && lacks_authorizer(&error) => {}
+        match link.acls(!lacks_subjects, everything).await {
+            Ok(acls) => lists.acls = acls.map(|acls| pb::ListAclsResponse { acls, copied: Vec::new() }),
             Err(error) => read.failures.push(format!("cannot copy the ACLs: {error}")),
         }
         if matches!(product, Product::EarlyFlowstone) {

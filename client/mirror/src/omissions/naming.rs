@@ -13,7 +13,8 @@ use crate::source::Census;
 /// What a source is known to have.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holdings {
-    /// The things of each kind. It lacks the settings of the cluster that the destination has too.
+    /// The things of each kind. It lacks the settings of the cluster that the destination has too, and the lost ranges
+    /// that it can store.
     pub(super) things: Census,
     /// The names of the settings that mirrored topics set themselves, each with those topics.
     pub(super) settings: BTreeMap<String, BTreeSet<String>>,
@@ -49,7 +50,10 @@ impl Holdings {
         let is_queue = |name: &str| self.things.values(Kind::Queues.name()).any(|queue| queue == name);
         match kind {
             // These go with their topics and queues.
-            Kind::Records | Kind::LostRanges | Kind::QueueProgress => Vec::new(),
+            Kind::Records | Kind::QueueProgress => Vec::new(),
+            Kind::LostRanges => {
+                self.named(kind, Answer::LeftOut("a destination stores them from feature level 5 on"), &|_| true)
+            }
             Kind::Topics => self.named(kind, answer, &|name| !file.topics.matches(name)),
             Kind::TopicSettings => self.of_settings(file, way),
             Kind::GroupOffsets => self.named(kind, answer, &|name| !file.groups.matches(name) && !is_queue(name)),
@@ -79,7 +83,7 @@ impl Holdings {
         let names = some_of(self.things.values(kind.name()).filter(|name| *name != UNNAMED && is_left_out(name)));
         let has_unnamed = self.things.values(kind.name()).any(|name| name == UNNAMED);
         let what = match names {
-            Some(names) if matches!(kind, Kind::Erasures | Kind::Pins) => format!("in {names}"),
+            Some(names) if matches!(kind, Kind::Erasures | Kind::LostRanges | Kind::Pins) => format!("in {names}"),
             Some(names) if has_unnamed => format!("{names}, and others"),
             Some(names) => names,
             None if has_unnamed && matches!(kind, Kind::Topics | Kind::GroupOffsets | Kind::Queues) => {
@@ -87,7 +91,7 @@ impl Holdings {
             }
             None if has_unnamed => "the source has some".to_owned(),
             None if self.unknown.contains(&kind) => {
-                return vec![omission(kind, answer, "it is unknown whether the source has such", false)];
+                return vec![omission(kind, answer, "unknown whether there are any", false)];
             }
             None => return Vec::new(),
         };
@@ -131,7 +135,7 @@ mod tests {
 
     fn of_every_kind() -> Holdings {
         let mut holdings = Holdings::default();
-        for kind in Kind::ALL.iter().filter(|kind| **kind != Kind::TopicSettings) {
+        for kind in Kind::ALL.iter().filter(|kind| !matches!(kind, Kind::TopicSettings | Kind::LostRanges)) {
             holdings.things.insert(kind.name(), if *kind == Kind::Quotas { UNNAMED } else { kind.name() });
         }
         holdings

@@ -3,15 +3,17 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use flowstone_client::{Client, ErrorCode};
+use flowstone_client::{Admin, Client, ErrorCode};
 use flowstone_inventory::Kind;
 use flowstone_inventory::census::{COVERS_REGISTRY, UNNAMED};
+use flowstone_protocol::lost::SETTING_PREFIX;
+use flowstone_storage::feature_level::LOST_RANGES;
 use futures::future::{join_all, select_ok};
 
 use super::naming::Holdings;
 use crate::file::MirrorFile;
 use crate::requests::Listing;
-use crate::source::{Census, Cluster, Product, Result, Source, lacks_authorizer};
+use crate::source::{Census, Cluster, Product, Result, Source};
 
 /// The topic in which Confluent's registry and Karapace keep their schemas by default.
 const SCHEMAS_TOPIC: &str = "_schemas";
@@ -44,6 +46,7 @@ impl Survey {
         let (cluster, mut found) = (&listing.cluster, Holdings::default());
         add_settings(listing, &mut found);
         self.add_names(cluster, &mut found).await?;
+        self.add_losses(listing, &mut found).await;
         let product = self.source.product(cluster).await?;
         (self.has_census, found.is_kafka) =
             (matches!(product, Product::Flowstone(_)), matches!(product, Product::Kafka));
@@ -96,16 +99,33 @@ impl Survey {
         }
     }
 
+    /// Adds the topics with lost ranges, if the destination cannot store those.
+    async fn add_losses(&mut self, listing: &Listing, found: &mut Holdings) {
+        let topics = listing.cluster.topics.iter().zip(&listing.settings);
+        let damaged: Vec<_> =
+            topics.filter(|(_, all)| all.iter().flatten().any(|it| it.name.starts_with(SETTING_PREFIX))).collect();
+        if damaged.is_empty() {
+            return;
+        }
+        match async { self.destination().await?.feature_level().await }.await {
+            Ok(level) if level >= Some(LOST_RANGES.cast_signed()) => {}
+            Ok(_) => damaged.iter().for_each(|(topic, _)| found.things.insert(Kind::LostRanges.name(), &topic.name)),
+            Err(_) => found.unknown.extend([Kind::LostRanges]),
+        }
+    }
+
     /// Returns the settings of the destination's cluster, as a census writes them.
     async fn destination_settings(&mut self) -> flowstone_client::Result<Vec<String>> {
-        let admin = match &self.destination {
-            Some(client) => client.admin(),
-            None => {
-                let builder = self.file.to.client().client_id("flowstone-mirror").request_timeout(self.timeout);
-                self.destination.insert(builder.connect().await?).admin()
-            }
-        };
-        Ok(admin.cluster_config().await?.iter().map(|it| format!("{}={}", it.key, it.value)).collect())
+        let settings = self.destination().await?.cluster_config().await?;
+        Ok(settings.iter().map(|it| format!("{}={}", it.key, it.value)).collect())
+    }
+
+    async fn destination(&mut self) -> flowstone_client::Result<Admin> {
+        if let Some(client) = &self.destination {
+            return Ok(client.admin());
+        }
+        let builder = self.file.to.client().client_id("flowstone-mirror").request_timeout(self.timeout);
+        Ok(self.destination.insert(builder.connect().await?).admin())
     }
 
     /// Adds what Kafka's own requests show of a source without a census.
@@ -122,11 +142,11 @@ impl Survey {
                 Kind::SchemaSettings | Kind::ClusterSettings => None,
                 Kind::Users => link.password_users().await.ok().map(|users| !users.is_empty()),
                 Kind::Acls if self.file.access.acls => continue,
-                Kind::Acls => match link.acls(false).await {
-                    Ok(acls) if acls.is_empty() => found.is_kafka.then_some(false),
-                    Ok(_) => Some(true),
-                    Err(error) => lacks_authorizer(&error).then_some(false),
-                },
+                // An earlier Flowstone may still have ACLs on subjects.
+                Kind::Acls => {
+                    let acls = link.acls(false, true).await.ok().map(Option::unwrap_or_default);
+                    acls.map(|acls| !acls.is_empty()).filter(|exists| *exists || found.is_kafka)
+                }
                 Kind::Quotas => link.quotas().await.ok().map(|(quotas, foreign)| {
                     foreign.iter().for_each(|entity| found.things.insert(kind.name(), entity));
                     !quotas.is_empty()
@@ -136,7 +156,7 @@ impl Survey {
             match exists {
                 Some(true) => found.things.insert(kind.name(), UNNAMED),
                 Some(false) => {}
-                None => drop(found.unknown.insert(*kind)),
+                None => found.unknown.extend([*kind]),
             }
         }
         Ok(())

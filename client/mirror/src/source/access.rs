@@ -21,16 +21,11 @@ const LITERAL: i8 = 3;
 const PREFIX: i8 = 4;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
-const NO_AUTHORIZER: &str = "has no authorizer, and so no ACLs; take \"acls\" out of `access`";
-
-/// Returns whether [`Link::acls`] has failed because the source cannot have ACLs.
-pub(crate) fn lacks_authorizer(error: &SourceError) -> bool {
-    error.message.ends_with(NO_AUTHORIZER)
-}
 
 impl Link {
-    /// Returns the ACLs. Only a source that gives a census can list them `with_subjects`.
-    pub(crate) async fn acls(&mut self, with_subjects: bool) -> Result<Vec<pb::Acl>> {
+    /// Returns the ACLs. Only a source that gives a census can list them `with_subjects`. A source without an
+    /// authorizer gives `None` if they are `optional`, and an error otherwise.
+    pub(crate) async fn acls(&mut self, with_subjects: bool, optional: bool) -> Result<Option<Vec<pb::Acl>>> {
         let all = DescribeAclsRequest {
             resource_type_filter: if with_subjects { ANY_RESOURCE } else { ANY },
             resource_name_filter: None,
@@ -41,7 +36,10 @@ impl Link {
             permission_type: ANY,
         };
         let answer = self.ready().await?.call(&all).await?;
-        acls(self.address(), &answer)
+        if optional && answer.error_code == ErrorCode::SECURITY_DISABLED {
+            return Ok(None);
+        }
+        acls(self.address(), &answer).map(Some)
     }
 
     /// Returns the quotas of users and addresses, and the names of all other entities that have quotas.
@@ -76,7 +74,7 @@ fn acls(address: &str, answer: &DescribeAclsResponse) -> Result<Vec<pb::Acl>> {
     match answer.error_code {
         ErrorCode::NONE => {}
         ErrorCode::SECURITY_DISABLED => {
-            return Err(unsupported(NO_AUTHORIZER));
+            return Err(unsupported("has no authorizer, and so no ACLs; take \"acls\" out of `access`"));
         }
         code => return Err(SourceError::refused(address, code, "list its ACLs", "Describe on the cluster")),
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use flowstone_client::mirror::Copying;
 use flowstone_client::{AlterTopic, Client, ClientBuilder, ConfigSource};
-use flowstone_coordination::config::topic::KEY_INDEX;
+use flowstone_coordination::config::cluster::TOPIC;
+use flowstone_coordination::config::topic::{KEY_INDEX, topic_key};
+use flowstone_inventory::SettingGroup;
 use flowstone_protocol::{Error, ErrorCode, ErrorKind, pb};
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -27,6 +29,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct DestinationCalls {
     mirror: String,
+    everything: bool,
     builder: ClientBuilder,
     client: OnceCell<Client>,
     changes: Semaphore,
@@ -38,6 +41,7 @@ impl DestinationCalls {
         let builder = file.to.client().client_id("flowstone-mirror");
         Self {
             mirror: file.name.clone(),
+            everything: file.everything,
             builder: builder.request_timeout(timeout).keep_alive_timeout(KEEP_ALIVE_TIMEOUT),
             client: OnceCell::new(),
             changes: Semaphore::new(CHANGES_MAX),
@@ -129,6 +133,13 @@ impl DestinationCalls {
         if !described.mirror.as_ref().is_some_and(|it| it.mirror == self.mirror && it.promoted_at_ms.is_none()) {
             return Ok(());
         }
+        if self.everything {
+            match admin.cluster_config().await {
+                // A missing role must not hold back new partitions.
+                Err(error) if error.code() == flowstone_client::ErrorCode::PermissionDenied => {}
+                defaults => defaults?.iter().for_each(|it| outweigh_default(&mut settings, &it.key, &it.value)),
+            }
+        }
         if let Some((_, Some(wanted))) = settings.iter_mut().find(|(key, _)| key == MIN_INSYNC)
             && let Ok(count) = wanted.parse()
         {
@@ -157,6 +168,17 @@ impl DestinationCalls {
             tracing::info!(target: LOG_TARGET, mirror = self.mirror, "changed `{key}` of {topic} from {from} to {to}");
         }
         Ok(())
+    }
+}
+
+/// Sets a topic's setting to the usual value, which its source has, if the destination's cluster has another default.
+fn outweigh_default(settings: &mut [(String, Option<String>)], cluster_key: &str, value: &str) {
+    let Some(key) = cluster_key.strip_prefix(TOPIC).and_then(topic_key) else { return };
+    // A retention is unset only if the mirror has its own.
+    if key.default != value && SettingGroup::of(key.name) != Some(SettingGroup::Keeping) {
+        for (_, wanted) in settings.iter_mut().filter(|(name, _)| name == key.name) {
+            wanted.get_or_insert_with(|| key.default.to_owned());
+        }
     }
 }
 

@@ -27,8 +27,8 @@ pub(super) struct SchemaCalls {
     interval: Duration,
     /// Held during an import. The copier asks for one at a time.
     state: Mutex<State>,
-    /// The notes of the last import with settings.
-    notes: watch::Sender<Vec<String>>,
+    /// What the last import with settings has left out.
+    left_out: watch::Sender<Vec<String>>,
 }
 
 #[derive(Debug)]
@@ -49,14 +49,13 @@ impl SchemaCalls {
             is_dry: mode.is_dry(),
             interval: settings.follow_interval * 6,
             state: Mutex::new(State { registries: Registries::new(file, timeout), last: None, compared: None }),
-            notes: watch::Sender::default(),
+            left_out: watch::Sender::default(),
         }
     }
 
     /// Returns the sentences about what the import leaves out on purpose, such as contexts.
     pub(super) fn left_out(&self) -> Vec<String> {
-        let is_omission = |note: &&String| note.contains("left out") || note.contains("copied");
-        self.notes.borrow().iter().filter(is_omission).cloned().collect()
+        self.left_out.borrow().clone()
     }
 
     pub(super) async fn import(&self, destination: &DestinationCalls) -> Answer {
@@ -107,7 +106,7 @@ impl SchemaCalls {
             tracing::info!(target: LOG_TARGET, mirror, "schemas: {note}");
         }
         if is_due {
-            self.notes.send_replace(report.notes.clone());
+            self.left_out.send_replace(report.left_out.clone());
             state.compared =
                 Some((Instant::now(), report.settings_failures.drain(..).map(|it| it.to_string()).collect()));
         }

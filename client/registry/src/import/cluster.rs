@@ -16,6 +16,7 @@ use super::source::{AT_ONCE, Key, Version};
 use crate::error::{Error, ErrorKind};
 
 /// The end of a registry's refusal of an id that was deleted on purpose. It lacks this for an id that it has lost.
+/// With other words nothing would be deleted, and the tests of a whole standby would fail.
 const PURGED: &str = "deleted permanently";
 /// The subject of a registration that is only checked.
 const TRIAL_SUBJECT: &str = "flowstone-mirror-trial";

@@ -29,6 +29,9 @@ pub struct Report {
     pub has_hidden: bool,
     /// What is left out on purpose, such as contexts.
     pub notes: Vec<String>,
+    /// Those of the `notes` that name something of the source which is not imported.
+    #[serde(skip)]
+    pub left_out: Vec<String>,
 }
 
 /// A change or a problem, and what it concerns. Its `Display` has no control characters.

@@ -89,6 +89,7 @@ async fn one_line_brings_schemas_settings_and_rights_and_their_removals() {
     let validated = AlterTopic::new("t").set("flowstone.schema.value", "full").set("flowstone.flush", "relaxed");
     from.admin().alter_topic(validated).await.unwrap();
     from.admin().alter_cluster_config(AlterClusterConfig::new().set("topic.compression.type", "lz4")).await.unwrap();
+    to.admin().alter_cluster_config(AlterClusterConfig::new().set("topic.segment.ms", "1h")).await.unwrap();
 
     let file = secured_file(&source, &destination, "everything = true");
     let mut copier = run(&file);
@@ -180,7 +181,7 @@ async fn plain_mirror_names_what_it_leaves_out_even_after_source_copier_and_cont
     let (mut source, mut destination) = tokio::join!(cluster(2, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
     let indexed = NewTopic::new("t").partitions(1).config("flowstone.key.index", "true").config("retention.ms", "-1");
-    from.admin().create_topic(indexed.replication_factor(2)).await.unwrap();
+    from.admin().create_topic(indexed.replicas(2)).await.unwrap();
     let (plain, whole) = ("exclude_groups = 'g'\nexclude_topics = 'other'", "everything = true");
     let (plain, whole) = (file(&source, &destination, plain), file(&source, &destination, whole));
     let mut copier = run(&plain);
