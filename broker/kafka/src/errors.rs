@@ -189,7 +189,7 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::InvalidConfig => Code::INVALID_CONFIG,
         E::PermissionDenied => denied(api),
         E::Unsupported => Code::UNSUPPORTED_VERSION,
-        // Kafka's APIs have no call that fails with the last five.
+        // Kafka's APIs have no call that fails with the last six.
         E::Internal
         | E::NotAMirror
         | E::UnexpectedOffset

@@ -5,6 +5,7 @@ mod archive;
 mod autopilot;
 mod cluster;
 mod groups;
+mod losses;
 mod mirrors;
 mod repairs;
 mod topics;
