@@ -75,6 +75,9 @@ pub struct Finding {
     pub item: String,
     /// What was found, for people.
     pub what: String,
+    /// Whether an earlier finding says the same, as about one setting of another topic.
+    #[serde(skip)]
+    is_repeat: bool,
 }
 
 /// A finding without its item.
@@ -140,8 +143,18 @@ impl KindReport {
         };
         self.verdict = self.verdict.max(verdict);
         *total += 1;
+        let item = item.join("/");
+        let is_repeat =
+            listed.iter().any(|it| it.what == what && it.item.rsplit('/').next() == item.rsplit('/').next());
+        // One setting that differs in all topics must not crowd out the others.
+        if listed.len() == self.findings_max
+            && !is_repeat
+            && let Some(repeat) = listed.iter().rposition(|it| it.is_repeat)
+        {
+            listed.remove(repeat);
+        }
         if listed.len() < self.findings_max {
-            listed.push(Finding { item: item.join("/"), what });
+            listed.push(Finding { item, what, is_repeat });
         }
     }
 }

@@ -20,6 +20,7 @@ const FILL: &str = r#"
     a topic create people -c cleanup.policy=compact -c flowstone.key.index=true
     seq 3 | a produce orders
     seq 3 | a produce jobs
+    a bench produce --topic large --records 60 --size 100000 --commit-every 10ms
     printf 'ada:1\nbob:2\n' | a produce people -k :
     a key erase people ada --yes
     a group seek billing --topic orders --to 2
@@ -130,6 +131,7 @@ fn restore_is_equal_and_each_kind_is_unknown_without_its_permission_and_differen
         let is_left_out = matches!(Way::Comparison.answer(kind), Answer::LeftOut(_));
         assert_eq!(of(&report, kind)["verdict"], if is_left_out { "skipped" } else { "equal" }, "{kind:?}");
     }
+    assert!(of(&report, Kind::Records)["records_compared"].as_u64() >= Some(69), "{report}");
     let cases = || Kind::ALL.iter().filter_map(|kind| Some((*kind, case(*kind)?)));
     for (kind, (permission, ..)) in cases() {
         clusters.shell(&format!("a acl deny ann {permission}")).ok();
@@ -145,7 +147,7 @@ fn restore_is_equal_and_each_kind_is_unknown_without_its_permission_and_differen
 
     let registry =
         format!("--registry http://{} --registry-user ann --registry-password-file ann.password", clusters.http);
-    let through_kafka = format!("kafka:port b --records {registry} --ignore people");
+    let through_kafka = format!("kafka:port b --records {registry}");
     let shown_to_kafka = [Kind::Topics, Kind::TopicSettings, Kind::Records, Kind::GroupOffsets, Kind::Queues];
     let shown_to_kafka = [&shown_to_kafka[..], &[Kind::Schemas, Kind::SchemaSettings]].concat();
     let report = clusters.compare(&through_kafka, 8);
@@ -160,7 +162,7 @@ fn restore_is_equal_and_each_kind_is_unknown_without_its_permission_and_differen
     clusters.compare("a b --topic odrers", 3);
 
     cases().for_each(|(_, (_, plant, _))| drop(clusters.shell(plant).ok()));
-    let reports = ["a b --records", &through_kafka].map(|it| clusters.compare(&format!("{it} --timeout 3s"), 1));
+    let reports = ["a b --records", &through_kafka].map(|arguments| clusters.compare(arguments, 1));
     for (kind, (.., item)) in cases() {
         for report in &reports[..if shown_to_kafka.contains(&kind) { 2 } else { 1 }] {
             let differences = of(report, kind)["differences"].as_array().expect("a list");

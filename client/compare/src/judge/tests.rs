@@ -49,6 +49,13 @@ fn gap_is_never_equal_and_hides_no_known_difference() {
 }
 
 #[test]
+fn repeated_finding_gives_way_to_another_one() {
+    let report = judged(&facts("a/x=1 b/x=1 c/x=1 d/x=1 e/x=1 f/x=1 f/y=1 g/x=1"), &facts(""));
+    let items = Vec::from_iter(report.differences.iter().map(|it| it.item.as_str()));
+    assert_eq!((report.differences_total, items), (8, vec!["a/x", "b/x", "c/x", "d/x", "f/y"]));
+}
+
+#[test]
 fn copy_may_be_behind_but_not_ahead() {
     let offset = |offset, text: &str| Value::Offset(offset, text.to_owned());
     let log = |start, stable, end| Value::Log(Log { start, stable, end, is_compacted: None });

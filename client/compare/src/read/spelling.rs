@@ -32,8 +32,10 @@ pub(super) fn topic_setting(facts: &mut Facts, view: View<'_>, [topic, key, valu
     }
     let value = match key {
         CLEANUP_POLICY if value.contains("compact") && value.contains("delete") => "compact,delete".to_owned(),
-        // Java prints 0.0001 as 1.0E-4.
-        "min.cleanable.dirty.ratio" => value.parse::<f64>().map_or_else(|_| value.to_owned(), |it| it.to_string()),
+        // Flowstone stores thousandths, and Java prints 0.0001 as 1.0E-4.
+        "min.cleanable.dirty.ratio" => {
+            value.parse::<f64>().map_or_else(|_| value.to_owned(), |it| ((it * 1e3).round() / 1e3).to_string())
+        }
         // Kafka takes any negative number for "no limit".
         "retention.bytes" if value.starts_with('-') => "-1".to_owned(),
         _ => value.to_owned(),

@@ -51,3 +51,45 @@ pub(super) fn add(fetched: &Fetched, sums: &mut Sums) -> Result<(), BatchError> 
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use flowstone_protocol::batch::stamped_prefix;
+    use flowstone_protocol::control::encode_marker;
+    use flowstone_protocol::{
+        Compression, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp,
+    };
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn only_committed_records_count_and_damage_adds_none() {
+        let (producer_id, producer_epoch, now) = (ProducerId::new(7), ProducerEpoch::new(0), Timestamp::new(1));
+        let builder = RecordBatchBuilder::new(Compression::None).transactional();
+        let mut builder = builder.producer(producer_id, producer_epoch, Sequence::new(0));
+        builder.append(now, None, None, []).unwrap();
+        let (record, coordinator_epoch) = (builder.build(), LeaderEpoch::NONE);
+        let marker = |commit| Marker { producer_id, producer_epoch, number: None, commit, coordinator_epoch };
+        let [abort, commit] = [false, true].map(|commit| encode_marker(&marker(commit), now));
+        let log =
+            Vec::from_iter((0..).zip([&record, &abort, &record, &commit, &record]).flat_map(|(offset, batch)| {
+                [&stamped_prefix(batch, Offset::new(offset), LeaderEpoch::NONE)[..], &batch[16..]].concat()
+            }));
+        let read = |bytes: &[u8]| {
+            let [log_start, last_stable, high_watermark] = [0, 4, 5].map(Offset::new);
+            let (aborted, records, mut sums) = (vec![(producer_id, log_start)], bytes.to_vec().into(), Sums::default());
+            add(&Fetched { log_start, last_stable, high_watermark, aborted, records }, &mut sums).map(|()| sums)
+        };
+        let whole = read(&log[..log.len() - 1]).unwrap();
+        assert_eq!((Vec::from_iter(whole.records.iter().map(|it| it.offset)), whole.next), (vec![2], 4));
+        assert_eq!(read(&log).unwrap().records, whole.records, "the last transaction is open");
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..2000 {
+            let mut damaged = log.clone();
+            damaged[random.random_range(0..log.len())] = random.random();
+            assert!(read(&damaged).iter().flat_map(|it| &it.records).all(|it| it.content == whole.records[0].content));
+        }
+    }
+}

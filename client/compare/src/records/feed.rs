@@ -7,6 +7,7 @@ use std::time::Duration;
 use flowstone_client::{Client, Cursor, OffsetSpec, Reader};
 use flowstone_mirror::source::{Bound, Broker, ErrorKind, FetchFrom, Link, Partition, Source};
 use flowstone_protocol::Offset;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::batches;
@@ -29,7 +30,10 @@ pub(super) struct Feed<'a> {
     topic: String,
     partition: i32,
     /// Flowstone's reader, and the offset at which it continues in the partition.
-    reader: Option<(Reader, Option<i64>)>,
+    reader: Option<Reader>,
+    position: Option<i64>,
+    /// A task that has the reader, and computes the next checksums, so that both sides use a core each.
+    ahead: Option<JoinHandle<Known<(Reader, Sums)>>>,
     /// Kafka's partition as it was last looked up, and the connections to leaders.
     located: Option<Partition>,
     links: BTreeMap<Broker, Link>,
@@ -37,15 +41,15 @@ pub(super) struct Feed<'a> {
 
 impl<'a> Feed<'a> {
     pub(super) fn new(api: &'a Api, side: usize, meter: &'a Meter<'a>, fetch_bytes: usize, timeout: Duration) -> Self {
-        let (topic, links) = (String::new(), BTreeMap::new());
-        Self { api, side, meter, fetch_bytes, timeout, topic, partition: 0, reader: None, located: None, links }
+        let (topic, partition, reader, position, ahead, located, links) = Default::default();
+        Self { api, side, meter, fetch_bytes, timeout, topic, partition, reader, position, ahead, located, links }
     }
 
     pub(super) fn select(&mut self, topic: String, partition: i32) {
-        if let Some((reader, position)) = &mut self.reader {
+        if let Some(reader) = &mut self.reader {
             reader.remove(&self.topic, self.partition);
-            *position = None;
         }
+        (self.position, self.ahead) = (None, None);
         (self.topic, self.partition, self.located) = (topic, partition, None);
     }
 
@@ -53,7 +57,7 @@ impl<'a> Feed<'a> {
     pub(super) async fn read(&mut self, offsets: Range<i64>, with_keys: bool) -> Known<Sums> {
         let mut sums = Sums { next: offsets.start, with_keys, ..Sums::default() };
         let read = match self.api {
-            Api::Flowstone(client) => self.read_flowstone(client, &mut sums).await,
+            Api::Flowstone(client) => self.read_flowstone(client, &mut sums, offsets.end).await,
             Api::Kafka(source) => self.read_kafka(source, &mut sums).await,
         };
         read.map_err(|why| format!("in {}, the records from offset {} on: {why}", SIDES[self.side], offsets.start))?;
@@ -82,29 +86,30 @@ impl<'a> Feed<'a> {
         read.await.map_err(|why| format!("in {}, {why}", SIDES[self.side]))
     }
 
-    async fn read_flowstone(&mut self, client: &Client, sums: &mut Sums) -> Known<()> {
-        // A reader that fails is not put back.
-        let (mut reader, position) = match self.reader.take() {
-            Some(reader) => reader,
-            None => (client.consumer().prefetch_bytes(self.fetch_bytes).reader().map_err(why)?, None),
-        };
-        let from = sums.next;
-        if position != Some(from) {
-            reader.remove(&self.topic, self.partition);
-            reader.add(&self.topic, self.partition, Cursor { offset: from, leader_epoch: -1 }).await.map_err(why)?;
-        }
-        while sums.next <= from {
-            let Ok(fetched) = timeout(self.timeout, reader.next()).await else {
-                return Err(reader.obstacle().map_or_else(|| self.silence(), why));
-            };
-            let fetched = fetched.map_err(why)?;
-            sums.records.reserve(fetched.batch.len());
-            for it in &fetched.batch {
-                sums.add((it.offset(), it.timestamp()), [it.key_bytes(), it.value_bytes()], it.headers());
+    async fn read_flowstone(&mut self, client: &Client, sums: &mut Sums, end: i64) -> Known<()> {
+        let (from, with_keys) = (sums.next, sums.with_keys);
+        let continues = self.position.take() == Some(from);
+        let (reader, read) = match self.ahead.take().filter(|_| continues) {
+            Some(task) => task.await.map_err(why)??,
+            None => {
+                let new = || client.consumer().prefetch_bytes(self.fetch_bytes).reader().map_err(why);
+                let mut reader = self.reader.take().map_or_else(new, Ok)?;
+                if !continues {
+                    reader.remove(&self.topic, self.partition);
+                    let cursor = Cursor { offset: from, leader_epoch: -1 };
+                    reader.add(&self.topic, self.partition, cursor).await.map_err(why)?;
+                }
+                next_sums(reader, from, with_keys, self.timeout).await?
             }
-            sums.next = fetched.next.offset;
+        };
+        // A caller that has come back once will most likely read to the end.
+        if continues && read.next < end {
+            self.ahead = Some(tokio::spawn(next_sums(reader, read.next, with_keys, self.timeout)));
+        } else {
+            self.reader = Some(reader);
         }
-        self.reader = Some((reader, Some(sums.next)));
+        self.position = Some(read.next);
+        *sums = read;
         Ok(())
     }
 
@@ -146,10 +151,27 @@ impl<'a> Feed<'a> {
             Err(error) => return Err(reworded(error)),
         }
         self.located = Some(partition);
-        Ok((sums.next == from).then(|| self.silence()))
+        Ok((sums.next == from).then(|| silence(self.timeout)))
     }
+}
 
-    fn silence(&self) -> String {
-        format!("nothing has come for {:?}; --timeout allows more", self.timeout)
+/// Returns the checksums of the reader's next records, which begin at `from`. A reader that fails is dropped.
+async fn next_sums(mut reader: Reader, from: i64, with_keys: bool, patience: Duration) -> Known<(Reader, Sums)> {
+    let mut sums = Sums { next: from, with_keys, ..Sums::default() };
+    while sums.next <= from {
+        let Ok(fetched) = timeout(patience, reader.next()).await else {
+            return Err(reader.obstacle().map_or_else(|| silence(patience), why));
+        };
+        let fetched = fetched.map_err(why)?;
+        sums.records.reserve(fetched.batch.len());
+        for it in &fetched.batch {
+            sums.add((it.offset(), it.timestamp()), [it.key_bytes(), it.value_bytes()], it.headers());
+        }
+        sums.next = fetched.next.offset;
     }
+    Ok((reader, sums))
+}
+
+fn silence(patience: Duration) -> String {
+    format!("nothing has come for {patience:?}; --timeout allows more")
 }
