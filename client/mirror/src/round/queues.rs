@@ -21,6 +21,7 @@ pub(super) fn requests(
     included: &mut BTreeSet<TopicId>,
 ) -> Vec<pb::CopyQueueRequest> {
     let (ready, mut requests) = (included.clone(), Vec::new());
+    let outputs = check_outputs(cx, snapshot, topics, &ready);
     for (group, queue) in snapshot.groups.read.iter().filter_map(|group| Some((group, group.queue.as_ref()?))) {
         let mut request = pb::CopyQueueRequest {
             name: cx.job.name_at_destination(&group.name),
@@ -36,7 +37,8 @@ pub(super) fn requests(
         if ready.is_empty() || (request.offsets.is_empty() && !exact.needs_no_offsets) {
             continue;
         }
-        match check_letters(queue, snapshot, topics, &ready).and(made_exact(cx, (group, exact), topics, &ready)) {
+        let results = check_letters(queue, snapshot, topics, &ready).and(outputs.clone());
+        match results.and(made_exact(cx, (group, exact), topics, &ready)) {
             Ok(exact) => {
                 request.exact = Some(pb::ExactQueue { read_at_ms: cx.clock.at_least(snapshot.at).get(), ..exact });
                 requests.push(request);
@@ -72,6 +74,16 @@ fn check_letters(queue: &Queue, snapshot: &Snapshot, topics: &Topics, ready: &BT
         return Err(format!("the mirror may lack its dead letters in topic {name}"));
     }
     Ok(())
+}
+
+/// Checks that a whole standby has all that workers may have written. In a promotion, the operator chooses the topics.
+fn check_outputs(cx: &Context, snapshot: &Snapshot, topics: &Topics, ready: &BTreeSet<TopicId>) -> Result<(), String> {
+    let behind = topics.live().find(|(id, _)| !ready.contains(id)).map(|(_, topic)| topic.source.topic.as_str());
+    let lacking = snapshot.cluster.topics.iter().map(|topic| &*topic.name).find(|name| topics.lacks_mirror(name));
+    match behind.or(lacking).filter(|_| cx.job.everything && !cx.is_promoting()) {
+        Some(name) => Err(format!("the mirror may lack what its workers have written to topic {name}")),
+        None => Ok(()),
+    }
 }
 
 /// Returns the exact part of a queue's request, without its time.

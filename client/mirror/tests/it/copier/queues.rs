@@ -125,7 +125,7 @@ async fn queue_continues_exactly_after_a_promotion_and_after_the_failback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn standby_follows_each_change_of_a_queue_but_not_past_missing_dead_letters() {
+async fn standby_follows_each_change_of_a_queue_but_not_past_missing_letters_or_outputs() {
     let (source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
     let (from, to) = (client(&source).await, client(&destination).await);
     let (admin, queue) = (from.admin(), NewQueue::new("q").topic("t"));
@@ -134,7 +134,8 @@ async fn standby_follows_each_change_of_a_queue_but_not_past_missing_dead_letter
     }
     send(&from, "t", 0, &["a", "b", "c"]).await.unwrap();
     admin.create_queue(queue.clone().topic("u")).await.unwrap();
-    let _copier = run(&file(&source, &destination, ""));
+    let mut file = file(&source, &destination, "");
+    let copier = run(&file);
     work(&from, "q", &[JobOutcome::ReleaseAfter(DAY), JobOutcome::Accept]).await;
     assert_equal(&from, &to, &["q"]).await;
     // The lowest unfinished offset stays the same.
@@ -168,6 +169,16 @@ async fn standby_follows_each_change_of_a_queue_but_not_past_missing_dead_letter
     open.abort().await.unwrap();
     to.admin().delete_queue("own", false).await.expect("the copier has kept it");
     assert_equal(&from, &to, &["q"]).await;
+
+    drop(copier);
+    let open = producer.begin().await.unwrap();
+    open.send(Record::to("u").value("holds the output back")).await.unwrap().await.unwrap();
+    send(&from, "u", 0, &["output"]).await.unwrap();
+    work(&from, "q", &[JobOutcome::Accept]).await;
+    file.everything = true;
+    let _copier = run(&file);
+    problem(&to, "what its workers have written to topic u").await;
+    assert_eq!(progress(&to, "q").await.0, [(1, Vec::new())]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
