@@ -83,7 +83,7 @@ async fn one_line_brings_schemas_settings_and_rights_and_their_removals() {
     for (subject, avro_type) in [("t-value", "int"), ("twin", "int"), ("reused", "long"), ("soft", "bytes")] {
         register(&from, subject, avro_type).await;
     }
-    let set = async |change: AlterSettings| drop(from.schemas().alter_settings(change).await.unwrap());
+    let set = async |change: AlterSettings| from.schemas().alter_settings(change).await.unwrap();
     set(AlterSettings::new(Some("bare")).compatibility(Some(Compatibility::Full))).await;
     set(AlterSettings::new(None).compatibility(Some(Compatibility::None)).mode(Some(Mode::ReadOnly))).await;
     let validated = AlterTopic::new("t").set("flowstone.schema.value", "full").set("flowstone.flush", "relaxed");

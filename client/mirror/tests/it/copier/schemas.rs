@@ -35,6 +35,10 @@ struct Model {
     asked: Vec<String>,
     /// The highest id that was given out.
     id_max: i32,
+    /// The beginning of the paths that are answered with 403.
+    denied: Option<&'static str>,
+    /// Whether it hides subjects, if it tells that.
+    has_hidden: Option<bool>,
 }
 
 impl Model {
@@ -69,6 +73,7 @@ impl Model {
             ["subjects", name, "versions", number] => {
                 Some(self.versions.get(&(name.to_owned(), number.parse().ok()?))?.0.clone())
             }
+            ["v1", "metadata", "visibility"] => Some(json!({"hasHiddenSubjects": self.has_hidden?})),
             ["config"] => Some(json!({"compatibilityLevel": "FULL"})),
             ["config", "a"] => Some(json!({"compatibilityLevel": "NONE", "compatibilityGroup": "major"})),
             ["mode", ..] => Some(json!({"mode": "READONLY"})),
@@ -89,6 +94,8 @@ async fn serve(model: &Arc<Mutex<Model>>) -> (String, JoinSet<()>) {
             model.lock().unwrap().asked.push(target.to_owned());
             let answer = model.lock().unwrap().answer(target);
             let (status, body) = answer.map_or((404, json!({"error_code": 40401})), |json| (200, json));
+            let status =
+                if model.lock().unwrap().denied.is_some_and(|it| target.starts_with(it)) { 403 } else { status };
             drop(socket.write_all(format!("HTTP/1.1 {status} \r\n\r\n{body}").as_bytes()).await);
         }
     });
@@ -167,6 +174,17 @@ async fn import_keeps_ids_and_deletions_and_names_all_that_it_leaves_out() {
     let report = importer.carry_out(plan).await.unwrap();
     assert_eq!(texts(&report.changes), ["z version 2 (id 26): delete, because the source has removed it"]);
     assert!(to.get(GetSchema::by_id(26).with_versions(true)).await.unwrap().versions[0].deleted);
+
+    for (denied, told, has_hidden) in [
+        (None, Some(true), true),
+        (Some("/schemas/ids/26"), None, true),
+        (Some("/schemas/ids/"), None, false),
+        (None, None, false),
+    ] {
+        model.lock().unwrap().denied = denied;
+        model.lock().unwrap().has_hidden = told;
+        assert_eq!(importer.plan(false).await.unwrap().report.has_hidden, has_hidden, "{denied:?} {told:?}");
+    }
 
     // A source that shows nothing may only hide it.
     model.lock().unwrap().versions.clear();
