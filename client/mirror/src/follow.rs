@@ -43,6 +43,8 @@ pub(crate) struct Follow {
     /// Delay between early looks, which begin before `follow_interval` is over because a listing seems outdated.
     early_looks: Backoff,
     changes: BTreeSet<Change>,
+    /// When a whole standby's settings are compared again, since somebody may change them at the destination.
+    recheck_at: Duration,
     /// The creations that are being tried without effect.
     trial: Option<Vec<PlannedTopic>>,
     /// The refusal that ends the copier once the trial is over.

@@ -41,6 +41,7 @@ pub struct Importer {
     /// Id of the destination's cluster.
     cluster: String,
     reuses_ids: bool,
+    only_adds: bool,
     /// The versions, each with its id, that are known to come from the source.
     imported: BTreeSet<(Key, i32)>,
     /// The id up to which the destination is known to give out none.
@@ -69,6 +70,23 @@ pub struct Plan {
     id_max: i32,
 }
 
+impl Plan {
+    /// Leaves out the changes of the versions `present`. With the destination's `subjects`, also leaves out their
+    /// settings and the global ones.
+    fn keep_additions(&mut self, present: &BTreeMap<Key, SchemaVersion>, subjects: Option<&[Subject]>) {
+        let all = self.versions.len() + self.settings.len();
+        self.versions.retain(|(version, _)| present.get(&version.key).is_none_or(|it| it.deleted == version.deleted));
+        if let Some(subjects) = subjects {
+            let is_new = |name: &String| subjects.iter().all(|it| it.name != *name);
+            self.settings.retain(|(_, item)| item.subject.as_ref().is_some_and(is_new));
+        }
+        if let left @ 1.. = all - self.versions.len() - self.settings.len() {
+            let why = "since the destination has clients of its own";
+            self.report.notes.push(format!("{left} deletion(s) or change(s) of settings are not copied, {why}"));
+        }
+    }
+}
+
 /// How a version of the source stands to the destination.
 enum Standing {
     /// Both have it. The number is its fingerprint.
@@ -93,12 +111,17 @@ impl Importer {
         Self::reading(Origin::Cluster(Box::new(OtherCluster::new(from.schemas()))), to)
     }
 
-    /// Gives an importer from [`Self::of_cluster`] a newer client. With `is_shared`, the destination has clients of its
-    /// own by now, so its further subjects and its global mode stay.
-    pub fn renew(&mut self, from: &Client, is_shared: bool) {
+    /// Gives an importer from [`Self::of_cluster`] a newer client.
+    pub fn renew(&mut self, from: &Client) {
         if let Origin::Cluster(cluster) = &mut self.from {
-            (cluster.schemas, cluster.is_shared) = (from.schemas(), is_shared);
+            cluster.schemas = from.schemas();
         }
+    }
+
+    /// Sets whether the destination has clients of its own. Its versions are then neither deleted nor undeleted, and an
+    /// importer from [`Self::of_cluster`] gives settings only to new subjects.
+    pub fn only_add(&mut self, only_adds: bool) {
+        self.only_adds = only_adds;
     }
 
     fn reading(from: Origin, to: &Client) -> Self {
@@ -107,6 +130,7 @@ impl Importer {
             to: to.schemas(),
             cluster: to.cluster_id(),
             reuses_ids: false,
+            only_adds: false,
             imported: BTreeSet::new(),
             id_reserved: AtomicI32::new(0),
             equal: HashSet::new(),
@@ -160,7 +184,7 @@ impl Importer {
             let is_whole = matches!(self.from, Origin::Cluster(_));
             let compared: Vec<&Subject> = subjects.iter().filter(|it| is_whole || names.contains(&it.name)).collect();
             let mut present = versions_of(&self.to, compared).await?;
-            let purged = self.purged(&versions, &mut present).await?;
+            let purged = if self.only_adds { Vec::new() } else { self.purged(&versions, &mut present).await? };
             let is_kept = |it: &SchemaVersion| !is_whole || present.contains_key(&(it.subject.clone(), it.version));
             let kept = Vec::from_iter(subjects.iter().filter(|it| it.latest.as_ref().is_some_and(is_kept)).cloned());
             present.retain(|(subject, _), _| names.contains(subject));
@@ -188,6 +212,9 @@ impl Importer {
                     Origin::Url(remote) => settings::plan(remote, &self.to, used, &subjects, report).await?,
                     Origin::Cluster(cluster) => cluster.settings(self.to.settings(None).await?.own, &subjects, report),
                 };
+            }
+            if self.only_adds {
+                plan.keep_additions(&present, is_whole.then_some(&subjects[..]));
             }
             let changes = plan.purged.iter().chain(&plan.versions).map(|(_, item)| item);
             let changes = changes.chain(plan.settings.iter().map(|(_, item)| item));

@@ -142,6 +142,9 @@ async fn dry_run(file: &MirrorFile, common: &Common) -> Outcome {
     if !file.topics.unmatched_exclusions(&[]).is_empty() {
         tell_exclusions(file).await;
     }
+    if !topics.is_empty() && topics.iter().all(|topic| matches!(topic.action, Action::LeaveOut(_))) {
+        say(format_args!("warning: no topic would be copied; check that `from` and `to` are not exchanged"));
+    }
     tell_start(file.start);
     tell_groups(file).await;
     super::queues::warn(file, common).await;

@@ -17,7 +17,7 @@ pub(super) async fn import(file: &MirrorFile, dry_run: bool, common: &Common) ->
     let failed = |why: String| Failure::failed(format!("cannot import the schemas: {why}; {remedy}"));
     let client = file.to.client().client_id("flowstone-cli").request_timeout(common.timeout).connect().await?;
     let mut registries = Registries::new(file, common.timeout);
-    let Some(importer) = registries.importer(&client).await.map_err(failed)? else { return Ok(()) };
+    let Some(importer) = registries.importer(&client).await.map_err(Failure::failed)? else { return Ok(()) };
     let imported = async {
         let plan = importer.plan(file.prefix.is_empty()).await?;
         if dry_run { Ok(plan.report) } else { importer.carry_out(plan).await }

@@ -12,9 +12,17 @@ use crate::problems::Until;
 use crate::requests::{Listing, Note, Request};
 use crate::topics::{Standing, Topics, key};
 
+/// Average number of unchanged topics whose settings a look compares. Each costs two calls to the destination.
+const RECHECKS_PER_LOOK: usize = 100;
+
 impl Follow {
     /// Brings the partitions, settings and log starts of the existing mirror topics in line with the source.
     pub(super) fn adjust(&mut self, cx: &mut Context, topics: &mut Topics, listing: &Listing) {
+        if cx.job.everything && cx.now >= self.recheck_at {
+            let looks = 1 + topics.mirrored.len() / RECHECKS_PER_LOOK;
+            self.recheck_at = cx.now + cx.settings.follow_interval * looks as u32;
+            topics.mirrored.values_mut().for_each(|topic| topic.settings = None);
+        }
         for (id, topic) in topics.mirrored.iter_mut().filter(|(_, it)| matches!(it.standing, Standing::Copied(_))) {
             if let Some((source, Some(settings))) = listing.find(&topic.source.topic) {
                 if lacks_partitioner(cx, settings) {

@@ -32,11 +32,18 @@ impl Registries {
     pub fn importer<'a>(&'a mut self, to: &'a Client) -> BoxFuture<'a, Result<Option<&'a mut Importer>, String>> {
         Box::pin(async move {
             let Self { file, source, timeout, importer } = self;
-            if let Some(url) = &file.registry {
-                return Ok(Some(importer.get_or_insert_with(|| Importer::new(url.clone().timeout(*timeout), to))));
-            }
-            if !file.everything {
+            if file.registry.is_none() && !file.everything {
                 return Ok(None);
+            }
+            let mirrors = to.mirrors().list().await.map_err(|error| error.to_string())?;
+            let topics = mirrors.into_iter().filter(|it| it.name == file.name).flat_map(|it| it.topics);
+            let (promoted, live): (Vec<_>, Vec<_>) = topics.partition(|it| it.origin.promoted_at_ms.is_some());
+            // A forgotten copier must not let the former source delete what promoted topics need.
+            let only_adds = !promoted.is_empty();
+            if let Some(url) = &file.registry {
+                let importer = importer.get_or_insert_with(|| Importer::new(url.clone().timeout(*timeout), to));
+                importer.only_add(only_adds);
+                return Ok(Some(importer));
             }
             let cluster = source.cluster(&|name| file.topics.matches(name)).await.map_err(|error| error.message)?;
             let Some(from) = source.client(&cluster, *timeout).await.map_err(|error| error.message)? else {
@@ -45,14 +52,15 @@ impl Registries {
                     _ => Err("this release of the source does not tell its client ports; set `from.server`".to_owned()),
                 };
             };
-            let mirrors = to.mirrors().list().await.map_err(|error| error.to_string())?;
-            let topics = mirrors.into_iter().filter(|it| it.name == file.name).flat_map(|it| it.topics);
-            let (promoted, live): (Vec<_>, Vec<_>) = topics.partition(|it| it.origin.promoted_at_ms.is_some());
             if !live.is_empty() && live.iter().all(|it| *it.origin.source_cluster_id != *cluster.id) {
-                return Err("none are imported, since another cluster than the mirror's source answers".to_owned());
+                return Err(
+                    "another cluster than the mirror's source answers; correct `from`, or promote with `--force`"
+                        .to_owned(),
+                );
             }
             let importer = importer.get_or_insert_with(|| Importer::of_cluster(&from, to));
-            importer.renew(&from, !promoted.is_empty());
+            importer.renew(&from);
+            importer.only_add(only_adds);
             Ok(Some(importer))
         })
     }

@@ -24,8 +24,6 @@ const TRIAL_SUBJECT: &str = "flowstone-mirror-trial";
 #[derive(Debug)]
 pub(super) struct OtherCluster {
     pub(super) schemas: Schemas,
-    /// Whether the destination has clients of its own, whose subjects and global mode must stay.
-    pub(super) is_shared: bool,
     /// What the last read has found.
     listing: Listing,
     /// The schemas of the last read, so that each is fetched once.
@@ -42,7 +40,7 @@ struct Listing {
 
 impl OtherCluster {
     pub(super) fn new(schemas: Schemas) -> Self {
-        Self { schemas, is_shared: false, listing: Listing::default(), texts: HashMap::new() }
+        Self { schemas, listing: Listing::default(), texts: HashMap::new() }
     }
 
     /// Returns whether the last read has missed subjects that its user may not see, if the registry tells that.
@@ -102,7 +100,6 @@ impl OtherCluster {
         match self.schemas.get(GetSchema::by_id(here.id).with_versions(true)).await {
             // Another subject keeps the schema, so no record becomes unreadable.
             Ok(schema) => Ok(Some(schema.guid) == here.guid
-                && !self.is_shared
                 && self.has_hidden() == Some(false)
                 && !schema.versions.is_empty()
                 && !schema.versions.iter().any(|it| (&it.subject, it.version) == (&here.key.0, here.key.1))),
@@ -128,15 +125,11 @@ impl OtherCluster {
         present: &[Subject],
         report: &mut Report,
     ) -> Vec<(AlterSettings, Item)> {
-        let mut wanted = self.listing.global;
-        if self.is_shared {
-            wanted.mode = global.mode;
-        }
-        let mut changes = Vec::from_iter(change(None, global, wanted));
+        let mut changes = Vec::from_iter(change(None, global, self.listing.global));
         let [there, here] = [&self.listing.subjects[..], present]
             .map(|subjects| BTreeMap::from_iter(subjects.iter().map(|it| (it.name.as_str(), it.settings))));
         // A subject that had only settings leaves the source's list with them.
-        let is_unset = |it: &&Subject| it.versions == 0 && self.has_hidden() == Some(false) && !self.is_shared;
+        let is_unset = |it: &&Subject| it.versions == 0 && self.has_hidden() == Some(false);
         let unset = present.iter().filter(is_unset).map(|it| it.name.as_str());
         for subject in BTreeSet::from_iter(there.keys().copied().chain(unset)) {
             match [&there, &here].map(|side| side.get(subject).copied().unwrap_or(Some(Settings::default()))) {

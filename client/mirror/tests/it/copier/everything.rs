@@ -8,7 +8,7 @@ use flowstone_client::security::QuotaKind;
 use flowstone_client::{AlterClusterConfig, AlterTopic, Client, ErrorCode, NewTopic, Position, Record};
 use flowstone_mirror::access::AccessCopier;
 use flowstone_mirror::file::MirrorFile;
-use flowstone_mirror::task::reversals;
+use flowstone_mirror::task::{Registries, reversals};
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::AclOperation::{Describe, DescribeConfigs, Read, Write};
 use flowstone_protocol::pb::ResourceType::{Cluster, Subject, Topic};
@@ -111,13 +111,24 @@ async fn one_line_brings_schemas_settings_and_rights_and_their_removals() {
     from.schemas().delete(DeleteVersions::all("soft")).await.unwrap();
     from.admin().alter_topic(AlterTopic::new("t").unset("flowstone.flush")).await.unwrap();
     source.remove_acls(vec![common]).await;
-    let _copier = run(&file);
+    let mut copier = run(&file);
     sync(&to).await;
     until_equal(&from, &to).await;
     assert_eq!(AccessCopier::new(&file, PATIENCE).pass(false).await.problems, [""; 0]);
     assert_eq!(to.security().list_acls().await.unwrap(), from.security().list_acls().await.unwrap());
 
+    to.admin().alter_topic(AlterTopic::new("t").set("flowstone.schema.value", "none")).await.unwrap();
+    until_equal(&from, &to).await;
+    copier.shutdown().await;
+
+    // After the promotion, the former source changes no subject.
     to.mirrors().end("m", &["t".to_owned()], false).await.unwrap();
+    from.schemas().delete(DeleteVersions::all("reused")).await.unwrap();
+    from.schemas().delete(DeleteVersions::all("soft").permanent(true)).await.unwrap();
+    set(AlterSettings::new(None).mode(Some(Mode::ReadOnly))).await;
+    let mut registries = Registries::new(&file, PATIENCE);
+    let report = registries.importer(&to).await.unwrap().unwrap().plan(true).await.unwrap().report;
+    assert!(report.changes.is_empty() && report.left_out.len() == 1, "{report:?}");
     let refusal = send(&from, "t", 0, &["rubbish"]).await.unwrap_err().code();
     assert_refused(send(&to, "t", 0, &["rubbish"]).await, refusal, "schema");
 
