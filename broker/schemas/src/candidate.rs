@@ -93,7 +93,7 @@ impl Candidate {
         {
             warnings.push(format!(
                 "the nested message `{name}` follows a map, and Java numbers such messages differently from other \
-                 libraries; if it is sent as a record of its own, declare it before the map"
+                 libraries; if it is sent as a record of its own, declare it at the top level"
             ));
         }
         warnings

@@ -80,8 +80,8 @@ impl Schemas {
                 && !std::mem::replace(&mut undecoded.has_met_two_readings, true)
             {
                 say(format_args!(
-                    "warning: {} is shown as a {name}, but it may be a {other} if Java wrote it; declare nested \
-                     messages before maps in the schema (not repeated for further records)",
+                    "warning: {} is shown as a {name}, but it may be a {other} if Java or Go wrote it; declare such \
+                     messages at the top level of the schema (not repeated for further records)",
                     place(decoding.record, *part)
                 ));
             }

@@ -16,7 +16,7 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::Answer;
 
-/// A field of a change: `None` leaves the setting as it is, and `Some(None)`, which is JSON's null, removes it.
+/// A field of a change: `None` if it is missing, and `Some(None)` if it is null.
 type Field<T> = Option<Option<T>>;
 
 /// The body of a change of either.
@@ -93,6 +93,12 @@ pub(super) async fn set_config(call: Call) -> Answer {
     if level.is_none() && policy.is_none() && change.normalize.or(change.validate_new_schemas).is_none() {
         return Err(invalid());
     }
+    // Clients send null for the fields that they do not set. So null removes a setting only if the body sets none.
+    let has_value = [&level, &policy].iter().any(|it| matches!(it, Some(Some(_))))
+        || change.normalize.flatten().or(change.validate_new_schemas.flatten()).is_some();
+    let [level, policy] = [level, policy].map(|field| field.filter(|it| it.is_some() || !has_value));
+    let [normalize, validates] =
+        [change.normalize, change.validate_new_schemas].map(|field| field.filter(|it| it.is_some() || !has_value));
     if let Some(name) = level {
         set.compatibility = name.map(|name| Compatibility::named(&name).ok_or_else(invalid)).transpose()?;
         request = request.compatibility(set.compatibility);
@@ -102,10 +108,10 @@ pub(super) async fn set_config(call: Call) -> Answer {
         set.policy = name.map(|name| Policy::named(&name).ok_or_else(unknown)).transpose()?;
         request = request.policy(set.policy);
     }
-    if let Some(normalize) = change.normalize {
+    if let Some(normalize) = normalize {
         (set.normalize, request) = (normalize, request.normalize(normalize));
     }
-    if let Some(validates) = change.validate_new_schemas {
+    if let Some(validates) = validates {
         (set.validate_new, request) = (validates, request.validate_new(validates));
     }
     let needs_level_5 = set.policy == Some(Policy::Lenient) || set.validate_new == Some(false);

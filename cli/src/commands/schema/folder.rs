@@ -17,13 +17,43 @@ pub(super) struct File {
     pub(super) uses: Vec<(String, Option<usize>)>,
 }
 
-/// Returns the schema files below `folder`, sorted by path. Hidden files and folders are left out.
-pub(super) fn read(folder: &Path) -> Outcome<Vec<File>> {
+/// Returns the schema files below `folder`, sorted by path. It leaves out hidden files and folders, `node_modules`,
+/// and the `excluded` paths in the folder.
+pub(super) fn read(folder: &Path, excluded: &[&Path]) -> Outcome<Vec<File>> {
     let mut paths = BTreeMap::new();
     list(folder, "", &mut Vec::new(), &mut paths)?;
+    paths.retain(|path, _| !excluded.iter().any(|it| Path::new(path).starts_with(it)));
     let message = |failure| if let Failure::Error { message, .. } = failure { message } else { String::new() };
     let read = |(path, file)| (path, FileArgs::of(file).read().map_err(message));
-    Ok(link(paths.into_iter().map(read).collect()))
+    let files = link(paths.into_iter().map(read).collect());
+    check_root(folder, &files)?;
+    Ok(files)
+}
+
+/// Refuses a folder above the one in which imports begin. Its files would get subjects that no serializer looks for.
+fn check_root(folder: &Path, files: &[File]) -> Outcome {
+    for (name, _) in
+        files.iter().flat_map(|it| &it.uses).filter(|(name, file)| file.is_none() && name.ends_with(".proto"))
+    {
+        if let Some(inner) = files.iter().find_map(|it| it.path.strip_suffix(name.as_str())?.strip_suffix('/')) {
+            let root = folder.join(inner);
+            return Err(Failure::usage(format!(
+                "the import {name} begins in {}; push that folder, and --exclude it here",
+                root.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a file is JSON without any common keyword of JSON Schema, such as `package.json` or a sample record.
+pub(super) fn is_other_json(file: &File) -> bool {
+    const KEYWORDS: &str = "$id $ref $defs definitions properties patternProperties allOf anyOf oneOf enum const";
+    let Ok(Source { format: Format::Json, text, .. }) = &file.source else { return false };
+    let Ok(json) = serde_json::from_str::<serde_json::Value>(text) else { return false };
+    let has_draft = json["$schema"].as_str().is_some_and(|url| url.contains("json-schema.org"));
+    let has_type = json.get("type").is_some_and(|it| it != "module" && it != "commonjs");
+    !has_draft && !has_type && KEYWORDS.split(' ').all(|keyword| json.get(keyword).is_none())
 }
 
 /// `parents` are the real paths of the folders around this one. A link back to one of them is not followed.
@@ -37,7 +67,7 @@ fn list(folder: &Path, prefix: &str, parents: &mut Vec<PathBuf>, paths: &mut BTr
     for entry in folder.read_dir().map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
         let (name, file) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
-        if name.starts_with('.') {
+        if name.starts_with('.') || name == "node_modules" {
             continue;
         }
         if file.is_dir() {

@@ -50,8 +50,9 @@ Examples:
   flowstone schema push schemas --subject orders-value=shop/order.proto
   flowstone schema push schemas --subject orders-value=shop/order.proto --dry-run    # in CI
 
-A file's subject is its path in the folder, or the full name of its Avro type. The command can be repeated, and adds
-only what has changed. It exits with 0 only if the registry accepts every file.")]
+A file's subject is its path in the folder, or the full name of its Avro type.
+The command can be repeated, and adds only what has changed.
+It exits with 0 only if the registry accepts every file.")]
     Push(push::PushArgs),
     /// Print a schema
     #[command(

@@ -12,7 +12,7 @@ use flowstone_client::schemas::{CheckSchema, GetVersion, LATEST, Mode, Reference
 use flowstone_client::{Error, ErrorCode};
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[derive(Args, Debug)]
 pub(crate) struct PushArgs {
@@ -21,12 +21,23 @@ pub(crate) struct PushArgs {
     /// Also register a file of the folder in this subject, such as TOPIC-value
     #[arg(long = "subject", value_name = "SUBJECT=FILE", value_parser = assignment)]
     subjects: Vec<(String, String)>,
+    /// Leave out this file or subfolder
+    #[arg(long, value_name = "PATH")]
+    exclude: Vec<PathBuf>,
     /// Store the normalized forms
     #[arg(long)]
     normalize: bool,
     /// Check all files against the registry, and store nothing; needs no permission to write
     #[arg(long)]
     dry_run: bool,
+}
+
+impl PushArgs {
+    /// Returns a path in the folder. The user may have written it with the folder in front.
+    fn inside<'a>(&self, path: &'a Path) -> &'a Path {
+        let path = path.strip_prefix(&self.folder).ok().filter(|it| self.folder.join(it).exists()).unwrap_or(path);
+        path.strip_prefix(".").unwrap_or(path)
+    }
 }
 
 /// Output of the command.
@@ -75,7 +86,8 @@ struct Push<'a> {
 }
 
 pub(super) async fn run(args: PushArgs, common: &Common) -> Outcome {
-    let mut files = folder::read(&args.folder)?;
+    let excluded = Vec::from_iter(args.exclude.iter().map(|path| args.inside(path)));
+    let mut files = folder::read(&args.folder, &excluded)?;
     let order = folder::order(&mut files);
     let targets = targets(&args, &files, &order)?;
     let schemas = connect(common).await?.schemas();
@@ -128,7 +140,7 @@ fn targets<'a>(args: &'a PushArgs, files: &'a [File], order: &[usize]) -> Outcom
     }
     let mut targets = Vec::from_iter(order.iter().map(|index| (files[*index].subject.as_str(), *index)));
     for (subject, path) in &args.subjects {
-        let index = files.iter().position(|it| it.path == *path);
+        let index = files.iter().position(|it| Path::new(&it.path) == args.inside(Path::new(path)));
         let index = index.ok_or_else(|| {
             Failure::usage(format!("{folder} has no schema {path}; write its path inside the folder"))
         })?;
@@ -136,12 +148,23 @@ fn targets<'a>(args: &'a PushArgs, files: &'a [File], order: &[usize]) -> Outcom
             targets.push((subject, index));
         }
     }
+    let is_needed = |index: usize| {
+        files.iter().flat_map(|it| &it.uses).any(|(_, used)| *used == Some(index))
+            || args.subjects.iter().any(|(_, path)| args.inside(Path::new(path)) == Path::new(&files[index].path))
+    };
+    targets.retain(|(_, index)| {
+        let is_left_out = folder::is_other_json(&files[*index]) && !is_needed(*index);
+        if is_left_out {
+            say(format_args!("note: {} is left out; if it is a JSON Schema, give it a `$schema`", files[*index].path));
+        }
+        !is_left_out
+    });
     let mut taken = HashMap::new();
     for (subject, index) in &targets {
         if let Some(other) = taken.insert(subject, &files[*index].path) {
             let path = &files[*index].path;
             return Err(Failure::usage(format!(
-                "both {other} and {path} would be the subject {subject}; keep one of them"
+                "both {other} and {path} would be the subject {subject}; --exclude one of them"
             )));
         }
     }
@@ -249,7 +272,7 @@ impl From<Error> for Stop {
 fn assignment(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(subject, file)| !subject.is_empty() && !file.is_empty());
     let (subject, file) = parts.ok_or("write SUBJECT=FILE, as in orders-value=shop/order.proto")?;
-    Ok((subject.to_owned(), file.trim_start_matches("./").to_owned()))
+    Ok((subject.to_owned(), file.to_owned()))
 }
 
 impl Row for Entry {

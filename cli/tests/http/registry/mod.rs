@@ -3,6 +3,7 @@
 mod access;
 mod faults;
 mod formats;
+mod java;
 mod options;
 mod requests;
 mod versions;

@@ -27,8 +27,9 @@ async fn policy_and_validation_can_be_relaxed_and_reset() {
     let (_cluster, api) = shared().await;
     let hyphen = record("a-b", json!([]));
     put(&api, "/config/lax", json!({"validateNewSchemas": false})).await.ok();
+    put(&api, "/config/lax", json!({"validateNewSchemas": null, "normalize": true})).await.ok();
     register(&api, "lax", &hyphen).await.ok();
-    assert_eq!(api.get("/config/lax").await.ok(), json!({"validateNewSchemas": false}));
+    assert_eq!(api.get("/config/lax").await.ok(), json!({"validateNewSchemas": false, "normalize": true}));
     put(&api, "/config/lax", json!({"validateNewSchemas": null})).await.ok();
     register(&api, "lax", &record("a-c", json!([]))).await.is_refused(42201, "valid name");
 

@@ -136,13 +136,17 @@ fn folder_is_checked_and_registered_in_the_order_of_its_imports() {
     write("shop/order.avsc", ORDER);
     write("shop/visit.json", r#"{"properties": {"on": {"$ref": "../when.json"}}}"#);
     write("when.json", r#"{"type": "string", "format": "date"}"#);
+    write("package.json", r#"{"name": "shop"}"#);
+    broker
+        .run(&["schema", "push", folder.path().to_str().expect("text"), "--exclude", "data"])
+        .fails(2, &["push that folder"]);
     let push = |flags: &[&str]| {
         let command = ["schema", "push", tree.to_str().expect("text"), "--subject", "visits-value=shop/visit.json"];
         broker.run(&[&command, flags].concat())
     };
     push(&["--dry-run"]).fails(0, &["dry run: 7 new"]);
     assert_eq!(schema(&broker, "list -o name", "").text(), "");
-    push(&[]).fails(0, &["7 new"]);
+    push(&[]).fails(0, &["7 new", "package.json is left out"]);
     push(&[]).fails(0, &["7 unchanged"]);
 
     // The change passes in its own subject, and breaks the file that imports it.

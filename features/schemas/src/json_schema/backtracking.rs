@@ -10,7 +10,7 @@ use fancy_regex::{Expr, Regex, RegexBuilder};
 use super::stop::Stop;
 
 /// The number of backtracks that each attempt allows.
-const BACKTRACKS: [usize; 5] = [8, 64, 512, 4_096, 32_768];
+const BACKTRACKS: [usize; 6] = [8, 64, 512, 4_096, 32_768, 262_144];
 /// Maximum size of one compiled part of a pattern, in bytes.
 const PART_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the cache of one such part, in bytes.
@@ -23,6 +23,8 @@ pub(super) struct Backtracking {
     /// One program for each limit in [`BACKTRACKS`], compiled when it is first needed.
     programs: [OnceLock<Result<Regex, String>>; BACKTRACKS.len()],
     growth: Growth,
+    /// Whether a backtrack may read the rest of the text again without the library counting that.
+    rereads: bool,
 }
 
 /// How the work between two backtracks grows with the text's length: 0 is constant, 1 linear, 2 quadratic.
@@ -39,7 +41,12 @@ impl Backtracking {
     pub(super) fn new(pattern: &str) -> Result<Self, String> {
         let tree = Expr::parse_tree(pattern).map_err(cause)?;
         let growth = Growth::of(&tree.expr).ok_or("it has syntax that ECMA-262 lacks")?;
-        let compiled = Self { pattern: pattern.into(), programs: Default::default(), growth };
+        let compiled = Self {
+            pattern: pattern.into(),
+            programs: Default::default(),
+            growth,
+            rereads: tree.expr.has_descendant_or_self(is_uncounted),
+        };
         compiled.program(0).as_ref().map_err(String::clone)?;
         Ok(compiled)
     }
@@ -53,14 +60,16 @@ impl Backtracking {
     ) -> Result<bool, Stop> {
         let Growth { whole, look_around } = self.growth;
         let read = |growth: u32| text.len().saturating_pow(growth) / 16;
-        let per_backtrack = read(look_around).saturating_add(1 + text.len() / 256 + width / 1_024);
+        let reread = if self.rereads { text.len() / 256 } else { 0 };
+        let per_backtrack = read(look_around).saturating_add(1 + reread + width / 1_024);
         for (attempt, backtracks) in BACKTRACKS.into_iter().enumerate() {
-            spend(per_backtrack.saturating_mul(backtracks).saturating_add(read(whole)).saturating_add(text.len()))?;
+            spend(per_backtrack.saturating_mul(backtracks).saturating_add(read(whole)).saturating_add(text.len()))
+                .map_err(|_| Stop::Backtracks)?;
             if let Ok(is_match) = self.program(attempt).as_ref().map_err(|_| Stop::Unusable)?.is_match(text) {
                 return Ok(is_match);
             }
         }
-        Err(Stop::Steps)
+        Err(Stop::Backtracks)
     }
 
     fn program(&self, attempt: usize) -> &Result<Regex, String> {
@@ -96,6 +105,14 @@ impl Growth {
             | Expr::Backref { .. } => Some(Self::default()),
             _ => None,
         }
+    }
+}
+
+/// Returns whether `expr` is a back reference, or a loop that the library may run as a single step.
+fn is_uncounted(expr: &Expr) -> bool {
+    match expr {
+        Expr::Repeat { hi: 2.., .. } => !expr.has_descendant(|it| matches!(it, Expr::LookAround(..))),
+        other => matches!(other, Expr::Backref { .. }),
     }
 }
 

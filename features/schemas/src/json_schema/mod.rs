@@ -102,7 +102,10 @@ impl Dialect for JsonSchema {
     fn encode(&self, json: &str, _: Option<&str>, out: &mut Vec<u8>) -> Result<(), RecordError> {
         // The step limit depends on the record's size. Checking the compact text gives the same verdict as a broker.
         let compact = Record::parse(json.strip_prefix('\u{feff}').unwrap_or(json))?.compact();
-        check::record(&self.graph, &Record::parse(&compact)?, false)?;
+        let record = Record::parse(&compact)?;
+        // The topic may check formats, and a `oneOf` of two formats passes only then.
+        check::record(&self.graph, &record, false)
+            .or_else(|error| check::record(&self.graph, &record, true).or(Err(error)))?;
         out.extend_from_slice(compact.as_bytes());
         Ok(())
     }

@@ -32,6 +32,9 @@ const EXPANDED_WIDTH_MAX: usize = 64;
 /// Closes the group around a repeated part. The empty look-ahead always matches. It keeps `fancy-regex` from passing the
 /// repetition to `regex`, which would copy the part once for each count.
 const LOOP_END: &str = "(?=))";
+/// Names in `\p{...}` that only Java has. Schemas for Confluent's validator use them.
+const JAVA_CLASSES: [(&str, &str); 5] =
+    [("{Alnum}", "0-9A-Za-z"), ("{XDigit}", "0-9A-Fa-f"), ("{Blank}", r" \t"), ("{Graph}", "!-~"), ("{Print}", " -~")];
 const WORD: &str = "0-9A-Za-z_";
 const SPACE: &str = r"\t-\r \xA0\x{1680}\x{2000}-\x{200A}\x{2028}\x{2029}\x{202F}\x{205F}\x{3000}\x{FEFF}";
 
@@ -283,7 +286,10 @@ fn escape(rest: &mut &str, is_in_class: bool) -> String {
         'p' | 'P' | 'u' | 'x' if rest.starts_with('{') => {
             let (name, after) = rest.split_at(rest.find('}').map_or(rest.len(), |at| at + 1));
             *rest = after;
-            format!(r"\{next}{name}")
+            match JAVA_CLASSES.iter().find(|it| it.0 == name) {
+                Some((_, members)) => format!("[{not}{members}]"),
+                None => format!(r"\{next}{name}"),
+            }
         }
         'u' | 'x' => match code(rest, if next == 'u' { 4 } else { 2 }) {
             Some(code) => format!(r"\x{{{code:X}}}"),

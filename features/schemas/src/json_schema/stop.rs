@@ -14,6 +14,8 @@ pub(super) fn steps_max(record_bytes: usize) -> usize {
 pub(super) enum Stop {
     Steps,
     Depth,
+    /// A pattern needs more backtracking than its limit or the remaining steps allow.
+    Backtracks,
     /// A pattern cannot be run, or a keyword is invalid.
     Unusable,
 }

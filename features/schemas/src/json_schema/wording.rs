@@ -103,6 +103,9 @@ pub(super) fn failure(graph: &Graph, record: &Record<'_>, failure: Option<(&Rule
         format!("{it} cannot be checked against {cause}; change the pattern")
     };
     match &rule.test {
+        test if stop == Some(Stop::Backtracks) => {
+            format!("{it} needs too much backtracking for {}; simplify the pattern", keyword(test))
+        }
         Test::Invalid(cause) => format!("{it} cannot be checked, because its schema is invalid: {cause}"),
         Test::Pattern(pattern) if stop.is_some() => unusable(std::slice::from_ref(pattern)),
         Test::Properties(properties) => unusable(&properties.patterns),

@@ -176,7 +176,7 @@ impl Dialect for Protobuf {
     fn decode(&self, payload: Payload<'_>) -> Result<String, RecordError> {
         let (message, body) = indexes::read(&self.types, payload)?;
         self.json(message, body, Longs::Strings).map_err(|error| match self.other_record_name(payload) {
-            Some(other) => RecordError::new(format!("{error}; if Java wrote it, it may be a `{other}`")),
+            Some(other) => RecordError::new(format!("{error}; if Java or Go wrote it, it may be a `{other}`")),
             None => error,
         })
     }

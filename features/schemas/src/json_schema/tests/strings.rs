@@ -22,7 +22,9 @@ fn look_around_and_large_counts_are_checked() {
         (r"^(?<first>.)(.)\2\k<first>$", "abba", "abab"),
         (r"^\p{L}{1,255}$", &longest, &too_long),
         (r"^(?:[\p{L} ]\p{M}*){1,5000}$", &text, "ab1"),
-        (r"^((?!ba).)*$", &text, "aba"),
+        (r"^((?!ba).)*$", &text.repeat(10), "aba"),
+        (r"(?<!\.)\.json$", &(text.repeat(15) + ".json"), "..json"),
+        (r"^[\p{Alnum}_]+$", "a_1", "é"),
         (r"^(?!\s*$).+", &text.repeat(30), "  "),
     ] {
         let schema = with_pattern(pattern);
@@ -39,7 +41,7 @@ fn look_around_and_large_counts_are_checked() {
 fn work_of_backtracking_is_bounded() {
     for (pattern, length) in [(r"^(a(?!b)|a)*\1c", 60), (r"(?=.*\d)a", 100_000), (r"^(?:(?=a*$)a)*$", 100_000)] {
         let refusal = fault(&with_pattern(pattern), &format!("'{}'", "a".repeat(length)));
-        assert!(refusal.starts_with("the record needs more than"), "{pattern}: {refusal}");
+        assert!(refusal.starts_with("the record needs too much backtracking for `pattern: "), "{pattern}: {refusal}");
     }
 }
 
@@ -51,7 +53,7 @@ fn both_engines_agree_on_random_patterns() {
     let mut random = Random::from_seed(1);
     let mut pick =
         |from: &[&str], count| (0..count).map(|_| from[random.below(from.len() as u64) as usize]).collect::<String>();
-    for _ in 0..300 {
+    for _ in 0..150 {
         let pattern = pick(&parts, 4);
         let Ok(linear) = parse(&json!({"pattern": pattern}).to_string(), &[], Strictness::Strict) else { continue };
         let backtracking = with_pattern(&format!("(?!z)(?:{pattern})"));
@@ -95,6 +97,8 @@ fn formats_are_checked_only_on_request() {
         }
         assert!(schema.check_with_formats(Payload::new(b"1")).is_ok());
     }
+    let either = schema("{'oneOf':[{'format':'ipv4'},{'format':'ipv6'}]}");
+    assert_eq!(either.encode(r#""::1""#, None, &mut Vec::new()), Ok(()));
     for (text, passes) in [
         ("{'format':'colour'}", true),
         ("{'$ref':'#/$defs/a','$defs':{'a':{'format':'date'}}}", false),

@@ -35,7 +35,7 @@ export function schemaNote({ decoded, reading }) {
   return h('div.record-schema',
     h('small', usesOtherRegistry() ? `${name} of another registry` : format ? h('a.link', { href: link }, name) : name),
     format === 'PROTOBUF' && recordName && h('small', `, message ${shown(recordName)}`),
-    decoded.other_record_name && h('p', flag('warn', 'Two readings.'), ` If Java wrote this record, it may be the message ${shown(decoded.other_record_name)}.`),
+    decoded.other_record_name && h('p', flag('warn', 'Two readings.'), ` If Java or Go wrote this record, it may be the message ${shown(decoded.other_record_name)}.`),
     decoded.unknown_fields && h('p', flag('warn', 'Not complete.'), ' The record has fields that its schema does not describe. The JSON leaves them out.'),
     reason && h('p', flag('warn', `Not decoded: ${REASONS[reason] ?? reason}.`), ' ', sentence(message)));
 }
