@@ -160,6 +160,7 @@ impl Partition {
         self.expire(context);
         self.open.end_waits(context.now.monotonic, context.rules);
         self.blocks.pass_time(context.now);
+        self.read_suspect_again();
     }
 
     /// Begins the reads and writes that the changes since the last poll need.

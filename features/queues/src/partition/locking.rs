@@ -45,7 +45,16 @@ impl Basket {
 impl Partition {
     /// Returns whether a record must come alone, and nothing but a free worker is missing for it.
     pub(crate) fn has_suspects(&self, rules: &Rules) -> bool {
-        self.open.first_suspect().is_some() && self.open.locked() < rules.locks_max && self.blocks.error().is_none()
+        let is_readable = |offset| self.blocks.error().is_none() || self.blocks.cached(offset).is_some();
+        self.open.first_suspect().is_some_and(is_readable) && self.open.locked() < rules.locks_max
+    }
+
+    /// Asks for the block of a record that must come alone, after a read has failed. No worker waits for the record then,
+    /// and a read at the end of the log ends the error only with the next record.
+    pub(super) fn read_suspect_again(&mut self) {
+        if let Some(offset) = self.open.first_suspect().filter(|_| self.blocks.error().is_some()) {
+            self.blocks.covering(offset);
+        }
     }
 
     /// Locks a record that must come alone for a free worker. Returns false if its block is being read.

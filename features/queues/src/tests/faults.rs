@@ -161,3 +161,16 @@ fn offsets_without_records_cause_no_entry_and_no_timer_is_left() {
     rig.pass(LOCK * 2);
     assert_eq!((rig.status().next.get(), rig.logs[0].entries.len(), rig.dispatcher.wake_at()), (1000, 1, None));
 }
+
+#[test]
+fn record_that_must_come_alone_is_read_again_after_a_failed_read() {
+    let mut rig = Rig::new(Rules { deliveries_max: 2, ..RULES }, 1);
+    rig.produce(0, ["-"]);
+    rig.join(1, WorkerKind::Stream);
+    rig.ask(1, 1);
+    rig.pass(LOCK + SECOND);
+    rig.reads_fail = true;
+    assert_eq!(rig.ask(1, 1), []);
+    rig.reads_fail = false;
+    assert!(matches!(rig.pass(SECOND)[..], [Held { offset: 0, is_alone: true, .. }]));
+}
