@@ -137,6 +137,18 @@ impl World {
         }
     }
 
+    /// Sometimes makes `broker` a leader of the queue, while a step of a backup is on its way there.
+    pub(crate) fn on_late_call(&mut self, broker: usize) {
+        if self.plan.has_focus(Focus::Circle) && self.random.one_in(3) {
+            self.later(Duration::ZERO, move |world| {
+                let to = world.groups[0].wanted.iter().find(|place| place.broker == broker).map(|place| place.replica);
+                if let Some(leader) = world.leader_of(0).filter(|leader| *leader != broker && to.is_some()) {
+                    world.transfer_to(0, leader, to);
+                }
+            });
+        }
+    }
+
     /// Returns whether the queue may get jobs.
     pub(crate) fn has_queue(&self) -> bool {
         let is_created = self.archive.table.as_ref().is_some_and(|table| table.queue_table().with_id(QUEUE).is_some());

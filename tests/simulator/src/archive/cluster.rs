@@ -174,6 +174,9 @@ impl World {
             let one_in = if world.plan.combined.is_some() { 5 } else { 8 };
             let late =
                 if is_late && world.random.one_in(one_in) { world.random.millis(0, 450) } else { Duration::ZERO };
+            if late > Duration::ZERO {
+                world.on_late_call(to);
+            }
             for at in world.network.deliveries(Node::Broker(from), Node::Broker(to), world.now).all() {
                 let (work, respond) = (work.clone(), respond.clone());
                 world.later(at - world.now + late, move |world| {

@@ -182,12 +182,16 @@ async fn append(caller: &Caller, key: u64, version: Version) -> Option<Version> 
         };
         let result = caller.call(leader(), attempt).await;
         // A connection may break at any moment, and the client may take long to come back.
-        let is_broken = caller.with(|world| !world.is_healing && world.random.one_in(8)).await;
+        let look = |world: &mut World| {
+            (!world.is_healing && world.random.one_in(8), world.may_have_lost(Kind::Indexed.first()))
+        };
+        let (is_broken, has_lost) = caller.with(look).await;
         match result {
             _ if is_broken => caller.idle(0, 2_000).await,
-            Err(error)
-                if !matches!(error.code, ErrorCode::KeyChanged | ErrorCode::RecordsLost) && !is_unknown(&error) =>
-            {
+            Err(error) if has_lost && matches!(error.code, ErrorCode::RecordsLost | ErrorCode::OffsetOutOfRange) => {
+                break Err(error);
+            }
+            Err(error) if error.code != ErrorCode::KeyChanged && !is_unknown(&error) => {
                 refused(caller, error);
                 caller.idle(10, 200).await;
             }
