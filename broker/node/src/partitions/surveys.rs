@@ -11,7 +11,7 @@ use std::time::Duration;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{MachineRules, PartitionMachine};
 use flowstone_protocol::peer::ReplicaSurvey;
-use flowstone_protocol::{Error, ErrorCode, ReplicaId, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, Offset, ReplicaId, TopicPartition};
 use flowstone_replication::{Role, SurveyJob};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -31,11 +31,27 @@ type Subject = (ReplicaId, u64);
 /// Yields `None` until the reading has ended.
 type Reading = watch::Receiver<Option<Result<ReplicaSurvey, Error>>>;
 
+#[derive(Debug)]
+struct Known {
+    subject: Subject,
+    reading: Reading,
+    /// The log's end when the reading began; `None` for a repeated reading.
+    end: Option<Offset>,
+}
+
+impl Known {
+    /// Returns whether appends have turned a damaged end into a gap. The partition would then store a wrong lost range.
+    fn is_outdated(&self, end: Offset) -> bool {
+        self.end.is_some_and(|before| before < end)
+            && matches!(&*self.reading.borrow(), Some(Ok(survey)) if survey.is_end_lost)
+    }
+}
+
 /// The surveys of damaged replicas that are under way or done.
 #[derive(Debug)]
 pub struct Surveys {
     /// The latest reading of each partition. Nothing awaits inside the lock.
-    known: Mutex<HashMap<TopicPartition, (Subject, Reading)>>,
+    known: Mutex<HashMap<TopicPartition, Known>>,
     turns: Arc<Semaphore>,
 }
 
@@ -86,9 +102,12 @@ impl Surveys {
     /// Returns the reading of these files, and begins it if there is none.
     fn reading(&self, partition: &OpenPartition, files: u64, job: SurveyJob) -> Reading {
         let (mut known, subject) = (self.known.lock(), (partition.replica_id, files));
-        if let Some((_, reading)) = known.get(&partition.tp).filter(|(read, _)| *read == subject) {
-            return reading.clone();
-        }
+        let end = partition.replica.status().end_offset;
+        let end = match known.get(&partition.tp).filter(|earlier| earlier.subject == subject) {
+            Some(earlier) if !earlier.is_outdated(end) => return earlier.reading.clone(),
+            Some(_) => None,
+            None => Some(end),
+        };
         let (done, reading) = watch::channel(None);
         let kind = InternalTopic::named(&partition.topic).filter(|_| partition.internal);
         let (machine, _) = PartitionMachine::behind(kind, &MachineRules::default());
@@ -97,7 +116,7 @@ impl Surveys {
             let _turn = turns.acquire().await;
             done.send_replace(Some(read(job, machine).await));
         });
-        known.insert(partition.tp, (subject, reading.clone()));
+        known.insert(partition.tp, Known { subject, reading: reading.clone(), end });
         reading
     }
 }

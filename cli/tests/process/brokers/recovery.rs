@@ -2,6 +2,7 @@
 
 use crate::daemon::{Daemon, Setup};
 use serde_json::{Value, json};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Returns the segment below `folder` that contains `text`, with its bytes and the text's position.
@@ -14,6 +15,15 @@ fn segment_with(folder: &Path, text: &str) -> Option<(PathBuf, Vec<u8>, usize)> 
         let position = bytes.windows(text.len()).position(|window| window == text.as_bytes())?;
         Some((path, bytes, position))
     })
+}
+
+/// Returns the partition, the first offset and the end of each lost range of `topic`.
+fn lost(broker: &Daemon, topic: &str) -> Value {
+    let described = broker.run(&["topic", "describe", topic, "-o", "json"]).ok();
+    let described: Value = serde_json::from_slice(&described).expect("a topic");
+    let partitions = described["partitions"].as_array().expect("a list").iter();
+    let ranges = partitions.flat_map(|partition| partition["lost"].as_array().expect("a list"));
+    ranges.map(|range| json!([range["partition"], range["first_offset"], range["end_offset"]])).collect()
 }
 
 #[test]
@@ -72,6 +82,7 @@ fn damaged_partitions_continue_with_all_that_can_be_read() {
     for (partition, values) in [("0", "end-0\nnew\n"), ("1", "mid-0\nmid-2\nnew\n"), ("2", "new\n")] {
         assert_eq!(broker.run(&["consume", "t", "-p", partition, "-e"]).text(), values);
     }
+    assert_eq!(lost(&broker, "t"), json!([[0, 1, null], [1, 1, 2], [2, 0, null]]));
 }
 
 #[test]
@@ -104,6 +115,25 @@ fn damage_that_leaves_a_leader_is_named_and_can_be_given_up() {
     assert_eq!(broker.run(&["consume", "rotten", "-e"]).text(), "rot-0\nrot-2\nnew\n");
     broker.run(&["topic", "trim", "emptied", "0", "1", "--yes"]).ok();
     broker.run(&["cluster", "health", "--wait", "30s"]).ok();
+}
+
+#[test]
+fn damaged_end_is_stored_as_a_hole_if_a_record_follows_the_dry_run() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let data = folder.path().join("data");
+    let broker = Setup::new(&data).start();
+    broker.run(&["topic", "create", "t"]).ok();
+    for value in ["kept", "rotten"] {
+        broker.feed(&["produce", "t"], value.as_bytes()).ok();
+    }
+    let (path, _, position) = segment_with(&data.join("topics"), "rotten").expect("stored");
+    let file = std::fs::File::options().write(true).open(path).expect("opened");
+    file.write_all_at(b"x", position as u64).expect("written");
+    broker.run(&["consume", "t", "-e"]).fails(1, &["partition recover"]);
+    broker.run(&["partition", "recover", "t", "--dry-run"]).ok();
+    broker.feed(&["produce", "t"], b"new").ok();
+    broker.run(&["partition", "recover", "t"]).ok();
+    assert_eq!(lost(&broker, "t"), json!([[0, 1, 2]]));
 }
 
 #[test]
