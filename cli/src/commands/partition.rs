@@ -15,6 +15,7 @@ use crate::values::topics;
 use clap::{Args, Subcommand};
 use flowstone_client::{Admin, Client, PlannedMove};
 use serde::Serialize;
+use std::collections::HashMap;
 
 /// Manage partitions: which brokers hold them, and which one leads
 #[derive(Debug, Subcommand)]
@@ -232,9 +233,17 @@ async fn list(client: &Client, args: &ListArgs, format: Format) -> Outcome {
     } else {
         topics::resolve(client, &args.topics).await?
     };
+    // A survey also asks the followers' brokers, which alone know of their own faults. Older releases have none.
+    let survey = if args.topics.is_empty() { admin.survey_topics(args.internal).await.ok() } else { None };
+    let mut surveyed: HashMap<_, _> =
+        survey.into_iter().flat_map(|it| it.items).map(|it| (it.name.clone(), it)).collect();
     let mut listed = Vec::new();
     for name in names {
-        let topic = match admin.describe_topic(&name).await {
+        let described = match surveyed.remove(&name) {
+            Some(topic) => Ok(topic),
+            None => admin.describe_topic(&name).await,
+        };
+        let topic = match described {
             Ok(topic) => topic,
             // The topic was deleted after the list was made.
             Err(error) if error.is_not_found() && args.topics.is_empty() => continue,
