@@ -357,7 +357,7 @@ impl<M: Machine> Shard<M> {
         pull.step = Step::Ask;
         let answer = match answer {
             Ok(answer) => {
-                pull.trimmed = 0;
+                (pull.trimmed, pull.is_answered) = (0, true);
                 answer
             }
             Err(error) => return self.transfer_failed(index, &error),
@@ -550,7 +550,8 @@ impl<M: Machine> Shard<M> {
                     self.hard_states_of(tp).forget(replaced);
                 }
                 let slot = &mut self.slots[index as usize];
-                slot.is_copied = true;
+                // Without an answer, all of the copy may be from before a power failure, which the opening checks.
+                slot.is_copied = slot.pull.as_deref().is_some_and(|pull| pull.is_answered);
                 tracing::info!(tp = %slot.spec.tp, "snapshot transfer finished: opening the replica");
                 self.open_transferred(index);
             }

@@ -39,6 +39,8 @@ pub(crate) struct Pull {
     pub(crate) is_disk_full: bool,
     /// Size of the copy of a whole log. It is kept here because a background job takes the copy itself away.
     pub(crate) installed_bytes: u64,
+    /// Whether any source has answered. A resumed copy that lacks nothing ends without one.
+    pub(crate) is_answered: bool,
 }
 
 impl Pull {
@@ -60,6 +62,7 @@ impl Pull {
             trimmed: 0,
             is_disk_full: false,
             installed_bytes,
+            is_answered: false,
         }
     }
 
