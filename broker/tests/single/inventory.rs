@@ -11,7 +11,7 @@ use flowstone_protocol::internal::metadata_record::Record;
 
 use crate::single::reference::check_generated;
 
-// A new stored record does not compile until it is in one of these three matches. If a user would miss what it stores,
+// A new stored record does not compile until it is in one of these two matches. If a user would miss what it stores,
 // give it a kind; all ways of copying must then answer for that kind.
 const _: fn(&Record) -> &[Kind] = |record| match record {
     Record::TopicCreated(_) | Record::PartitionsAdded(_) | Record::TopicDeleted(_) | Record::TopicFrozen(_) => {
@@ -52,18 +52,25 @@ const _: fn(&Record) -> &[Kind] = |record| match record {
     | Record::MirrorReported(_)
     | Record::MirrorEnded(_) => &[],
 };
-const _: fn(&ControlType) -> &[Kind] = |entry| match entry {
-    ControlType::LogStart | ControlType::Archived => &[Kind::Records],
-    ControlType::Erasure => &[Kind::Erasures],
-    ControlType::Deliveries => &[Kind::QueueProgress],
-    ControlType::NoOp | ControlType::Membership | ControlType::ProducerExpiry | ControlType::Writers => &[],
-};
 const _: fn(&InternalTopic) -> &[Kind] = |topic| match topic {
     InternalTopic::Groups => &[Kind::GroupOffsets],
     InternalTopic::Schemas => &[Kind::Schemas, Kind::SchemaSettings],
     // Producers begin afresh in another cluster.
     InternalTopic::Transactions => &[],
 };
+
+#[test]
+fn every_entry_of_a_log_has_its_kind() {
+    for entry in (0..i16::MAX).filter_map(ControlType::from_id) {
+        let _: &[Kind] = match entry {
+            ControlType::LogStart | ControlType::Archived => &[Kind::Records],
+            ControlType::Erasure => &[Kind::Erasures],
+            ControlType::Deliveries => &[Kind::QueueProgress],
+            ControlType::NoOp | ControlType::Membership | ControlType::ProducerExpiry | ControlType::Writers => &[],
+            new => panic!("say here which kind of state {new:?} stores"),
+        };
+    }
+}
 
 #[test]
 fn every_topic_setting_is_in_one_group() {
