@@ -47,6 +47,9 @@ pub fn compare<'a>(
         if options.wants(Kind::Records) {
             records::level_bounds([a, b], &mut states, options).await;
         }
+        if options.records && options.wants(Kind::Erasures) {
+            records::drop_needless_erasures([a, b], &mut states, options).await;
+        }
         let mut kinds = Vec::new();
         for &kind in Kind::ALL {
             let mut report = judge::kind(kind, [&states[0][kind], &states[1][kind]], options);

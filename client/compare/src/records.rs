@@ -16,8 +16,8 @@ use futures::future::join_all;
 use self::feed::Feed;
 use self::meter::Meter;
 pub use self::meter::Progress;
-use self::partition::Pair;
-use crate::facts::{State, Value};
+use self::partition::{Pair, without_records};
+use crate::facts::{Item, State, Value};
 use crate::options::Options;
 use crate::report::{Found, KindReport};
 use crate::side::Side;
@@ -42,6 +42,31 @@ pub(crate) async fn level_bounds(sides: [&Side; 2], states: &mut [State; 2], opt
     }
 }
 
+/// Drops the erasures that only A has, and of whose keys B has no record. A copy that began later never had any.
+pub(crate) async fn drop_needless_erasures(sides: [&Side; 2], states: &mut [State; 2], options: &Options) {
+    let (meter, needless) = (Meter::new(options.bytes_per_second, 0, &drop), RefCell::new(Vec::new()));
+    let find = async |feeds: &mut [Feed<'_>; 2], pair: &mut Pair| {
+        let [a, b] = erasures(states, &pair.item);
+        let found = without_records(&mut feeds[1], pair.logs[1], &a - &b).await.unwrap_or_default();
+        if !found.is_empty() {
+            needless.borrow_mut().push((pair.item.clone(), Value::Erased(&a - &found)));
+        }
+    };
+    for_each(sides, options, (&meter, FETCH_BYTES), &mut pairs(states, options), find).await;
+    let facts = states[0].0.entry(Kind::Erasures).or_default();
+    for (item, rest) in needless.into_inner() {
+        facts.values.insert(item, rest);
+        facts.notes.insert("B lacks erasures of keys of which its logs have no record".to_owned());
+    }
+}
+
+fn erasures(states: &[State; 2], item: &Item) -> [BTreeSet<(u32, i64)>; 2] {
+    states.each_ref().map(|state| match state[Kind::Erasures].values.get(item) {
+        Some(Value::Erased(keys)) => keys.clone(),
+        _ => BTreeSet::new(),
+    })
+}
+
 /// Compares the records at the offsets that both sides have, if the options ask for that.
 pub(crate) async fn compare(
     sides: [&Side; 2],
@@ -58,10 +83,8 @@ pub(crate) async fn compare(
     let total = pairs.iter().map(Pair::shared).map(|offsets| offsets.end.abs_diff(offsets.start));
     let meter = Meter::new(options.bytes_per_second, total.fold(0, u64::saturating_add), on_progress);
     let compare = async |feeds: &mut [Feed<'_>; 2], pair: &mut Pair| {
-        let erased = match states.each_ref().map(|state| state[Kind::Erasures].values.get(&pair.item)) {
-            [Some(Value::Erased(a)), Some(Value::Erased(b))] => a & b,
-            _ => BTreeSet::new(),
-        };
+        let [a, b] = erasures(states, &pair.item);
+        let erased = &a & &b;
         if let Err(why) = pair.compare(feeds, &erased, &meter).await {
             pair.found.push(Found::Unknown(why));
         }

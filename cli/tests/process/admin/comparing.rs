@@ -111,7 +111,9 @@ fn case(kind: Kind) -> Option<(&'static str, &'static str, &'static str)> {
         Kind::ClusterSettings => {
             ("describe-configs --cluster", "b cluster config set num.partitions=2", "num.partitions")
         }
-        Kind::Erasures => ("read --topic people", "a key erase people bob --yes", "people/0"),
+        Kind::Erasures => {
+            ("read --topic people", "a key erase people bob --yes; seq -f %g:x 2 | b produce people -k :", "people/0")
+        }
         Kind::LostRanges => (
             "describe --topic holed",
             "echo kept | a produce holed; a backup create; a topic delete holed --yes; rm $(cat first-objects)
@@ -160,6 +162,9 @@ fn restore_is_equal_and_each_kind_is_unknown_without_its_permission_and_differen
     assert_eq!(of(&clusters.compare("a b", 7), Kind::Records)["behind_by"], 1);
     clusters.shell("flowstone cluster compare b a").fails(1, &["differ in: records"]);
     clusters.compare("a b --topic odrers", 3);
+    clusters.shell("a key erase people nobody --yes; echo cy:3 | a produce people -k :").ok();
+    clusters.compare("a b --topic people", 1);
+    assert_eq!(of(&clusters.compare("a b --topic people --records", 7), Kind::Erasures)["verdict"], "equal");
 
     cases().for_each(|(_, (_, plant, _))| drop(clusters.shell(plant).ok()));
     let reports = ["a b --records", &through_kafka].map(|arguments| clusters.compare(arguments, 1));

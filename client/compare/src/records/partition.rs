@@ -69,6 +69,26 @@ impl Pair {
     }
 }
 
+/// Returns those `erasures` that would remove no record of `log`, not even a tombstone.
+pub(super) async fn without_records(
+    feed: &mut Feed<'_>,
+    log: Log,
+    mut erasures: BTreeSet<(u32, i64)>,
+) -> Known<BTreeSet<(u32, i64)>> {
+    erasures.retain(|(_, end)| *end <= log.stable);
+    let mut offsets = log.start..erasures.iter().map(|(_, end)| *end).max().unwrap_or(0);
+    while !offsets.is_empty() && !erasures.is_empty() {
+        let sums = feed.read(offsets.clone(), true).await?;
+        for (mark, offset) in sums.records.iter().filter_map(|it| Some((it.key? as u32, it.offset))) {
+            while let Some(&covering) = erasures.range((mark, offset + 1)..=(mark, i64::MAX)).next() {
+                erasures.remove(&covering);
+            }
+        }
+        offsets.start = sums.next;
+    }
+    Ok(erasures)
+}
+
 /// Returns whether `offsets` are known to have no committed record.
 async fn is_empty(feed: &mut Feed<'_>, mut offsets: Range<i64>) -> bool {
     while !offsets.is_empty() {
