@@ -60,6 +60,13 @@ impl Readiness {
     }
 }
 
+/// Returns whether a topic of the snapshot has a stopped mirror. An operator may delete that one to copy it again, which
+/// must not raise the recovery point of the whole mirror to that of the other topics.
+pub(crate) fn has_stopped_topic(snapshot: &Snapshot, topics: &Topics) -> bool {
+    let mut listed = topics.live().filter(|(_, topic)| snapshot.topic(&topic.source.topic).is_some());
+    listed.any(|(_, topic)| topic.partitions.iter().any(|partition| topic.stop_of(partition).is_some()))
+}
+
 /// Returns `None` if the topic has all records of the snapshot.
 fn wait_for(snapshot: &Snapshot, topic: &MirrorTopic) -> Option<Wait> {
     let name = &topic.source.topic;

@@ -16,7 +16,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use crate::context::{Context, Purpose};
 use crate::problems::Until;
-use crate::readiness::{Readiness, explain};
+use crate::readiness::{Readiness, explain, has_stopped_topic};
 use crate::report::problems;
 use crate::requests::{Note, REQUEST_BYTES, Request};
 use crate::settings::Mode;
@@ -221,13 +221,14 @@ impl SyncRound {
         // A topic may have been deleted at the destination, and created again, since the offsets were sent.
         let Readiness { ready, lacks_topic, .. } = Readiness::of(cx, &snapshot, topics);
         let at = cx.clock.at_least(if is_injected(Bug::SyncedAtRoundEnd) { cx.now } else { snapshot.at });
+        let is_alone = lacks_topic || (cx.stores_passes && has_stopped_topic(&snapshot, topics));
         let mut has_synced = false;
         for (_, topic) in topics.mirrored.iter_mut().filter(|(id, _)| ready.contains(id) && self.included.contains(id))
         {
             if !snapshot.groups.unread.iter().any(|unread| unread.concerns(&|name| name == topic.source.topic)) {
                 // The offsets are copied all the same, so that a broken registry does not make groups repeat their work.
                 if !snapshot.lacks_schemas {
-                    (topic.synced_at, topic.is_synced_alone) = (Some(at), lacks_topic);
+                    (topic.synced_at, topic.is_synced_alone) = (Some(at), is_alone);
                     topic.round_at = Some(snapshot.at);
                 }
                 // The topic may have got its mirror after the snapshot's ends were handed out.

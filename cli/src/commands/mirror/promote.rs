@@ -160,8 +160,8 @@ async fn force(
     }
     if lacked_a_topic(client, mirror, names).await? {
         loss.push_str(
-            "; the source had another topic that was never copied, so groups may have passed inputs whose outputs \
-             were in it",
+            "; the source had another topic that was never copied or was stopped, so groups may have passed inputs \
+             whose outputs were in it",
         );
     }
     if args.dry_run {

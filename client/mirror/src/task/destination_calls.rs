@@ -198,7 +198,7 @@ pub async fn end_mirror(
     Ok(())
 }
 
-/// Returns whether a wanted topic had no mirror when one of the mirror's `topics` was last synced.
+/// Returns whether a wanted topic had no mirror, or a stopped one, when one of the mirror's `topics` was last synced.
 ///
 /// # Errors
 /// As [`Mirrors::list`](flowstone_client::mirror::Mirrors::list).

@@ -47,7 +47,13 @@ fn topic_with_trouble_holds_back_only_itself_and_is_marked_before_offsets_pass_i
         world.until("the offset", |world| offset(world, "g", "t") == Some(4));
         let held = &world.destination.topics["z"];
         assert!(held.passed_at_ms > held.caught_up_at_ms, "{cause}");
-        world.until("a round", |world| world.destination.topics["t"].synced_at_ms > since);
+        // If a stopped topic is deleted, the point of the other one must not count for the whole mirror.
+        let is_stop = ["created again", "z/0 is stopped"].contains(&cause);
+        world.until("a round", |world| {
+            let other = &world.destination.topics["t"];
+            since < if is_stop { other.synced_alone_at_ms } else { other.synced_at_ms }
+        });
+        assert!(!is_stop || world.destination.topics["t"].synced_at_ms <= since, "{cause}");
         assert!(world.has_noted(cause), "{:?}", world.notes);
         assert!(offset(&world, "h", "z").is_none() && world.destination.topics["z"].synced_at_ms <= since, "{cause}");
 
