@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from harness import expect
 
-from . import jobs, reading
+from . import jobs, log, reading
 from .ledger import Ledger, Place, Record, Release
 from .site import Site
 
@@ -69,6 +69,7 @@ def expect_whole_transactions(ledger: Ledger, remains: Remains) -> None:
 
 def accept(ledger: Ledger, promised: Ledger, remains: Remains) -> None:
     """Removes from `ledger` what the disaster has taken. Fails if `promised` has any of that."""
+    counts = len(ledger.records), len(promised.records)
     ends = {place[:2]: place.offset + 1 for place in sorted(remains.records)}
     dead_letters = {queue.dead_letters for queue in ledger.queues.values()}
     for place in list(ledger.records):
@@ -88,6 +89,7 @@ def accept(ledger: Ledger, promised: Ledger, remains: Remains) -> None:
     for name, queue in ledger.queues.items():
         _accept_queue(ledger, promised, name, remains.progress[name])
         jobs.book_dead_letters(ledger, queue, remains.records)
+    log.info("setback: %s of %s records are left; %s were promised", len(ledger.records), *counts)
 
 
 def _accept_queue(ledger: Ledger, promised: Ledger, name: str, progress: reading.Progress) -> None:
