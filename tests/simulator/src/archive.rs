@@ -16,7 +16,7 @@ mod archiver;
 mod cluster;
 mod contents;
 mod ending;
-mod judge;
+pub(crate) mod judge;
 mod ledger;
 mod losses;
 mod needed;
@@ -30,7 +30,6 @@ use flowstone_archive::backup::Loaded;
 use flowstone_coordination::metadata::table::MetadataTable;
 
 pub(crate) use self::archiver::Archiver;
-pub(crate) use self::judge::Restored;
 use self::ledger::Ledger;
 pub use self::losses::Loss;
 use self::losses::Lost;

@@ -3,13 +3,16 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `results` | what workers and a consumer write before they record their progress |
+//! | `plan` | settings of such a run |
+//! | `results`, `ledger` | what workers and a consumer write before they record their progress |
 //! | `effects` | no job is finished in a backup, and no offset committed, without those records |
 //! | `lost` | a partition stores what it has lost, also in mirrors and backups |
 //! | `restored` | the same after a restore past lost objects, where the queue and the key index must tell of it |
 
 mod effects;
+pub(crate) mod ledger;
 mod lost;
+pub(crate) mod plan;
 mod restored;
 mod results;
 
@@ -19,7 +22,7 @@ use flowstone_coordination::metadata::commands::MetadataCommand;
 use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
 use flowstone_random::Random;
 
-pub(crate) use self::effects::Effects;
+use self::plan::{CombinedPlan, Focus};
 use crate::archive::ArchivePlan;
 use crate::broker::host::Host;
 use crate::clients::callers::To;
@@ -30,28 +33,6 @@ use crate::mirror::MirrorPlan;
 use crate::plan::{Fault, Plan};
 use crate::queues::{QUEUE, QueuePlan};
 use crate::world::World;
-
-/// Settings of a run with all features.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CombinedPlan {
-    /// What the run concentrates on.
-    pub focus: Focus,
-    /// Whether a backup is restored into a new cluster at the end.
-    pub restores: bool,
-}
-
-/// What a run with all features concentrates on. One run with all of it would be slow, and seldom have a complete backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Focus {
-    /// The queue has two partitions, and the jobs of each cause jobs in the other.
-    Circle,
-    /// Workers and a consumer write their results in transactions.
-    Transactions,
-    /// The queue's topic loses the majority of its replicas.
-    LostJobs,
-    /// The indexed topic does.
-    LostKeys,
-}
 
 impl Plan {
     /// Derives random settings from a seed, for a short run with all features.

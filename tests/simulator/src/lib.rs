@@ -58,7 +58,7 @@ use std::ops::Range;
 
 pub use archive::{ArchivePlan, Begun, Loss};
 pub use autopilot::AutopilotPlan;
-pub use combined::{CombinedPlan, Focus};
+pub use combined::plan::{CombinedPlan, Focus};
 pub use counts::Counts;
 pub use index::{Cleanup, IndexPlan};
 pub use mirror::{MirrorPlan, Promotion};

@@ -10,7 +10,7 @@ use flowstone_storage::{RetentionConfig, feature_level};
 
 use super::archive::ArchivePlan;
 use super::autopilot::AutopilotPlan;
-use super::combined::{CombinedPlan, Focus};
+use super::combined::plan::{CombinedPlan, Focus};
 use super::coordination::METADATA;
 use super::groups::{Kind, RESTORED_IDS};
 use super::index::{Cleanup, IndexPlan};

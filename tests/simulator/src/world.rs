@@ -25,7 +25,7 @@ use super::archive::{Archive, Archiver};
 use super::autopilot::Piloting;
 use super::broker::{Running, SimBroker, broker_id, broker_index};
 use super::clients::{Client, Operation};
-use super::combined::Effects;
+use super::combined::ledger::Effects;
 use super::counts::Counts;
 use super::faults::{Behind, Strikes};
 use super::groups::{Group, Kind};

@@ -1,44 +1,14 @@
 //! Checks that a complete backup has the effects of all progress in it, and all progress from before its recovery point.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use flowstone_archive::backup::Loaded;
-use flowstone_protocol::{BatchHeader, TopicPartition};
+use flowstone_protocol::BatchHeader;
 
-use crate::archive::Restored;
+use super::ledger::{CONSUMER, Written};
+use crate::archive::judge::Restored;
 use crate::groups::Kind;
 use crate::invariants::Held;
 use crate::queues::{state_in, value_of};
 use crate::world::World;
-
-/// Name of the group whose offset counts its transactions.
-pub(super) const CONSUMER: &str = "consumer";
-
-/// A batch that was sent to a partition.
-pub(super) type Written = (TopicPartition, BatchHeader);
-
-/// What was written for which progress.
-#[derive(Debug, Default)]
-pub(crate) struct Effects {
-    /// The results and dead letters of each job, by its value. One of them is enough.
-    of_jobs: BTreeMap<u64, Vec<Written>>,
-    /// When the end of each job was committed, by its value.
-    pub(crate) finished_at: BTreeMap<u64, Duration>,
-    of_consumer: Vec<Written>,
-}
-
-impl Effects {
-    pub(crate) fn add(&mut self, jobs: impl IntoIterator<Item = u64>, written: Written) {
-        jobs.into_iter().for_each(|job| self.of_jobs.entry(job).or_default().push(written));
-    }
-
-    /// Returns the number of the consumer's transactions, including this one.
-    pub(super) fn add_of_consumer(&mut self, written: Written) -> i64 {
-        self.of_consumer.push(written);
-        self.of_consumer.len() as i64
-    }
-}
 
 impl World {
     /// Judges the queue and the consumer in a backup, whose records are `restored`.

@@ -8,8 +8,8 @@ use flowstone_coordination::transactions::commands::AdditionKind;
 use flowstone_coordination::transactions::state::TransactionVersion::V2;
 use flowstone_protocol::{BatchHeader, Compression, Offset, ProducerId, RecordBatchBuilder, Sequence, TopicPartition};
 
-use super::Focus;
-use super::effects::{CONSUMER, Written};
+use super::ledger::{CONSUMER, Written};
+use super::plan::Focus;
 use crate::broker::host::Host;
 use crate::clients::callers::{Caller, To};
 use crate::coordination::{Answered, Command};
