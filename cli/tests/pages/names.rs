@@ -10,11 +10,12 @@ use std::collections::BTreeSet;
 /// environment variables.
 const NO_CODES: [&str; 5] = ["DATA_DIR", "RWF_NOWAIT", "HTTPS_PROXY", "NO_PROXY", "READONLY_OVERRIDE"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 23] = [
+const KAFKA_KEYS: [&str; 24] = [
     "__connect.errors.topic",
     "__dlq.errors.topic",
     "advertised.listeners",
     "auto.register.schemas",
+    "normalize.schemas",
     "client.rack",
     "connect.name",
     "connect.type",

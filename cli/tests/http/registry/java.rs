@@ -40,7 +40,7 @@ async fn records_of_java_keep_their_versions_and_messages() {
         api.post("topics/java/records", json!({"records": [{"value": {"base64": BASE64_STANDARD.encode(record)}}]}))
             .await
             .ok();
-        let page = api.get("topics/java/records").await.ok();
+        let page = api.get("topics/java/records?decode=json").await.ok();
         let decoded = &page["records"].as_array().and_then(|all| all.last()).expect("a record")["value_decoded"];
         assert_eq!(
             (&decoded["json"], &decoded["other_record_name"]),
