@@ -16,6 +16,8 @@ use crate::compare::{Comparison, Seam, Step, Verdict};
 use crate::settings::Settings;
 use crate::source::{Bound, Broker, FetchFrom, Link, Partition, Source, Topic};
 
+/// Time for which a fetch waits. A broker that must load the records from its archive has none to send at once.
+const FETCH_WAIT: Duration = Duration::from_secs(10);
 const SAVE_FIRST: &str = "it may have the only copy of records that it took after the promotion, so save them with \
     `flowstone consume` before you delete it to copy it from the start";
 
@@ -100,7 +102,7 @@ async fn compare(
             }
             Step::Source(offset) => {
                 let asked = [FetchFrom { partition, offset, bytes_max: fetch_bytes }];
-                let answers = link.fetch(&asked, fetch_bytes, Duration::ZERO).await.map_err(|error| error.message)?;
+                let answers = link.fetch(&asked, fetch_bytes, FETCH_WAIT).await.map_err(|error| error.message)?;
                 let fetched = answers.into_iter().next().transpose().map_err(|error| error.message)?;
                 let decoded =
                     fetched.map(|it| decode(&it, offset..end)).transpose().map_err(|stop| stop.to_string())?;
