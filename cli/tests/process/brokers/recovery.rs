@@ -82,7 +82,9 @@ fn damaged_partitions_continue_with_all_that_can_be_read() {
     for (partition, values) in [("0", "end-0\nnew\n"), ("1", "mid-0\nmid-2\nnew\n"), ("2", "new\n")] {
         assert_eq!(broker.run(&["consume", "t", "-p", partition, "-e"]).text(), values);
     }
-    assert_eq!(lost(&broker, "t"), json!([[0, 1, null], [1, 1, 2], [2, 0, null]]));
+    // The header of the cut batch is left, so its offset becomes a hole, and the lost end lies behind that.
+    assert_eq!(recovered[0]["recovered"]["gaps"], json!([{"start": 1, "end": 2}]));
+    assert_eq!(lost(&broker, "t"), json!([[0, 1, 2], [0, 2, null], [1, 1, 2], [2, 0, null]]));
 }
 
 #[test]
