@@ -89,6 +89,7 @@ async fn in_place(admin: &Admin, changes: Vec<Change>, args: &AlterArgs, format:
             ));
         }
         retention::warn_of_small_local_limit(&after);
+        super::validation::warn_of_unchecked_formats(&after);
         altered.push(Altered { after, losses });
     }
     output::print_done(format, &as_asked(&args.names, altered))

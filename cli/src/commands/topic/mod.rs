@@ -9,6 +9,7 @@ mod remove;
 mod replicas;
 mod resend;
 pub(crate) mod retention;
+mod validation;
 mod view;
 
 use crate::command_line::args::{Common, key_value};
@@ -305,6 +306,7 @@ async fn create(admin: &Admin, args: &CreateArgs, format: Format) -> Outcome {
                 }
                 warn_of_two_replicas(name, new.replication_factor);
                 retention::warn_of_small_local_limit(&new);
+                validation::warn_of_unchecked_formats(&new);
                 created.push(new);
             }
         }

@@ -169,6 +169,7 @@ fn folder_is_checked_and_registered_in_the_order_of_its_imports() {
             "flowstone.schema.formats=check",
         ])
         .ok();
+    broker.run(&["topic", "create", "lax", "-c", "flowstone.schema.formats=check"]).fails(0, &["checks no formats"]);
     produce("2030-01-31").ok();
     produce("yesterday").fails(1, &["`on` does not satisfy `format: date`"]);
 }
