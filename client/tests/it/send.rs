@@ -194,6 +194,7 @@ fn topics(admin: Admin) {
         admin.list_all_topics().await?;
         admin.trim(&name, 0, 1).await?;
         admin.trim_to_end(&name, 0).await?;
+        admin.acknowledge_loss(&name, None, true).await?;
         admin.topic_offsets(&name, OffsetSpec::End).await?;
         admin.list_offsets(&[(&name, 0, OffsetSpec::End)]).await?;
         admin.list_offsets_linearizable(&[(&name, 0, OffsetSpec::End)]).await?;
@@ -207,6 +208,8 @@ fn cluster(admin: Admin) {
         let name = String::from("t");
         admin.describe_cluster().await?;
         admin.ask_broker(&name).await?;
+        admin.call_controller(&flowstone_protocol::pb::WhoAmIRequest {}).await?;
+        admin.call_leader(&name, 0, &flowstone_protocol::pb::ListErasuresRequest::default()).await?;
         admin.cluster_health().await?;
         admin.cluster_health_without(1).await?;
         admin.cluster_config().await?;
