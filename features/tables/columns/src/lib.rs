@@ -1,0 +1,1 @@
+//! The columns of a topic's table.
