@@ -126,6 +126,10 @@ pub const PROGRESS_BEFORE_CUTS: u32 = 5;
 /// drop the time of a copy.
 pub const QUEUE_PROGRESS: u32 = 5;
 
+/// Minimum feature level at which a queue is paused, holds its jobs or delivers erasures, and at which jobs are changed
+/// by operators or accepted in transactions. Older brokers would ignore the settings, and misread the entries.
+pub const QUEUE_CONTROL: u32 = 5;
+
 /// Minimum feature level at which the metadata stores the ranges that partitions have lost. Older brokers cannot read
 /// them.
 pub const LOST_RANGES: u32 = 5;

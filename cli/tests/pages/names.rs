@@ -82,11 +82,14 @@ const OWN_TOPIC_KEYS: [&str; 10] = [
     "confluent.value.subject.name.strategy",
 ];
 /// Settings of a queue.
-const QUEUE_KEYS: [&str; 10] = [
+const QUEUE_KEYS: [&str; 13] = [
     "errors.deadletterqueue.copy.record.enable",
     "errors.deadletterqueue.topic.name",
     "flowstone.backoff.ms",
+    "flowstone.deliver.erasures",
+    "flowstone.hold.bytes",
     "flowstone.order",
+    "flowstone.paused",
     "share.auto.offset.reset",
     "share.delivery.count.limit",
     "share.isolation.level",

@@ -15,7 +15,10 @@ use super::units;
 pub const COPIES_DEAD_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 pub const BACKOFF: &str = "flowstone.backoff.ms";
+pub const DELIVERS_ERASURES: &str = "flowstone.deliver.erasures";
+pub const HOLD_BYTES: &str = "flowstone.hold.bytes";
 pub const ORDER: &str = "flowstone.order";
+pub const PAUSED: &str = "flowstone.paused";
 pub const STARTS_AT: &str = "share.auto.offset.reset";
 pub const DELIVERIES_MAX: &str = "share.delivery.count.limit";
 pub const ISOLATION: &str = "share.isolation.level";
@@ -28,6 +31,10 @@ const WITHOUT_EFFECT: &str = "Kafka's key. It is stored, and has no effect.";
 /// The values that `CreateQueue` stores for keys that it is not given. The built-in defaults are Kafka's.
 pub const OF_CREATION: [(&str, &str); 4] =
     [(COPIES_DEAD_RECORDS, "true"), (BACKOFF, "1000"), (STARTS_AT, "earliest"), (ISOLATION, "read_committed")];
+
+/// The keys that need the feature level [`QUEUE_CONTROL`](flowstone_storage::feature_level::QUEUE_CONTROL). A queue's
+/// description lists them only where they are set.
+pub const CONTROL_KEYS: [&str; 3] = [DELIVERS_ERASURES, HOLD_BYTES, PAUSED];
 
 /// The keys that are set for a queue, with their values in canonical form.
 pub type QueueConfigs = BTreeMap<String, String>;
@@ -63,6 +70,12 @@ pub struct QueueSettings {
     pub dead_letter_topic: Option<String>,
     /// Whether a dead letter has the record's key and value.
     pub copies_dead_records: bool,
+    /// Whether the queue delivers nothing. Locked records can still be settled.
+    pub is_paused: bool,
+    /// The bytes of a partition that the queue may keep from retention; `None` if retention does not wait for it.
+    pub hold_bytes: Option<u64>,
+    /// Whether the tombstones of erasures are jobs.
+    pub delivers_erasures: bool,
 }
 
 /// Definition of one setting of queues.
@@ -105,11 +118,30 @@ pub const QUEUE_KEYS: &[QueueKey] = &[
         canonical: |value| duration_in(value, 0..=900_000),
     },
     QueueKey {
+        name: DELIVERS_ERASURES,
+        default: "false",
+        doc: "Whether workers get the tombstone that an erasure writes for a key. It never becomes a dead letter.",
+        canonical: boolean,
+    },
+    QueueKey {
+        name: HOLD_BYTES,
+        default: "0",
+        doc: "Above 0, retention keeps the records that the queue has not finished. A partition refuses producers once \
+              it has this many bytes from its oldest unfinished record on. Needs `alter` on the queue's topics.",
+        canonical: |value| number_in(&units::parse_bytes(value)?.to_string(), 0..=i64::MAX as u64),
+    },
+    QueueKey {
         name: ORDER,
         default: "none",
         doc: "`key` delivers the records of one key one after another; `none` keeps no order. It is fixed while the \
               queue has a topic.",
         canonical: |value| one_of(value, &["none", "key"]),
+    },
+    QueueKey {
+        name: PAUSED,
+        default: "false",
+        doc: "Whether the queue delivers nothing. Workers stay connected, and can settle the jobs that they have.",
+        canonical: boolean,
     },
     QueueKey {
         name: "share.assignment.interval.ms",
@@ -221,6 +253,9 @@ impl QueueSettings {
             },
             dead_letter_topic: Some(value(DEAD_LETTER_TOPIC)).filter(|name| !name.is_empty()).map(str::to_owned),
             copies_dead_records: value(COPIES_DEAD_RECORDS) == "true",
+            is_paused: value(PAUSED) == "true",
+            hold_bytes: Some(value(HOLD_BYTES).parse().ok()?).filter(|bytes: &u64| *bytes > 0),
+            delivers_erasures: value(DELIVERS_ERASURES) == "true",
         })
     }
 }
@@ -299,6 +334,8 @@ mod tests {
             (LOCK, "61m", None),
             (BACKOFF, "16m", None),
             (DELIVERIES_MAX, "0", None),
+            (HOLD_BYTES, "2MiB", Some("2097152")),
+            (HOLD_BYTES, "-1", None),
             (LOCKS_MAX, "20001", None),
             (ORDER, " KEY ", Some("key")),
             (DEAD_LETTER_TOPIC, "a b", None),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flowstone_protocol::internal::{ConfigValue, QueueAction, QueueRequest, QueueStart, QueueTopic};
+use flowstone_protocol::internal::{ConfigValue, QueueAction, QueueHeldTopics, QueueRequest, QueueStart, QueueTopic};
 use flowstone_protocol::{ClusterId, ControlFormat, Error, ErrorCode, Offset, PartitionId, TopicId};
 
 use super::archive::{BackupId, HoldId, Origin};
@@ -10,7 +10,7 @@ use super::commands::{ArchiveCommand, MetadataCommand, RestoreCommand, RestoreTo
 use super::records::show_topic;
 use super::table::MetadataTable;
 use super::testing::Cluster;
-use crate::config::queue::{LOCK, ORDER};
+use crate::config::queue::{HOLD_BYTES, LOCK, ORDER};
 use crate::coordinator::StateMachine;
 
 const BACKUP: BackupId = BackupId { cluster: ClusterId::new(5), number: 7, random: 8 };
@@ -186,4 +186,15 @@ fn restored_cluster_gets_the_queues_once_and_an_old_one_has_none() {
 
     let refused = Cluster::of(1).change_queue(request(QueueAction::Subscribe, "mail", 1));
     assert_eq!(refused.map_err(|error| error.code), Err(ErrorCode::Unsupported));
+}
+
+#[test]
+fn queue_holds_no_topic_that_the_sender_has_not_checked() {
+    let mut cluster = with_mail();
+    let hold = |names: Vec<String>| QueueRequest {
+        held: Some(QueueHeldTopics { names }),
+        ..setting(request(QueueAction::Alter, "mail", 1), HOLD_BYTES, "1GiB")
+    };
+    assert_eq!(cluster.change_queue(hold(Vec::new())).map_err(|error| error.code), Err(ErrorCode::Overloaded));
+    assert_eq!(cluster.change_queue(hold(vec!["jobs".to_owned()])), Ok(1));
 }

@@ -60,6 +60,11 @@ impl Queue {
         self.topics.contains_key(topic)
     }
 
+    /// Returns the names of the topics whose retention waits for the queue.
+    pub fn held_topics(&self) -> impl Iterator<Item = &String> {
+        self.topics.keys().filter(|_| self.settings.hold_bytes.is_some())
+    }
+
     /// Returns the number of entries that count towards the cluster's limit of starts.
     pub(super) fn start_count(&self) -> usize {
         self.topics.values().map(|topic| 1 + topic.starts.len()).sum()

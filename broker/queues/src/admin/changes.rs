@@ -13,7 +13,7 @@ use flowstone_queues::QueueId;
 use futures::future::BoxFuture;
 
 use super::calls::{Wanted, invalid};
-use super::controller::{self, check_reads, check_topics, find, named_topics, plan, prepare};
+use super::controller::{self, check_holds, check_reads, check_topics, find, named_topics, plan, prepare};
 use super::describe::definition;
 use super::gather;
 use crate::Queues;
@@ -102,6 +102,7 @@ pub(super) fn configs(entries: Vec<pb::ConfigEntry>) -> Vec<ConfigValue> {
 async fn changed(node: &Node, caller: &Caller, change: QueueRequest, validate_only: bool) -> Result<Arc<Queue>, Error> {
     let planned = plan(node, &change)?;
     check_topics(caller, &planned)?;
+    check_holds(node, caller, &planned)?;
     if validate_only {
         if change.action() == QueueAction::Create {
             controller::check_name(node, &change.name).await?;

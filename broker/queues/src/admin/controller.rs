@@ -18,7 +18,7 @@ use flowstone_coordination::metadata::commands::{
 };
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_coordination::metadata::upgrade::check_level;
-use flowstone_protocol::internal::{QueueAction, QueueRequest, QueueTopic};
+use flowstone_protocol::internal::{QueueAction, QueueHeldTopics, QueueRequest, QueueTopic};
 use flowstone_protocol::{Error, ErrorCode};
 use flowstone_storage::feature_level::QUEUE_PROGRESS;
 use futures::future::BoxFuture;
@@ -76,6 +76,31 @@ pub(super) fn check_reads<'a>(caller: &Caller, topics: impl IntoIterator<Item = 
     topics.into_iter().try_for_each(|topic| caller.check(Operation::Read, Resource::Topic(repeated(topic))))
 }
 
+/// Checks that the caller may alter `topics`, if `queue` holds its jobs. A change of such a queue can stop producers.
+pub(super) fn check_holding<'a>(
+    caller: &Caller,
+    queue: &Queue,
+    topics: impl IntoIterator<Item = &'a String>,
+) -> Result<(), Error> {
+    let mut held = topics.into_iter().filter(|_| queue.settings.hold_bytes.is_some());
+    held.try_for_each(|topic| caller.check(Operation::Alter, Resource::Topic(repeated(topic))))
+}
+
+/// Checks that the caller may alter the topics that the queue holds now, and those that it would hold as `planned`.
+pub(super) fn check_holds(node: &Node, caller: &Caller, planned: &Queue) -> Result<(), Error> {
+    let before = find(node, &planned.name).ok();
+    before
+        .as_deref()
+        .into_iter()
+        .chain([planned])
+        .try_for_each(|queue| check_holding(caller, queue, queue.topics.keys()))
+}
+
+/// Returns the value of [`QueueRequest::held`] for the request whose [`plan`] this is.
+pub(super) fn held(planned: &Queue) -> Option<QueueHeldTopics> {
+    Some(QueueHeldTopics { names: planned.held_topics().cloned().collect() })
+}
+
 /// Checks that the caller could copy the queue's records into its dead-letter topic itself.
 pub(super) fn check_topics(caller: &Caller, queue: &Queue) -> Result<(), Error> {
     check_reads(caller, queue.topics.keys())?;
@@ -95,6 +120,7 @@ pub(super) fn apply<'a>(
             Err(_) => check_name(node, &request.name).await?,
         }
         offsets::add_starts(node, &mut request.topics, &planned.settings).await?;
+        request.held = held(planned);
         commit(node, &request).await?;
         gather::spread(node, planned.id).await;
         Ok(())

@@ -19,7 +19,7 @@ use futures::{StreamExt, stream};
 
 use super::calls::{Wanted, invalid};
 use super::changes::configs;
-use super::controller::{self, check_progress_level, check_topics, find, named_topics, plan, prepare};
+use super::controller::{self, check_holds, check_progress_level, check_topics, find, named_topics, plan, prepare};
 use super::offsets::{self, Reading, Targets};
 use super::{gather, partition_progress};
 use crate::Queues;
@@ -137,6 +137,7 @@ async fn define(
         return Ok(None);
     }
     check_topics(caller, &planned)?;
+    check_holds(node, caller, &planned)?;
     if !has_moved && before.as_deref() == Some(&planned) {
         return Ok(before);
     }

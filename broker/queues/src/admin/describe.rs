@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
-use flowstone_coordination::config::queue::{QUEUE_KEYS, effective};
+use flowstone_coordination::config::queue::{CONTROL_KEYS, QUEUE_KEYS, QueueKey, effective};
 use flowstone_coordination::metadata::commands::check_queue_level;
 use flowstone_coordination::metadata::queues::Queue;
 use flowstone_protocol::{Error, pb};
@@ -87,7 +87,8 @@ pub(super) fn definition(node: &Node, caller: &Caller, queue: &Queue) -> pb::Que
     let topics = topics.chain(std::iter::repeat_n(pb::QueueTopicName::default(), hidden_count(caller, queue)));
     let is_set = |name: &str| queue.configs.contains_key(name);
     let shows_configs = caller.may(Operation::DescribeConfigs, Resource::Group(&queue.name));
-    let keys = QUEUE_KEYS.iter().filter(|key| shows_configs && (is_set(key.name) || !key.is_only_for_kafka()));
+    let is_always_listed = |key: &QueueKey| !key.is_only_for_kafka() && !CONTROL_KEYS.contains(&key.name);
+    let keys = QUEUE_KEYS.iter().filter(|key| shows_configs && (is_set(key.name) || is_always_listed(key)));
     let configs = keys.map(|key| pb::ConfigValue {
         key: key.name.to_owned(),
         value: effective(&queue.configs, key.name).to_owned(),

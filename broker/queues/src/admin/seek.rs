@@ -15,7 +15,7 @@ use flowstone_protocol::{Error, PartitionId, TopicPartition, pb};
 use futures::future::BoxFuture;
 
 use super::calls::{Wanted, invalid};
-use super::controller::{self, check_reads, find, named_topics, plan, prepare};
+use super::controller::{self, check_holding, check_reads, find, named_topics, plan, prepare};
 use super::gather;
 use super::offsets::{self, Reading, Targets};
 use crate::Queues;
@@ -74,6 +74,7 @@ pub(super) fn planned(
     let table = node.table.with(MetadataTable::clone);
     names.extend(queue.topics_in(&table).filter(|_| is_all).map(|topic| topic.name.clone()));
     check_reads(caller, &names)?;
+    check_holding(caller, queue, &names)?;
     if names.is_empty() {
         return Err(invalid("none of the queue's topics exists; create one, or add one with `flowstone queue alter`"));
     }

@@ -16,7 +16,9 @@ use flowstone_protocol::{Error, Offset, PartitionId, pb};
 use futures::future::BoxFuture;
 
 use super::calls::Wanted;
-use super::controller::{self, check_reads, check_topics, find, named_topics, plan, prepare};
+use super::controller::{
+    self, check_holding, check_holds, check_reads, check_topics, find, named_topics, plan, prepare,
+};
 use super::gather;
 use super::offsets::{self, Reading};
 use super::seek;
@@ -42,6 +44,8 @@ pub fn subscribe<'a>(queues: &'a Arc<Queues>, caller: &'a Caller, name: &'a str,
         }
         change.topics = named_topics(node, &topics)?;
         let planned = plan(node, &change)?;
+        let is_new = |topic: &&String| !find(node, name).is_ok_and(|queue| queue.reads(topic));
+        check_holding(caller, &planned, topics.iter().filter(is_new))?;
         controller::apply(node, change, &planned).await
     })
 }
@@ -85,6 +89,7 @@ pub fn remove_topics<'a>(queues: &'a Arc<Queues>, caller: &'a Caller, name: &'a 
         check_reads(caller, &topics)?;
         prepare(node).await?;
         let queue = find(node, name)?;
+        check_holding(caller, &queue, &topics)?;
         check_idle(node, &queue).await?;
         commit(node, &queue, &QueueRequest { remove_topics: topics, ..change }).await
     })
@@ -120,6 +125,8 @@ pub fn configure<'a>(
         let set = set.into_iter().map(|(key, value)| ConfigValue { key, value }).collect();
         let change = QueueRequest { set, unset, ..change };
         let planned = plan(node, &change)?;
+        check_holds(node, caller, &planned)?;
+        let change = QueueRequest { held: controller::held(&planned), ..change };
         if copies_records {
             check_topics(caller, &planned)?;
         }

@@ -5,16 +5,16 @@ mod draft;
 
 use flowstone_deliveries::{QueueId, check_copy_order};
 use flowstone_protocol::internal::metadata_record::Record as Kind;
-use flowstone_protocol::internal::{QueueAction, QueueRemoved, QueueRequest};
+use flowstone_protocol::internal::{ConfigValue, QueueAction, QueueRemoved, QueueRequest};
 use flowstone_protocol::{Error, ErrorCode, Timestamp};
-use flowstone_storage::feature_level::QUEUES;
+use flowstone_storage::feature_level::{QUEUE_CONTROL, QUEUES};
 use prost::Message;
 
 use self::draft::Draft;
 use super::super::queues::{Queue, QueueTable};
 use super::super::table::MetadataTable;
 use super::super::upgrade::check_level;
-use crate::config::queue::QueueConfigs;
+use crate::config::queue::{CONTROL_KEYS, QueueConfigs};
 use crate::coordinator::PIECE_BYTES;
 
 /// Checks that all brokers know queues.
@@ -38,6 +38,7 @@ pub fn unknown_queue(name: &str) -> Error {
 /// Why the controller would refuse the request. It must not be a deletion.
 pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timestamp) -> Result<Queue, Error> {
     check_queue_level(table)?;
+    check_key_levels(table, &request.set)?;
     let (name, id) = (request.name.as_str(), QueueId(request.id));
     let existing = table.queue(name).map(|queue| &**queue);
     let mut draft = match (request.action(), existing) {
@@ -94,6 +95,7 @@ pub(super) fn decide(table: &MetadataTable, request: &QueueRequest, now: Timesta
         return Ok(Vec::from_iter(kept.map(|configs| only_settings(name, configs))));
     }
     let queue = planned_queue(table, request, now)?;
+    check_held(&queue, request)?;
     let record = if queue.id.0 == 0 {
         let is_same = table.queue_table().configs(name).map_or(queue.configs.is_empty(), |old| *old == queue.configs);
         (!is_same).then(|| only_settings(name, &queue.configs))
@@ -111,6 +113,7 @@ pub(super) fn restore(table: &MetadataTable, old: &QueueTable) -> Result<Vec<Kin
     let (mut records, mut bytes) = (Vec::new(), 0);
     for record in queues.chain(presets.map(|(name, configs)| QueueTable::show_preset(name, configs))) {
         check_level(table, QUEUES, "restoring a backup with queues")?;
+        check_key_levels(table, &record.configs)?;
         bytes += record.encoded_len();
         if bytes > PIECE_BYTES && !records.is_empty() {
             break;
@@ -127,6 +130,24 @@ fn only_settings(name: &str, configs: &QueueConfigs) -> Kind {
     } else {
         Kind::QueueChanged(QueueTable::show_preset(name, configs))
     }
+}
+
+fn check_key_levels(table: &MetadataTable, configs: &[ConfigValue]) -> Result<(), Error> {
+    let newer = configs.iter().find(|config| CONTROL_KEYS.contains(&config.key.as_str()));
+    newer.map_or(Ok(()), |config| check_level(table, QUEUE_CONTROL, &format!("the queue config `{}`", config.key)))
+}
+
+/// Refuses a change that another one has overtaken, so that nobody's permission for a held topic was checked:
+///
+/// 1. One call lets a queue hold its topics, which the caller may alter.
+/// 2. At the same time, another call adds a topic that its caller may only read.
+fn check_held(queue: &Queue, request: &QueueRequest) -> Result<(), Error> {
+    if request.held.as_ref().is_some_and(|held| queue.held_topics().any(|topic| !held.names.contains(topic))) {
+        let text =
+            format!("another call has changed queue `{}` at the same time; try again", queue.name.escape_debug());
+        return Err(Error::new(ErrorCode::Overloaded, text));
+    }
+    Ok(())
 }
 
 fn check_not_copied(table: &MetadataTable, queue: &Queue) -> Result<(), Error> {
