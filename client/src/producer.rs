@@ -343,6 +343,14 @@ pub struct ProducerStats {
 }
 
 impl Producer {
+    /// Notes that the current transaction accepts a job of `queue`, so that its later batches pass that queue's bound.
+    pub(crate) fn note_accept(&self, queue: &str) {
+        let mut queues = crate::locked(&self.handle.core.accepted_queues);
+        if queues.iter().all(|known| known != queue) {
+            queues.push(queue.to_owned());
+        }
+    }
+
     pub(crate) fn core(&self) -> &Arc<ProducerCore> {
         &self.handle.core
     }

@@ -10,7 +10,7 @@ use flowstone_protocol::{
     WritersState,
 };
 use flowstone_replication::{Admission, Commanded, Machine, MachineEntry};
-use flowstone_storage::AbortedTransaction;
+use flowstone_storage::{AbortedTransaction, QueueHold};
 
 use crate::coordinator::{Coordinator, Published};
 use crate::groups::commands::{GroupCommand, GroupReply};
@@ -219,6 +219,13 @@ impl Machine for PartitionMachine {
         match self {
             Self::Records(producers) => producers.records_end(log_start),
             _ => log_start,
+        }
+    }
+
+    fn lowest_unfinished(&self, hold: &QueueHold) -> Option<Offset> {
+        match self {
+            Self::Records(producers) => producers.lowest_unfinished(hold),
+            _ => None,
         }
     }
 

@@ -56,7 +56,7 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Admission, MachineBody, MachineEntry};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
-use flowstone_storage::{AbortedTransaction, LogStart};
+use flowstone_storage::{AbortedTransaction, LogStart, QueueHold};
 use prost::Message;
 
 use forgotten::{Forgotten, RemovedProducer};
@@ -546,6 +546,12 @@ impl Producers {
     pub fn records_end(&self, log_start: Offset) -> Offset {
         let told = self.committed.logged_start.filter(|logged_start| logged_start.log_start == log_start);
         told.map_or(log_start, |logged_start| logged_start.records_end.min(log_start))
+    }
+
+    /// Returns the lowest unfinished offset of the queue of `hold`; `None` if it has no state, or one from before a seek.
+    pub fn lowest_unfinished(&self, hold: &QueueHold) -> Option<Offset> {
+        let (_, state) = self.queues.queues().find(|(queue, _)| queue.0 == hold.queue)?;
+        (state.generation.0 >= hold.generation).then(|| state.lowest())
     }
 
     /// Returns the log start that control entries or a restore have set. Entries of feature level 1 do not count.

@@ -110,6 +110,7 @@ impl ErrorCode {
             | Self::UnknownQueue
             | Self::QueueAlreadyExists
             | Self::LockLost
+            | Self::QueueFull
             | Self::CorruptBatch
             | Self::InvalidRecord
             | Self::BatchTooLarge

@@ -9,6 +9,7 @@
 
 mod builder;
 pub mod cleaning;
+pub mod delay;
 pub(crate) mod error;
 mod iter;
 mod parser;

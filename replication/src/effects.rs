@@ -509,6 +509,7 @@ impl LookupOrder {
                     timestamp: found.timestamp,
                     leader_epoch: found.epoch,
                     records: None,
+                    bytes: None,
                 })
             }),
             LookupWork::FindVisible(search) => search.run().map(|found| {
@@ -517,11 +518,12 @@ impl LookupOrder {
                     timestamp: Timestamp::NONE,
                     leader_epoch,
                     records: None,
+                    bytes: None,
                 })
             }),
             LookupWork::Count { from, records, aborted_records } => records.wait().and_then(|records| {
                 let records = Some(records.saturating_sub(aborted_records.count()?));
-                Ok(Some(FoundOffset { offset: from, timestamp: Timestamp::NONE, leader_epoch, records }))
+                Ok(Some(FoundOffset { offset: from, timestamp: Timestamp::NONE, leader_epoch, records, bytes: None }))
             }),
         };
         let rot = match &found {

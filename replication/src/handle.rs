@@ -161,7 +161,7 @@ impl<M: Machine> ReplicaHandle<M> {
         permit: Permit,
         reply: Reply<Result<Produced, Error>>,
     ) {
-        self.append(Produce { batch, header, number: None, keys: None, acks, permit, reply });
+        self.append(Produce { batch, header, number: None, keys: None, passes_holds: false, acks, permit, reply });
     }
 
     /// Appends a client's validated batch. Unlike [`Self::produce`], this also accepts the number of the batch's
@@ -187,7 +187,16 @@ impl<M: Machine> ReplicaHandle<M> {
         reply: Reply<Result<Produced, Error>>,
     ) {
         let keys = Some(Box::new(BatchKeys { hashes: vec![murmur2(key)], unchanged_from: Some(indexed_to) }));
-        self.append(Produce { batch, header, number: None, keys, acks: Acks::Quorum, permit, reply });
+        self.append(Produce {
+            batch,
+            header,
+            number: None,
+            keys,
+            passes_holds: false,
+            acks: Acks::Quorum,
+            permit,
+            reply,
+        });
     }
 
     /// Appends a copier's batches if the log ends at their expected offset. Leader only. Fails with `NOT_A_MIRROR` if

@@ -20,6 +20,7 @@ mod committed;
 mod config;
 mod disk_jobs;
 mod ending;
+mod holds;
 mod keys;
 mod leadership_transfer;
 mod linearizable_reads;

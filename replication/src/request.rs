@@ -237,6 +237,8 @@ pub enum OffsetQuery {
     RecordsFrom(Offset),
     /// Like [`Self::RecordsFrom`], but also counts the records of aborted transactions.
     UncommittedFrom(Offset),
+    /// Measures the bytes that a queue holds whose lowest unfinished offset is the given one.
+    HeldFrom(Offset),
     /// The first offset that can be read without the archive.
     LocalStart,
     /// The last offset in the archive. Finds nothing if the catalog is empty.
@@ -259,6 +261,8 @@ pub struct FoundOffset {
     /// Number of records from the queried offset to the high watermark. Set only if the query was
     /// [`OffsetQuery::RecordsFrom`] or [`OffsetQuery::UncommittedFrom`].
     pub records: Option<u64>,
+    /// Size of the held part of the log. Set only if the query was [`OffsetQuery::HeldFrom`].
+    pub bytes: Option<u64>,
 }
 
 /// New log start offset for a trim, which deletes all records before that offset.
@@ -464,6 +468,8 @@ pub struct Produce {
     pub number: Option<TransactionNumber>,
     /// Keys of the batch. `None` unless the topic has a key index.
     pub keys: Option<Box<BatchKeys>>,
+    /// Whether the batch is appended even if a queue holds as much as it may.
+    pub passes_holds: bool,
     /// When to answer the request.
     pub acks: Acks,
     /// Share of the shard thread's memory budget that the batch occupies.

@@ -7,7 +7,7 @@ use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, RaftIndex, Term, Timestamp,
     TransactionNumber, WritersState,
 };
-use flowstone_storage::AbortedTransaction;
+use flowstone_storage::{AbortedTransaction, QueueHold};
 
 /// A deterministic state machine that is fed with the entries of one log.
 ///
@@ -81,6 +81,13 @@ pub trait Machine: Debug + Send + 'static {
     /// therefore missed no records.
     fn records_end(&self, log_start: Offset) -> Offset {
         log_start
+    }
+
+    /// Returns the offset below which the queue of `hold` has finished all records, by committed entries. Returns `None`
+    /// if the queue has stored no state since it got the hold's start.
+    fn lowest_unfinished(&self, hold: &QueueHold) -> Option<Offset> {
+        let _ = hold;
+        None
     }
 
     /// Returns the log start that the committed entries are known to have set, and that all replicas therefore have.

@@ -78,6 +78,7 @@ pub use erasure::{Erasure, ErasureChange, Erasures, KeyHash};
 pub use error::{OpenError, ReadError, StorageError};
 pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use journal::{Journal, JournalConfig, JournalMetrics, OVERLAPPING_FLUSHES_MAX};
+pub use log::holds::QueueHold;
 pub use log::log_start::LogStart;
 pub use log::offload::ArchiveConfig;
 pub use log::retention::RetentionConfig;

@@ -24,6 +24,7 @@ mod entry;
 pub(crate) mod epochs;
 mod flush;
 mod flush_group;
+pub(crate) mod holds;
 pub(crate) mod journaled;
 pub(crate) mod log_start;
 pub(crate) mod offload;

@@ -79,6 +79,7 @@ fn step(c: &mut Criterion) {
                             Event::Produce(Produce {
                                 number: None,
                                 keys: None,
+                                passes_holds: false,
                                 batch: batch.clone(),
                                 header,
                                 acks: Acks::Quorum,

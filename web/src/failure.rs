@@ -138,7 +138,7 @@ fn status_of(code: ErrorCode, kind: ErrorKind) -> StatusCode {
             StatusCode::CONFLICT
         }
         UnknownQueue => StatusCode::NOT_FOUND,
-        QueueAlreadyExists | LockLost | RecordsLost => StatusCode::CONFLICT,
+        QueueAlreadyExists | QueueFull | LockLost | RecordsLost => StatusCode::CONFLICT,
         KeyChanged => StatusCode::PRECONDITION_FAILED,
         OffsetOutOfRange => StatusCode::GONE,
         MessageTooLarge | BatchTooLarge | SchemaTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

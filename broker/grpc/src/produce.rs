@@ -79,6 +79,8 @@ struct ProduceSession {
 struct Sender {
     request_id: u64,
     acks: Acks,
+    /// What the client is told if its batch is stored; usually empty.
+    warning: String,
     answers: Arc<Answers>,
 }
 
@@ -115,7 +117,9 @@ impl ProduceSession {
         Self {
             guard: StreamGuard::new(&node, &caller),
             busy_poll: BusyPoll::new(node.poller.clone()),
-            writer: Writer::new(Arc::clone(&node), caller, answer).knowing_only_murmur2(is_old_client),
+            writer: Writer::new(Arc::clone(&node), caller, answer)
+                .knowing_only_murmur2(is_old_client)
+                .warning_by(|sender, warning| sender.warning = warning),
             node,
             requests,
             held,
@@ -180,13 +184,15 @@ impl ProduceSession {
         state.in_flight += 1;
         drop(state);
         self.busy_poll.received(request.batch.len(), is_alone);
-        let sender = Sender { request_id: request.request_id, acks, answers: Arc::clone(&self.answers) };
+        let sender =
+            Sender { request_id: request.request_id, acks, warning: String::new(), answers: Arc::clone(&self.answers) };
         match parse_tp(&request.topic_id, request.partition) {
             Ok(tp) => self.writer.write(Write {
                 sender,
                 tp,
                 acks,
                 transactional_id: request.transactional_id,
+                accepted_queues: request.accepted_queues,
                 version: TransactionVersion::V2,
                 batch: request.batch,
             }),
@@ -230,9 +236,9 @@ impl Stream for ProduceSession {
 /// Queues the result of a produce request, to be sent to the client on its `Produce` stream.
 fn answer(sender: Sender, produced: Result<Produced, Refused>) {
     let produced = produced.map_err(|refused| refused.error);
-    let Sender { request_id, acks, answers } = sender;
+    let Sender { request_id, acks, warning, answers } = sender;
     // With `acks=none` the client expects no answer, not even an error.
-    let result = (acks != Acks::None).then(|| result(request_id, produced));
+    let result = (acks != Acks::None).then(|| result(request_id, produced, warning));
     let mut state = answers.state.lock();
     state.in_flight -= 1;
     state.ready.extend(result);
@@ -240,16 +246,21 @@ fn answer(sender: Sender, produced: Result<Produced, Refused>) {
     answers.session.wake();
 }
 
-fn result(request_id: u64, produced: Result<Produced, Error>) -> pb::ProduceResult {
+fn result(request_id: u64, produced: Result<Produced, Error>, warning: String) -> pb::ProduceResult {
     match produced {
         Ok(produced) => pb::ProduceResult {
             request_id,
             base_offset: produced.base_offset.get(),
             log_append_time: produced.log_append_time.unwrap_or(Timestamp::NONE).get(),
             error: None,
+            warning,
         },
-        Err(error) => {
-            pb::ProduceResult { request_id, base_offset: -1, log_append_time: -1, error: Some(error.to_detail()) }
-        }
+        Err(error) => pb::ProduceResult {
+            request_id,
+            base_offset: -1,
+            log_append_time: -1,
+            error: Some(error.to_detail()),
+            warning: String::new(),
+        },
     }
 }

@@ -183,7 +183,7 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::InvalidPattern => Code::INVALID_REGULAR_EXPRESSION,
         E::InternalTopic | E::InvalidTopicName => Code::INVALID_TOPIC_EXCEPTION,
         E::TopicAlreadyExists => Code::TOPIC_ALREADY_EXISTS,
-        E::TopicReadOnly => Code::POLICY_VIOLATION,
+        E::TopicReadOnly | E::QueueFull => Code::POLICY_VIOLATION,
         E::InvalidPartitions => Code::INVALID_PARTITIONS,
         E::InvalidReplicationFactor => Code::INVALID_REPLICATION_FACTOR,
         E::InvalidConfig => Code::INVALID_CONFIG,

@@ -126,7 +126,16 @@ async fn append_tombstone(keys: &Keys, partition: &OpenPartition, key: &[u8]) ->
     let header = BatchHeader::parse(&batch)?;
     let permit = partition.replica.reserve(batch.len().max(REQUEST_BYTES_MIN)).await;
     let hashes = Some(Box::new(BatchKeys { hashes: vec![murmur2(key)], unchanged_from: None }));
-    let produce = |reply| Produce { batch, header, number: None, keys: hashes, acks: Acks::Quorum, permit, reply };
+    let produce = |reply| Produce {
+        batch,
+        header,
+        number: None,
+        keys: hashes,
+        passes_holds: true,
+        acks: Acks::Quorum,
+        permit,
+        reply,
+    };
     let produced = answer(|reply| partition.replica.append(produce(reply))).await?;
     count_append(&keys.node, partition, &header);
     Ok(produced.base_offset)

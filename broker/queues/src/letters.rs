@@ -109,7 +109,15 @@ async fn append(node: Arc<Node>, DeadLetters { tp, batch }: DeadLetters) -> Resu
     let (caller, (sender, mut appended)) = (Caller::broker(node.id), oneshot::channel());
     let mut writer = Writer::new(node, caller, |sender: oneshot::Sender<_>, result| drop(sender.send(result)));
     let (transactional_id, version) = (String::new(), TransactionVersion::V2);
-    writer.write(Write { sender, tp, acks: Acks::Quorum, transactional_id, version, batch });
+    writer.write(Write {
+        sender,
+        tp,
+        acks: Acks::Quorum,
+        transactional_id,
+        accepted_queues: Vec::new(),
+        version,
+        batch,
+    });
     let result = poll_fn(move |cx| {
         writer.drive(cx);
         appended.poll_unpin(cx)

@@ -134,6 +134,7 @@ impl Transactor {
             acks: pb::Acks::Quorum.into(),
             batch,
             transactional_id: self.id.clone(),
+            accepted_queues: Vec::new(),
         }
     }
 

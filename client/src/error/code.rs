@@ -250,6 +250,8 @@ error_codes! {
     QueueAlreadyExists = 141,
     /// The job's lock has expired, or the queue was moved. Another worker may have the job.
     LockLost = 142,
+    /// A queue holds as many bytes of the partition as it may. The record was not stored.
+    QueueFull = 143,
 }
 
 impl ErrorCode {

@@ -45,6 +45,8 @@ pub(crate) struct Delivery {
     topic: Arc<str>,
     partition: i32,
     outcome: OnceLock<Outcome>,
+    /// The broker's warning about the batch. It is set before the outcome.
+    pub(super) warning: OnceLock<String>,
     /// Wakers of the futures that await the batch's outcome, one slot per future. The outcome is set under this lock,
     /// so no wakeup is lost. Never locked across an await.
     waiting: Mutex<Vec<Waker>>,
@@ -57,7 +59,7 @@ pub(crate) struct Delivery {
 impl Delivery {
     pub(crate) fn new(topic: Arc<str>, partition: i32, send_now: SendNow) -> Arc<Self> {
         let (outcome, waiting, wanted) = (OnceLock::new(), Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { topic, partition, outcome, waiting, wanted, send_now })
+        Arc::new(Self { topic, partition, outcome, warning: OnceLock::new(), waiting, wanted, send_now })
     }
 
     /// Creates a new pending send result (`Delivery`) for one half of a batch that is being split. `self` is the
@@ -167,6 +169,13 @@ impl Ack {
     #[inline]
     pub(crate) fn new(delivery: Arc<Delivery>, index: i32, timestamp: i64) -> Self {
         Self { delivery, index, timestamp, place: None }
+    }
+
+    /// Returns the broker's warning about the record's batch, after `(&mut ack).await` has succeeded. A broker warns if
+    /// a record is delayed beyond the retention of a queue's topic. The producer also logs its first warning.
+    #[inline]
+    pub fn warning(&self) -> Option<&str> {
+        self.delivery.warning.get().map(String::as_str)
     }
 
     /// Returns whether the result is known, so that awaiting it returns at once.

@@ -491,6 +491,13 @@ impl PartitionBatches {
         None
     }
 
+    /// Adds a broker's warning to the batch of an unanswered request.
+    pub(crate) fn warned(&self, request_id: u64, warning: &str) {
+        if let Some(sent) = self.sent.iter().find(|sent| sent.state == SentState::InFlight(request_id)) {
+            sent.batch.delivery.warning.get_or_init(|| warning.to_owned());
+        }
+    }
+
     /// Handles a produce response, and returns the batches that it completes. `answer` is the base offset and log
     /// append time, or an error. `chance` is a random number for the backoff jitter.
     pub(crate) fn answered(

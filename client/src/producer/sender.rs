@@ -17,7 +17,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, Once, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -65,6 +65,10 @@ pub(crate) struct ProducerCore {
     abort_reason: Mutex<Option<Error>>,
     /// Whether the current transaction must abort. Readable without a lock.
     must_abort: AtomicBool,
+    /// The queues whose jobs the current transaction accepts. No other lock is taken under this one.
+    pub(super) accepted_queues: Mutex<Vec<String>>,
+    /// Logs the first warning of a broker.
+    first_warning: Once,
     runtime: tokio::runtime::Handle,
     /// Each record looks up its topic here. Comparing a few names is faster than hashing one. Any task may add a topic,
     /// but only the driver replaces or removes one, so that older metadata never overwrites newer metadata.
@@ -138,6 +142,8 @@ impl ProducerCore {
             identity: Mutex::new(identity),
             abort_reason: Mutex::default(),
             must_abort: AtomicBool::new(false),
+            accepted_queues: Mutex::default(),
+            first_warning: Once::new(),
             runtime: tokio::runtime::Handle::current(),
             topics: RwLock::default(),
             topic_added: Notify::new(),
@@ -448,6 +454,7 @@ impl ProducerCore {
             acks: self.settings.acks.into(),
             batch: Bytes::new(),
             transactional_id: self.settings.transactional_id.clone().unwrap_or_default(),
+            accepted_queues: locked(&self.accepted_queues).clone(),
         }
     }
 
@@ -545,6 +552,7 @@ impl ProducerCore {
         // Clear the old abort reason first, so that no partition of the new transaction fails because of it.
         locked(&self.failure).take();
         locked(&self.abort_reason).take();
+        locked(&self.accepted_queues).clear();
         self.must_abort.store(false, Ordering::SeqCst);
         *locked(&self.identity) = Some(identity);
         for queue in self.all_queues() {

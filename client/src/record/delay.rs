@@ -9,10 +9,10 @@ use super::{Record, unix_millis};
 use crate::error::{Error, ErrorCode, Result};
 
 /// Header with the time before which a queue does not deliver a record: milliseconds since 1970, as text.
-pub const DELIVER_AT_HEADER: &str = "flowstone-deliver-at";
+pub const DELIVER_AT_HEADER: &str = flowstone_protocol::record::delay::DELIVER_AT_HEADER;
 
 /// Longest delay of a record or of a released job: 7 days.
-pub const DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const DELAY_MAX: Duration = flowstone_protocol::record::delay::DELAY_MAX;
 
 impl Record<'_> {
     /// Makes queues wait until `at` before they deliver the record. Other readers get it at once. The producer refuses

@@ -13,7 +13,7 @@ use flowstone_protocol::record::{headers_at, records};
 use flowstone_protocol::{BatchError, BatchHeader, Error, ErrorCode, Offset, ProducerId, Timestamp};
 
 /// Header with the time before which a queue does not deliver a record: milliseconds since 1970, as text.
-pub const DELIVER_AT_HEADER: &str = "flowstone-deliver-at";
+pub const DELIVER_AT_HEADER: &str = flowstone_protocol::record::delay::DELIVER_AT_HEADER;
 
 /// How to parse a [`Block`].
 #[derive(Clone, Copy, Debug)]

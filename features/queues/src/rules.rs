@@ -7,7 +7,7 @@ use flowstone_deliveries::OpenRecord;
 /// Longest back-off.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
 /// Longest delay that a producer or a worker may ask for.
-pub const DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const DELAY_MAX: Duration = flowstone_protocol::record::delay::DELAY_MAX;
 
 /// The settings of a queue that decide about deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

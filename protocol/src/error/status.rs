@@ -95,6 +95,7 @@ impl ErrorCode {
             | Self::SchemaChangeRefused
             | Self::SchemaReferenced
             | Self::LockLost
+            | Self::QueueFull
             | Self::InvalidTransactionState => Code::FailedPrecondition,
             Self::ProducerFenced
             | Self::StaleMemberEpoch

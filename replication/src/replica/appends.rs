@@ -87,6 +87,9 @@ impl<M: Machine> Replica<M> {
             .with_partition(self.config.tp.partition));
         }
         self.check_condition(produce, now).map_err(|error| error.with_partition(self.config.tp.partition))?;
+        if !produce.passes_holds {
+            self.check_holds()?;
+        }
         let (index, base_offset) = self.accept(produce.batch.clone(), &produce.header)?;
         match &produce.keys {
             Some(keys) => {

@@ -55,6 +55,6 @@ impl<M: Machine> Replica<M> {
 /// deposed leader must not send such an error, because the new leader may have those batches. The error would then
 /// cause the producer to write a duplicate.
 pub(super) fn reports_missing_batches(error: &Error) -> bool {
-    use ErrorCode::{OutOfOrderSequence, ProducerExpired, TopicReadOnly, UnknownProducer};
-    matches!(error.code, OutOfOrderSequence | UnknownProducer | ProducerExpired | TopicReadOnly)
+    use ErrorCode::{OutOfOrderSequence, ProducerExpired, QueueFull, TopicReadOnly, UnknownProducer};
+    matches!(error.code, OutOfOrderSequence | UnknownProducer | ProducerExpired | TopicReadOnly | QueueFull)
 }

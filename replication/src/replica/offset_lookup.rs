@@ -23,7 +23,7 @@ impl<M: Machine> Replica<M> {
             return;
         }
         let leader_epoch = LeaderEpoch::from_term(self.raft.term()).unwrap_or(LeaderEpoch::NONE);
-        let at = |offset| FoundOffset { offset, timestamp: Timestamp::NONE, leader_epoch, records: None };
+        let at = |offset| FoundOffset { offset, timestamp: Timestamp::NONE, leader_epoch, records: None, bytes: None };
         let with_epoch = |log: &Log, offset| FoundOffset {
             leader_epoch: log.epoch_of_offset(offset).unwrap_or(LeaderEpoch::NONE),
             ..at(offset)
@@ -56,6 +56,7 @@ impl<M: Machine> Replica<M> {
                 let known = log.epochs().iter().map(|start| start.epoch).rfind(|known| *known <= epoch);
                 Ok(self.epoch_end(epoch).map(|end| FoundOffset { leader_epoch: known.unwrap_or(epoch), ..at(end) }))
             }
+            OffsetQuery::HeldFrom(from) => Ok(Some(FoundOffset { bytes: Some(log.held_bytes(from)), ..at(from) })),
             OffsetQuery::End => Ok(Some(at(log.high_watermark()))),
             OffsetQuery::Timestamp(_)
             | OffsetQuery::MaxTimestamp

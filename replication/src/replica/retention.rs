@@ -79,7 +79,7 @@ impl<M: Machine> Replica<M> {
             let below_open = (self.feature_level >= feature_level::RECORDS_END).then_some(last_stable);
             target = log.retention_target(&RetentionConfig { time: None, ..retention }, now).max(below_open);
         }
-        let target = target.map(|target| target.min(high_watermark));
+        let target = target.map(|target| self.held_from().unwrap_or(target).min(target).min(high_watermark));
         if let Some(target) = target.filter(|target| *target > log_start) {
             // If the disk has no space for the entry, the next round tries again.
             let is_proposed = self.accept_log_start(target).is_ok();

@@ -34,6 +34,7 @@ impl LeaderOffsets {
             timestamp: Timestamp::NONE,
             leader_epoch: self.leader_epoch,
             records: None,
+            bytes: None,
         };
         match query {
             OffsetQuery::Start => {

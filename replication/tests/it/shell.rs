@@ -280,7 +280,16 @@ impl<M: Machine> Shell<M> {
 pub fn produce<M: Machine>((batch, header): (Bytes, BatchHeader), acks: Acks) -> (Event<M>, Answer<Produced>) {
     let (reply, answer) = reply();
     (
-        Event::Produce(Produce { batch, header, number: None, keys: None, acks, permit: Permit::unbounded(), reply }),
+        Event::Produce(Produce {
+            batch,
+            header,
+            number: None,
+            keys: None,
+            passes_holds: false,
+            acks,
+            permit: Permit::unbounded(),
+            reply,
+        }),
         answer,
     )
 }

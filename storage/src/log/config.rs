@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use super::holds::QueueHold;
 use super::offload::ArchiveConfig;
 use crate::compaction::CompactionConfig;
 use crate::disk::Disk;
@@ -31,6 +32,8 @@ pub struct LogConfig {
     pub compaction: Option<CompactionConfig>,
     /// Settings for the archive. `None` if the log's records are not copied there.
     pub archive: Option<ArchiveConfig>,
+    /// The queues that hold their jobs in this log.
+    pub holds: Arc<[QueueHold]>,
 }
 
 impl LogConfig {
@@ -78,6 +81,7 @@ impl Default for LogConfig {
             segment_batches_max: 1 << 18,
             compaction: None,
             archive: None,
+            holds: Arc::default(),
         }
     }
 }

@@ -243,6 +243,7 @@ impl Run {
             segment_batches_max: [5, 200, 1_000][self.random.below(3) as usize],
             compaction: None,
             archive: None,
+            holds: Default::default(),
         }
     }
 

@@ -235,6 +235,7 @@ impl World {
             header,
             number,
             keys: None,
+            passes_holds: false,
             acks: Acks::Quorum,
             permit: Permit::unbounded(),
             reply,

@@ -26,6 +26,9 @@ use crate::visitor::Sharing;
 
 const BUFFER_BYTES_MIN: usize = 64 << 20;
 
+/// A broker's first warning about the records of a request.
+type Warning = Option<String>;
+
 #[derive(Serialize)]
 struct Stored {
     partition: i32,
@@ -37,6 +40,7 @@ struct Stored {
 struct Written {
     results: Vec<Result<Stored, Error>>,
     scope: Option<Scope>,
+    warning: Warning,
 }
 
 pub(super) async fn records(call: Call) -> Answer {
@@ -58,8 +62,9 @@ pub(super) async fn records(call: Call) -> Answer {
     // A repetition has the same JSON, although the clock, the latest version or the order of a map may change its bytes.
     delay::apply(&call.query, &mut records)?;
     let records = schemas::encode(&call, records).await?;
-    let Written { results, scope } = write(call, records, bytes, once).await?;
-    let warning = copies.warning(results.iter().map(|result| result.as_ref().ok().map(|stored| stored.partition)));
+    let Written { results, scope, warning } = write(call, records, bytes, once).await?;
+    let moved = copies.warning(results.iter().map(|result| result.as_ref().ok().map(|stored| stored.partition)));
+    let warning = moved.into_iter().chain(warning).reduce(|first, second| format!("{first}; {second}"));
     let mut response = match results.iter().find_map(|result| result.as_ref().err()) {
         None => {
             let results: &[_] = &results.iter().flatten().collect::<Vec<_>>();
@@ -106,7 +111,7 @@ pub(super) async fn value(call: Call) -> Answer {
     let (once, bytes) =
         (Once::of(call.visitor.principal(), &call.headers, &records)?, records[0].value.as_ref().map_or(0, Bytes::len));
     records[0].headers = headers.concat();
-    let Written { mut results, scope } = write(call, records, bytes, once).await?;
+    let Written { mut results, scope, .. } = write(call, records, bytes, once).await?;
     let stored = results.pop().expect("one result for each record")?;
     let mut response = json(StatusCode::OK, &ValueStored { stored, ignored_parameters });
     if let Some(scope) = scope {
@@ -117,20 +122,29 @@ pub(super) async fn value(call: Call) -> Answer {
 
 /// Writes the records of a body with this many `bytes`, but not those that an earlier request is known to have stored.
 async fn write(call: Call, records: Vec<Parsed>, bytes: usize, once: Option<Once>) -> Result<Written, Failure> {
-    let (results, scope) = match once {
+    let ((results, warning), scope) = match once {
         None => (send(&call, records).await?, None),
         Some(once) => match append_lone(&call, &once, &records).await? {
             Some((partition, offset, timestamp)) => {
                 let results = vec![Ok(Stored { partition, offset, timestamp })];
-                return Ok(Written { results, scope: Some(Scope::Cluster) });
+                return Ok(Written { results, scope: Some(Scope::Cluster), warning: None });
             }
             None => (send_and_remember(call, records, bytes, once).await?, Some(Scope::Broker)),
         },
     };
-    Ok(Written { results: results.into_iter().map(|result| result.map(|it| Stored::from(&it))).collect(), scope })
+    Ok(Written {
+        results: results.into_iter().map(|result| result.map(|it| Stored::from(&it))).collect(),
+        scope,
+        warning,
+    })
 }
 
-async fn send_and_remember(call: Call, records: Vec<Parsed>, bytes: usize, once: Once) -> Result<Results, Failure> {
+async fn send_and_remember(
+    call: Call,
+    records: Vec<Parsed>,
+    bytes: usize,
+    once: Once,
+) -> Result<(Results, Warning), Failure> {
     let topic_id = call.connected(Sharing::User)?.client.topic_id(call.name("topic")).await?;
     let request = call.shared.records.remembered.find(&once, &topic_id, records.len());
     let mut request = tokio::time::timeout(DELIVERY_TIMEOUT, request.lock_owned()).await.map_err(|_| {
@@ -140,14 +154,14 @@ async fn send_and_remember(call: Call, records: Vec<Parsed>, bytes: usize, once:
     call.keep_body(bytes).await?;
     // A sender that gives up closes its connection, which drops this future. Its records may be stored all the same.
     let sending = tokio::spawn(async move {
-        let sent = if unsent.is_empty() { Vec::new() } else { send(&call, unsent).await? };
-        Ok::<_, Failure>(request.end(&once, sent))
+        let (sent, warning) = if unsent.is_empty() { (Vec::new(), None) } else { send(&call, unsent).await? };
+        Ok::<_, Failure>((request.end(&once, sent), warning))
     });
     sending.await.map_err(|error| Failure::new(ErrorCode::Internal, format!("sending ended early: {error}")))?
 }
 
 /// Sends the records in their order, and returns a result for each. An outer error means that none was sent.
-async fn send(call: &Call, records: Vec<Parsed>) -> Result<Vec<Result<RecordMetadata, Error>>, Failure> {
+async fn send(call: &Call, records: Vec<Parsed>) -> Result<(Results, Warning), Failure> {
     let (topic, connected) = (call.name("topic"), call.connected(Sharing::User)?);
     let count = connected.client.partition_count(topic).await?;
     if let Some(unknown) = records.iter().filter_map(|record| record.partition).find(|it| !(0..count).contains(it)) {
@@ -170,7 +184,7 @@ async fn send(call: &Call, records: Vec<Parsed>) -> Result<Vec<Result<RecordMeta
     let polled: Vec<_> =
         acks.iter_mut().map(|ack| Pin::new(ack).poll(&mut Context::from_waker(Waker::noop()))).collect();
     let mut results = Vec::with_capacity(total);
-    for (ack, polled) in acks.into_iter().zip(polled) {
+    for (ack, polled) in acks.iter_mut().zip(polled) {
         results.push(match polled {
             Poll::Ready(result) => result,
             Poll::Pending => ack.await,
@@ -179,7 +193,7 @@ async fn send(call: &Call, records: Vec<Parsed>) -> Result<Vec<Result<RecordMeta
     if let Some(error) = refusal {
         results.resize(total, Err(error));
     }
-    Ok(results)
+    Ok((results, acks.iter().find_map(|ack| ack.warning()).map(str::to_owned)))
 }
 
 async fn producer(connected: &Connected, request_bytes: usize) -> Result<&Producer, Error> {

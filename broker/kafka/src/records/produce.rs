@@ -218,7 +218,8 @@ impl Producing {
                     Ok((acks, transactional_id, topic, batch)) => {
                         let tp = TopicPartition { topic, partition: place };
                         partitions.push((partition.index, Some(tp)));
-                        let write = Write { sender, tp, acks, transactional_id, version, batch };
+                        let write =
+                            Write { sender, tp, acks, transactional_id, accepted_queues: Vec::new(), version, batch };
                         self.waiting.push_back((write, Arc::clone(&reserved)));
                     }
                     Err(error) => {

@@ -3,6 +3,7 @@
 pub(crate) mod added_transactions;
 pub mod calls;
 pub mod hand_over;
+mod holds;
 pub(crate) mod losses;
 pub mod membership;
 pub mod membership_exchange;

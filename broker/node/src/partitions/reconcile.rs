@@ -14,6 +14,7 @@ use flowstone_coordination::config::topic::{TopicConfig, TopicOverrides};
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::change::PartitionEntry;
+use flowstone_coordination::metadata::queues::QueueTable;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Topic};
 use flowstone_coordination::metadata::wanted_replica::{Peers, WantedReplica};
 use flowstone_coordination::partition_machine::{MachineRules, PartitionMachine};
@@ -25,6 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
 use super::calls::{close, open_handle, settled};
+use super::holds::GivenHolds;
 use super::metadata_replica::{MetadataReplacement, metadata_places};
 use super::open::{LocalReplica, LocalReplicas, OpenPartition};
 use super::replica_settings::{apply_settings, flush_mode, log_config, retention};
@@ -54,6 +56,7 @@ pub struct Reconciler {
     pub restored_starts: Option<Arc<dyn RestoredStarts>>,
     /// Metadata offset up to which the local replicas have been reconciled. `None` before the first reconciliation.
     done: Option<Offset>,
+    holds: GivenHolds,
     /// Id of the last forced recovery of the metadata log that the reconciler has seen. When the id changes, all
     /// replicas are reconciled from scratch.
     recovery: i64,
@@ -131,6 +134,7 @@ impl Reconciler {
             restored_starts: None,
             retries: JoinSet::new(),
             done: None,
+            holds: GivenHolds::default(),
             recovery: 0,
             openings: JoinSet::new(),
             opening: HashMap::new(),
@@ -194,7 +198,7 @@ impl Reconciler {
 
     /// Opens, reconfigures and removes local replicas to match the metadata changes since the last call.
     fn pass(&mut self) {
-        let Differences { applied, recovery, wanted, gone, removal } = self.compare();
+        let Differences { applied, recovery, queues, wanted, gone, removal } = self.compare();
         let Some(shards) = self.shards.upgrade() else { return };
         shards.set_feature_level(self.table.with(MetadataTable::feature_level).unsigned_abs());
         self.replicas.set_restoring(self.table.with(|table| table.archive().is_restoring()));
@@ -207,7 +211,7 @@ impl Reconciler {
         for wanted in wanted {
             self.reconcile_topic(&shards, &wanted);
         }
-        (self.done, self.recovery) = (Some(applied), recovery);
+        (self.done, self.recovery, self.holds.queues) = (Some(applied), recovery, queues);
     }
 
     /// Handles the end of a task that closed a replica. If the metadata has meanwhile assigned a new replica of the
@@ -359,10 +363,16 @@ impl Reconciler {
             // After a recovery of the metadata, `done` is an offset in a discarded history.
             let done = self.done.filter(|_| self.recovery == recovery);
             let since = done.unwrap_or(Offset::new(-1));
-            let changed: Vec<&Arc<Topic>> = match done {
+            let mut changed: Vec<&Arc<Topic>> = match done {
                 None => table.topics().collect(),
                 Some(done) => table.changed_since(done).collect(),
             };
+            let queues = Arc::clone(table.queue_table());
+            let mut held = self.holds.changed_topics(table);
+            for topic in &changed {
+                held.remove(&topic.id);
+            }
+            changed.extend(held.into_iter().filter_map(|id| table.topic(id)));
             // This broker's replica of the metadata is not managed here, because it was opened before any metadata
             // existed.
             let changed: Vec<AssignedTopic> = changed
@@ -375,6 +385,7 @@ impl Reconciler {
                 return Differences {
                     applied: table.applied(),
                     recovery,
+                    queues,
                     wanted: changed,
                     gone,
                     removal: Removal::Unknown,
@@ -398,7 +409,7 @@ impl Reconciler {
             } else {
                 here().filter(|tp| is_deleted(tp.topic) || has_no_place(*tp)).collect()
             };
-            Differences { applied: table.applied(), recovery, wanted: changed, gone, removal: Removal::Deleted }
+            Differences { applied: table.applied(), recovery, queues, wanted: changed, gone, removal: Removal::Deleted }
         })
     }
 
@@ -451,7 +462,10 @@ impl Reconciler {
             match self.replicas.get(tp) {
                 Some(LocalReplica::Open(partition)) if partition.replica_id == wanted.replica => {
                     partition.set_peers(&wanted.peers);
-                    apply_settings(&partition, config);
+                    let (holds, have_changed) = self.holds.give(&self.table, topic, tp);
+                    if have_changed || partition.config() != *config {
+                        apply_settings(&partition, config, holds);
+                    }
                 }
                 Some(LocalReplica::Open(earlier)) => {
                     tracing::info!(%tp, from = %earlier.replica_id, to = %wanted.replica, "replacing the replica on this broker");
@@ -490,7 +504,7 @@ impl Reconciler {
             tp,
             replica: replica_id,
             dir: self.data_dir.replica_dir(tp).into(),
-            log: log_config(&config),
+            log: log_config(&config, self.holds.give(&self.table, topic, tp).0),
             flush: flush_mode(config.flush),
             retention: retention(&config),
             internal: is_vital,
@@ -550,6 +564,7 @@ impl Reconciler {
 
     fn remove(&mut self, shards: &Arc<Shards<PartitionMachine>>, tp: TopicPartition, removal: Removal) {
         let Some(slot) = self.replicas.remove(tp) else { return };
+        self.holds.forget(tp);
         // A task that has not begun yet never opens the replica. A task that has begun is handled below.
         let opening = self.opening.remove(&tp);
         if let Some(opening) = &opening {
@@ -586,6 +601,7 @@ impl Reconciler {
 struct Differences {
     applied: Offset,
     recovery: i64,
+    queues: Arc<QueueTable>,
     wanted: Vec<AssignedTopic>,
     /// Replicas on this broker that are no longer assigned to it.
     gone: Vec<TopicPartition>,

@@ -4,34 +4,33 @@ use std::sync::Arc;
 
 use flowstone_coordination::config::topic::{FlushPolicy, TopicConfig};
 use flowstone_replication::{FlushMode, LogConfig, Reconfigure, RetentionConfig};
-use flowstone_storage::ArchiveConfig;
+use flowstone_storage::{ArchiveConfig, QueueHold};
 
 use super::open::OpenPartition;
 
-/// Applies the topic's settings to an open replica, if they have changed.
-pub(super) fn apply_settings(partition: &OpenPartition, config: &Arc<TopicConfig>) {
-    if partition.config() != *config {
-        partition.replica.reconfigure(reconfigure(config));
-        partition.set_config(Arc::clone(config));
-    }
+/// Applies the topic's settings and the holds of its queues to an open replica.
+pub(super) fn apply_settings(partition: &OpenPartition, config: &Arc<TopicConfig>, holds: Arc<[QueueHold]>) {
+    partition.replica.reconfigure(reconfigure(config, holds));
+    partition.set_config(Arc::clone(config));
 }
 
-fn reconfigure(config: &TopicConfig) -> Reconfigure {
+fn reconfigure(config: &TopicConfig, holds: Arc<[QueueHold]>) -> Reconfigure {
     Reconfigure {
-        log: log_config(config),
+        log: log_config(config, holds),
         retention: retention(config),
         flush: flush_mode(config.flush),
         max_message_bytes: config.max_message_bytes,
     }
 }
 
-pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
+pub(super) fn log_config(config: &TopicConfig, holds: Arc<[QueueHold]>) -> LogConfig {
     let local = RetentionConfig { time: config.local_retention, bytes: config.local_retention_bytes };
     LogConfig {
         archive: config.is_archived.then_some(ArchiveConfig { local }),
         segment_bytes: config.segment_bytes,
         segment_age: config.segment_age,
         compaction: config.compaction,
+        holds,
         ..LogConfig::default()
     }
 }

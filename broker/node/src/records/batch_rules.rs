@@ -1,7 +1,7 @@
 //! Checks a produced batch against the rules of its topic, and converts it to the form in which the topic stores it.
 
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_coordination::config::topic::{CompressionPolicy, TimestampPolicy};
@@ -17,6 +17,7 @@ use flowstone_protocol::{
 use flowstone_replication::BatchKeys;
 use flowstone_storage::feature_level;
 
+use super::queue_rules::{delay_warning, short_retention};
 use super::schema_rules::{Failing, SchemaCheck, Unchecked};
 use crate::access::Caller;
 use crate::clock::now;
@@ -61,6 +62,8 @@ pub(super) struct Valid {
     pub(super) keys: Option<Box<BatchKeys>>,
     /// What the records have yet to pass, in [`check_schemas`]; `None` if they have passed, or the topic demands nothing.
     pub(super) unchecked: Option<Box<Validation>>,
+    /// What the producer should know, although the batch is stored.
+    pub(super) warning: Option<String>,
 }
 
 /// What a topic demands of its records' schemas.
@@ -83,13 +86,17 @@ pub(super) struct Rules {
     /// The same for a client that cannot know the topic's partitioner, with or without an index.
     old_client_place: Option<(PartitionId, i32, KeyPartitioner)>,
     schemas: Option<SchemaRules>,
+    /// The topic's retention time, if a queue can lose a delayed record to it.
+    short_retention: Option<Duration>,
 }
 
 impl Rules {
     /// `knows_only_murmur2` is set for a client that would move the keys of other topics without noticing.
     pub(super) fn new(node: &Node, partition: &OpenPartition, knows_only_murmur2: bool) -> Self {
         let (config, topic, tp) = (&node.config, partition.config(), partition.tp);
-        let level = node.table.with(MetadataTable::feature_level).unsigned_abs();
+        let (level, short_retention) = node
+            .table
+            .with(|table| (table.feature_level().unsigned_abs(), short_retention(table, &partition.topic, &topic)));
         let log_append_time = topic.timestamps == TimestampPolicy::LogAppendTime;
         // The replica itself checks the topic's maximum batch size. If that maximum was lowered, a batch that is sent
         // again must still be answered with its offset.
@@ -121,7 +128,7 @@ impl Rules {
             validation,
             check: node.schema_check.get().and_then(Weak::upgrade),
         });
-        Self { limits, codec, log_append_time, key_place, old_client_place, schemas }
+        Self { limits, codec, log_append_time, key_place, old_client_place, schemas, short_retention }
     }
 
     /// Checks a batch like [`Self::check`], if that is quick. Returns `None` for slow work, which must be done on another
@@ -214,7 +221,9 @@ impl Rules {
             rewritten = true;
         }
         let header = if rewritten { BatchHeader::parse(&batch)? } else { header };
-        Ok(Valid { batch, header, keys, unchecked })
+        let ValidationLimits { max_decompressed_bytes, now, .. } = self.limits;
+        let warning = self.short_retention.and_then(|time| delay_warning(&batch, time, max_decompressed_bytes, now));
+        Ok(Valid { batch, header, keys, unchecked, warning })
     }
 }
 
@@ -276,6 +285,7 @@ mod tests {
             key_place: None,
             old_client_place: None,
             schemas: None,
+            short_retention: None,
         }
     }
 

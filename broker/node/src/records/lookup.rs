@@ -79,6 +79,7 @@ async fn with_offloaded(
         timestamp: record.timestamp,
         leader_epoch: record.epoch,
         records: None,
+        bytes: None,
     });
     Ok(found.or(local))
 }

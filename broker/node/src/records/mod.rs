@@ -12,6 +12,7 @@ pub mod offsets;
 pub mod poll;
 pub mod preferred_replica;
 pub mod published;
+mod queue_rules;
 pub mod read;
 pub mod refusals;
 pub mod resent;

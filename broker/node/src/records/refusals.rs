@@ -35,6 +35,19 @@ impl RefusalLog {
         }
     }
 
+    /// Logs a warning about a batch of `caller` that is not refused, unless a like line is recent. Kafka's protocol
+    /// cannot carry it.
+    pub(super) fn note_warning(&self, caller: &Caller, partition: &OpenPartition, warning: &str) {
+        if self.is_due(partition.tp.topic, ErrorCode::Unspecified, Instant::now()) {
+            tracing::warn!(
+                topic = &*partition.topic,
+                principal = caller.principal(),
+                client = caller.address().map(tracing::field::display),
+                "{warning} (logged once a minute for each topic)"
+            );
+        }
+    }
+
     fn is_due(&self, topic: TopicId, code: ErrorCode, now: Instant) -> bool {
         let mut logged = self.0.lock();
         logged.retain(|_, at| now.saturating_duration_since(*at) < LOG_EVERY);

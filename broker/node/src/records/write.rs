@@ -29,7 +29,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::batch_rules::{Refused, Rules, Valid, check_aside, check_schemas};
-use super::stored_before;
+use super::{queue_rules, stored_before};
 use crate::access::{Caller, Operation, Resource};
 use crate::metrics::Api;
 use crate::node::Node;
@@ -66,6 +66,7 @@ pub struct Writer<T> {
     node: Arc<Node>,
     caller: Caller,
     answer: Answer<T>,
+    warn: fn(&mut T, String),
     knows_only_murmur2: bool,
     preparing: Option<Preparing<T>>,
     /// For each partition that is being added to a transaction: the batches that wait until it is added, in order of
@@ -87,6 +88,8 @@ pub struct Write<T> {
     pub acks: Acks,
     /// Transactional id of the producer; empty if the batch is not part of a transaction.
     pub transactional_id: String,
+    /// The queues whose jobs the transaction accepts, according to the client.
+    pub accepted_queues: Vec<String>,
     /// Version of the transaction protocol (KIP-890) that the producer uses. Ignored without a transactional id.
     pub version: TransactionVersion,
     /// The record batch, as received and not checked yet.
@@ -110,6 +113,7 @@ struct Checked<T> {
     /// Transactional id of the producer; empty if the batch is not part of a transaction.
     transactional_id: String,
     version: TransactionVersion,
+    passes_holds: bool,
     received: Instant,
     acks: Acks,
     partition: Arc<OpenPartition>,
@@ -122,6 +126,7 @@ impl<T: Send + 'static> Writer<T> {
             node,
             caller,
             answer,
+            warn: |_, _| (),
             knows_only_murmur2: false,
             preparing: None,
             adding: HashMap::new(),
@@ -135,6 +140,12 @@ impl<T: Send + 'static> Writer<T> {
     #[must_use]
     pub fn knowing_only_murmur2(self, knows_only_murmur2: bool) -> Self {
         Self { knows_only_murmur2, ..self }
+    }
+
+    /// Sets the function that adds a warning about a batch to the batch's tag. Without one, warnings are only logged.
+    #[must_use]
+    pub fn warning_by(self, warn: fn(&mut T, String)) -> Self {
+        Self { warn, ..self }
     }
 
     /// Returns whether the most recently received batch is still being validated, or is waiting for buffer space.
@@ -202,15 +213,26 @@ impl<T: Send + 'static> Writer<T> {
     pub fn write(&mut self, write: Write<T>) {
         debug_assert!(self.preparing.is_none(), "the previous batch is still being prepared");
         let received = Instant::now();
-        let Write { sender, tp, acks, transactional_id, version, batch } = write;
+        let Write { sender, tp, acks, transactional_id, accepted_queues, version, batch } = write;
         let partition = match self.check_target(tp) {
             Ok(partition) => partition,
             Err(error) => return self.refuse(sender, error),
         };
+        let passes_holds = !transactional_id.is_empty()
+            && queue_rules::passes_holds(&self.node, &self.caller, &partition.topic, &accepted_queues);
         let rules = Rules::new(&self.node, &partition, self.knows_only_murmur2);
         match rules.check_inline(&batch) {
             Some(Ok(valid)) => {
-                self.admit(Checked { sender, transactional_id, version, received, acks, partition, valid });
+                self.admit(Checked {
+                    sender,
+                    transactional_id,
+                    version,
+                    passes_holds,
+                    received,
+                    acks,
+                    partition,
+                    valid,
+                });
             }
             Some(Err(error)) => {
                 self.node.refusals.note(&self.caller, &partition, &error);
@@ -222,9 +244,16 @@ impl<T: Send + 'static> Writer<T> {
                 self.preparing = Some(Preparing::Check(Box::pin(async move {
                     match check_aside(&node, move || rules.check(batch)).await.unwrap_or_else(|error| Err(error.into()))
                     {
-                        Ok(valid) => {
-                            Ok(Checked { sender, transactional_id, version, received, acks, partition, valid })
-                        }
+                        Ok(valid) => Ok(Checked {
+                            sender,
+                            transactional_id,
+                            version,
+                            passes_holds,
+                            received,
+                            acks,
+                            partition,
+                            valid,
+                        }),
                         Err(refused) => {
                             node.refusals.note(&caller, &partition, &refused.error);
                             Err((sender, Refused { error: node.explain(refused.error, &partition), ..refused }))
@@ -253,6 +282,10 @@ impl<T: Send + 'static> Writer<T> {
         if let Err(error) = self.check_transaction(&checked) {
             let error = self.node.explain(error, &checked.partition);
             return self.refuse(checked.sender, error);
+        }
+        if let Some(warning) = checked.valid.warning.take() {
+            self.node.refusals.note_warning(&self.caller, &checked.partition, &warning);
+            (self.warn)(&mut checked.sender, warning);
         }
         let Some(validation) = checked.valid.unchecked.take() else { return self.reserve(checked) };
         let answer = answer_by_schemas(
@@ -349,7 +382,9 @@ impl<T: Send + 'static> Writer<T> {
     }
 
     fn append_now(&self, checked: Checked<T>, number: Option<TransactionNumber>, permit: Permit) {
-        let Checked { sender, received, acks, partition, valid: Valid { batch, header, keys, .. }, .. } = checked;
+        let Checked {
+            sender, passes_holds, received, acks, partition, valid: Valid { batch, header, keys, .. }, ..
+        } = checked;
         let (node, answer) = (Arc::clone(&self.node), self.answer);
         let replica = partition.replica.clone();
         let (producer, bytes, records) = (header.producer_id, batch.len(), header.data_records());
@@ -366,7 +401,7 @@ impl<T: Send + 'static> Writer<T> {
             }
             answer(sender, produced.map_err(|error| node.explain(error, &partition).into()));
         });
-        replica.append(Produce { batch, header, number, keys, acks, permit, reply });
+        replica.append(Produce { batch, header, number, keys, passes_holds, acks, permit, reply });
     }
 }
 

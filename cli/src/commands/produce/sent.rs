@@ -51,6 +51,7 @@ pub(super) struct Sent {
     pub(super) has_fatal_error: bool,
     /// Warnings that were printed. Each is printed for the first line that causes it.
     warned: Vec<&'static str>,
+    has_broker_warned: bool,
     /// Whether acknowledgements are printed. Becomes false when stdout is closed.
     printing: bool,
     printed: Vec<u8>,
@@ -78,6 +79,7 @@ impl Sent {
             carriage_returns_removed: 0,
             has_fatal_error: false,
             warned: Vec::new(),
+            has_broker_warned: false,
             printing,
             printed: Vec::new(),
         }
@@ -86,9 +88,10 @@ impl Sent {
     /// Processes the acknowledgements that have already arrived, in send order, without blocking.
     pub(super) fn look(&mut self) {
         while self.pending.front().is_some_and(|pending| pending.ack.is_done()) {
-            if let Some(Pending { ack, line, bytes, ignored_partition }) = self.pending.pop_front()
-                && let Some(result) = ack.now_or_never()
+            if let Some(Pending { mut ack, line, bytes, ignored_partition }) = self.pending.pop_front()
+                && let Some(result) = (&mut ack).now_or_never()
             {
+                self.pass_on_warning(&ack);
                 self.settled(line, bytes, ignored_partition, result);
             }
         }
@@ -101,11 +104,19 @@ impl Sent {
         let _ = sink.flush().await;
         while let Some(pending) = self.pending.front_mut() {
             let result = (&mut pending.ack).await;
-            let Pending { line, bytes, ignored_partition, .. } = *pending;
-            self.pending.pop_front();
+            let Some(Pending { ack, line, bytes, ignored_partition }) = self.pending.pop_front() else { break };
+            self.pass_on_warning(&ack);
             self.settled(line, bytes, ignored_partition, result);
         }
         self.print();
+    }
+
+    /// Prints the first warning of a broker.
+    fn pass_on_warning(&mut self, ack: &Ack) {
+        if let Some(warning) = ack.warning().filter(|_| !self.has_broker_warned) {
+            self.has_broker_warned = true;
+            say(format_args!("warning: {warning}"));
+        }
     }
 
     fn settled(

@@ -135,6 +135,10 @@ impl ProducerCore {
         let mut touched: Vec<Arc<PartitionQueue>> = Vec::new();
         for result in response.results {
             let Some(queue) = link.take(result.request_id) else { continue };
+            if !result.warning.is_empty() {
+                locked(&queue.state).batches.warned(result.request_id, &result.warning);
+                self.first_warning.call_once(|| tracing::warn!(topic = %queue.topic, "{}", result.warning));
+            }
             let answer = match &result.error {
                 None => Ok((result.base_offset, (result.log_append_time >= 0).then_some(result.log_append_time))),
                 Some(detail) => Err(self.judged(&queue, Error::from_detail(detail))),

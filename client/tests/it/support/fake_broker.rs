@@ -662,6 +662,7 @@ impl Log for Service {
                     base_offset: *answer.as_ref().unwrap_or(&-1),
                     log_append_time: -1,
                     error: answer.err().map(|error| error.to_detail()),
+                    warning: String::new(),
                 }],
             };
             let refused = |code| Err(as_wanted(code));

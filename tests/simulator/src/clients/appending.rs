@@ -59,8 +59,10 @@ impl Host {
             keys = Some(Box::new(BatchKeys { hashes, unchanged_from: None }));
         }
         let (acks, permit) = (Acks::Quorum, Permit::unbounded());
-        reply_to(|reply| handle.append(Produce { batch, header, number: None, keys, acks, permit, reply }))
-            .await
-            .map(drop)
+        reply_to(|reply| {
+            handle.append(Produce { batch, header, number: None, keys, passes_holds: false, acks, permit, reply })
+        })
+        .await
+        .map(drop)
     }
 }

@@ -138,6 +138,7 @@ impl Runs<AppendAudit> for Node {
                 header,
                 number: None,
                 keys: None,
+                passes_holds: true,
                 acks: Acks::Quorum,
                 permit,
                 reply,

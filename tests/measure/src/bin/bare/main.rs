@@ -383,6 +383,7 @@ fn write_appends(file: &File, file_bytes: u64, flush: bool, inbox: &mpsc::Receiv
             base_offset: offset.get(),
             log_append_time: -1,
             error: None,
+            warning: String::new(),
         };
         // An error means that the client no longer waits for an answer.
         let _ = append.answer.send(Ok(pb::ProduceResponse { results: vec![result], throttled_ms: 0 }));
