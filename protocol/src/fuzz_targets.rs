@@ -144,7 +144,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         AlterSchemaSettingsRequest,
         // Queues
         WorkRequest, CreateQueueRequest, AlterQueueRequest, DeleteQueueRequest, SeekQueueRequest, ListQueuesRequest,
-        DescribeQueueRequest, CopyQueueRequest, GetQueueProgressRequest,
+        DescribeQueueRequest, CopyQueueRequest, GetQueueProgressRequest, ChangeJobRequest, RetryDeadLettersRequest,
         // Coordinators
         FindCoordinatorsRequest,
         // Groups

@@ -984,6 +984,16 @@ pub const KEYS: &[Key] = &[
          than once."
     ),
     key!(
+        "limits.queue_open_bytes",
+        since = "0.4.0",
+        "256 MiB",
+        queues.open_bytes,
+        size,
+        size_usize,
+        "Memory for the state of open jobs, such as delayed ones, in the partitions that the broker leads. At the \
+         limit, partitions with many open jobs read no further until some are finished."
+    ),
+    key!(
         "group.session_timeout",
         "10s",
         group.session_timeout,

@@ -168,6 +168,8 @@ pub struct KeyIndexConfig {
 pub struct QueuesConfig {
     /// Key `limits.queue_cache_bytes`: memory for the records that queues have read, in bytes.
     pub cache_bytes: usize,
+    /// Key `limits.queue_open_bytes`: memory for the state of the queues' open jobs, in bytes.
+    pub open_bytes: usize,
 }
 
 /// Section `[cluster]` of the configuration.

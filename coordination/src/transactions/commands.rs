@@ -60,8 +60,9 @@ pub enum TransactionCommand {
         version: TransactionVersion,
         fresh: ProducerId,
     },
-    /// Aborts a transaction that has timed out. `owner` identifies the transaction by producer id, epoch and
-    /// transaction number. `fresh` is a new producer id, used if the current id's epoch cannot be bumped any further.
+    /// Aborts a transaction that has timed out, or whose accept a queue has refused. The producer may begin the next one.
+    /// `owner` identifies the transaction by producer id, epoch and transaction number. `fresh` is a new producer id,
+    /// used if the current id's epoch cannot be bumped any further.
     TimeOut { id: Arc<str>, owner: Owner, fresh: ProducerId },
     /// Aborts a transaction at an operator's request. `fresh` is a new producer id, used if the current id's epoch
     /// cannot be bumped any further.
@@ -420,8 +421,8 @@ fn timed_out(id: &str, transaction: &Transaction) -> Error {
     Error::new(
         ErrorCode::TransactionAborted,
         format!(
-            "the transaction of `{id}` was open for longer than {:?}, and was aborted; call EndTransaction to abort it, and \
-             begin the next one",
+            "the transaction of `{id}` was aborted, because it was open for longer than {:?} or has accepted a job \
+             without its lock; call EndTransaction to abort it, and begin the next one",
             transaction.timeout
         ),
     )

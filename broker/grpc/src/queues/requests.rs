@@ -88,7 +88,7 @@ fn settlement(it: &pb::JobSettlement) -> Result<Settlement, Error> {
         }
         Ok(pb::JobOutcome::Renew) => Outcome::Renew,
         Ok(pb::JobOutcome::GiveBack) => Outcome::GiveBack,
-        Ok(pb::JobOutcome::Unspecified) | Err(_) => {
+        Ok(pb::JobOutcome::Unspecified | pb::JobOutcome::AcceptInTransaction) | Err(_) => {
             let message = format!("the outcome {} is not known; use a value of `JobOutcome`", it.outcome);
             return Err(invalid(message));
         }
@@ -114,13 +114,21 @@ mod tests {
 
     #[test]
     fn request_with_any_changed_byte_decodes_as_in_the_generated_code() {
-        let settlement =
-            pb::JobSettlement { first: 7, count: 2, lock: 9, outcome: 3, delay_ms: Some(1), reason: "no".into() };
+        let settlement = pb::JobSettlement {
+            first: 7,
+            count: 2,
+            lock: 9,
+            outcome: 3,
+            delay_ms: Some(1),
+            reason: "no".into(),
+            is_interrupted: true,
+        };
         let settle = pb::SettleJobs {
             request_id: 1,
             topic_id: vec![1; 16].into(),
             partition: 2,
             settlements: vec![settlement; 2],
+            transaction: None,
         };
         let join = Some(pb::JoinQueue { queue: "mail".into(), worker_name: "w".into(), only_settles: true });
         let request = pb::WorkRequest { join, settles: vec![settle; 2], revoke: true, credit: 300 };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_protocol::{LeaderEpoch, ProducerEpoch, ProducerId, TransactionNumber};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Maximum number of producers cached per partition. At this limit the cache is cleared, so each producer's next batch
 /// is checked with the transaction coordinator again.
@@ -31,7 +31,7 @@ pub(crate) struct Confirmation {
 /// Cache of the open transactions that one partition has been added to, as confirmed by their coordinators.
 #[derive(Debug, Default)]
 pub(crate) struct AddedTransactions {
-    /// Created at the first transaction, so that other partitions need less memory.
+    /// Created at the first transaction or queue, so that other partitions need less memory.
     cache: OnceLock<Box<Cache>>,
 }
 
@@ -40,6 +40,7 @@ struct Cache {
     /// Each producer's confirmation, with the time at which it was cached. Never locked across an `await`.
     by_producer: Mutex<HashMap<ProducerId, (Confirmation, Instant)>>,
     inserted: Notify,
+    marked: watch::Sender<()>,
 }
 
 impl AddedTransactions {
@@ -81,6 +82,18 @@ impl AddedTransactions {
         if let Some(cache) = self.cache.get() {
             cache.by_producer.lock().remove(&producer);
         }
+    }
+
+    /// Wakes the receivers of [`Self::markers`].
+    pub(crate) fn marked(&self) {
+        if let Some(cache) = self.cache.get() {
+            cache.marked.send_replace(());
+        }
+    }
+
+    /// Returns a receiver that changes with each marker that this broker writes into the partition.
+    pub(crate) fn markers(&self) -> watch::Receiver<()> {
+        self.cache().marked.subscribe()
     }
 
     fn cache(&self) -> &Cache {

@@ -96,7 +96,7 @@ pub async fn abort(node: &Arc<Node>, caller: &Caller, blocking: Blocking<'_>) ->
     if open.open_since.is_none() {
         return Ok(());
     }
-    let is_aborted = abort_at_coordinator(node, tp, &open).await?;
+    let is_aborted = abort_at_coordinator(node, tp, open.id, open.epoch).await?;
     if !is_aborted && state_of(node, &partition, open.id).await? != Some(open) {
         let what = "the transaction has ended meanwhile; list the partition's producers again";
         return Err(Error::new(ErrorCode::InvalidTransactionState, what).into());
@@ -113,16 +113,42 @@ pub async fn abort(node: &Arc<Node>, caller: &Caller, blocking: Blocking<'_>) ->
     }
 }
 
+/// Aborts a transaction that has accepted jobs in `partition`, and has outlived the longest timeout without a marker
+/// there. If its marker comes meanwhile, the partition refuses this one.
+#[inline(never)]
+pub fn abort_overdue<'a>(
+    node: &'a Arc<Node>,
+    partition: &'a OpenPartition,
+    producer: ProducerId,
+    epoch: ProducerEpoch,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        if abort_at_coordinator(node, partition.tp, producer, epoch).await? {
+            return Ok(());
+        }
+        let first = LeaderEpoch::new(0);
+        let coordinator = state_of(node, partition, producer).await?.map_or(first, |it| it.coordinator.max(first));
+        let epoch = ProducerEpoch::new(epoch.get().saturating_add(1));
+        let decision = Decision { producer, epoch, number: None, commit: false, begins_next: false };
+        mark(node, partition.tp, decision, coordinator).await
+    })
+}
+
 async fn state_of(node: &Node, partition: &OpenPartition, id: ProducerId) -> Result<Option<ActiveProducer>, Error> {
     confirm_leadership(node, partition).await?;
     Ok(of_partition(node, partition).await?.into_iter().find(|producer| producer.id == id))
 }
 
 /// Has the coordinator of an open transaction abort it. Returns false only if it is certain that no coordinator has it.
-async fn abort_at_coordinator(node: &Node, tp: TopicPartition, open: &ActiveProducer) -> Result<bool, Error> {
+async fn abort_at_coordinator(
+    node: &Node,
+    tp: TopicPartition,
+    id: ProducerId,
+    epoch: ProducerEpoch,
+) -> Result<bool, Error> {
     let call = &AbortOfProducer(TransactionMarker {
-        producer_id: open.id.get(),
-        producer_epoch: open.epoch.get().into(),
+        producer_id: id.get(),
+        producer_epoch: epoch.get().into(),
         topic_id: Bytes::copy_from_slice(&tp.topic.to_bytes()),
         partition: tp.partition.get(),
         ..TransactionMarker::default()

@@ -108,6 +108,7 @@ pub(super) async fn mark(
     if decision.number.is_some() {
         partition.added.remove(decision.producer);
     }
+    partition.added.marked();
     written
 }
 

@@ -5,9 +5,11 @@
 //! before the first write to it. The [`driver`] aborts transactions that exceed their timeout. It uses [`markers`] to
 //! end transactions in all their partitions. Producers that use transaction protocol version 1 (before KIP-890) add
 //! their partitions themselves, with [`announce`]. An operator who knows only a partition and a producer id aborts a
-//! transaction with [`abort_in_partition`].
+//! transaction with [`abort_in_partition`]. [`accepts`] has what queues need for the jobs that are accepted in
+//! transactions.
 
 pub mod abort_in_partition;
+pub mod accepts;
 pub(crate) mod add_partitions;
 mod additions;
 pub mod announce;

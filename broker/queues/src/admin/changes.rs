@@ -46,7 +46,7 @@ pub fn create<'a>(
         plan(node, &change)?;
         change.topics = named_topics(node, &request.topics)?;
         let queue = changed(node, caller, change, request.validate_only).await?;
-        Ok(pb::CreateQueueResponse { queue: Some(definition(node, caller, &queue)) })
+        Ok(pb::CreateQueueResponse { queue: Some(definition(node, caller, &queue)), warnings: Vec::new() })
     })
 }
 
@@ -65,7 +65,7 @@ pub fn alter<'a>(
         plan(node, &change)?;
         change.topics = named_topics(node, &add_topics)?;
         let queue = changed(node, caller, change, validate_only).await?;
-        Ok(pb::AlterQueueResponse { queue: Some(definition(node, caller, &queue)) })
+        Ok(pb::AlterQueueResponse { queue: Some(definition(node, caller, &queue)), warnings: Vec::new() })
     })
 }
 

@@ -104,6 +104,8 @@ pub(super) fn definition(node: &Node, caller: &Caller, queue: &Queue) -> pb::Que
         created_at: queue.created_at.get(),
         dead_letter_topic: queue.settings.dead_letter_topic.clone().unwrap_or_default(),
         is_ordered: queue.settings.is_ordered,
+        is_paused: queue.settings.is_paused,
+        hold_bytes: queue.settings.hold_bytes.unwrap_or(0),
         mirror: node.table.with(|table| queue.owning_mirror(table).unwrap_or_default().to_owned()),
     }
 }

@@ -60,7 +60,12 @@ pub(crate) fn settle_jobs(jobs: &[Job], outcome: JobOutcome) -> pb::SettleJobs {
         ..Default::default()
     };
     let settlements = jobs.iter().map(settlement).collect();
-    pb::SettleJobs { request_id: 0, topic_id: jobs[0].topic_id.clone(), partition: jobs[0].partition, settlements }
+    pb::SettleJobs {
+        topic_id: jobs[0].topic_id.clone(),
+        partition: jobs[0].partition,
+        settlements,
+        ..Default::default()
+    }
 }
 
 impl Worker {

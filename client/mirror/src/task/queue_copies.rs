@@ -9,7 +9,9 @@ use super::LOG_TARGET;
 use crate::requests::REQUEST_BYTES;
 
 /// More than a job needs in a request, apart from its reason.
-const JOB_BYTES: usize = 48;
+const JOB_BYTES: usize = 56;
+/// The most that a number needs in a request.
+const NUMBER_BYTES: usize = 10;
 /// What a partition counts. It is far above its size, because each one needs a commit within the call's time.
 const PARTITION_BYTES: usize = 1_000;
 
@@ -55,6 +57,7 @@ fn split(partitions: Vec<pb::CopiedProgress>) -> Vec<Vec<pb::CopiedProgress>> {
             bytes = 0;
         }
         bytes += PARTITION_BYTES;
+        let returned = std::mem::take(&mut part.returned);
         for job in std::mem::take(&mut part.jobs) {
             if bytes >= REQUEST_BYTES && !part.jobs.is_empty() {
                 let jobs = std::mem::take(&mut part.jobs);
@@ -65,7 +68,8 @@ fn split(partitions: Vec<pb::CopiedProgress>) -> Vec<Vec<pb::CopiedProgress>> {
             bytes += JOB_BYTES + job.rejection().len();
             part.jobs.push(job);
         }
-        parts.push(part);
+        bytes += returned.len() * NUMBER_BYTES;
+        parts.push(pb::CopiedProgress { returned, ..part });
     }
     requests.push(parts);
     requests

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_client::mirror::Copying;
 use flowstone_client::{Client, ErrorCode};
+use flowstone_coordination::config::queue::CONTROL_KEYS;
 use flowstone_protocol::{Offset, PartitionId, pb};
 use flowstone_random::mix;
 use futures::{StreamExt, stream};
@@ -85,7 +86,10 @@ impl QueueCalls {
         }
         let connected = match listed.has_progress {
             true => self.connect(source, cluster, asks_for_workers).await,
-            false => Err(Obstacle::Lasting("the destination is below feature level 5".to_owned())),
+            false => {
+                leave_out_newer_settings(&names, groups);
+                Err(Obstacle::Lasting("the destination is below feature level 5".to_owned()))
+            }
         };
         let (copying, working) = match connected {
             Ok(connected) => connected,
@@ -263,16 +267,30 @@ fn lowest(stored: &pb::StoredProgress) -> GroupOffset {
 
 /// Returns a partition's progress as one part. The destination stores its checksum, so all releases must agree on it.
 fn whole(stored: &pb::StoredProgress) -> pb::CopiedProgress {
-    let pb::StoredProgress { topic_id, partition, next, jobs, .. } = stored.clone();
+    let pb::StoredProgress { topic_id, partition, next, jobs, returned, .. } = stored.clone();
     let numbers = jobs.iter().flat_map(|job| {
         let (key, reason) =
             (job.key_hash.map_or(-1, i64::from), job.rejection.as_ref().map_or(-1, |it| it.len() as i64));
         let counts = [job.offset, job.state.into(), job.deliveries.into(), job.has_expired.into()];
-        let rest = [key, job.wait_until_ms, job.wait_ms.cast_signed(), reason];
+        let rest =
+            [key, job.wait_until_ms, job.wait_ms.cast_signed(), reason, job.caution.into(), job.is_unread.into()];
         counts.into_iter().chain(rest).chain(job.rejection().bytes().map(i64::from))
     });
+    let numbers = numbers.chain(returned.iter().map(|number| number.cast_signed()));
     let checksum = numbers.chain([next]).fold(u64::MAX, |sum, number| mix(sum ^ number.cast_unsigned())).max(1);
-    pb::CopiedProgress { topic_id, partition, from: 0, to: next, next, checksum, jobs }
+    pb::CopiedProgress { topic_id, partition, from: 0, to: next, next, checksum, jobs, returned }
+}
+
+/// Removes the settings for which a destination below feature level 5 would refuse the whole queue, and names them.
+fn leave_out_newer_settings(names: &BTreeSet<String>, groups: &mut Groups) {
+    for Group { name, queue, .. } in groups.read.iter_mut().filter(|group| names.contains(&group.name)) {
+        let Some(Queue { settings, .. }) = queue else { continue };
+        for (key, value) in settings.extract_if(.., |(key, _)| CONTROL_KEYS.contains(&key.as_str())) {
+            let name = name.escape_debug();
+            let text = format!("queue {name} is copied without `{key}={value}`, which needs feature level 5");
+            groups.unread.push(failure(Some(Vec::new()), text));
+        }
+    }
 }
 
 fn inexact(names: &BTreeSet<String>, why: &str) -> UnreadGroups {
