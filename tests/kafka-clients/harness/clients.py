@@ -103,7 +103,7 @@ CLIENTS = [
     ),
 ]
 
-# Their programs have the modes `accept` and `work`. `renew`: can renew a lock.
+# Their programs have the modes `accept`, `work` and `end`. `renew`: can renew a lock.
 SHARE_CONSUMERS = [
     Client("confluent-kafka", lambda: python(CONFLUENT_KAFKA, PROGRAMS / "python/with_share_consumer.py"), set()),
     Client("franz-go", lambda: [packages.go_build(PROGRAMS / "go", "franz-go")], {"renew"}),

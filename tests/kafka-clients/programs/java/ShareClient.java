@@ -13,7 +13,7 @@ import org.apache.kafka.clients.consumer.ShareConsumer;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import sun.misc.Signal;
 
-/** The modes `accept` and `work` of the common command line (see ../../README.md) with Kafka's share consumer. */
+/** The modes `accept`, `work` and `end` of the common command line (see ../../README.md) with the share consumer. */
 public final class ShareClient {
     private static final Duration POLL = Duration.ofMillis(100);
     private static final Map<String, String> options = new HashMap<>();
@@ -27,6 +27,7 @@ public final class ShareClient {
         switch (arguments[0]) {
             case "accept" -> accept();
             case "work" -> work();
+            case "end" -> end();
             default -> throw new IllegalArgumentException(arguments[0]);
         }
     }
@@ -70,6 +71,33 @@ public final class ShareClient {
                         report("confirmed", record.partition(), record.offset());
                     }
                 }
+            }
+        }
+    }
+
+    private static void end() {
+        while (!stopped) {
+            try (var consumer = subscribed(Map.of("share.acknowledgement.mode", "explicit"))) {
+                workUntilEnd(consumer);
+            }
+        }
+    }
+
+    private static void workUntilEnd(ShareConsumer<String, String> consumer) {
+        int left = Integer.parseInt(options.get("jobs"));
+        while (!stopped) {
+            for (var record : consumer.poll(POLL)) {
+                if (record.value().equals("poison") || left-- == 0) {
+                    report("ended", record.value());
+                    if (options.get("by").equals("crash")) {
+                        Runtime.getRuntime().halt(3);
+                    } else if (options.get("by").equals("release")) {
+                        consumer.acknowledge(record, AcknowledgeType.RELEASE);
+                    }
+                    return;
+                }
+                report("ran", record.value());
+                consumer.acknowledge(record, AcknowledgeType.ACCEPT);
             }
         }
     }

@@ -1,7 +1,8 @@
-"""The modes `accept` and `work` of the common command line with the share consumer of confluent-kafka."""
+"""The modes `accept`, `work` and `end` of the common command line with the share consumer of confluent-kafka."""
 
 from __future__ import annotations
 
+import os
 import time
 
 from confluent_kafka import AcknowledgeType, KafkaException, Message, ShareConsumer
@@ -56,4 +57,26 @@ def work() -> None:
                     report("confirmed", record.partition(), record.offset())
 
 
-main(accept, work)
+def work_until_end(consumer: ShareConsumer) -> None:
+    left = int(options.jobs)
+    while not stopped.is_set():
+        for record in poll(consumer):
+            if record.value() == b"poison" or left == 0:
+                report("ended", record.value())
+                if options.by == "crash":
+                    os._exit(3)
+                if options.by == "release":
+                    consumer.acknowledge(record, AcknowledgeType.RELEASE)
+                return
+            left -= 1
+            report("ran", record.value())
+            consumer.acknowledge(record, AcknowledgeType.ACCEPT)
+
+
+def end() -> None:
+    while not stopped.is_set():
+        with subscribed({"share.acknowledgement.mode": "explicit"}) as consumer:
+            work_until_end(consumer)
+
+
+main(accept, work, end)

@@ -25,7 +25,7 @@ var codecs = map[string]kgo.CompressionCodec{
 
 func main() {
 	cli.Main(map[string]func(context.Context){
-		"produce": produce, "consume": consume, "copy": copyRecords, "accept": accept, "work": work,
+		"produce": produce, "consume": consume, "copy": copyRecords, "accept": accept, "work": work, "end": end,
 	})
 }
 

@@ -72,6 +72,35 @@ func work(ctx context.Context) {
 	client.Close()
 }
 
+func end(ctx context.Context) {
+	for ctx.Err() == nil {
+		client := shareConsumer()
+		workUntilEnd(ctx, client)
+		client.Close()
+	}
+}
+
+func workUntilEnd(ctx context.Context, client *kgo.Client) {
+	left := cli.Must(strconv.Atoi(cli.Option("jobs")))
+	for ctx.Err() == nil {
+		for _, record := range checked(client.PollFetches(ctx)) {
+			if string(record.Value) == "poison" || left == 0 {
+				fmt.Println("ended", string(record.Value))
+				switch cli.Option("by") {
+				case "crash":
+					os.Exit(3)
+				case "release":
+					record.Ack(kgo.AckRelease)
+				}
+				return
+			}
+			left--
+			fmt.Println("ran", string(record.Value))
+			record.Ack(kgo.AckAccept)
+		}
+	}
+}
+
 func hold(client *kgo.Client, record *kgo.Record) {
 	for end := time.Now().Add(milliseconds("hold")); time.Now().Before(end); time.Sleep(milliseconds("pause")) {
 		record.Ack(kgo.AckRenew)
