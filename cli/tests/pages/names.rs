@@ -105,7 +105,9 @@ pub(crate) fn settings() -> BTreeSet<String> {
 
 /// Returns whether `key` is a configuration key of a broker, of a topic, of a queue or of the cluster.
 pub(crate) fn is_setting(settings: &BTreeSet<String>, key: &str) -> bool {
-    let is_listed = CLUSTER_KEYS.contains(&key) || OWN_TOPIC_KEYS.contains(&key) || QUEUE_KEYS.contains(&key);
+    let is_listed = CLUSTER_KEYS.contains(&key)
+        || OWN_TOPIC_KEYS.contains(&key)
+        || QUEUE_KEYS.contains(&key.strip_prefix("group.").unwrap_or(key));
     is_listed || settings.contains(key) || settings.contains(&format!("topic.{key}"))
 }
 

@@ -13,6 +13,8 @@ use flowstone_protocol::{Error, ErrorCode};
 use super::archive::{BACKUP_INTERVAL, BACKUP_RETENTION, INTERVALS, Interval, SWEEP_INTERVAL};
 use super::autopilot;
 use super::log_level;
+use super::queue::{self, QueueConfigs};
+use super::queue_defaults;
 use super::topic::{self, TopicOverrides, inheritable_keys, topic_key};
 use super::units::did_you_mean;
 use crate::access::Mode;
@@ -67,6 +69,12 @@ impl ClusterConfig {
         &self.topic_defaults
     }
 
+    /// Returns the settings that a queue gets when a Kafka client creates it, by the queue's keys.
+    pub fn queue_defaults(&self) -> QueueConfigs {
+        let set = self.settings.iter();
+        set.filter_map(|(key, value)| Some((queue_defaults::key_of(key)?.name.to_owned(), value.clone()))).collect()
+    }
+
     /// Returns the cluster-wide log level; `None` if each broker uses the level in its own configuration file.
     pub fn log_level(&self) -> Option<&str> {
         self.settings.get(LOG_LEVEL).map(String::as_str)
@@ -118,11 +126,16 @@ impl ClusterConfig {
     }
 
     /// Returns all cluster settings, sorted by key. Each item holds the key, its effective value, and whether it is set
-    /// explicitly. The value of an unset `log.level` is empty. `security.access`, [`NAME`] and [`SIZES`] are listed only
-    /// if they are set.
+    /// explicitly. The value of an unset `log.level` is empty. `security.access`, [`NAME`], [`SIZES`] and the defaults
+    /// of queues are listed only if they are set.
     pub fn entries(&self) -> impl Iterator<Item = (String, &str, bool)> {
-        let is_optional =
-            |key: &str| key == SECURITY_ACCESS || key == NAME || key == COPY_LIMIT || SIZES.contains(&key);
+        let is_optional = |key: &str| {
+            key == SECURITY_ACCESS
+                || key == NAME
+                || key == COPY_LIMIT
+                || SIZES.contains(&key)
+                || queue_defaults::key_of(key).is_some()
+        };
         let mut listed: Vec<_> =
             keys().filter(|(key, _)| !is_optional(key) || self.settings.contains_key(key)).collect();
         listed.sort_unstable();
@@ -161,6 +174,7 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
         .chain(INTERVALS.iter().map(|key| (key.name.to_owned(), key.default)))
         .chain([(COPY_LIMIT.to_owned(), "")])
         .chain([(NAME.to_owned(), "")])
+        .chain(queue_defaults::keys().map(|key| (format!("{}{}", queue_defaults::PREFIX, key.name), key.default)))
 }
 
 /// Checks that `key` is a setting of the cluster.
@@ -182,6 +196,11 @@ pub fn check_key(key: &str, broker_keys: &[&str]) -> Result<(), Error> {
     }
     if super::validation::is_key(key.strip_prefix(TOPIC).unwrap_or(key)) {
         return Err(super::validation::as_default(key));
+    }
+    if key.strip_prefix(queue_defaults::PREFIX).unwrap_or(key) == queue::HOLD_BYTES {
+        let text = "a hold cannot be a default, because any reader could then stop producers; set it for one queue: \
+                    flowstone queue alter NAME --hold SIZE";
+        return refuse(text.to_owned());
     }
     if broker_keys.contains(&key) {
         return refuse(format!(
@@ -208,6 +227,9 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     check_key(key, broker_keys)?;
     if let Some(key) = key.strip_prefix(TOPIC) {
         return topic::canonical_value(key, value);
+    }
+    if let Some(key) = queue_defaults::key_of(key) {
+        return queue::canonical_value(key.name, value);
     }
     if key == SECURITY_ACCESS {
         return canonical_mode(value.trim());
@@ -366,6 +388,9 @@ mod tests {
         assert_eq!(canonical_value(COPY_LIMIT, "2 KiB", &[COPY_LIMIT]).as_deref(), Ok("2048"));
         check(COPY_LIMIT, "0", "above 0");
         check(COPY_LIMIT, "fast", "not a size");
+        assert_eq!(canonical_value("group.share.record.lock.duration.ms", "1m", &[]).as_deref(), Ok("60000"));
+        check("group.share.delivery.count.limit", "0", "from 1 to 1000");
+        check("group.flowstone.hold.bytes", "1GiB", "cannot be a default");
         check(NAME, " ", "unset cluster.name");
         check(NAME, "a\nb", "control character");
         check(NAME, &"ü".repeat(65), "more than 64");

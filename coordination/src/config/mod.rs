@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod given;
 pub mod log_level;
 pub mod queue;
+pub mod queue_defaults;
 pub mod topic;
 pub mod units;
 pub mod validation;

@@ -84,6 +84,8 @@ fn settings_of_the_archive_need_its_level_and_an_enabled_archive() {
     assert_refused(alter(&mut cluster, "orders", &archived), ErrorCode::InvalidConfig, "feature level 3");
     assert_refused(configure(&mut cluster, &[("backup.interval", "1m")]), ErrorCode::InvalidConfig, "feature level 3");
     assert_refused(configure(&mut cluster, &[("cluster.name", "a")]), ErrorCode::InvalidConfig, "feature level 4");
+    let attempts = [("group.share.delivery.count.limit", "3")];
+    assert_refused(configure(&mut cluster, &attempts), ErrorCode::InvalidConfig, "feature level 5");
     let copy_limit = [("limits.pull_bytes_per_second", "1 MiB")];
     assert_refused(configure(&mut cluster, &copy_limit), ErrorCode::InvalidConfig, "feature level 4");
     assert_refused(cluster.run(ENABLE), ErrorCode::Unsupported, "feature level 3");

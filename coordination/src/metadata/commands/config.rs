@@ -144,6 +144,7 @@ fn check_key_level(table: &MetadataTable, key: &str) -> Result<(), Error> {
         KEY_PARTITIONER => feature_level::KEY_PARTITIONER,
         validation::FORMATS => feature_level::SCHEMA_OPTIONS,
         _ if validation::is_key(key) => feature_level::SCHEMAS,
+        _ if crate::config::queue_defaults::key_of(key).is_some() => feature_level::QUEUE_CONTROL,
         _ if autopilot::Key::named(key).is_some() => feature_level::AUTOPILOT,
         _ if is_of_topics || archive::Interval::named(key).is_some() => feature_level::ARCHIVE,
         _ => return Ok(()),

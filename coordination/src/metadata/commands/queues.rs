@@ -75,6 +75,9 @@ pub fn planned_queue(table: &MetadataTable, request: &QueueRequest, now: Timesta
             _ => draft.add(topic)?,
         }
     }
+    if request.action() == QueueAction::Subscribe && existing.is_none() {
+        draft.inherit()?;
+    }
     draft.finish()
 }
 

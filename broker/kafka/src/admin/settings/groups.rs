@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flowstone_broker_node::names::repeated;
 use flowstone_broker_node::node::Node;
 use flowstone_broker_queues::admin::share::configure;
-use flowstone_coordination::config::queue::{QUEUE_KEYS, QueueConfigs, QueueKey, effective};
+use flowstone_coordination::config::queue::{CONTROL_KEYS, HOLD_BYTES, QUEUE_KEYS, QueueConfigs, QueueKey, effective};
 
 use super::changes::{DELETE, Edit, SET, check_form};
 use super::entry::{Entry, Source, entry, synonym};
@@ -19,7 +19,11 @@ pub(super) fn entries(node: &Node, name: &str) -> Vec<Entry> {
         return Vec::new();
     }
     let configs = stored(node, name);
-    QUEUE_KEYS.iter().map(|key| describe(key, &configs)).collect()
+    // A queue has got the cluster's defaults at its creation.
+    let defaults = node.table.with(|table| table.queue(name).is_none().then(|| table.config().queue_defaults()));
+    let defaults = defaults.unwrap_or_default();
+    let listed = QUEUE_KEYS.iter().filter(|key| configs.contains_key(key.name) || !CONTROL_KEYS.contains(&key.name));
+    listed.map(|key| describe(key, &configs, effective(&defaults, key.name))).collect()
 }
 
 /// Changes the settings of a group. If the request `replaces` them, those that it omits return to their defaults.
@@ -61,8 +65,10 @@ fn stored(node: &Node, name: &str) -> QueueConfigs {
     node.table.with(|table| table.queue_table().configs(name).cloned()).unwrap_or_default()
 }
 
-fn describe(key: &'static QueueKey, configs: &QueueConfigs) -> Entry {
+fn describe(key: &'static QueueKey, configs: &QueueConfigs, default: &str) -> Entry {
+    let value = configs.get(key.name).map_or(default, String::as_str).to_owned();
     let value_type = match key.default {
+        _ if key.name == HOLD_BYTES => ValueType::Long,
         "true" | "false" => ValueType::Boolean,
         number if number.parse::<i32>().is_ok() => ValueType::Int,
         _ => ValueType::Text,
@@ -71,10 +77,10 @@ fn describe(key: &'static QueueKey, configs: &QueueConfigs) -> Entry {
     // Kafka's brokers have the defaults of these keys among their own settings.
     let is_inherited =
         key.name.starts_with("share.") && (value_type == ValueType::Int || key.name.contains("assignor"));
-    let mut default = synonym(Source::Default, key.name, key.default);
+    let mut default = synonym(Source::Default, key.name, default);
     if is_inherited {
         default.name = format!("group.{}", key.name).into();
     }
-    let (value, synonyms) = (effective(configs, key.name).to_owned(), own.into_iter().chain([default]).collect());
+    let synonyms = own.into_iter().chain([default]).collect();
     Entry { read_only: false, ..entry(key.name, value_type, key.doc, Some(value), synonyms) }
 }

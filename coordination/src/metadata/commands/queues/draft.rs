@@ -84,6 +84,21 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Gives a new queue the cluster's defaults for the keys that it lacks. A queue that reads the default
+    /// dead-letter topic does not get that one.
+    pub(super) fn inherit(&mut self) -> Result<(), Error> {
+        let has_own_topic = self.queue.configs.contains_key(queue::DEAD_LETTER_TOPIC);
+        for (key, value) in self.table.config().queue_defaults() {
+            self.queue.configs.entry(key).or_insert(value);
+        }
+        self.queue.settings = resolve(&self.queue.configs)?;
+        let reads_letters = self.queue.settings.dead_letter_topic.as_deref().is_some_and(|it| self.queue.reads(it));
+        if reads_letters && !has_own_topic {
+            self.configure(&[], &[queue::DEAD_LETTER_TOPIC.to_owned()])?;
+        }
+        Ok(())
+    }
+
     pub(super) fn remove_topics(&mut self, names: &[String], added: &[internal::QueueTopic]) -> Result<(), Error> {
         for name in names {
             if self.queue.topics.remove(name).is_some() && added.iter().any(|topic| topic.name == *name) {
