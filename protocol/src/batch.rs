@@ -95,6 +95,11 @@ impl Iterator for SplitBatches {
 ///
 /// [`Compression`]: crate::compression::Compression
 pub fn validate_produced(batch: &[u8], limits: &ValidationLimits) -> Result<BatchHeader, BatchError> {
+    validate_noting_marks(batch, limits).map(|(header, _)| header)
+}
+
+/// Validates like [`validate_produced`]. Also returns whether a record may have the [mark of an erasure](crate::erased).
+pub fn validate_noting_marks(batch: &[u8], limits: &ValidationLimits) -> Result<(BatchHeader, bool), BatchError> {
     if batch.len() > limits.max_bytes {
         return Err(BatchError::TooLarge { bytes: batch.len(), bytes_max: limits.max_bytes });
     }
@@ -135,8 +140,8 @@ pub fn validate_produced(batch: &[u8], limits: &ValidationLimits) -> Result<Batc
             sequence: header.base_sequence,
         });
     }
-    let max_timestamp = walk(&header, compression, &batch[HEADER_BYTES..], limits)?;
-    Ok(if limits.any_timestamp { header } else { BatchHeader { max_timestamp, ..header } })
+    let (max_timestamp, may_be_marked) = walk(&header, compression, &batch[HEADER_BYTES..], limits)?;
+    Ok((if limits.any_timestamp { header } else { BatchHeader { max_timestamp, ..header } }, may_be_marked))
 }
 
 /// Returns the header of `batch`, if that is exactly one batch with a correct CRC.

@@ -163,7 +163,7 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         ReportMirrorRequest, ListMirrorsRequest, EndMirrorRequest, FreezeTopicsRequest,
         // Keys
         KeyRequest, DescribeKeyIndexRequest, VerifyKeyIndexRequest, EraseKeyRequest, DescribeErasureRequest,
-        ListErasuresRequest,
+        ListErasuresRequest, FindKeysRequest, EraseKeysRequest, DescribeErasuresRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,

@@ -19,6 +19,7 @@
 pub mod batch;
 pub mod compression;
 pub mod control;
+pub mod erased;
 pub mod error;
 pub mod frames;
 #[doc(hidden)]

@@ -25,6 +25,7 @@ pub(crate) use self::builder::seal;
 pub use self::error::RecordError;
 pub use self::iter::{RecordIter, RecordLayout, RecordView, headers_at, records};
 pub(crate) use self::parser::walk;
+pub use self::parts::ERASED_HEADER;
 pub use self::selection::batch_of;
 use crate::ids::{Offset, Timestamp};
 

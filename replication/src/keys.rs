@@ -1,6 +1,6 @@
 //! Types of the requests about single keys: erasures, and whether a key was written lately.
 
-use flowstone_protocol::{Error, Offset, RaftIndex};
+use flowstone_protocol::{Error, ErrorCode, Offset, RaftIndex};
 use flowstone_storage::{ErasureChange, Erasures};
 
 use crate::reply::Reply;
@@ -25,6 +25,25 @@ pub struct Erased {
     pub disk_to: RaftIndex,
     /// Whether the partition has objects in the archive, or is to get some.
     pub is_archived: bool,
+    /// Offset below which compaction may have removed records from the log or from the objects.
+    pub clean_to: Offset,
+    /// Offset below which it may have removed a key's newest record, a tombstone.
+    pub dropped_to: Offset,
+}
+
+/// Returns the error of a partition whose list of erased keys has reached `keys_max`.
+pub fn too_many_erasures(keys_max: usize) -> Error {
+    let advice = match keys_max < Erasures::MANY_KEYS_MAX {
+        true => "feature level 5 raises it: upgrade all brokers, then run `flowstone cluster upgrade finish`",
+        false => {
+            "erasures that found nothing or lie below the log start stop counting after a day: try again then, trim \
+             the topic, or copy it into a new one"
+        }
+    };
+    Error::new(
+        ErrorCode::InvalidRequest,
+        format!("the partition has reached its limit of {keys_max} erased keys; {advice}"),
+    )
 }
 
 impl KeyRequest {

@@ -54,7 +54,7 @@ pub use archive::{ArchiveRequest, ArchiveState, ArchiveStatus, Cut, KeptLocal, O
 pub use effects::{Answer, Effects, Ended, Event};
 pub use flowstone_storage::{Cleanness, LogConfig, ReadBytes, RetentionConfig};
 pub use handle::ReplicaHandle;
-pub use keys::{Erased, KeyRequest};
+pub use keys::{Erased, KeyRequest, too_many_erasures};
 pub use membership::{Membership, MembershipChange, MembershipError};
 pub use metrics::{FLUSH_BUCKETS, ShardMetrics};
 pub use opening::{RECOVERED_TERMS, SurveyJob};

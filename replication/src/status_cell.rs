@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use flowstone_protocol::{BrokerId, Offset, ReplicaId, Term};
+use flowstone_protocol::{BrokerId, Offset, RaftIndex, ReplicaId, Term};
 use flowstone_storage::Erasures;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
@@ -45,6 +45,8 @@ pub(crate) struct StatusCell {
     erasures: Mutex<Erasures>,
     // Notified at every change of `erasures`.
     erased: Notify,
+    // `Log::reads_erased_to`.
+    reads_erased_to: AtomicU64,
     // Lowest and highest offset at which damage was found and not repaired. Locked only for a copy.
     damage: Mutex<Option<(Offset, Offset)>>,
     lacks_first_segments: AtomicBool,
@@ -80,6 +82,7 @@ impl StatusCell {
             progressed: Notify::new(),
             erasures: Mutex::default(),
             erased: Notify::new(),
+            reads_erased_to: AtomicU64::new(0),
             damage: Mutex::new(None),
             lacks_first_segments: AtomicBool::new(false),
         }
@@ -134,6 +137,14 @@ impl StatusCell {
 
     pub(crate) fn erasures(&self) -> Erasures {
         self.erasures.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn reads_erased_to(&self) -> RaftIndex {
+        RaftIndex::new(self.reads_erased_to.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set_reads_erased_to(&self, index: RaftIndex) {
+        self.reads_erased_to.store(index.get(), Ordering::Release);
     }
 
     /// Returns a future that completes at the next change of the erased keys after this call.

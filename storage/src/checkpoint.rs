@@ -30,9 +30,9 @@ const MANIFEST_MAGIC: [u8; 8] = *b"FLOWREPL";
 pub const LOG_FORMAT_VERSION: u32 = 2;
 
 const CHECKPOINT_MAGIC: [u8; 8] = *b"FLOWSTAT";
-/// Newest format version of a checkpoint file. Version 2 adds the catalog, and version 3 the erased keys. A log writes
-/// the lowest version that has its state.
-pub const CHECKPOINT_FORMAT_VERSION: u32 = 3;
+/// Newest format version of a checkpoint file. Version 2 adds the catalog, version 3 the erased keys, and version 4
+/// their findings. A log writes the lowest version that has its state.
+pub const CHECKPOINT_FORMAT_VERSION: u32 = 4;
 /// Suffix of a checkpoint's file name.
 pub(crate) const CHECKPOINT_SUFFIX: &str = ".state";
 
@@ -220,11 +220,12 @@ impl Checkpoint {
             self.catalog.put(&mut body);
             return small_file::frame(CHECKPOINT_MAGIC, 2, &body);
         }
-        self.erasures.put(&mut body);
+        let has_findings = self.erasures.has_findings();
+        self.erasures.put(&mut body, has_findings);
         if self.catalog.is_in_use() {
             self.catalog.put(&mut body);
         }
-        small_file::frame(CHECKPOINT_MAGIC, CHECKPOINT_FORMAT_VERSION, &body)
+        small_file::frame(CHECKPOINT_MAGIC, if has_findings { 4 } else { 3 }, &body)
     }
 
     fn parse(file: &Bytes) -> Result<Self, FrameError> {
@@ -250,7 +251,7 @@ impl Checkpoint {
                 offset: Offset::new(fields.i64()?),
             });
         }
-        let erasures = if version < 3 { Erasures::default() } else { Erasures::take(&mut fields)? };
+        let erasures = if version < 3 { Erasures::default() } else { Erasures::take(&mut fields, version > 3)? };
         let has_catalog = version == 2 || (version > 2 && !fields.0.is_empty());
         let catalog = if has_catalog { Catalog::take(&mut fields)? } else { Catalog::default() };
         fields.end()?;

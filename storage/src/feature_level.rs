@@ -137,6 +137,10 @@ pub const LOST_RANGES: u32 = 5;
 /// Minimum feature level at which the metadata stores who has ordered a move. Older brokers would drop it.
 pub const MOVE_ORDERS: u32 = 5;
 
+/// Minimum feature level at which one entry erases many keys, an erasure stores its time and its number of records, and
+/// its tombstone is marked. Older brokers cannot read the entry, and would let producers set the mark.
+pub const MANY_ERASURES: u32 = 5;
+
 /// Minimum feature level at which the metadata stores what a mirror leaves out. Older brokers would drop it.
 pub const MIRROR_OMISSIONS: u32 = 5;
 

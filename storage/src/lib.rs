@@ -74,7 +74,7 @@ pub use data_dir::{DataDir, DataDirError};
 pub use disk::flush::FlushPool;
 pub use disk::mapped_files::MappedFrom;
 pub use disk::{Disk, DiskFile, FileSystem, OpenMode, RealDisk};
-pub use erasure::{Erasure, ErasureChange, Erasures, KeyHash};
+pub use erasure::{ErasedKey, Erasure, ErasureChange, Erasures, Finding, KeyHash};
 pub use error::{OpenError, ReadError, StorageError};
 pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use journal::{Journal, JournalConfig, JournalMetrics, OVERLAPPING_FLUSHES_MAX};

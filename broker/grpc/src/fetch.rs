@@ -35,7 +35,7 @@ use flowstone_broker_net::sockets::receiving::CallReservations;
 use flowstone_broker_node::access::{Caller, Operation, Usage};
 use flowstone_broker_node::metrics::Api;
 use flowstone_broker_node::node::Node;
-use flowstone_broker_node::records::read::{PartitionReader, ReadFrom, Turns};
+use flowstone_broker_node::records::read::{PartitionReader, ReadFrom, Turns, Unsent};
 use flowstone_broker_node::routing::{find, parse_tp};
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, TopicPartition, pb};
 use flowstone_replication::ReadAnswer;
@@ -116,7 +116,7 @@ struct Generation(u64);
 pub(crate) struct Fetched {
     pub(crate) fetch_id: u32,
     pub(crate) session: u32,
-    /// Bytes of the record batches. A batch may span several chunks.
+    /// Bytes of the record batches. Each chunk has whole batches.
     pub(crate) chunks: Vec<Bytes>,
     /// Total size of `chunks`.
     pub(crate) bytes: usize,
@@ -133,6 +133,8 @@ pub(crate) struct Fetched {
 struct Ready {
     generation: Generation,
     fetched: Fetched,
+    /// `None` for an error.
+    unsent: Option<Unsent>,
 }
 
 /// Read position and state of one partition that the client reads on this fetch stream.
@@ -372,7 +374,7 @@ impl FetchSession {
             throttled_ms: 0,
             tombstones_removed_to: 0,
         };
-        let error = Ready { generation, fetched };
+        let error = Ready { generation, fetched, unsent: None };
         if in_line > 0 {
             self.ready.push_back(error);
             return;
@@ -435,7 +437,7 @@ impl FetchSession {
                     throttled_ms: 0,
                     tombstones_removed_to: answer.tombstones_removed_to.get(),
                 };
-                self.ready.push_back(Ready { generation, fetched });
+                self.ready.push_back(Ready { generation, fetched, unsent: Some(position.reader.unsent()) });
             }
             self.wait(fetch_id, generation);
         }
@@ -470,13 +472,13 @@ impl FetchSession {
     /// Removes and returns the next response that may be sent. A response needs flow-control credit from the client. An
     /// error needs no credit, and waits only for earlier responses of the same partition.
     fn next_response(&mut self) -> Option<Fetched> {
-        while let Some(Ready { generation, fetched }) = self.errors.pop_front() {
+        while let Some(Ready { generation, fetched, .. }) = self.errors.pop_front() {
             if self.failed.get(&fetched.fetch_id) == Some(&generation) {
                 self.failed.remove(&fetched.fetch_id);
                 return Some(fetched);
             }
         }
-        while let Some(Ready { generation, fetched }) = self.ready.front() {
+        while let Some(Ready { generation, fetched, .. }) = self.ready.front() {
             let position = self.positions.get_mut(&fetched.fetch_id).filter(|at| at.generation == *generation);
             let failed = self.failed.get(&fetched.fetch_id) == Some(generation);
             let stale = position.is_none() && !failed;
@@ -486,11 +488,16 @@ impl FetchSession {
             if let Some(position) = position {
                 position.in_line -= 1;
             }
-            let Ready { fetched, .. } = self.ready.pop_front()?;
+            let Ready { mut fetched, unsent, .. } = self.ready.pop_front()?;
             self.ready_bytes -= fetched.bytes;
             if stale {
                 continue;
             }
+            if let Some(Err(error)) = unsent.map(|unsent| unsent.hide_erased(&mut fetched.chunks)) {
+                self.forget(fetched.fetch_id);
+                (fetched.chunks, fetched.error) = (Vec::new(), Some(error.to_detail()));
+            }
+            fetched.bytes = fetched.chunks.iter().map(Bytes::len).sum();
             if fetched.error.is_some() {
                 self.failed.remove(&fetched.fetch_id);
             }

@@ -32,6 +32,15 @@ pub(crate) const CALLS: &[Call] = &[
     unary!(Some(Api::Admin), keys, ListErasuresRequest, flowstone_broker_keys::erasure::list),
 ];
 
+/// Maximum size of a request of [`MANY_KEYS_CALLS`], if `limits.admin_request_bytes` is lower.
+pub(crate) const MANY_KEYS_BYTES_MAX: usize = 4 << 20;
+
+pub(crate) const MANY_KEYS_CALLS: &[Call] = &[
+    unary!(Some(Api::Admin), keys, FindKeysRequest, flowstone_broker_keys::erasure::find_keys),
+    unary!(Some(Api::Admin), keys, EraseKeysRequest, flowstone_broker_keys::erasure::erase_all),
+    unary!(Some(Api::Admin), keys, DescribeErasuresRequest, flowstone_broker_keys::erasure::describe_all),
+];
+
 fn verify(parts: &Parts, caller: Caller, message: Bytes) -> Result<Responses, Status> {
     let (request_bytes, request) = (message.len(), decode(message)?);
     parts.node.metrics.received(Api::Admin, request_bytes);

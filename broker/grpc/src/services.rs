@@ -68,6 +68,7 @@ fn calls(request_bytes_max: usize) -> HashMap<&'static str, (&'static Call, Size
         (groups::CALLS, usual),
         (groups::STREAMS, usual),
         (keys::CALLS, usual),
+        (keys::MANY_KEYS_CALLS, Sizes { request_bytes_max: request_bytes_max.max(keys::MANY_KEYS_BYTES_MAX), ..usual }),
         (mirrors::CALLS, usual),
         (mirrors::STREAMS, usual),
         (queues::CALLS, usual),

@@ -6,7 +6,7 @@
 //! | `indexes` | starts and stops the indexes as replicas and settings change |
 //! | `remote` | what an index needs from the archive and from other brokers |
 //! | [`calls`], `appends` | reads and appends: permissions, checks, results |
-//! | [`erasure`] | erasing a key, and how far that has got |
+//! | [`erasure`] | finding and erasing keys in any topic, and how far that has got |
 //! | `placement` | whether a key has records in another partition than its own |
 //! | [`inspect`] | the state of indexes, and their verification |
 //! | `broker_calls` | the calls between brokers |
@@ -56,6 +56,8 @@ pub struct Keys {
     budget: Arc<Budget>,
     counters: Counters,
     verifications: Semaphore,
+    /// Searches for keys use at most half of the cores.
+    searches: Semaphore,
     placements: placement::Placements,
 }
 
@@ -89,6 +91,7 @@ impl Keys {
             budget: Budget::new(node.config.key_index.bytes),
             counters: Counters::new(&node.metrics),
             verifications: Semaphore::new(VERIFICATIONS_MAX),
+            searches: Semaphore::new(std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1))),
             placements: placement::Placements::default(),
         });
         node.feature_calls.add(&keys, broker_calls::table());

@@ -21,6 +21,7 @@ mod budget;
 mod copy;
 mod entry;
 mod erase;
+pub mod erasing;
 mod folder;
 mod follow;
 mod history;

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use super::parts::{Parts, Span};
+use super::parts::{ERASED_HEADER, Parts, Span};
 use super::rules::RecordRules;
 use super::{RecordError, shortcut};
 use crate::batch::error::BatchError;
@@ -26,6 +26,8 @@ pub(super) trait Source: Sized {
     fn skip(&mut self, bytes: usize) -> Result<(), SourceError>;
     /// Returns the number of bytes read so far.
     fn position(&self) -> usize;
+    /// Returns the last `bytes` bytes that were read, or as much of their end as is still in memory.
+    fn last(&self, bytes: usize) -> &[u8];
     /// Reads and checks one record, and returns the positions of its parts.
     #[inline(always)]
     fn record(&mut self) -> Result<Parts, SourceError> {
@@ -79,6 +81,11 @@ impl Source for Slice<'_> {
     #[inline(always)]
     fn position(&self) -> usize {
         self.at
+    }
+
+    #[inline(always)]
+    fn last(&self, bytes: usize) -> &[u8] {
+        self.bytes.get(self.at.saturating_sub(bytes)..self.at).unwrap_or_default()
     }
 
     #[inline(always)]
@@ -153,6 +160,11 @@ impl Source for Window<'_> {
     #[inline]
     fn position(&self) -> usize {
         self.before + self.at
+    }
+
+    #[inline]
+    fn last(&self, bytes: usize) -> &[u8] {
+        &self.window[self.at.saturating_sub(bytes)..self.at]
     }
 }
 
@@ -247,34 +259,38 @@ pub(super) fn parts(source: &mut impl Source) -> Result<Parts, SourceError> {
     if header_count > end.saturating_sub(headers_at) / RECORD_HEADER_BYTES_MIN {
         return Err(RecordError::HeaderCount.into());
     }
+    let mut may_be_marked = false;
     for _ in 0..header_count {
-        header(source, end)?;
+        let name = nullable(source, end)?.ok_or(RecordError::Length)?;
+        may_be_marked |=
+            name.bytes == ERASED_HEADER.len() && ERASED_HEADER.as_bytes().ends_with(source.last(name.bytes));
+        nullable(source, end)?;
     }
     if source.position() != end {
         return Err(RecordError::Sum.into());
     }
-    Ok(Parts { timestamp_delta, offset_delta, key, value, header_count, headers_at })
+    Ok(Parts { timestamp_delta, offset_delta, key, value, header_count, headers_at, may_be_marked })
 }
 
 /// Checks every record of a batch against the batch header and the validation limits. Returns the maximum
-/// timestamp of the records.
+/// timestamp of the records, and whether one may have the header [`ERASED_HEADER`].
 pub(crate) fn walk(
     header: &BatchHeader,
     compression: Compression,
     records: &[u8],
     limits: &ValidationLimits,
-) -> Result<Timestamp, BatchError> {
+) -> Result<(Timestamp, bool), BatchError> {
     if compression == Compression::None {
         let mut source = Slice { bytes: records, at: 0 };
-        let max_timestamp = walk_source(header, &mut source, limits)?;
-        return if source.at == records.len() { Ok(max_timestamp) } else { Err(more_records(header)) };
+        let found = walk_source(header, &mut source, limits)?;
+        return if source.at == records.len() { Ok(found) } else { Err(more_records(header)) };
     }
     let bytes_max = limits.max_decompressed_bytes;
     let walked = compression.with_reader(records, bytes_max, |reader| {
         let window = vec![0; WALK_WINDOW_BYTES].into_boxed_slice();
         let mut source = Window { reader, codec: compression, bytes_max, window, at: 0, len: 0, before: 0 };
-        Ok(walk_source(header, &mut source, limits).and_then(|max_timestamp| match source.fill() {
-            Ok(false) => Ok(max_timestamp),
+        Ok(walk_source(header, &mut source, limits).and_then(|found| match source.fill() {
+            Ok(false) => Ok(found),
             Ok(true) => Err(more_records(header)),
             Err(error) => Err(error.of_record(header.record_count)),
         }))
@@ -291,9 +307,9 @@ fn walk_source(
     header: &BatchHeader,
     source: &mut impl Source,
     limits: &ValidationLimits,
-) -> Result<Timestamp, BatchError> {
+) -> Result<(Timestamp, bool), BatchError> {
     let rules = RecordRules::new(limits);
-    let mut max_timestamp = i64::MIN;
+    let (mut max_timestamp, mut may_be_marked) = (i64::MIN, false);
     let mut previous_delta = -1;
     for record in 0..header.record_count {
         let start = source.position();
@@ -314,6 +330,7 @@ fn walk_source(
         let timestamp = header.base_timestamp.get().wrapping_add(parts.timestamp_delta);
         rules.check(record, Timestamp::new(timestamp), parts.key.is_some())?;
         max_timestamp = max_timestamp.max(timestamp);
+        may_be_marked |= parts.may_be_marked;
     }
-    Ok(Timestamp::new(max_timestamp))
+    Ok((Timestamp::new(max_timestamp), may_be_marked))
 }

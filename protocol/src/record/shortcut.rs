@@ -2,7 +2,7 @@
 //!
 //! It reports no errors. Every other record is left to [`parts`](super::parser::parts), which does.
 
-use super::parts::{Parts, Span};
+use super::parts::{ERASED_HEADER, Parts, Span};
 use crate::varint::unzigzag;
 
 /// Reads the record at the position `at`. Returns its parts and the position of the next record.
@@ -16,10 +16,11 @@ pub(super) fn read(records: &[u8], mut at: usize) -> Option<(Parts, usize)> {
     let key = nullable(records, &mut at)?;
     let value = nullable(records, &mut at)?;
     let header_count = length(varint(records, &mut at)?)?;
-    let headers_at = at;
+    let (headers_at, mut may_be_marked) = (at, false);
     for _ in 0..header_count {
         // A header's key must not be null.
-        nullable(records, &mut at)??;
+        let name = nullable(records, &mut at)??;
+        may_be_marked |= records.get(name.at..at) == Some(ERASED_HEADER.as_bytes());
         nullable(records, &mut at)?;
         if at > end {
             return None;
@@ -27,7 +28,8 @@ pub(super) fn read(records: &[u8], mut at: usize) -> Option<(Parts, usize)> {
     }
     // The position only grows, so this also shows that all parts lie within the record.
     let is_whole = at == end && end <= records.len();
-    is_whole.then_some((Parts { timestamp_delta, offset_delta, key, value, header_count, headers_at }, end))
+    is_whole
+        .then_some((Parts { timestamp_delta, offset_delta, key, value, header_count, headers_at, may_be_marked }, end))
 }
 
 /// Reads a varint of at most three bytes, and leaves it in its zigzag form.

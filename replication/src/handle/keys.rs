@@ -1,5 +1,6 @@
 //! The requests of [`ReplicaHandle`] about single keys. Each is sent at once, before its future is polled.
 
+use bytes::Bytes;
 use flowstone_protocol::murmur2::murmur2;
 use flowstone_protocol::{Error, Offset, RaftIndex};
 use flowstone_storage::{ErasureChange, Erasures};
@@ -14,6 +15,20 @@ impl<M: Machine> ReplicaHandle<M> {
     /// Returns the erased keys. Sends no request. The list is at least as new as every answer that has arrived.
     pub fn erasures(&self) -> Erasures {
         self.status.erasures()
+    }
+
+    /// Returns the index up to which the steps of the erasures are done for a read that begins now. Sends no request.
+    pub fn reads_erased_to(&self) -> RaftIndex {
+        self.status.reads_erased_to()
+    }
+
+    /// Removes the erased records from the verified `chunks` of a read. `before` is [`Self::reads_erased_to`] from before
+    /// that read. Returns the list that it has used.
+    pub fn hide_erased(&self, chunks: &mut [Bytes], before: RaftIndex) -> Result<Erasures, Error> {
+        let erasures = self.erasures();
+        // A repair may have brought records back meanwhile.
+        erasures.hide(chunks, before.min(self.reads_erased_to()))?;
+        Ok(erasures)
     }
 
     /// Waits until the erased keys have a step after `seen`. The future may outlive the replica.

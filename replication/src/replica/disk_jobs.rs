@@ -50,9 +50,10 @@ impl<M: Machine> Replica<M> {
     /// Captures the replica's current state for a checkpoint, if one is due.
     pub(super) fn take_checkpoint(&mut self) {
         // A large state is written less often, so that it stays a small part of the writes.
-        let factor = (self.log().checkpoint().machine.len() as u64 >> 20).clamp(1, 8);
-        if !self.checkpoints.is_due(self.config.checkpoint_entries, self.config.checkpoint_bytes.saturating_mul(factor))
-        {
+        let erasures = (self.log().erasures().stored_bytes() as u64 >> 21).clamp(1, 32);
+        let factor = (self.log().checkpoint().machine.len() as u64 >> 20).clamp(1, 8).max(erasures);
+        let entries_max = self.config.checkpoint_entries.saturating_mul(erasures);
+        if !self.checkpoints.is_due(entries_max, self.config.checkpoint_bytes.saturating_mul(factor)) {
             return;
         }
         let (log_start, flushed) = (self.log().log_start(), self.log().flushed_index());

@@ -1,11 +1,11 @@
 //! Answers the requests about single keys, and drives the erasure of keys from this replica's log.
 
 use flowstone_protocol::{ControlType, Error, ErrorCode, RaftIndex, Timestamp};
-use flowstone_storage::{Compaction, CompactionLimits, ErasureChange, feature_level};
+use flowstone_storage::{Compaction, CompactionLimits, ErasureChange, Erasures, feature_level};
 
 use super::{PARKED_MAX, Replica};
 use crate::effects::{Answer, Effects};
-use crate::keys::{Erased, KeyRequest};
+use crate::keys::{Erased, KeyRequest, too_many_erasures};
 use crate::parked::Waiting;
 use crate::state_machine::Machine;
 
@@ -23,7 +23,13 @@ impl<M: Machine> Replica<M> {
                 self.remove_replaced();
                 let log = self.log();
                 let is_archived = log.config().archive.is_some() || !log.catalog().is_empty();
-                reply.with(Ok(Erased { erasures: log.erasures().clone(), disk_to: log.erased_to(), is_archived }))
+                reply.with(Ok(Erased {
+                    erasures: log.erasures().clone(),
+                    disk_to: log.erased_to(),
+                    is_archived,
+                    clean_to: log.clean_to().max(log.catalog().clean_to()),
+                    dropped_to: log.cleanness().dropped_to.max(log.catalog().cleanness().dropped_to),
+                }))
             }
             KeyRequest::IsUnchanged(hash, from, reply) => {
                 reply.with(Ok(self.recent_keys.are_unchanged(&[hash], from, self.leadership.next_offset(), now)))
@@ -34,12 +40,19 @@ impl<M: Machine> Replica<M> {
 
     /// Queues a change of the erased keys as a Raft proposal, and returns its index.
     fn accept_erasure(&mut self, change: ErasureChange) -> Result<RaftIndex, Error> {
-        if self.feature_level < feature_level::ERASURE {
+        let is_many = matches!(change, ErasureChange::BeginAll { .. });
+        let level = if is_many { feature_level::MANY_ERASURES } else { feature_level::ERASURE };
+        if self.feature_level < level {
             let message = format!(
-                "erasing needs feature level {}; upgrade all brokers, then run `flowstone cluster upgrade finish`",
-                feature_level::ERASURE
+                "erasing needs feature level {level}; upgrade all brokers, then run `flowstone cluster upgrade finish`"
             );
             return Err(Error::new(ErrorCode::Unsupported, message).with_partition(self.config.tp.partition));
+        }
+        if let ErasureChange::BeginAll { now, keys } = &change {
+            let log = self.log();
+            if !log.erasures().has_room_for_all(keys, *now, log.log_start()) {
+                return Err(too_many_erasures(Erasures::MANY_KEYS_MAX).with_partition(self.config.tp.partition));
+            }
         }
         if self.parked.len() >= PARKED_MAX {
             return Err(self.overloaded("too many entries are waiting to be committed"));

@@ -25,6 +25,7 @@ impl<M: Machine> Shard<M> {
         let mut now = match &slot.state {
             State::Running(replica) => {
                 slot.status.set_lacks_first_segments(replica.log().lacks_first_segments());
+                slot.status.set_reads_erased_to(replica.log().reads_erased_to());
                 replica.status()
             }
             // A diverged replica has not failed. It is lost as soon as its files are set aside.

@@ -192,7 +192,7 @@ impl OffsetRangeTicket {
         let next = read.next.min(to);
         let out_of_range = || ReadError::OutOfRange { offset: from, log_start: read.first, high_watermark: read.next };
         let range = |bytes| -> Result<OffsetRange, ReadError> {
-            Ok(OffsetRange { bytes: erasures.clean_all(bytes, from).map_err(|_| out_of_range())?, next, cleanness })
+            Ok(OffsetRange { bytes: erasures.clean_all(bytes).map_err(|_| out_of_range())?, next, cleanness })
         };
         if read.first >= from && read.next <= to {
             let bytes = match &read.chunks[..] {

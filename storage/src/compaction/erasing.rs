@@ -15,6 +15,7 @@ use crate::erasure::{ErasureChange, Erasures};
 use crate::error::StorageError;
 use crate::journal::Journal;
 use crate::log::Log;
+use crate::testing::injected_bugs::{Bug, is_injected};
 
 /// What a pass that erases needs besides the state of any pass.
 #[derive(Debug)]
@@ -48,6 +49,12 @@ impl Log {
         } else {
             RaftIndex::default()
         }
+    }
+
+    /// Returns the index up to which all that a new read can return has done the steps of the erasures.
+    pub fn reads_erased_to(&self) -> RaftIndex {
+        let local = self.compaction.cleaning.erased_to;
+        if self.catalog().is_empty() { local } else { local.min(self.erasures.archived_to()) }
     }
 
     /// Returns whether a pass must yet erase anything. Takes constant time.
@@ -116,7 +123,8 @@ impl Compaction {
                 self.begin_cleaning();
                 break;
             };
-            let next = if input.is_due || input.end_offset <= from { None } else { self.next_batch()? };
+            let is_decided = input.is_due || input.end_offset <= from || is_injected(Bug::EraseOnlyNewSegments);
+            let next = if is_decided { None } else { self.next_batch()? };
             let Some((mut walker, Stepped { header, position, .. })) = next else {
                 (self.at, self.walker) = (self.at + 1, None);
                 continue;
@@ -141,7 +149,10 @@ impl Compaction {
     /// Ends a pass that erases. Returns the index up to which the log is now erased; `None` for any other pass.
     pub(super) fn end_erasing(&self) -> Result<Option<RaftIndex>, StorageError> {
         let Some(Erasing { to, journal, .. }) = &self.erasing else { return Ok(None) };
-        journal.as_ref().map_or(Ok(()), |journal| journal.renew())?;
+        journal
+            .as_ref()
+            .filter(|_| !is_injected(Bug::EraseWithoutJournal))
+            .map_or(Ok(()), |journal| journal.renew())?;
         Ok(Some(*to))
     }
 }

@@ -292,9 +292,21 @@ pub enum Bug {
     MirrorIgnoresLosses,
     /// Injected bug: a read by key ignores the partition's lost ranges.
     AbsentDespiteLoss,
+    /// Injected bug: an erasure also removes the records that its key has got since.
+    EraseNextLife,
+    /// Injected bug: reads return erased records until a pass has removed them.
+    ServeErased,
+    /// Injected bug: a pass that erases leaves the segments alone that an earlier pass has written.
+    EraseOnlyNewSegments,
+    /// Injected bug: a pass that erases leaves the journal's files alone.
+    EraseWithoutJournal,
 }
 
 impl Bug {
+    /// The bugs that break a rule of erasure. The simulator's runs with erasures must find them.
+    pub const OF_ERASURES: [Self; 4] =
+        [Self::EraseNextLife, Self::ServeErased, Self::EraseOnlyNewSegments, Self::EraseWithoutJournal];
+
     /// The bugs that break a rule between two features. The simulator's runs with all features must find them.
     pub const OF_COMBINATIONS: [Self; 9] = [
         Self::ProgressAtCut,

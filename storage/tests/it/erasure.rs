@@ -84,9 +84,9 @@ impl Run {
 
     fn change(&mut self, change: ErasureChange) {
         let payload = change.encode();
-        assert_eq!(ErasureChange::decode(&payload), Ok(change));
+        assert_eq!(ErasureChange::decode(&payload).as_ref(), Ok(&change));
         self.append(EntryBody::Control { ctype: ControlType::Erasure, payload }, self.log.last_term().get());
-        self.changes.push((self.log.last_index(), change));
+        self.changes.push((self.log.last_index(), change.clone()));
         self.log.change_erasures(change, self.log.last_index());
     }
 
@@ -179,7 +179,7 @@ impl Run {
         self.log.commit_to(self.log.last_index());
         let applied = self.log.checkpoint().applied;
         for (index, change) in self.changes.iter().filter(|(index, _)| *index > applied) {
-            self.log.change_erasures(*change, *index);
+            self.log.change_erasures(change.clone(), *index);
         }
     }
 
@@ -317,9 +317,9 @@ fn changed_bytes_of_erasures_are_refused_or_stored_as_they_are() {
         |key: &[u8]| ErasureChange::Begin { key: KeyHash::of(key), end: Offset::new(5), tombstone_until: Some(NOW) };
     let expire = ErasureChange::Expire { now: Timestamp::new(i64::MAX), begun_to: RaftIndex::new(2) };
     let changes = [begin(b"a"), begin(b"b"), expire, ErasureChange::Archived(RaftIndex::new(3))];
-    for (index, change) in (2..).zip(changes) {
-        assert!(erasures.apply(change, RaftIndex::new(index), Offset::ZERO));
-        assert!(!erasures.apply(change, RaftIndex::new(9), Offset::ZERO), "{change:?} was repeated");
+    for (index, change) in (2..).zip(&changes) {
+        assert!(erasures.apply(change.clone(), RaftIndex::new(index), Offset::ZERO));
+        assert!(!erasures.apply(change.clone(), RaftIndex::new(9), Offset::ZERO), "{change:?} was repeated");
     }
     assert!(erasures.is_archive_behind() && erasures.tombstones_removed_to() == Offset::new(5));
     let checkpoint = Checkpoint { erasures, ..Checkpoint::creation(Bytes::new()) };

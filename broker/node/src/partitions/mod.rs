@@ -3,6 +3,7 @@
 pub(crate) mod added_transactions;
 pub mod calls;
 pub mod hand_over;
+pub mod holders;
 mod holds;
 pub(crate) mod losses;
 pub mod membership;

@@ -14,6 +14,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::added_transactions::AddedTransactions;
+use super::holders::Holders;
 use crate::metrics::partitions::{PartitionCounters, Work};
 
 /// Handle of a partition's replica on this broker.
@@ -33,6 +34,7 @@ pub struct OpenPartition {
     pub replica: Replica,
     /// Committed state of the replica's state machine.
     pub view: MachineView,
+    pub holders: Holders,
     pub(crate) added: AddedTransactions,
     /// Set when a client first writes or reads a batch, so an idle partition has none.
     pub(crate) counters: OnceLock<Box<PartitionCounters>>,
@@ -58,6 +60,7 @@ impl OpenPartition {
             replica_id,
             replica,
             view: MachineView::Records,
+            holders: Holders::default(),
             added: AddedTransactions::default(),
             counters: OnceLock::new(),
             peers: RwLock::new(peers),

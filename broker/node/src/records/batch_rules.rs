@@ -7,7 +7,8 @@ use bytes::Bytes;
 use flowstone_coordination::config::topic::{CompressionPolicy, TimestampPolicy};
 use flowstone_coordination::config::validation::Validation;
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_protocol::batch::validate_produced;
+use flowstone_protocol::batch::validate_noting_marks;
+use flowstone_protocol::erased::without_marks;
 use flowstone_protocol::partitioner::{KEY_PARTITIONER, KeyPartitioner};
 use flowstone_protocol::record::records;
 use flowstone_protocol::record::rules::bad_records;
@@ -141,25 +142,32 @@ impl Rules {
         }
         let bytes_max = CHECK_INLINE_BYTES_MAX.min(self.limits.max_decompressed_bytes);
         let limits = ValidationLimits { max_decompressed_bytes: bytes_max, ..self.limits };
-        match validate_produced(batch, &limits) {
+        match validate_noting_marks(batch, &limits) {
             Err(BatchError::DecompressedTooLarge { .. }) if bytes_max < self.limits.max_decompressed_bytes => None,
             Err(BatchError::Compression(_) | BatchError::MissingKey { .. } | BatchError::Timestamp { .. }) => None,
             Err(error) => Some(Err(error.into())),
-            Ok(header) => Some(self.rewritten(batch.clone(), header)),
+            Ok((_, true)) => None,
+            Ok((header, false)) => Some(self.rewritten(batch.clone(), header)),
         }
     }
 
-    /// Validates a batch, and applies the topic's compression and timestamp settings.
+    /// Validates a batch, removes marks of erasures, and applies the topic's compression and timestamp settings.
     pub(super) fn check(&self, mut batch: Bytes) -> Result<Valid, Refused> {
-        let mut validated = validate_produced(&batch, &self.limits);
+        let mut validated = validate_noting_marks(&batch, &self.limits);
         if matches!(validated, Err(BatchError::Compression(_))) && compression_of(&batch) == Some(Compression::Zstd) {
             // Levels 20 to 22 name a larger window than readers must support, even for a few bytes.
             let narrow = rewrite::with_narrow_zstd_window(&batch, self.limits.max_decompressed_bytes);
             batch = narrow.map_err(Error::from)?;
-            validated = validate_produced(&batch, &self.limits);
+            validated = validate_noting_marks(&batch, &self.limits);
+        }
+        if matches!(validated, Ok((_, true)))
+            && let Some(plain) = without_marks(&batch, self.limits.max_decompressed_bytes).map_err(Error::from)?
+        {
+            batch = plain;
+            validated = validate_noting_marks(&batch, &self.limits);
         }
         match validated {
-            Ok(header) => Ok(self.rewritten(batch, header)?),
+            Ok((header, _)) => Ok(self.rewritten(batch, header)?),
             Err(error @ (BatchError::MissingKey { .. } | BatchError::Timestamp { .. })) => {
                 let bad_records = bad_records(batch, &self.limits, BAD_RECORDS_MAX).into_iter().map(BadRecord::Rule);
                 Err(Refused { error: error.into(), bad_records: bad_records.collect() })

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
-use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, RaftIndex, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest, Reply};
 use flowstone_storage::ReadError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -54,6 +55,8 @@ pub struct ReadFrom {
 ///
 /// A read of offloaded records that are not in memory starts to load them, and is repeated when they are. The replica
 /// thus checks the position again, and may name another object.
+///
+/// The reader leaves out the erased records that a disk or an object still has.
 pub struct PartitionReader {
     partition: Arc<OpenPartition>,
     /// Position of the next read. Its field `last_epoch` is the leader epoch of the last record that the client has
@@ -71,6 +74,24 @@ pub struct PartitionReader {
     waiter: Option<JoinSet<()>>,
     /// Task that waits for one of the [`Turns`], and the bytes read since. Its result holds the turn until it is dropped.
     turn: Option<(JoinSet<Option<OwnedSemaphorePermit>>, usize)>,
+    /// How far the replica had erased before the read in progress began.
+    erased_to: RaftIndex,
+    /// Latest step of the erasures that the last finished read has obeyed.
+    hidden_to: RaftIndex,
+}
+
+/// Belongs to the batches of a finished read that wait before they are sent.
+#[derive(Debug)]
+pub struct Unsent {
+    partition: Arc<OpenPartition>,
+    hidden_to: RaftIndex,
+}
+
+impl Unsent {
+    /// Removes the records that were erased while `chunks` waited.
+    pub fn hide_erased(&self, chunks: &mut [Bytes]) -> Result<(), Error> {
+        Ok(self.partition.replica.erasures().hide(chunks, self.hidden_to)?)
+    }
 }
 
 /// Result of a read that does not wait for the archive.
@@ -88,8 +109,19 @@ impl std::fmt::Debug for PartitionReader {
 impl PartitionReader {
     /// Creates a reader. The caller must have checked the client's permission to read `partition`.
     pub fn new(partition: Arc<OpenPartition>, from: ReadFrom) -> Self {
-        let alive = Arc::default();
-        Self { partition, from, alive, one_by_one: false, bytes_max: 1, loading: None, waiter: None, turn: None }
+        let (alive, erased_to) = (Arc::default(), partition.replica.reads_erased_to());
+        Self {
+            partition,
+            from,
+            alive,
+            one_by_one: false,
+            bytes_max: 1,
+            loading: None,
+            waiter: None,
+            turn: None,
+            erased_to,
+            hidden_to: erased_to,
+        }
     }
 
     pub fn tp(&self) -> TopicPartition {
@@ -109,7 +141,7 @@ impl PartitionReader {
         arrived: impl FnOnce(Result<ReadAnswer, Error>) + Send + 'static,
     ) -> usize {
         let request = self.request(bytes_max, true);
-        self.bytes_max = request.max_bytes;
+        (self.bytes_max, self.erased_to) = (request.max_bytes, self.partition.replica.reads_erased_to());
         let status = self.partition.replica.status();
         let parks = request.from >= if request.committed { status.last_stable_offset } else { status.high_watermark };
         let parked = parks.then(|| node.metrics.read_parks());
@@ -219,8 +251,7 @@ impl PartitionReader {
             let error = if is_repairable { being_repaired(&damage) } else { corrupt(&damage) };
             return Err(node.explain(error, &self.partition));
         }
-        let erased_to = self.partition.replica.erasures().tombstones_removed_to();
-        answer.tombstones_removed_to = answer.tombstones_removed_to.max(erased_to);
+        self.hide_erased(&mut answer)?;
         if let Some((_, bytes)) = &mut self.turn {
             *bytes += answer.bytes.len();
         }
@@ -237,6 +268,19 @@ impl PartitionReader {
             node.counters(&self.partition).count_read(&answer.bytes);
         }
         Ok(Some(answer))
+    }
+
+    /// Removes the erased records from a verified answer.
+    pub(crate) fn hide_erased(&mut self, answer: &mut ReadAnswer) -> Result<(), Error> {
+        let erasures = self.partition.replica.hide_erased(&mut answer.bytes.chunks, self.erased_to)?;
+        answer.tombstones_removed_to = answer.tombstones_removed_to.max(erasures.tombstones_removed_to());
+        self.hidden_to = erasures.last_index();
+        Ok(())
+    }
+
+    /// Returns what the batches of the last finished read need if they are not sent at once.
+    pub fn unsent(&self) -> Unsent {
+        Unsent { partition: Arc::clone(&self.partition), hidden_to: self.hidden_to }
     }
 }
 

@@ -251,7 +251,7 @@ impl PolledPartition {
     /// Returns the partition's part of the fetch response. Verifies the checksums, unless that is done already.
     pub(super) async fn finish(mut self, node: &Node) -> Result<Polled, Refusal> {
         let ReplicaStatus { log_start, high_watermark, last_stable_offset, .. } = self.status;
-        let Some(answer) = self.answer else {
+        let Some(mut answer) = self.answer else {
             if self.is_ahead_of_follower() {
                 return Err(Refusal::FollowerBehind);
             }
@@ -259,6 +259,7 @@ impl PolledPartition {
             return Ok(Polled { log_start, high_watermark, last_stable_offset, content });
         };
         if self.is_verified {
+            self.reader.hide_erased(&mut answer)?;
             node.counters(&self.partition).count_read(&answer.bytes);
             // The reader is dropped here, so its position need not advance.
             return Ok(Polled::new(self.from.offset, *answer));

@@ -1,0 +1,43 @@
+//! How long the list of erased keys may become, and which erasures it forgets.
+
+use std::time::Duration;
+
+use flowstone_protocol::{Offset, Timestamp};
+
+use super::{ErasedKey, Erasure, Erasures, KeyHash};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl Erasures {
+    /// Number of keys from which the list forgets erasures that have done their work. Below feature level 5, it is also
+    /// the limit.
+    pub const KEYS_MAX: usize = 100_000;
+    /// The limit from feature level 5 on. A checkpoint has the whole list, and must fit into one answer of a broker.
+    pub const MANY_KEYS_MAX: usize = 2_000_000;
+
+    /// Returns whether a single erasure of `key` may begin in a log that starts at `log_start`.
+    pub fn has_room_for(&self, key: KeyHash, log_start: Offset) -> bool {
+        self.all().len() < Self::KEYS_MAX || self.of(key).is_some() || self.all().iter().any(|it| it.end <= log_start)
+    }
+
+    /// Returns whether one entry may begin the erasures of `keys`.
+    pub fn has_room_for_all(&self, keys: &[ErasedKey], now: Timestamp, log_start: Offset) -> bool {
+        let new = keys.iter().filter(|it| self.of(it.key).is_none()).count();
+        let kept = || self.kept(keys.len(), now, log_start).count();
+        new == 0 || self.all().len() + new <= Self::MANY_KEYS_MAX || kept() + new <= Self::MANY_KEYS_MAX
+    }
+
+    /// Returns the erasures that stay in the list when `more` are added at the time `now`.
+    ///
+    /// An erasure may go if the log has no offset at which it found a record. Until then the archive, mirrors and absent
+    /// replicas have had time to learn of it.
+    pub(super) fn kept(&self, more: usize, now: Timestamp, log_start: Offset) -> impl Iterator<Item = &Erasure> {
+        let count = self.all().len() + more;
+        let oldest = now.before(if count > Self::MANY_KEYS_MAX { DAY } else { 30 * DAY });
+        self.all().iter().filter(move |it| {
+            count <= Self::KEYS_MAX
+                || (it.end > log_start && !it.finding.is_nothing())
+                || it.finding.at.is_some_and(|at| at >= oldest)
+        })
+    }
+}
