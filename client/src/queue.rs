@@ -19,11 +19,13 @@
 //!
 //! A delivered record is locked for its worker. Delivery is at least once: a record comes again until a worker accepts
 //! or rejects it, or until it has had the queue's number of deliveries. [`Admin`](crate::Admin) creates queues.
+//! [`Transaction::accept`](crate::Transaction::accept) finishes a job together with its output, exactly once.
 //!
 //! # Internals
 //! `queue/machine.rs` decides, with the time as an argument. A task (`queue/session.rs`) runs the streams around it, so
 //! that renewals do not depend on the program. [`Worker`], [`Queue::take`] and [`Queue::settle`] each have one session.
 
+pub(crate) mod claim;
 mod decode;
 mod job;
 mod link;

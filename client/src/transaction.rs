@@ -1,4 +1,4 @@
-//! Transactions: records in many partitions and consumed offsets that are committed together or not at all.
+//! Transactions: records in many partitions, consumed offsets and accepted jobs, committed together or not at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,6 +18,8 @@ use crate::group::member::Member;
 use crate::group::{Lease, Part};
 use crate::locked;
 use crate::producer::{Ack, Identity, Producer, ProducerBuilder};
+use crate::queue::Job;
+use crate::queue::claim::Claims;
 use crate::record::Record;
 use crate::retry::{FOREVER, REQUEST_DELAYS, jittered};
 
@@ -347,9 +349,11 @@ impl TransactionalProducer {
 
     /// Decides what the next transaction inherits, and returns the commit that brings this about. It inherits nothing if
     /// an inherited partition got no record. Otherwise that partition would get markers for ever.
-    fn pass_on_partitions(&mut self, wanted: End) -> End {
+    fn pass_on_partitions(&mut self, wanted: End, jobs: &Claims) -> End {
         let written = match wanted {
-            End::CommitAndBegin => self.producer.core().written_partitions(),
+            End::CommitAndBegin => {
+                self.producer.core().written_partitions().into_iter().chain(jobs.partitions()).collect()
+            }
             End::Commit | End::Abort => BTreeSet::new(),
         };
         self.inherited = if written.is_superset(&self.inherited) { written } else { BTreeSet::new() };
@@ -398,15 +402,17 @@ pub struct Transaction<'a> {
 /// partition since it read the records.
 type Offsets = BTreeMap<Part, (Cursor, u64)>;
 
-/// Consumer offsets to commit with a transaction, keyed by group name and member id.
+/// The input that a transaction finishes.
 #[derive(Debug, Default)]
 struct Consumed {
+    /// Consumer offsets, keyed by group name and member id.
     members: BTreeMap<(String, String), (Member, Offsets)>,
+    jobs: Claims,
 }
 
 impl Consumed {
     fn is_owned(&self) -> bool {
-        self.members.values().all(|(member, offsets)| owner(member, offsets).is_some())
+        self.jobs.are_unused() && self.members.values().all(|(member, offsets)| owner(member, offsets).is_some())
     }
 }
 
@@ -491,6 +497,44 @@ impl<'a> Transaction<'a> {
         self.advance(member, part.clone(), at);
     }
 
+    /// Accepts a job of a queue as part of the transaction: the job is finished exactly if the transaction's records are
+    /// committed. Call it before sending them, so that they pass the bound of a queue that holds its jobs.
+    ///
+    /// ```no_run
+    /// # async fn run(client: flowstone_client::Client) -> flowstone_client::Result<()> {
+    /// use flowstone_client::{ErrorKind, Record};
+    /// let mut worker = client.queue("billing").jobs_max(100).start().await?;
+    /// let mut producer = client.producer().transactional_id("billing-0").build().await?;
+    /// while let Some(jobs) = worker.next_jobs(100).await {
+    ///     let jobs = jobs?;
+    ///     let committed = producer.transaction(async move |t| {
+    ///         for job in &jobs {
+    ///             t.accept(job);
+    ///             t.send(Record::to("bills").value(job.record().value_bytes())).await?;
+    ///         }
+    ///         Ok(())
+    ///     });
+    ///     match committed.await {
+    ///         // The queue delivers the unfinished jobs again.
+    ///         Err(error) if error.kind() == ErrorKind::Abortable => {}
+    ///         committed => committed?,
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The job keeps its slot and its lock until the commit, even if it is dropped. If the transaction is aborted before
+    /// that, the program can still settle the job, or accept it in another transaction. The commit uses the job up: if
+    /// it fails, the queue delivers the job again, and [`TransactionalProducer::transaction`] does not retry.
+    ///
+    /// The commit fails with `TRANSACTION_ABORTED` if the job's lock has ended, or if the job was settled otherwise. It
+    /// needs feature level 5, and the worker and the producer must be the same user of the same cluster.
+    pub fn accept(&self, job: &Job) {
+        self.producer.producer.note_accept(job.queue());
+        locked(&self.consumed).jobs.add(job.claim());
+    }
+
     fn advance(&self, member: &Member, part: Part, to: Cursor) {
         member.in_transactions(&part);
         let mut consumed = locked(&self.consumed);
@@ -504,7 +548,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Returns whether the consumer group members that read this transaction's input still own the partitions from
-    /// which they read it.
+    /// which they read it, and whether its jobs can still be accepted.
     fn is_owned(&self) -> bool {
         locked(&self.consumed).is_owned()
     }
@@ -565,7 +609,7 @@ impl<'a> Transaction<'a> {
             let prepared = self.prepare().await;
             let owned = self.is_owned();
             let producer = self.producer;
-            let end = producer.pass_on_partitions(end);
+            let end = producer.pass_on_partitions(end, &locked(&self.consumed).jobs);
             let error = match prepared {
                 Err(error) => error,
                 Ok(()) if !producer.begun.load(Ordering::SeqCst) => {
@@ -594,15 +638,17 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    /// Prepares to commit the transaction: waits until all its records are acknowledged, then sends the consumer
-    /// offsets that are to be committed with it.
+    /// Prepares to commit the transaction: waits until all its records and accepts are acknowledged, then sends the
+    /// consumer offsets that are to be committed with it.
     async fn prepare(&self) -> Result<()> {
         let core = self.producer.producer.core();
-        let flushed = self.producer.producer.flush().await;
-        if let Some(error) = core.abort_reason() {
-            return Err(error);
+        let (flushed, accepted) = futures::future::join(self.producer.producer.flush(), self.accept_jobs()).await;
+        match core.abort_reason() {
+            // A refused accept aborts the transaction, which then refuses records too.
+            Some(error) if error.kind() == ErrorKind::Abortable => return accepted.and(Err(error)),
+            Some(error) => return Err(error),
+            None => accepted.and(flushed)?,
         }
-        flushed?;
         let members: Vec<_> = locked(&self.consumed)
             .members
             .iter()
@@ -612,6 +658,16 @@ impl<'a> Transaction<'a> {
             self.commit_offsets(group, &member, offsets).await?;
         }
         Ok(())
+    }
+
+    async fn accept_jobs(&self) -> Result<()> {
+        let jobs = locked(&self.consumed).jobs.clone();
+        // A transaction that can only abort leaves its jobs to the next attempt.
+        if jobs.is_empty() || self.producer.producer.core().abort_reason().is_some() {
+            return Ok(());
+        }
+        self.producer.begun.store(true, Ordering::SeqCst);
+        jobs.accept(self.producer.id.reference(self.producer.identity)).await
     }
 
     async fn commit_offsets(&self, group: String, member: &Member, offsets: Offsets) -> Result<()> {

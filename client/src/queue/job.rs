@@ -1,12 +1,13 @@
 //! [`Job`]: one delivered record, until the program settles it.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::claim::Claim;
 use super::machine::{Delivered, Reply};
 use super::receipt::{Outcome, Receipt};
 use super::shared::Shared;
@@ -16,12 +17,15 @@ use crate::error::{Error, Result};
 /// A record that is locked for a [`Worker`](super::Worker). The worker renews the lock until the job is settled.
 ///
 /// Settling takes effect when it is called, and frees the job's slot. Awaiting the returned [`Confirmation`] is
-/// optional. Dropping a job [releases](Self::release) it.
+/// optional. Dropping a job releases it as [interrupted](Self::interrupt), unless a
+/// [transaction](crate::Transaction::accept) has it.
 #[must_use = "dropping a job releases it"]
 pub struct Job {
     delivered: Delivered,
     shared: Arc<Shared>,
     is_settled: bool,
+    /// Set once a transaction has the job.
+    claim: OnceLock<Arc<Claim>>,
 }
 
 /// Becomes ready when a job's outcome is committed. If it is dropped, the outcome is still sent, and
@@ -40,7 +44,7 @@ pub struct Confirmation {
 
 impl Job {
     pub(super) fn new(delivered: Delivered, shared: Arc<Shared>) -> Self {
-        Self { delivered, shared, is_settled: false }
+        Self { delivered, shared, is_settled: false, claim: OnceLock::new() }
     }
 
     /// Returns the job's record.
@@ -105,6 +109,12 @@ impl Job {
         self.settle(Outcome::ReleaseAfter(delay))
     }
 
+    /// Works as [`release`](Self::release), for a job that was cut off and may not be at fault. The job keeps an attempt
+    /// in which it [runs alone](Self::is_alone).
+    pub fn interrupt(self) -> Confirmation {
+        self.settle(Outcome::Interrupt)
+    }
+
     /// Reports that the job can never succeed. It becomes a dead letter with the first 256 bytes of `reason`, or is
     /// dropped if the queue has no dead-letter topic.
     pub fn reject(self, reason: impl Into<String>) -> Confirmation {
@@ -118,26 +128,30 @@ impl Job {
 
     fn settle(mut self, outcome: Outcome) -> Confirmation {
         let (reply, answer) = oneshot::channel();
-        self.finish(outcome, Reply::Job(reply));
+        self.is_settled = true;
+        match self.claim.get() {
+            Some(claim) if !claim.take() => drop(reply.send(Err(claim.used()))),
+            _ => self.shared.finish(self.delivered.receipt, outcome, Reply::Job(reply)),
+        }
         Confirmation { answer, shared: self.shared.clone(), was_polled: false }
     }
 
-    fn finish(&mut self, outcome: Outcome, reply: Reply) {
-        self.is_settled = true;
-        let can_serve = self.shared.with(|state, now| {
-            state.machine.finish(self.delivered.receipt, outcome, reply, now);
-            state.machine.can_serve()
-        });
-        if can_serve {
-            self.shared.changed.notify_waiters();
-        }
+    /// Returns the name of the job's queue.
+    pub(crate) fn queue(&self) -> &str {
+        &self.shared.queue
+    }
+
+    /// Shares the right to settle the job with a transaction.
+    pub(crate) fn claim(&self) -> Arc<Claim> {
+        let Delivered { record, receipt, .. } = &self.delivered;
+        self.claim.get_or_init(|| Arc::new(Claim::new(self.shared.clone(), record.topic.clone(), *receipt))).clone()
     }
 }
 
 impl Drop for Job {
     fn drop(&mut self) {
-        if !self.is_settled {
-            self.finish(Outcome::Release, Reply::Machine);
+        if !self.is_settled && self.claim.get().is_none() {
+            self.shared.finish(self.delivered.receipt, Outcome::Interrupt, Reply::Machine);
         }
     }
 }

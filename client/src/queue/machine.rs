@@ -234,6 +234,11 @@ impl Machine {
         self.needs_poll |= self.running == 0 && self.linger_until.take().is_some();
     }
 
+    /// Lets the settlements so far leave without waiting for further ones.
+    pub(super) fn send_now(&mut self) {
+        (self.linger_until, self.needs_poll) = (None, true);
+    }
+
     /// Sends an outcome.
     pub(super) fn send(&mut self, receipt: Receipt, outcome: Outcome, reply: Reply, now: Duration) {
         // A worker tries for as long as the lock may last, since giving up would run the job again.
@@ -340,6 +345,15 @@ impl Machine {
                 (Reply::Receipt(reply), result) => reply.send(result.map_err(place)).err().and_then(Result::err),
                 (Reply::Job(reply), result) => {
                     reply.send(confirmed(result, &receipt).map_err(place)).err().and_then(Result::err)
+                }
+                (Reply::Transaction(_, reply), result) => {
+                    // If the accept is not stored, the abort does not end the job's lock.
+                    if result.is_err() && self.failure.is_none() {
+                        self.outbox.add(receipt, Outcome::Interrupt, Reply::Machine, now + self.settings.patience);
+                    }
+                    // A commit that nobody waits for is aborted.
+                    let _ = reply.send(confirmed(result, &receipt).map_err(place));
+                    None
                 }
                 (Reply::Machine, result) if entry.outcome == Outcome::Renew => {
                     match (result, entry.sent_at) {

@@ -45,6 +45,9 @@ pub enum Outcome {
     Renew,
     /// The job was never started. It is available at once, and this delivery does not count.
     GiveBack,
+    /// The job was cut off, perhaps because of another job. As `Release`, but the job keeps an attempt in which it is
+    /// its worker's only one.
+    Interrupt,
 }
 
 /// What the leader has done with an [`Outcome`].

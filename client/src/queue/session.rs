@@ -45,7 +45,7 @@ struct Session {
 
 /// Starts a session. It runs until the handle is dropped and all jobs are settled, or until it fails.
 pub(super) fn spawn(cluster: Arc<Cluster>, join: pb::JoinQueue, settings: Settings) -> Handle {
-    let shared = Arc::new(Shared::new(settings, cluster.waits().clone()));
+    let shared = Arc::new(Shared::new(join.queue.clone(), settings, cluster.waits().clone()));
     let session = Session {
         cluster,
         shared: shared.clone(),

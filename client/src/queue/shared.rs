@@ -7,7 +7,8 @@ use futures::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::machine::{Machine, Settings};
+use super::machine::{Machine, Reply, Settings};
+use super::receipt::{Outcome, Receipt};
 use super::troubles::Troubles;
 use crate::error::{Error, Result};
 use crate::locked;
@@ -15,6 +16,8 @@ use crate::waiting::Waits;
 
 #[derive(Debug)]
 pub(super) struct Shared {
+    /// Name of the queue.
+    pub(super) queue: String,
     /// Locked for one step of the machine, which never waits.
     state: Mutex<State>,
     /// The moment from which the machine's times count.
@@ -48,9 +51,10 @@ impl Drop for Handle {
 }
 
 impl Shared {
-    pub(super) fn new(settings: Settings, waits: Arc<Waits>) -> Self {
+    pub(super) fn new(queue: String, settings: Settings, waits: Arc<Waits>) -> Self {
         let (machine, troubles) = (Machine::new(settings), Troubles::new(waits));
         Self {
+            queue,
             state: Mutex::new(State { machine, troubles, deliveries_max: 0, has_ended: false }),
             epoch: Instant::now(),
             needs_poll: Notify::new(),
@@ -70,6 +74,17 @@ impl Shared {
             self.needs_poll.notify_one();
         }
         result
+    }
+
+    /// Ends a running job, and wakes the program if it waits for the job's slot.
+    pub(super) fn finish(&self, receipt: Receipt, outcome: Outcome, reply: Reply) {
+        let can_serve = self.with(|state, now| {
+            state.machine.finish(receipt, outcome, reply, now);
+            state.machine.can_serve()
+        });
+        if can_serve {
+            self.changed.notify_waiters();
+        }
     }
 
     /// Converts a time of the machine.

@@ -99,7 +99,7 @@ async fn look(queue: &Queue, shared: &Shared, deadline: Instant) -> Result<bool>
     let is_empty = async {
         loop {
             let described = admin.describe_queue(&queue.name, 0).await;
-            if described.is_ok_and(|described| !described.partitions.iter().any(may_deliver)) {
+            if described.is_ok_and(|it| it.queue.is_paused || !it.partitions.iter().any(may_deliver)) {
                 return;
             }
             tokio::time::sleep(LOOK_AGAIN).await;

@@ -1,6 +1,7 @@
 //! Settlements that are not confirmed yet. They are merged into ranges, and sent until a leader answers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,8 +44,19 @@ pub(in crate::queue) enum Reply {
     Job(oneshot::Sender<Result<()>>),
     /// A call of [`Queue::settle`](crate::Queue::settle).
     Receipt(oneshot::Sender<Result<Settled>>),
+    /// The commit of this transaction, which the accept is part of.
+    Transaction(Arc<pb::TransactionRef>, oneshot::Sender<Result<()>>),
     /// Only the machine itself.
     Machine,
+}
+
+impl Entry {
+    fn transaction(&self) -> Option<&pb::TransactionRef> {
+        match &self.reply {
+            Reply::Transaction(transaction, _) => Some(transaction),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -167,6 +179,10 @@ impl Outbox {
             let (records, unanswered) = used.entry(broker).or_default();
             let count = unsent.entries.len().min(MESSAGE_RECORDS_MAX - *records);
             if count > 0 && unsent.retry_at <= now && *unanswered < UNANSWERED_MAX {
+                // A request belongs to one transaction, or to none.
+                let transaction = unsent.entries[0].transaction().cloned();
+                let count =
+                    unsent.entries[..count].iter().take_while(|it| it.transaction() == transaction.as_ref()).count();
                 let mut entries: Vec<Entry> = unsent.entries.drain(..count).collect();
                 let (settlements, starts) = ranges(&mut entries, now);
                 (*records, *unanswered, *request_id) = (*records + count, *unanswered + 1, *request_id + 1);
@@ -175,6 +191,7 @@ impl Outbox {
                     topic_id: Bytes::copy_from_slice(&tp.topic.to_bytes()),
                     partition: tp.partition.get(),
                     settlements,
+                    transaction,
                 });
                 let until = entries.iter().map(|entry| entry.deadline).min().unwrap_or(now);
                 earlier(check_at, until);
@@ -239,8 +256,9 @@ fn ranges(entries: &mut [Entry], now: Duration) -> (Vec<pb::JobSettlement>, Vec<
     let (mut settlements, mut starts, mut start) = (Vec::new(), Vec::new(), 0);
     for run in entries.chunk_by(continues) {
         let (outcome, delay_ms, reason) = match &run[0].outcome {
+            Outcome::Accept if run[0].transaction().is_some() => (pb::JobOutcome::AcceptInTransaction, None, ""),
             Outcome::Accept => (pb::JobOutcome::Accept, None, ""),
-            Outcome::Release => (pb::JobOutcome::Release, None, ""),
+            Outcome::Release | Outcome::Interrupt => (pb::JobOutcome::Release, None, ""),
             Outcome::ReleaseAfter(delay) => {
                 (pb::JobOutcome::Release, Some(DELAY_MAX.min(*delay).as_millis() as u64), "")
             }
@@ -250,7 +268,8 @@ fn ranges(entries: &mut [Entry], now: Duration) -> (Vec<pb::JobSettlement>, Vec<
         };
         let (Receipt { offset: first, lock, .. }, count) = (run[0].receipt, run.len() as u32);
         let (outcome, reason) = (outcome.into(), reason.to_owned());
-        settlements.push(pb::JobSettlement { first, count, lock, outcome, delay_ms, reason });
+        let is_interrupted = run[0].outcome == Outcome::Interrupt;
+        settlements.push(pb::JobSettlement { first, count, lock, outcome, delay_ms, reason, is_interrupted });
         starts.push(start);
         start += run.len();
     }
@@ -268,6 +287,8 @@ fn results(sent: &Sent, refused: &[pb::RefusedJobs]) -> Vec<Settled> {
         for index in (start..end).skip(skipped).take(refusal.count as usize) {
             let entry = &sent.entries[index];
             results[index] = match refusal.is_finished {
+                // The transaction is still open, so it is not what has finished the job.
+                true if entry.transaction().is_some() => Settled::AlreadyFinished,
                 true if entry.is_repeat && entry.outcome != Outcome::Renew => Settled::Done,
                 true => Settled::AlreadyFinished,
                 false => Settled::LockLost,

@@ -214,7 +214,9 @@ impl World {
                     continue;
                 }
                 match range.outcome() {
-                    pb::JobOutcome::Accept | pb::JobOutcome::Reject => record.is_finished = true,
+                    pb::JobOutcome::Accept | pb::JobOutcome::AcceptInTransaction | pb::JobOutcome::Reject => {
+                        record.is_finished = true
+                    }
                     pb::JobOutcome::Renew => record.lock = Some((range.lock, self.now + LOCK)),
                     pb::JobOutcome::GiveBack => {
                         (record.deliveries, self.given_back) = (record.deliveries - 1, self.given_back + 1);
