@@ -8,13 +8,16 @@ use super::store::{STARTS_MAX, Store};
 
 /// Largest tick that a file may have. Computing with it cannot overflow.
 const TICK_MAX: Tick = i64::MAX / TICK_MS / 4;
+/// Number of shelves in a file without queues.
+const SHELVES_MIN: usize = 3;
 
-pub(crate) fn encode(store: &Store) -> Vec<u8> {
+/// Encodes the history. Older releases refuse a file `with_queues`.
+pub(crate) fn encode(store: &Store, with_queues: bool) -> Vec<u8> {
     let mut body = Vec::new();
     body.put_i64_le(store.tick);
     body.put_u32_le(store.starts.len() as u32);
     store.starts.iter().for_each(|start| body.put_i64_le(*start));
-    for shelf in &store.shelves {
+    for shelf in &store.shelves[..SHELVES_MIN + usize::from(with_queues)] {
         // An item that has always been idle has nothing that outlasts a restart.
         let stored = || shelf.entries.iter().filter(|(_, entry)| entry.rings.is_some() || entry.dropped_until > 0);
         body.put_u32_le(stored().count() as u32);
@@ -41,7 +44,10 @@ pub(crate) fn decode(mut body: &[u8], bytes_max: usize) -> Option<Store> {
     store.tick = tick(body, TICK_MAX)?;
     let starts = body.try_get_u32_le().ok().filter(|count| *count as usize <= STARTS_MAX)?;
     store.starts = (0..starts).map(|_| body.try_get_i64_le().ok()).collect::<Option<_>>()?;
-    for shelf in &mut store.shelves {
+    for (index, shelf) in store.shelves.iter_mut().enumerate() {
+        if index == SHELVES_MIN && body.is_empty() {
+            break;
+        }
         for _ in 0..body.try_get_u32_le().ok()? {
             decode_entry(body, shelf, store.tick)?;
         }
@@ -83,7 +89,7 @@ mod tests {
 
     fn sample(value: f32) -> Sample {
         let items = |name: &str| vec![(name.into(), [value, 1.0, 2.0, 0.0, 0.0, 0.0])];
-        Sample { broker: [value; 6], topics: items("orders"), groups: items("billing") }
+        Sample { broker: [value; 6], topics: items("orders"), groups: items("billing"), queues: items("mail") }
     }
 
     fn store() -> Store {
@@ -95,7 +101,7 @@ mod tests {
 
     /// Returns the hour and the day of all items, as text, in which NaN equals itself.
     fn spans(store: &Store) -> String {
-        let scopes = [HistoryScope::Broker, HistoryScope::Topics, HistoryScope::Groups];
+        let scopes = [HistoryScope::Broker, HistoryScope::Topics, HistoryScope::Groups, HistoryScope::Queues];
         let read = |scope| [HistorySpan::Hour, HistorySpan::Day].map(|span| store.read(scope, span, &[], store.tick));
         format!("{:?}", scopes.map(read))
     }
@@ -103,8 +109,8 @@ mod tests {
     #[test]
     fn decoded_history_continues_like_the_original() {
         let mut original = store();
-        let mut decoded = decode(&encode(&original), BYTES_MAX).expect("its own body");
-        assert!(spans(&decoded).contains("billing"));
+        let mut decoded = decode(&encode(&original, true), BYTES_MAX).expect("its own body");
+        assert!(spans(&decoded).contains("billing") && spans(&decoded).contains("mail"));
         assert_eq!(spans(&decoded), spans(&original));
         for store in [&mut original, &mut decoded] {
             store.record(NOW + 50, &sample(7.0));
@@ -113,16 +119,22 @@ mod tests {
     }
 
     #[test]
+    fn file_without_queues_keeps_all_else() {
+        let decoded = decode(&encode(&store(), false), BYTES_MAX).expect("its own body");
+        assert_eq!(decoded.shelves.each_ref().map(|shelf| shelf.entries.len()), [1, 1, 1, 0]);
+    }
+
+    #[test]
     fn smaller_budget_applies_from_the_next_sample() {
-        let mut decoded = decode(&encode(&store()), 26_000).expect("its own body");
+        let mut decoded = decode(&encode(&store(), true), 26_000).expect("its own body");
         decoded.record(NOW + 1, &sample(1.0));
         let rings = decoded.shelves.each_ref().map(|it| it.entries.values().filter(|it| it.rings.is_some()).count());
-        assert_eq!(rings, [1, 0, 0]);
+        assert_eq!(rings, [1, 0, 0, 0]);
     }
 
     #[test]
     fn mutated_body_is_refused_or_usable() {
-        let (body, mut random) = (encode(&store()), StdRng::seed_from_u64(1));
+        let (body, mut random) = (encode(&store(), true), StdRng::seed_from_u64(1));
         // Nearly all bytes are values, which may be anything. The other fields are near the start or a name.
         let fields = [&b"orders"[..], b"billing"].map(|name| body.windows(name.len()).position(|it| it == name));
         let fields = [0, 32, fields[0].expect("a topic") - 8, fields[1].expect("a group") - 8];

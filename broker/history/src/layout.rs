@@ -21,7 +21,7 @@ pub(crate) fn last_tick(now_ms: i64) -> Tick {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Series {
     pub(crate) name: &'static str,
-    /// Whether it is a rate per second, whose point is the mean of its ticks. Other points are the largest value.
+    /// Whether the values of brokers add up. A point is then the mean of its ticks. Other points are the largest value.
     pub(crate) is_rate: bool,
 }
 
@@ -87,3 +87,16 @@ pub(crate) const BROKER: Layout = Layout {
 pub(crate) const TOPIC: Layout = Layout { series: &TRAFFIC, spans: COARSE, may_idle: true };
 pub(crate) const GROUP: Layout =
     Layout { series: &[level("lag"), level("lag_seconds"), rate("records_read")], spans: COARSE, may_idle: true };
+/// Each leader has a share of a queue's lag. As for a rate, only means add up rightly if a leader moves within a point.
+pub(crate) const QUEUE: Layout = Layout {
+    series: &[
+        rate("lag"),
+        level("lag_seconds"),
+        rate("accepted"),
+        rate("dead_letters"),
+        rate("dropped"),
+        rate("removed"),
+    ],
+    spans: COARSE,
+    may_idle: true,
+};

@@ -6,7 +6,7 @@
 //! ```text
 //!   node's counters --> sampler --> store --> recorder: the task, and the call `ReadHistory`
 //!                                   |  '----> file
-//!                                   '-- a shelf each for the broker, topics and groups -- two rings for each item
+//!                                   '-- a shelf each for the broker, topics, groups and queues -- two rings for each item
 //! ```
 //!
 //! Only `sampler` and `recorder` know the broker. The other modules are pure, and get the time as an argument.

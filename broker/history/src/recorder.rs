@@ -6,6 +6,7 @@ use std::time::Duration;
 use flowstone_broker_node::access::{Caller, Operation, Resource};
 use flowstone_broker_node::clock::now;
 use flowstone_broker_node::node::Node;
+use flowstone_broker_queues::Queues;
 use flowstone_protocol::{Error, ErrorCode, pb};
 use flowstone_storage::{DataDir, DataDirError, feature_level};
 use futures::future::BoxFuture;
@@ -21,21 +22,23 @@ use super::store::Store;
 const SAVE_EVERY: Tick = 60_000 / TICK_MS;
 /// The same while no record is written or read, so that the disk of an idle broker rests.
 const SAVE_IDLE_EVERY: Tick = 30 * SAVE_EVERY;
-/// Maximum number of topics or groups that one request may name.
+/// Maximum number of topics, groups or queues that one request may name.
 const NAMES_MAX: usize = 100;
 
 /// The history of one broker.
 #[derive(Debug)]
 pub struct Recorder {
     node: Arc<Node>,
+    queues: Arc<Queues>,
     /// Locked to record a sample, to encode the file and to copy an answer; never while waiting for the disk.
     store: Mutex<Store>,
 }
 
 impl Recorder {
     /// Creates an empty history. [`Recorder::run`] fills it.
-    pub fn new(node: &Arc<Node>) -> Arc<Self> {
-        Arc::new(Self { node: Arc::clone(node), store: Mutex::new(Store::new(node.config.history.bytes)) })
+    pub fn new(node: &Arc<Node>, queues: &Arc<Queues>) -> Arc<Self> {
+        let store = Mutex::new(Store::new(node.config.history.bytes));
+        Arc::new(Self { node: Arc::clone(node), queues: Arc::clone(queues), store })
     }
 
     /// Loads the file, and records samples until the broker stops. Then writes the file a last time.
@@ -100,10 +103,11 @@ impl Recorder {
     }
 
     fn sample(&self, mut sampler: Sampler, tick: Tick) -> Sampler {
-        let sample = sampler.sample(&self.node, tick);
+        let sample = sampler.sample(&self.node, self.queues.measures(), tick);
         let mut store = self.store.lock();
         store.record(tick, &sample);
         store.retain_topics(|name| self.node.table.with(|table| table.topic_named(name).is_some()));
+        store.retain_queues(|name| self.node.table.with(|table| table.queue(name).is_some()));
         sampler
     }
 
@@ -113,7 +117,7 @@ impl Recorder {
         if level < feature_level::HISTORY || self.node.disk_space.is_full() {
             return;
         }
-        let body = file::encode(&self.store.lock());
+        let body = file::encode(&self.store.lock(), level >= feature_level::QUEUE_CONTROL);
         if let Err(error) = data_dir.set_history(&body) {
             tracing::debug!(%error, "cannot write the file `history`; trying again in a minute");
         }
@@ -138,14 +142,19 @@ impl Recorder {
         }
         let mut response = self.store.lock().read(scope, span, &request.names, last_tick(now().get()));
         let lag = self.node.groups.lag();
-        // A group's figures are sums over its topics, so they would tell of a topic that is hidden from the caller.
-        let may_see_topics = |group: &str| {
-            lag.of_group(group).iter().all(|it| caller.may(Operation::Describe, Resource::Topic(&it.topic)))
+        // These figures are sums over topics, so they would tell of a topic that is hidden from the caller.
+        let may_see = |topic: &str| caller.may(Operation::Describe, Resource::Topic(topic));
+        let may_see_topics = |name: &str| match scope {
+            pb::HistoryScope::Groups => lag.of_group(name).iter().all(|it| may_see(&it.topic)),
+            pb::HistoryScope::Queues => {
+                let queue = self.node.table.with(|table| table.queue(name).cloned());
+                queue.is_some_and(|queue| queue.topics.keys().all(|topic| may_see(topic)))
+            }
+            _ => true,
         };
-        response.items.retain(|item| {
-            caller.may(Operation::Describe, resource(scope, &item.name))
-                && (scope != pb::HistoryScope::Groups || may_see_topics(&item.name))
-        });
+        response
+            .items
+            .retain(|it| caller.may(Operation::Describe, resource(scope, &it.name)) && may_see_topics(&it.name));
         Ok(response)
     }
 }
@@ -154,7 +163,7 @@ fn resource(scope: pb::HistoryScope, name: &str) -> Resource<'_> {
     match scope {
         pb::HistoryScope::Unspecified | pb::HistoryScope::Broker => Resource::Cluster,
         pb::HistoryScope::Topics => Resource::Topic(name),
-        pb::HistoryScope::Groups => Resource::Group(name),
+        pb::HistoryScope::Groups | pb::HistoryScope::Queues => Resource::Group(name),
     }
 }
 
@@ -168,7 +177,8 @@ fn check(request: &pb::ReadHistoryRequest) -> Result<(), Error> {
         }
         1.. if is_broker => "the history of a broker takes no names; leave them out".to_owned(),
         0 if !is_broker && !is_latest => {
-            "the hour or day of all topics or groups is too large; name some, or ask for the latest values".to_owned()
+            "the hour or day of all topics, groups or queues is too large; name some, or ask for the latest values"
+                .to_owned()
         }
         0..=NAMES_MAX => return Ok(()),
         count => {

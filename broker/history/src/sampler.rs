@@ -7,6 +7,7 @@ use flowstone_broker_node::groups::shown_lag::TopicLag;
 use flowstone_broker_node::metrics::latencies::LatencyCounts;
 use flowstone_broker_node::metrics::topics::Traffic;
 use flowstone_broker_node::node::Node;
+use flowstone_broker_queues::QueueMeasure;
 use flowstone_protocol::TopicId;
 
 use super::layout::{TICK_MS, Tick, Values};
@@ -21,22 +22,25 @@ pub(crate) struct Sampler {
     topics: HashMap<TopicId, Traffic>,
     /// Number of offsets that each group had read.
     groups: HashMap<Arc<str>, u64>,
+    /// Number of records that each queue had finished with each outcome, by the queue's id.
+    queues: HashMap<u64, [u64; 4]>,
     latencies: LatencyCounts,
 }
 
 impl Sampler {
     /// Creates the sampler of a broker that has served nothing up to the end of `tick`.
     pub(crate) fn new(tick: Tick) -> Self {
-        let latencies = LatencyCounts::default();
-        Self { tick, has_seen_traffic: false, topics: HashMap::new(), groups: HashMap::new(), latencies }
+        let (topics, groups, queues, latencies) = Default::default();
+        Self { tick, has_seen_traffic: false, topics, groups, queues, latencies }
     }
 
     /// Returns the sample of `tick`. Its rates are the means since the previous sample.
-    pub(crate) fn sample(&mut self, node: &Node, tick: Tick) -> Sample {
+    pub(crate) fn sample(&mut self, node: &Node, queues: Vec<QueueMeasure>, tick: Tick) -> Sample {
         let seconds = ((tick - self.tick).max(1) * TICK_MS) as f32 / 1_000.0;
         self.tick = tick;
         let topics = self.topics(node, seconds);
         let groups = self.groups(node, seconds);
+        let queues = self.queues(queues, seconds);
         let total = |series: usize| topics.iter().fold(0.0, |total, (_, values)| total + values[series]);
         let latencies = node.metrics.write_latencies.counts();
         let p99 = latencies.quantile_since(&self.latencies, 0.99).map_or(f32::NAN, |it| it.as_secs_f32());
@@ -45,7 +49,21 @@ impl Sampler {
         let lag_seconds = groups.iter().map(|(_, values)| values[1]).reduce(f32::max);
         // Without a majority, a broker has no groups because it cannot coordinate them.
         let lag_seconds = lag_seconds.unwrap_or(if node.control.controller().is_some() { 0.0 } else { f32::NAN });
-        Sample { broker: [total(0), total(1), total(2), total(3), p99, lag_seconds], topics, groups }
+        Sample { broker: [total(0), total(1), total(2), total(3), p99, lag_seconds], topics, groups, queues }
+    }
+
+    /// Returns the values of the queues in the partitions that this broker leads.
+    fn queues(&mut self, measures: Vec<QueueMeasure>, seconds: f32) -> Vec<(Arc<str>, Values)> {
+        let before = std::mem::replace(&mut self.queues, measures.iter().map(|it| (it.id, it.finished)).collect());
+        let of_queue = |queue: QueueMeasure| {
+            let before = before.get(&queue.id).copied().unwrap_or_default();
+            // A sum falls if the queue stops reading a topic.
+            let rate = |outcome: usize| Some(queue.finished[outcome].checked_sub(before[outcome])? as f32 / seconds);
+            let [lag, age] = [queue.lag, queue.oldest_age_s].map(|value| value.map(|it| it as f32));
+            let values = [lag, age, rate(0), rate(1), rate(2), rate(3)].map(|value| value.unwrap_or(f32::NAN));
+            (Arc::from(queue.name), values)
+        };
+        measures.into_iter().map(of_queue).collect()
     }
 
     /// Returns the rates of the topics that this broker has served, and zeros for the other topics that it leads.

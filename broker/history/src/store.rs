@@ -1,10 +1,10 @@
-//! The whole history of a broker: its own series, those of its topics and groups, and its starts.
+//! The whole history of a broker: its own series, those of its topics, groups and queues, and its starts.
 
 use std::sync::Arc;
 
 use flowstone_protocol::pb;
 
-use super::layout::{BROKER, GROUP, Resolution, TICK_MS, TOPIC, Tick, Values};
+use super::layout::{BROKER, GROUP, QUEUE, Resolution, TICK_MS, TOPIC, Tick, Values};
 use super::shelf::Shelf;
 
 /// Maximum number of the broker's starts that are kept. The oldest go first.
@@ -18,6 +18,7 @@ pub(crate) struct Sample {
     pub(crate) broker: Values,
     pub(crate) topics: Vec<(Arc<str>, Values)>,
     pub(crate) groups: Vec<(Arc<str>, Values)>,
+    pub(crate) queues: Vec<(Arc<str>, Values)>,
 }
 
 #[derive(Debug)]
@@ -26,16 +27,22 @@ pub(crate) struct Store {
     pub(crate) tick: Tick,
     /// Times at which the broker started, in milliseconds since 1970, oldest first.
     pub(crate) starts: Vec<i64>,
-    /// The shelves of the broker itself, which has the empty name, of topics, and of groups.
-    pub(crate) shelves: [Shelf; 3],
+    /// The shelves of the broker itself, which has the empty name, of topics, of groups, and of queues.
+    pub(crate) shelves: [Shelf; 4],
 }
 
 impl Store {
-    /// Creates an empty history that takes at most `bytes_max` bytes. Topics and groups get equal shares.
+    /// Creates an empty history that takes at most `bytes_max` bytes. Topics and groups get equal shares, and
+    /// queues a quarter of such a share.
     pub(crate) fn new(bytes_max: usize) -> Self {
         let own = Shelf::bytes_for_one(&BROKER).min(bytes_max);
-        let share = (bytes_max - own) / 2;
-        let shelves = [Shelf::new(&BROKER, own), Shelf::new(&TOPIC, share), Shelf::new(&GROUP, share)];
+        let share = (bytes_max - own) / 9 * 4;
+        let shelves = [
+            Shelf::new(&BROKER, own),
+            Shelf::new(&TOPIC, share),
+            Shelf::new(&GROUP, share),
+            Shelf::new(&QUEUE, share / 4),
+        ];
         Self { tick: 0, starts: Vec::new(), shelves }
     }
 
@@ -51,15 +58,21 @@ impl Store {
             return;
         }
         self.tick = tick;
-        let [broker, topics, groups] = &mut self.shelves;
+        let [broker, topics, groups, queues] = &mut self.shelves;
         broker.record(tick, &[("".into(), sample.broker)]);
         topics.record(tick, &sample.topics);
         groups.record(tick, &sample.groups);
+        queues.record(tick, &sample.queues);
     }
 
     /// Forgets the topics for whose name `exists` returns false.
     pub(crate) fn retain_topics(&mut self, exists: impl Fn(&str) -> bool) {
         self.shelves[1].entries.retain(|name, _| exists(name));
+    }
+
+    /// Forgets the queues for whose name `exists` returns false.
+    pub(crate) fn retain_queues(&mut self, exists: impl Fn(&str) -> bool) {
+        self.shelves[3].entries.retain(|name, _| exists(name));
     }
 
     /// Returns the items `names`, or all items if that is empty. `now` is the last tick that is over.
@@ -76,6 +89,7 @@ impl Store {
             pb::HistoryScope::Unspecified | pb::HistoryScope::Broker => (&self.shelves[0], &self.starts[..]),
             pb::HistoryScope::Topics => (&self.shelves[1], &[][..]),
             pb::HistoryScope::Groups => (&self.shelves[2], &[][..]),
+            pb::HistoryScope::Queues => (&self.shelves[3], &[][..]),
         };
         let span = match span {
             pb::HistorySpan::Unspecified | pb::HistorySpan::Latest => None,

@@ -170,7 +170,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     starting.spawn(transactions::driver::run(Arc::clone(&node)));
     starting.spawn(audit::writer::run(Arc::clone(&node)));
     traffic::watch(&node);
-    let history = Recorder::new(&node);
+    let history = Recorder::new(&node, &queues);
     // A shutdown waits for this task as it does for the servers, so that the last write is completed.
     starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
     peer_service.serve_all(&node);

@@ -26,6 +26,9 @@ pub enum HistoryOf {
     Topics(Vec<String>),
     /// Consumer groups, named like topics. The series are `lag`, `lag_seconds` and `records_read` (per second).
     Groups(Vec<String>),
+    /// Queues, named like topics. The series are `lag`, `lag_seconds` (the age of the oldest unfinished record), and the
+    /// outcomes per second: `accepted`, `dead_letters`, `dropped` and `removed`.
+    Queues(Vec<String>),
 }
 
 /// The time that a [`History`] covers.
@@ -34,9 +37,9 @@ pub enum HistoryOf {
 pub enum HistorySpan {
     /// One point: each broker's latest sample, which covers 5 s.
     Latest,
-    /// The last hour, in steps of 5 s, or of 30 s for topics and groups.
+    /// The last hour, in steps of 5 s, or of 30 s for topics, groups and queues.
     Hour,
-    /// The last day, in steps of 5 minutes, or of 10 minutes for topics and groups.
+    /// The last day, in steps of 5 minutes, or of 10 minutes for topics, groups and queues.
     Day,
 }
 
@@ -80,7 +83,7 @@ pub struct BrokerStart {
 
 impl Admin {
     /// Returns figures that the brokers have measured. Asks each broker once, and combines the answers that arrive
-    /// within 3 s: rates are added up, and of other series the largest value counts.
+    /// within 3 s: rates and the lag of a queue are added up, and of other series the largest value counts.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` without `describe` on the cluster, or on a named topic or group; `INVALID_REQUEST` for too
@@ -104,6 +107,7 @@ fn request(of: &HistoryOf, span: HistorySpan) -> pb::ReadHistoryRequest {
         HistoryOf::Cluster | HistoryOf::Brokers => (pb::HistoryScope::Broker, Vec::new()),
         HistoryOf::Topics(names) => (pb::HistoryScope::Topics, names.clone()),
         HistoryOf::Groups(names) => (pb::HistoryScope::Groups, names.clone()),
+        HistoryOf::Queues(names) => (pb::HistoryScope::Queues, names.clone()),
     };
     let span = match span {
         HistorySpan::Latest => pb::HistorySpan::Latest,

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::route::Answer;
 
 pub(super) async fn read(call: Call) -> Answer {
-    call.has_no_empty(&["topic", "group"])?;
+    call.has_no_empty(&["topic", "group", "queue"])?;
     let span = match call.query.text("span")? {
         Some("latest") => HistorySpan::Latest,
         Some("hour") | None => HistorySpan::Hour,
@@ -20,14 +20,16 @@ pub(super) async fn read(call: Call) -> Answer {
         Some(_) => return Err(Failure::invalid("`span` takes latest, hour or day")),
     };
     let names = |parameter| call.query.all(parameter).map(str::to_owned).collect::<Vec<_>>();
-    let (topics, groups) = (names("topic"), names("group"));
-    let of = match (call.query.flag("brokers")?, topics.is_empty(), groups.is_empty()) {
-        (false, true, true) => HistoryOf::Cluster,
-        (true, true, true) => HistoryOf::Brokers,
-        (false, false, true) => HistoryOf::Topics(topics),
-        (false, true, false) => HistoryOf::Groups(groups),
+    let (topics, groups, queues) = (names("topic"), names("group"), names("queue"));
+    let of = match (call.query.flag("brokers")?, topics.is_empty(), groups.is_empty(), queues.is_empty()) {
+        (false, true, true, true) => HistoryOf::Cluster,
+        (true, true, true, true) => HistoryOf::Brokers,
+        (false, false, true, true) => HistoryOf::Topics(topics),
+        (false, true, false, true) => HistoryOf::Groups(groups),
+        (false, true, true, false) => HistoryOf::Queues(queues),
         _ => {
-            return Err(Failure::invalid("give only one of `brokers`, `topic` and `group`; ask for the others apart"));
+            let message = "give only one of `brokers`, `topic`, `group` and `queue`; ask for the others apart";
+            return Err(Failure::invalid(message));
         }
     };
     ok(&within_deadline(call.admin()?.read_history(of, span)).await?)

@@ -39,7 +39,7 @@ pub(super) fn combine(of: &HistoryOf, answers: &BTreeMap<i32, pb::ReadHistoryRes
         let name = match of {
             HistoryOf::Cluster => "cluster".to_owned(),
             HistoryOf::Brokers => broker.to_string(),
-            HistoryOf::Topics(_) | HistoryOf::Groups(_) => name.to_owned(),
+            HistoryOf::Topics(_) | HistoryOf::Groups(_) | HistoryOf::Queues(_) => name.to_owned(),
         };
         let is_kept = |point: i64| axis.first_ms.saturating_add(point * step) >= sum.dropped_until_ms;
         let series = sum.series.iter().map(|(name, totals)| {
