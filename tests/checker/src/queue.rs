@@ -79,6 +79,8 @@ pub struct History {
     /// The anomalies that a single event shows.
     found: Verdict,
     is_drained: bool,
+    /// Whether workers write an output with each accept, and all committed outputs were noted.
+    has_all_outputs: bool,
 }
 
 #[derive(Debug)]
@@ -92,6 +94,8 @@ struct Record {
     deliveries: Vec<Delivery>,
     /// The number of deliveries that the record's dead letter states.
     dead_after: Option<u32>,
+    /// Number of committed outputs.
+    outputs: u32,
 }
 
 #[derive(Debug)]
@@ -107,13 +111,29 @@ struct Delivery {
 impl History {
     /// Creates an empty history.
     pub fn new(rules: Rules) -> Self {
-        Self { rules, step: 0, records: Vec::new(), crashes: Vec::new(), found: Verdict::default(), is_drained: false }
+        Self {
+            rules,
+            step: 0,
+            records: Vec::new(),
+            crashes: Vec::new(),
+            found: Verdict::default(),
+            is_drained: false,
+            has_all_outputs: false,
+        }
     }
 
     /// Notes that a record with this key is about to be sent. A *poison* record crashes every worker that runs it.
     pub fn send(&mut self, key: u32, is_poison: bool) -> ValueId {
         let deliveries = Vec::new();
-        self.records.push(Record { key, is_poison, is_acknowledged: false, place: None, deliveries, dead_after: None });
+        self.records.push(Record {
+            key,
+            is_poison,
+            is_acknowledged: false,
+            place: None,
+            deliveries,
+            dead_after: None,
+            outputs: 0,
+        });
         ValueId::new(self.records.len() as u64 - 1)
     }
 
@@ -163,6 +183,18 @@ impl History {
         if let Some(record) = self.locate(value, None) {
             self.records[record].dead_after = Some(deliveries);
         }
+    }
+
+    /// Notes a committed record that a worker has written in the transaction which accepts the job `value`.
+    pub fn output(&mut self, value: ValueId) {
+        if let Some(record) = self.locate(value, None) {
+            self.records[record].outputs += 1;
+        }
+    }
+
+    /// Notes that all outputs were read and noted, after the queue had finished its records.
+    pub fn outputs_read(&mut self) {
+        self.has_all_outputs = true;
     }
 
     /// Notes a job or a dead letter whose content is not what was sent.

@@ -186,6 +186,13 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
     {
         say(format_args!("warning: cannot remove the temporary queue {queue}: {}", chain(&error)));
     }
+    if let BenchCommand::Queue(args) = &command
+        && let Some(outputs) = args.outputs(&queue)
+        && let Err(error) = admin.delete_topic(&outputs).await
+        && !error.is_not_found()
+    {
+        say(format_args!("warning: cannot remove the temporary topic {outputs}: {}", chain(&error)));
+    }
     if temporary && let Err(error) = admin.delete_topic(&topic.name).await {
         // A missing permission does not fail the run, and a failure of the run takes precedence.
         if measured.is_ok() && exit_of(&error) != Exit::Denied {

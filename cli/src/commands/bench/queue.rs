@@ -1,5 +1,7 @@
 //! `bench queue`: measures how fast workers finish a backlog, and how soon a record reaches an idle worker.
 
+mod transactions;
+
 use super::load::Values;
 use super::report::{Latencies, Measured};
 use super::{BenchArgs, Topic, produce};
@@ -11,12 +13,13 @@ use crate::failure::{Exit, Failure, Outcome};
 use crate::values::size;
 use clap::Args;
 use flowstone_client::queue::{Confirmation, JOBS_MAX};
-use flowstone_client::{Client, Compression, NewQueue, Queue, Record};
+use flowstone_client::{Client, Compression, NewQueue, NewTopic, Queue, Record};
+use futures::FutureExt;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 pub(super) const EXAMPLES: &str = "\
@@ -24,12 +27,15 @@ Examples:
   flowstone bench queue --workers 4 --jobs 500
   flowstone bench queue --workers 16 --jobs 1 --records 50000
   flowstone bench queue --keys 10000                  An ordered queue
+  flowstone bench queue --transaction 100             Exactly once, with an output for each job
   flowstone bench queue --latency                     To compare with `bench e2e`";
 
 /// The setting that limits the locked records of a partition.
 const LOCKS: &str = "share.partition.max.record.locks";
 /// Its default.
 const LOCKS_DEFAULT: usize = 2_000;
+/// Number of transactions that one worker runs at once.
+const TRANSACTIONS_MAX: u16 = 64;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct QueueArgs {
@@ -53,8 +59,13 @@ pub(crate) struct QueueArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     keys: Option<u64>,
 
+    /// Accept up to this many jobs in each transaction, which also copies their values to a temporary topic. A worker
+    /// runs as many transactions at once as --jobs allows, and 64 at most
+    #[arg(long, value_name = "JOBS", value_parser = clap::value_parser!(u16).range(1..=JOBS_MAX as i64))]
+    transaction: Option<u16>,
+
     /// Send one record at a time to one idle worker. Latency is then the time from sending a record until the worker has it
-    #[arg(long, conflicts_with_all = ["workers", "jobs", "keys"])]
+    #[arg(long, conflicts_with_all = ["workers", "jobs", "keys", "transaction"])]
     latency: bool,
 
     /// Bytes of a record's value
@@ -73,6 +84,11 @@ pub(crate) struct QueueArgs {
 impl QueueArgs {
     fn records(&self) -> u64 {
         self.records.unwrap_or(if self.latency { 10_000 } else { 1_000_000 })
+    }
+
+    /// Returns the name of the topic for the outputs of `queue`, if its jobs have any.
+    pub(super) fn outputs(&self, queue: &str) -> Option<String> {
+        self.transaction.map(|_| format!("{queue}-out"))
     }
 
     /// Returns the arguments of the `bench produce` that creates the topic and writes the backlog.
@@ -97,7 +113,8 @@ impl QueueArgs {
     }
 }
 
-/// Creates the queue `name` at the end of the topic, and measures it. The caller deletes the queue.
+/// Creates the queue `name` at the end of the topic, and measures it. The caller deletes the queue, and the
+/// topic of its outputs.
 pub(super) async fn run(
     args: &QueueArgs,
     name: &str,
@@ -112,6 +129,14 @@ pub(super) async fn run(
         return Ok(("queue latency", in_turn(args, name, client, topic, common).await?));
     }
     produce::write_first(&args.writing(), client, topic, common).await?;
+    if let Some(outputs) = args.outputs(name) {
+        let outputs = NewTopic::new(outputs).partitions(1);
+        client
+            .admin()
+            .create_topic(args.config.iter().fold(outputs, |topic, (key, value)| topic.config(key, value)))
+            .await?;
+        return Ok(("queue transactions", backlog(args, name, common).await?));
+    }
     Ok((if args.keys.is_some() { "queue ordered" } else { "queue" }, backlog(args, name, common).await?))
 }
 
@@ -151,16 +176,48 @@ struct Backlog {
     ended_at: watch::Sender<Option<Instant>>,
 }
 
+impl Backlog {
+    /// Notes that `jobs` accepts are confirmed, and returns how many of them count. Records of other producers are not
+    /// counted beyond the wanted number.
+    fn count(&self, jobs: u64) -> u64 {
+        let (Ok(left) | Err(left)) =
+            self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(jobs)));
+        if (1..=jobs).contains(&left) {
+            self.ended_at.send_replace(Some(Instant::now()));
+        }
+        left.min(jobs)
+    }
+
+    async fn ended(&self) {
+        drop(self.ended_at.subscribe().wait_for(Option::is_some).await);
+    }
+}
+
+fn nothing() -> Measured {
+    Measured { records: 0, bytes: 0, took: Duration::ZERO, latencies: Latencies::new(), errors: 0 }
+}
+
 /// Measures the time from the start of the workers until the last accept is confirmed.
 async fn backlog(args: &QueueArgs, name: &str, common: &Common) -> Outcome<Measured> {
-    let mut queues = Vec::new();
-    for _ in 0..args.workers {
-        queues.push(connect(common).await?.queue(name).jobs_max(args.jobs.into()));
-    }
     let backlog = Arc::new(Backlog { left: args.records().into(), ended_at: watch::Sender::new(None) });
+    let mut prepared = Vec::new();
+    for _ in 0..args.workers {
+        let client = connect(common).await?;
+        let queue = client.queue(name).jobs_max(args.jobs.into());
+        let Some((jobs, outputs)) = args.transaction.zip(args.outputs(name)) else {
+            prepared.push(work(queue, Arc::clone(&backlog), common.timeout).boxed());
+            continue;
+        };
+        let worker = Arc::new(Mutex::new(queue.start().await?));
+        for _ in 0..(args.jobs / jobs).clamp(1, TRANSACTIONS_MAX) {
+            let producer = client.producer().transactional_id(format!("{name}-{}", prepared.len())).build().await?;
+            let (worker, backlog) = (Arc::clone(&worker), Arc::clone(&backlog));
+            prepared.push(transactions::work(worker, producer, jobs.into(), outputs.clone(), backlog).boxed());
+        }
+    }
     let began = Instant::now();
-    let mut workers: JoinSet<_> = queues.into_iter().map(|it| work(it, Arc::clone(&backlog), common.timeout)).collect();
-    let mut all = Measured { records: 0, bytes: 0, took: Duration::ZERO, latencies: Latencies::new(), errors: 0 };
+    let mut workers: JoinSet<_> = prepared.into_iter().collect();
+    let mut all = nothing();
     loop {
         let before = backlog.left.load(Ordering::Relaxed);
         match tokio::time::timeout(common.timeout, workers.join_next()).await {
@@ -181,10 +238,9 @@ async fn backlog(args: &QueueArgs, name: &str, common: &Common) -> Outcome<Measu
 
 /// Accepts each record by itself, and measures the time until the accept is confirmed.
 async fn work(queue: Queue, backlog: Arc<Backlog>, timeout: Duration) -> Outcome<Measured> {
-    let mut ended_at = backlog.ended_at.subscribe();
-    let mut ended = std::pin::pin!(async move { drop(ended_at.wait_for(Option::is_some).await) });
+    let mut ended = std::pin::pin!(backlog.ended());
     let mut worker = queue.start().await?;
-    let mut own = Measured { records: 0, bytes: 0, took: Duration::ZERO, latencies: Latencies::new(), errors: 0 };
+    let mut own = nothing();
     // Each unconfirmed accept, with its time and the size of its value.
     let mut accepts: VecDeque<(Confirmation, Instant, usize)> = VecDeque::new();
     loop {
@@ -196,14 +252,11 @@ async fn work(queue: Queue, backlog: Arc<Backlog>, timeout: Duration) -> Outcome
                     own.errors += 1;
                     continue;
                 }
-                // Records of other producers are not counted beyond the wanted number.
-                let counted = backlog.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-                let Ok(left) = counted else { break };
+                if backlog.count(1) == 0 {
+                    break;
+                }
                 own.latencies.record(sent.elapsed(), 1);
                 (own.records, own.bytes) = (own.records + 1, own.bytes + bytes as u64);
-                if left == 1 {
-                    backlog.ended_at.send_replace(Some(Instant::now()));
-                }
             }
             () = &mut ended => break,
             jobs = worker.next_jobs(JOBS_MAX) => {

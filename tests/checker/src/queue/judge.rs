@@ -16,11 +16,13 @@ impl History {
             verdict.dead_letters += u64::from(is_dead);
             verdict.dead_poison += u64::from(is_dead && record.is_poison);
             self.check_deliveries(record, &mut verdict);
+            self.check_outputs(record, &mut verdict);
             unexplained += u64::from(!self.explain_end(value, record, &mut verdict));
         }
         if self.rules.is_ordered {
             self.check_order(&mut verdict);
         }
+        verdict.outputs = self.has_all_outputs.then(|| self.records.iter().map(|it| u64::from(it.outputs)).sum());
         verdict.crashes = self.crashes.iter().flatten().count() as u64;
         verdict.anomalies.sort_by_key(|anomaly| anomaly.kind);
         if verdict.acknowledged == 0 {
@@ -50,6 +52,19 @@ impl History {
             let detail = format!("it came again, as delivery {}, after its end was confirmed", again.count);
             verdict.add(Kind::Repeated, record.place, detail);
         }
+    }
+
+    fn check_outputs(&self, record: &Record, verdict: &mut Verdict) {
+        let is_accepted = record.dead_after.is_none() && record.may_be_accepted();
+        let (kind, detail) = match record.outputs {
+            0 if is_accepted && record.is_acknowledged && self.is_drained && self.has_all_outputs => {
+                (Kind::MissingOutput, "it is finished, and has neither an output nor a dead letter".to_owned())
+            }
+            1 if !is_accepted => (Kind::SurplusOutput, "it has an output, although it was not accepted".to_owned()),
+            0 | 1 => return,
+            outputs => (Kind::SurplusOutput, format!("it has {outputs} outputs")),
+        };
+        verdict.add(kind, record.place, detail);
     }
 
     /// Checks how a record has ended. Returns false for a good record whose dead letter is neither right nor wrong:

@@ -21,6 +21,10 @@ pub enum Kind {
     TooManyDeliveries,
     /// A job or a dead letter is not a record that was sent, or is at another offset.
     WrongRecord,
+    /// A job that was accepted in a transaction has no output.
+    MissingOutput,
+    /// A job has several outputs, or has one although it was not accepted.
+    SurplusOutput,
 }
 
 impl Kind {
@@ -34,6 +38,8 @@ impl Kind {
             Self::EarlyDeadLetter => "early dead letter",
             Self::TooManyDeliveries => "too many deliveries",
             Self::WrongRecord => "wrong record",
+            Self::MissingOutput => "missing output",
+            Self::SurplusOutput => "surplus output",
         }
     }
 }
@@ -63,6 +69,8 @@ pub struct Verdict {
     pub dead_letters: u64,
     /// Number of poison records among those.
     pub dead_poison: u64,
+    /// Number of committed outputs; `None` unless all were read.
+    pub outputs: Option<u64>,
     /// Number of workers that crashed.
     pub crashes: u64,
     /// Up to [`Verdict::KEPT_MAX`](crate::Verdict::KEPT_MAX) anomalies of each kind.

@@ -16,6 +16,7 @@ use std::collections::HashMap;
 /// | `done 0.1` | `get`, `accept` and `ok` |
 /// | `crash 2` | record 2 crashes the current worker, and another starts |
 /// | `dead 0.3` | record 0 has a dead letter that states three deliveries |
+/// | `output 0` | record 0 has a committed output, and all outputs were read |
 /// | `sent 0` | nothing |
 /// | `drained` | the queue has finished |
 fn judged(story: &str, is_ordered: bool) -> Verdict {
@@ -48,6 +49,10 @@ fn judged(story: &str, is_ordered: bool) -> Verdict {
                 "crash" => {
                     history.crashed(worker, value);
                     worker = history.worker();
+                }
+                "output" => {
+                    history.output(value);
+                    history.outputs_read();
                 }
                 "dead" => history.dead_letter(value, count),
                 _ => assert_eq!(verb, "sent"),
@@ -150,4 +155,18 @@ fn verdict_counts_what_happened() {
     let verdict = judged("done 0.1, get 1.1, reject 1.1, get 2.3, crash 2, dead 1.1, dead 2.3, drained", true);
     let Verdict { acknowledged, deliveries, accepted, dead_letters, dead_poison, crashes, .. } = verdict;
     assert_eq!([acknowledged, deliveries, accepted, dead_letters, dead_poison, crashes], [3, 3, 1, 2, 1, 1]);
+}
+
+#[test]
+fn job_needs_one_output_exactly_if_it_is_accepted() {
+    for (story, expected) in [
+        ("get 0.1, accept 0.1, missing 0.1, done 0.2, output 0, drained", None),
+        ("get 0.1, accept 0.1, missing 0.1, done 0.2, output 0, output 0, drained", Some(Kind::SurplusOutput)),
+        ("get 0.1, accept 0.1, refused 0.1, output 0", Some(Kind::SurplusOutput)),
+        ("get 0.1, accept 0.1, get 0.2, reject 0.2, dead 0.2, output 0", Some(Kind::SurplusOutput)),
+        ("done 0.1, get 1.1, accept 1.1, output 0", None),
+        ("done 0.1, get 1.1, accept 1.1, output 0, drained", Some(Kind::MissingOutput)),
+    ] {
+        assert_eq!(kinds(&judged(story, false)), Vec::from_iter(expected), "{story}");
+    }
 }

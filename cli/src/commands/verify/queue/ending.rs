@@ -1,10 +1,11 @@
-//! The last phase of `flowstone verify queue`: waits until a queue has finished its records, and reads its dead letters.
+//! The last phase of `flowstone verify queue`: waits until a queue has finished its records, and reads its dead letters
+//! and outputs.
 
 use super::{Checked, Workbench};
 use crate::commands::verify::ending::told;
 use crate::failure::{Exit, Failure, Outcome};
 use flowstone_client::admin::QueueDescription;
-use flowstone_client::{Client, OffsetSpec, StartAt, StopAt};
+use flowstone_client::{Client, ConsumerRecord, Isolation, OffsetSpec, StartAt, StopAt};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -25,14 +26,18 @@ pub(super) async fn finish(
     let drained = wait_until_drained(queue, client, ends, heal).await;
     // The dead letters of a queue that is stuck can show anomalies too.
     let deadline = Instant::now() + if drained.is_ok() { heal } else { Duration::ZERO };
-    let read = loop {
-        match read_dead_letters(bench, queue, client).await {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
-            read => {
-                break read.map_err(|failure| failure.context(format_args!("cannot read {}", queue.dead_letter_topic)));
+    let letters =
+        read_by(deadline, bench, client, &queue.dead_letter_topic, |letter| note_letter(bench, queue, letter));
+    let mut read = letters.await;
+    if let Some(topic) = &queue.output_topic {
+        let outputs = read_by(deadline, bench, client, topic, |output| {
+            match bench.run.decode(output.value_bytes().unwrap_or_default()) {
+                Ok(value) => queue.history().output(value),
+                Err(why) => queue.history().damaged(None, format!("the output at offset {}: {why}", output.offset)),
             }
-        }
-    };
+        });
+        read = read.and(outputs.await.map(|()| queue.history().outputs_read()));
+    }
     drained.and(read).map(|()| queue.history().drained())
 }
 
@@ -77,28 +82,50 @@ fn obstacle(described: &QueueDescription, ends: &BTreeMap<i32, i64>) -> Option<S
     })
 }
 
-async fn read_dead_letters(bench: &Workbench, queue: &Checked, client: &Client) -> Outcome {
-    let topic = queue.dead_letter_topic.as_str();
+/// Passes each committed record of `topic` to `note` once. After an error it tries again until `deadline`.
+async fn read_by(
+    deadline: Instant,
+    bench: &Workbench,
+    client: &Client,
+    topic: &str,
+    note: impl Fn(&ConsumerRecord),
+) -> Outcome {
+    let mut next = 0;
+    loop {
+        let once = |record: &ConsumerRecord| {
+            if record.offset >= next {
+                next = record.offset + 1;
+                note(record);
+            }
+        };
+        match read(bench, client, topic, once).await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+            read => return read.map_err(|failure| failure.context(format_args!("cannot read {topic}"))),
+        }
+    }
+}
+
+async fn read(bench: &Workbench, client: &Client, topic: &str, mut note: impl FnMut(&ConsumerRecord)) -> Outcome {
     let ends = client.admin().list_offsets_linearizable(&[(topic, 0, OffsetSpec::End)]).await?;
-    let end = ends.first().ok_or_else(|| Failure::failed("the broker named no end"))?.offset;
+    let end = ends.first().ok_or_else(|| Failure::failed("the broker named no end"))?.high_watermark;
     let consumer = client.consumer().partition(topic, 0).start_at(StartAt::Earliest).stop_at(StopAt::Offset(end));
-    let mut consumer = consumer.build().await?;
+    let mut consumer = consumer.isolation(Isolation::ReadCommitted).build().await?;
     let silence = |_| Failure::new(Exit::Unreachable, "no record arrived; --timeout waits longer");
-    while let Some(letter) =
+    while let Some(record) =
         tokio::time::timeout(bench.common.timeout, consumer.next_record()).await.map_err(silence)?
     {
-        let letter = letter?;
-        let header = letter.headers.iter().rfind(|(key, _)| key == DELIVERIES_HEADER);
-        let count = header.and_then(|(_, count)| str::from_utf8(count.as_deref()?).ok()?.parse().ok());
-        let why = match (bench.run.decode(letter.value_bytes().unwrap_or_default()), count) {
-            (Ok(value), Some(count)) => {
-                queue.history().dead_letter(value, count);
-                continue;
-            }
-            (Ok(_), None) => "it has no number of deliveries".to_owned(),
-            (Err(why), _) => why.to_string(),
-        };
-        queue.history().damaged(None, format!("the dead letter at offset {}: {why}", letter.offset));
+        note(&record?);
     }
     Ok(())
+}
+
+fn note_letter(bench: &Workbench, queue: &Checked, letter: &ConsumerRecord) {
+    let header = letter.headers.iter().rfind(|(key, _)| key == DELIVERIES_HEADER);
+    let count = header.and_then(|(_, count)| str::from_utf8(count.as_deref()?).ok()?.parse().ok());
+    let why = match (bench.run.decode(letter.value_bytes().unwrap_or_default()), count) {
+        (Ok(value), Some(count)) => return queue.history().dead_letter(value, count),
+        (Ok(_), None) => "it has no number of deliveries".to_owned(),
+        (Err(why), _) => why.to_string(),
+    };
+    queue.history().damaged(None, format!("the dead letter at offset {}: {why}", letter.offset));
 }

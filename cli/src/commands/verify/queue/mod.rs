@@ -2,6 +2,7 @@
 
 mod ending;
 mod report;
+mod transactions;
 mod workers;
 
 use super::{SHOW_EVERY, Stop, stopped};
@@ -38,7 +39,8 @@ const UNDER_WAY_MAX: usize = 256;
 const EXAMPLES: &str = "\
 Examples:
   flowstone verify queue                              For a minute, with 50 workers
-  flowstone verify queue --for 10m --workers 200 --rate 5000";
+  flowstone verify queue --for 10m --workers 200 --rate 5000
+  flowstone verify queue --transactions               Also check that each job has exactly one output";
 
 /// Check queues: run workers that fail and crash, and report lost, repeated or reordered records
 ///
@@ -64,6 +66,11 @@ pub(super) struct QueueArgs {
     /// Number of records that a worker has at the same time
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1000))]
     jobs: u16,
+
+    /// Accept the jobs in transactions that also write an output for each, and check that every accepted job has exactly
+    /// one, and no other job has any
+    #[arg(long)]
+    transactions: bool,
 
     /// Number of partitions
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(i32).range(1..=1000))]
@@ -99,6 +106,8 @@ struct Checked {
     name: String,
     is_ordered: bool,
     dead_letter_topic: String,
+    /// `None` without `--transactions`.
+    output_topic: Option<String>,
     /// The lock is held only to note an event, never across an await.
     history: Mutex<History>,
 }
@@ -142,6 +151,7 @@ pub(super) async fn run(args: &QueueArgs, common: &Common) -> Outcome {
         name: format!("{topic}-{kind}"),
         is_ordered,
         dead_letter_topic: format!("{topic}-{kind}-dead"),
+        output_topic: args.transactions.then(|| format!("{topic}-{kind}-out")),
         history: Mutex::new(History::new(Rules { deliveries_max: DELIVERIES_MAX, is_ordered })),
     });
     let run = payload::Run(RandomState::new().hash_one(()));
@@ -168,7 +178,8 @@ pub(super) async fn run(args: &QueueArgs, common: &Common) -> Outcome {
 async fn create(args: &QueueArgs, bench: &Workbench, client: &Client, created: &mut Created) -> Outcome {
     let admin = client.admin();
     let dead_letters = bench.queues.iter().map(|queue| (&queue.dead_letter_topic, 1));
-    for (name, partitions) in [(&bench.topic, args.partitions)].into_iter().chain(dead_letters) {
+    let outputs = bench.queues.iter().filter_map(|queue| Some((queue.output_topic.as_ref()?, 1)));
+    for (name, partitions) in [(&bench.topic, args.partitions)].into_iter().chain(dead_letters).chain(outputs) {
         let topic = NewTopic::new(name).partitions(partitions).config("cleanup.policy", "delete");
         admin.create_topic(topic.config("retention.ms", "-1").config("retention.bytes", "-1")).await?;
         created.topics.push(name.clone());

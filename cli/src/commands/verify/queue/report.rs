@@ -27,6 +27,9 @@ struct Counts {
     deliveries: u64,
     crashes: u64,
     anomalies: u64,
+    /// Only with `--transactions`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outputs: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -66,6 +69,7 @@ impl Report {
                 deliveries,
                 crashes,
                 anomalies,
+                outputs: verdict.outputs,
             });
         }
         let result = match (anomalies.is_empty(), doubts.is_empty()) {
@@ -128,7 +132,8 @@ impl Shown for Report {
         let mut parts = vec![output::table_of(&self.queues, wide)];
         parts.extend(self.has_anomalies().then(|| output::table_of(&self.anomalies, wide)));
         let doubts = self.doubts.iter().map(|doubt| ("not checked", doubt.clone()));
-        parts.push(output::pairs(doubts.chain([("result", self.result.to_owned())])));
+        let outputs = self.queues.iter().filter_map(|it| Some(("outputs", format!("{} of {}", it.outputs?, it.queue))));
+        parts.push(output::pairs(outputs.chain(doubts).chain([("result", self.result.to_owned())])));
         parts.join("\n")
     }
 

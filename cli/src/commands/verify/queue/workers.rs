@@ -3,6 +3,7 @@
 //! Each life of a worker has a runtime of its own. A crash drops that runtime, so the connections close, and the client
 //! library has no chance to settle or give back a job.
 
+use super::transactions::{Done, commit_all};
 use super::{Checked, POISON, Workbench};
 use crate::commands::verify::{Stop, stopped};
 use crate::connect;
@@ -10,6 +11,7 @@ use crate::failure::{Exit, Failure, Outcome};
 use flowstone_checker::ValueId;
 use flowstone_checker::queue::{Answer, Place, Settlement, WorkerId};
 use flowstone_client::{ErrorCode, Job};
+use futures::future::OptionFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +67,15 @@ pub(super) fn start(
 /// Runs a worker until a job crashes it.
 async fn live(bench: &Workbench, queue: &Checked, number: usize, jobs_max: usize) -> flowstone_client::Result<()> {
     let client = connect::quiet(&bench.common, bench.common.timeout).await?;
+    // The channel has at most `jobs_max` jobs, since each keeps its slot.
+    let (to_commit, done) = mpsc::unbounded_channel();
+    let mut committing = None;
+    if let Some(topic) = &queue.output_topic {
+        // This aborts the transaction that the previous life has left open.
+        let producer = client.producer().transactional_id(format!("{}-{number}", queue.name)).build().await?;
+        committing = Some(commit_all(queue, topic, producer, done));
+    }
+    let mut committing = std::pin::pin!(OptionFuture::from(committing));
     let mut worker =
         client.queue(&queue.name).jobs_max(jobs_max).worker_name(format!("verify-{number}")).start().await?;
     let (id, mut running) = (queue.history().worker(), FuturesUnordered::new());
@@ -77,8 +88,13 @@ async fn live(bench: &Workbench, queue: &Checked, number: usize, jobs_max: usize
                     return Ok(());
                 }
             }
+            Some(ended) = &mut committing => return match ended {
+                // A late request of the previous life can fence this one.
+                Err(error) if error.is_retriable() || error.code() == ErrorCode::ProducerFenced => Ok(()),
+                ended => ended,
+            },
             job = worker.next_job() => match job {
-                Some(job) => running.push(run(bench, queue, id, job?)),
+                Some(job) => running.push(run(bench, queue, id, job?, &to_commit)),
                 None => return Ok(()),
             },
         }
@@ -86,7 +102,13 @@ async fn live(bench: &Workbench, queue: &Checked, number: usize, jobs_max: usize
 }
 
 /// Works on a job, and settles it. Returns its record if that crashes the worker.
-async fn run(bench: &Workbench, queue: &Checked, worker: WorkerId, job: Job) -> Option<ValueId> {
+async fn run(
+    bench: &Workbench,
+    queue: &Checked,
+    worker: WorkerId,
+    job: Job,
+    to_commit: &mpsc::UnboundedSender<Done>,
+) -> Option<ValueId> {
     let (record, count) = (job.record(), job.deliveries());
     let place = Place { partition: record.partition, offset: record.offset };
     let known = match bench.run.decode(record.value_bytes().unwrap_or_default()) {
@@ -113,6 +135,11 @@ async fn run(bench: &Workbench, queue: &Checked, worker: WorkerId, job: Job) -> 
         (10..20, 1..=2) | (20..60, 1) => Settlement::Release,
         _ => Settlement::Accept,
     };
+    if settlement == Settlement::Accept && queue.output_topic.is_some() {
+        // The receiver lives as long as the worker.
+        let _ = to_commit.send((job, delivery));
+        return None;
+    }
     queue.history().settling(delivery, settlement);
     let confirmation = match settlement {
         Settlement::Accept => job.accept(),
