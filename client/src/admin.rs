@@ -50,8 +50,9 @@ pub use operations::{
     PartitionProblem, PlannedMove, RebalancePlan,
 };
 pub use queues::{
-    AlterQueue, NewQueue, OpenJob, OpenJobCounts, OpenJobState, QueueDefinition, QueueDescription, QueueFigures,
-    QueueListing, QueueMove, QueuePartition, QueuePosition, QueueProgress, QueueTopic, QueueWorker, SeekQueue,
+    AlterQueue, ChangeJob, ChangedJob, NewQueue, OpenJob, OpenJobCounts, OpenJobState, QueueDefinition,
+    QueueDescription, QueueFigures, QueueListing, QueueMove, QueuePartition, QueuePosition, QueueProgress, QueueTopic,
+    QueueWorker, RefusedLetter, Retried, RetryPlan, SeekQueue,
 };
 pub use recovery::{RecoveredPartition, RecoveryOutcome};
 pub use retention::RetentionLoss;

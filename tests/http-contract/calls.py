@@ -116,6 +116,13 @@ def queues() -> None:
     assert len(call("describeQueue", "mail", open_=10)["partitions"][0]["progress"]["open_jobs"]) == 2
     for status in 200, 409:
         call("settleJobs", "mail", body={"jobs": [{"receipt": job["receipt"], "outcome": "release", "delay": "1m"}]}, status=status)
+    call("createTopic", status=201, body={"name": "jobs.dead", "partitions": 1})
+    call("alterQueue", "mail", body={"set": {"errors.deadletterqueue.topic.name": "jobs.dead"}})
+    assert call("pauseQueue", "mail")["is_paused"]
+    for action in "run_now", "reject":
+        call("changeJob", "mail", body={"action": action, "partition": 0, "offset": 0})
+    call("retryDeadLetters", "mail", body={"filter": "later"}, dry_run=True)
+    call("resumeQueue", "mail")
     call("listQueues", sort="-lag")
     call("listQueues", topic="jobs", figures=False)
     call("alterQueue", "mail", body={"set": {"share.delivery.count.limit": "3"}, "add_topics": ["orders"]})

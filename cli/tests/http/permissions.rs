@@ -67,6 +67,10 @@ PATCH  queues/queue                     | {"set":{"flowstone.backoff.ms":"2s"}} 
 PATCH  queues/queue?dry_run=true        | {"set":{"errors.deadletterqueue.topic.name":"dead"}} | queue alter-configs & topic read & dead write | 200
 DELETE queues/queue?dry_run=true        | | queue delete | 200
 POST   queues/queue/seek?force=true     | {"to":"end"} | queue read & topic read | 200
+POST   queues/queue/pause?dry_run=true  | | queue alter-configs & topic read | 200
+POST   queues/queue/resume              | | queue alter-configs & topic read | 200
+POST   queues/queue/job                 | {"action":"drop","partition":0,"offset":0} | queue read & topic read | 404
+POST   queues/queue/retry               | {} | queue read | 400
 POST   queues/queue/take                | | queue read & topic read | 200
 POST   queues/queue/settle              | {"jobs":[{"receipt":"RECEIPT","outcome":"renew"}]} | queue read & topic read | 409
 GET    transactions?match=guarded       | | transactional-id describe | *
@@ -111,6 +115,7 @@ DELETE holds/unknown                    | | role admin | 400
 GET    history?span=latest              | | cluster describe | 200
 GET    history?span=latest&brokers=true | | cluster describe | 200
 GET    history?topic=guarded            | | topic describe | 200
+GET    history?queue=queue              | | queue describe | 200
 GET    history?group=guarded            | | group describe | 200
 GET    users                            | | cluster describe | 200
 POST   users                            | {"user":"guarded","no_password":true} | cluster alter | 409

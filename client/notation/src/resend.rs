@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::str::FromStr;
 
+use flowstone_client::admin::{Retried, RetryPlan};
 use flowstone_client::resend::{Resend, ResendPlan, Resent, Ticket};
 use flowstone_client::{Admin, RecordRef, StartAt, StopAt};
 use flowstone_registry::{Decoder, Part, Registry};
@@ -33,7 +34,7 @@ impl FromStr for Start {
 }
 
 /// All timestamps that a record can have.
-const ALL_TIMES: Range<i64> = i64::MIN..i64::MAX;
+pub const ALL_TIMES: Range<i64> = i64::MIN..i64::MAX;
 
 /// Limits `resend` to a range, and returns it with the timestamps to select. With `late`, the range goes on to the end,
 /// and the timestamps stand for its bounds.
@@ -134,7 +135,22 @@ impl Selector {
         loop {
             let mut plan = admin.plan_resend(resend, |record| self.selects(record)).await;
             if !self.load_schemas().await? {
-                plan.iter_mut().for_each(|plan| self.warn(plan));
+                plan.iter_mut().for_each(|plan| self.warn(&mut plan.warnings));
+                return Ok(plan);
+            }
+        }
+    }
+
+    /// Previews the retry of a queue's dead letters.
+    ///
+    /// # Errors
+    /// As [`Self::plan`].
+    pub async fn plan_retry(mut self, admin: &Admin, queue: &str, registry: Registry) -> Selected<RetryPlan> {
+        self.decoder = Some((Decoder::new(registry), self.filter.parts()));
+        loop {
+            let mut plan = admin.plan_retry(queue, |record| self.selects(record)).await;
+            if !self.load_schemas().await? {
+                plan.iter_mut().for_each(|plan| self.warn(&mut plan.expected.warnings));
                 return Ok(plan);
             }
         }
@@ -179,12 +195,11 @@ impl Selector {
         verdict == self.wanted
     }
 
-    /// Adds a warning to `plan` if records were left out because the filter could not read them.
-    fn warn(&self, plan: &mut ResendPlan) {
+    /// Adds a warning if records were left out because the filter could not read them.
+    fn warn(&self, warnings: &mut Vec<String>) {
         if self.not_decoded > 0 {
             let count = self.not_decoded;
-            plan.warnings
-                .push(format!("records that are not JSON are left out, since the filter needs a field: {count}"));
+            warnings.push(format!("records that are not JSON are left out, since the filter needs a field: {count}"));
         }
     }
 }
@@ -193,6 +208,14 @@ impl Selector {
 pub fn plan_object(plan: &ResendPlan) -> Value {
     let mut object = json!(plan);
     object["sample"] = preview::objects(&plan.sample);
+    object
+}
+
+/// Returns a retry as an object, with its sample. Without the result `done`, it is a dry run.
+pub fn retry_object(plan: &RetryPlan, done: Option<&Retried>) -> Value {
+    let mut object = json!(done.unwrap_or(&plan.expected));
+    object["sample"] = preview::objects(&plan.sample);
+    object["dry_run"] = json!(done.is_none());
     object
 }
 

@@ -1,6 +1,8 @@
 //! Creates, changes, moves, lists and deletes queues.
 
+mod dead_letters;
 mod description;
+mod jobs;
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
@@ -9,10 +11,15 @@ use futures::future::BoxFuture;
 use super::Admin;
 use crate::error::{ErrorCode, Result};
 
+pub use dead_letters::{RefusedLetter, Retried, RetryPlan};
 pub use description::{
     OpenJob, OpenJobCounts, OpenJobState, QueueDefinition, QueueDescription, QueueFigures, QueueListing, QueueMove,
     QueuePartition, QueueProgress, QueueTopic, QueueWorker,
 };
+pub use jobs::{ChangeJob, ChangedJob};
+
+const HOLD_BYTES: &str = "flowstone.hold.bytes";
+const PAUSED: &str = "flowstone.paused";
 
 /// Request to create a queue.
 #[derive(Clone, Debug)]
@@ -62,6 +69,12 @@ impl NewQueue {
         self
     }
 
+    /// Keeps retention from deleting unfinished jobs. A partition refuses producers once it has `bytes` from its oldest
+    /// unfinished job on. Needs `alter` on the topics, and feature level 5.
+    pub fn hold_bytes(self, bytes: u64) -> Self {
+        self.config(HOLD_BYTES, bytes.to_string())
+    }
+
     /// Sets whether to only check the request, without creating the queue.
     pub fn validate_only(mut self, validate_only: bool) -> Self {
         self.0.validate_only = validate_only;
@@ -97,6 +110,17 @@ impl AlterQueue {
     pub fn remove_topic(mut self, topic: impl Into<String>) -> Self {
         self.0.remove_topics.push(topic.into());
         self
+    }
+
+    /// Changes the bound of [`NewQueue::hold_bytes`]. With 0, retention no longer waits for the queue.
+    pub fn hold_bytes(self, bytes: u64) -> Self {
+        if bytes == 0 { self.unset(HOLD_BYTES) } else { self.set(HOLD_BYTES, bytes.to_string()) }
+    }
+
+    /// Pauses or resumes the queue. A paused queue delivers nothing; its workers stay connected, and can settle the jobs
+    /// that they have. Needs feature level 5.
+    pub fn paused(self, is_paused: bool) -> Self {
+        if is_paused { self.set(PAUSED, "true") } else { self.unset(PAUSED) }
     }
 
     /// Sets whether to only check the request, without changing the queue.
@@ -151,7 +175,10 @@ impl Admin {
     #[inline(never)]
     fn create_queue_boxed(&self, mut request: pb::CreateQueueRequest) -> BoxFuture<'_, Result<QueueDefinition>> {
         request.request_id = Bytes::copy_from_slice(&rand::random::<u128>().to_be_bytes());
-        Box::pin(async move { QueueDefinition::from_pb(self.cluster.call_admin(&request).await?.queue) })
+        Box::pin(async move {
+            let response = self.cluster.call_admin(&request).await?;
+            Ok(QueueDefinition { warnings: response.warnings, ..QueueDefinition::from_pb(response.queue)? })
+        })
     }
 
     /// Changes the settings of a queue, its topics, or both.
@@ -164,7 +191,10 @@ impl Admin {
 
     #[inline(never)]
     fn alter_queue_boxed(&self, request: pb::AlterQueueRequest) -> BoxFuture<'_, Result<QueueDefinition>> {
-        Box::pin(async move { QueueDefinition::from_pb(self.cluster.call_admin(&request).await?.queue) })
+        Box::pin(async move {
+            let response = self.cluster.call_admin(&request).await?;
+            Ok(QueueDefinition { warnings: response.warnings, ..QueueDefinition::from_pb(response.queue)? })
+        })
     }
 
     /// Deletes a queue. Its topics keep their records. With `force`, its workers end with `UNKNOWN_QUEUE`.

@@ -51,7 +51,9 @@ fn queues(client: Client) {
         admin.alter_queue(AlterQueue::new("q")).await?;
         admin.seek_queue(SeekQueue::new("q")).await?;
         admin.list_queues(true).await?;
-        admin.describe_queue("q", 1).await?;
+        admin.count_dead_letters(&admin.describe_queue("q", 1).await?.queue).await?;
+        admin.change_job(flowstone_client::admin::ChangeJob::drop("q", 0, 0)).await?;
+        admin.retry_dead_letters(&admin.plan_retry("q", |_| true).await?).await?;
         admin.delete_queue("q", false).await?;
         queue.take(1, SOON).await?;
         queue.settle(&[]).await?;

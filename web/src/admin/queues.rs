@@ -1,8 +1,9 @@
-//! Lists, creates, describes, alters, moves and deletes queues.
+//! Lists, creates, describes, alters, pauses, moves and deletes queues, and changes single jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use flowstone_client::admin::{QueueDefinition, QueueDescription, QueueListing, QueuePosition};
+use flowstone_client::admin::{ChangeJob, QueueDefinition, QueueDescription, QueueListing, QueuePosition};
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{AlterQueue, ErrorCode, NewQueue, SeekQueue};
 use flowstone_notation::position;
@@ -23,6 +24,8 @@ use crate::route::Answer;
 const OPEN_MAX: u32 = 1_000;
 /// Maximum number of pairs of a topic and a partition that a seek names.
 const SEEKS_MAX: usize = 100_000;
+/// Longest wait for the number of dead letters. The rest of a description does not depend on their topic.
+const COUNT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -53,6 +56,26 @@ struct Seek {
     partitions: Option<Vec<Id>>,
     #[serde(deserialize_with = "given")]
     offsets: Option<Vec<Exact>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct JobChange {
+    action: Action,
+    #[serde(default, deserialize_with = "given")]
+    topic: Option<String>,
+    partition: Id,
+    offset: u64,
+    #[serde(default, deserialize_with = "given")]
+    reason: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Action {
+    Drop,
+    Reject,
+    RunNow,
 }
 
 impl Listed for QueueListing {
@@ -119,13 +142,59 @@ pub(super) async fn describe(call: Call) -> Answer {
         read(call.admin()?.describe_queue(call.name("queue"), open)).await?;
     let unknown = figures.unknown_partitions;
     let missing = (unknown > 0).then(|| format!("the state of {unknown} of the queue's partitions is missing"));
+    let dead_letters = count_dead_letters(&call, &queue).await;
     ok(&json!({
+        "dead_letters": dead_letters,
         "queue": definition(&call, queue),
         "figures": figures,
         "partitions": partitions,
         "workers": workers,
         "missing": missing.as_slice(),
     }))
+}
+
+/// Returns the number of records in the dead-letter topic, if the queue has one and it is known.
+async fn count_dead_letters(call: &Call, queue: &QueueDefinition) -> Option<u64> {
+    // A denied request would be an event of the audit log, each time the console asks.
+    if !call.allowed(&Resource::topic(queue.dead_letter_topic.as_ref()?)).contains(&Operation::Describe) {
+        return None;
+    }
+    let admin = call.admin().ok()?;
+    tokio::time::timeout(COUNT_MAX, admin.count_dead_letters(queue)).await.ok()?.ok()?
+}
+
+pub(super) async fn pause(call: Call) -> Answer {
+    set_paused(call, true).await
+}
+
+pub(super) async fn resume(call: Call) -> Answer {
+    set_paused(call, false).await
+}
+
+async fn set_paused(call: Call, is_paused: bool) -> Answer {
+    call.has_no_body().await?;
+    let change = AlterQueue::new(call.name("queue")).paused(is_paused).validate_only(call.is_dry_run()?);
+    let altered = call.admin()?.alter_queue(change).await?;
+    ok(&definition(&call, altered))
+}
+
+pub(super) async fn change_job(call: Call) -> Answer {
+    let JobChange { action, topic, partition: Id(partition), offset, reason } = call.json().await?;
+    let (name, offset) = (call.name("queue"), offset.try_into().unwrap_or(i64::MAX));
+    let change = match (action, reason) {
+        (Action::Reject, reason) => {
+            ChangeJob::reject(name, partition, offset, reason.as_deref().unwrap_or("rejected by an operator"))
+        }
+        (_, Some(_)) => return Err(Failure::invalid("only `reject` takes a `reason`; leave it out")),
+        (Action::Drop, None) => ChangeJob::drop(name, partition, offset),
+        (Action::RunNow, None) => ChangeJob::run_now(name, partition, offset),
+    };
+    let changed = call.admin()?.change_job(change.topic(topic.unwrap_or_default())).await?;
+    if changed.before.is_none() {
+        let message = format!("the queue has no unfinished job at offset {offset} of {}/{partition}", changed.topic);
+        return Err(Failure::invalid(message).with_status(StatusCode::NOT_FOUND));
+    }
+    ok(&changed)
 }
 
 pub(super) async fn alter(call: Call) -> Answer {

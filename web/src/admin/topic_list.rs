@@ -3,8 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
+use flowstone_client::admin::QueueListing;
 use flowstone_client::security::{Operation, Resource};
-use flowstone_client::{GroupSummary, HistoryOf};
+use flowstone_client::{ErrorCode, GroupSummary, HistoryOf};
 use serde::Serialize;
 
 use super::answers::{Totals, ok};
@@ -14,8 +15,8 @@ use super::list::{Listed, Listing};
 use crate::call::Call;
 use crate::route::Answer;
 
-/// Maximum number of groups that a row names.
-const GROUPS_MAX: usize = 10;
+/// Maximum number of groups that a row names, and of queues.
+const READERS_MAX: usize = 10;
 
 #[derive(Serialize)]
 struct Row<'a> {
@@ -32,6 +33,8 @@ struct Row<'a> {
     rates: Rates,
     groups: Vec<Reader<'a>>,
     group_count: usize,
+    queues: Vec<&'a str>,
+    queue_count: usize,
     allowed: Vec<Operation>,
 }
 
@@ -66,26 +69,36 @@ impl Listed for Row<'_> {
 pub(super) async fn list(call: Call) -> Answer {
     let listing = Listing::of::<Row<'_>>(&call.query)?;
     let (admin, internal) = (call.admin()?, call.query.flag("internal")?);
-    let (topics, groups, mut latest) = tokio::join!(
+    let (topics, groups, queues, mut latest) = tokio::join!(
         read(admin.survey_topics(internal)),
         read(admin.survey_groups(None)),
+        read(admin.list_queues(false)),
         Latest::ask(&admin, HistoryOf::Topics(Vec::new())),
     );
     let mut topics = topics?;
     let mut missing = std::mem::take(&mut topics.missing);
     let groups = if_known("the groups", groups, &mut missing);
     missing.extend(groups.iter().flat_map(|groups| groups.missing.clone()));
+    let queues = match queues {
+        // The cluster's feature level has no queues.
+        Err(failure) if failure.code() == ErrorCode::Unsupported => Vec::new(),
+        queues => if_known("the queues", queues, &mut missing).unwrap_or_default(),
+    };
     missing.append(&mut latest.missing);
 
     let mut readers = readers_by_topic(groups.as_ref().map_or(&[], |groups| &groups.items));
+    let mut queues = queues_by_topic(&queues);
     let rows = topics.items.into_iter().map(|topic| {
         let groups = readers.remove(topic.name.as_str()).unwrap_or_default();
+        let queues = queues.remove(topic.name.as_str()).unwrap_or_default();
         Row {
             partitions: topic.partitions.len(),
             totals: Totals::of(&topic.partitions),
             rates: latest.of(&topic.name),
             group_count: groups.len(),
             groups,
+            queue_count: queues.len(),
+            queues,
             name: topic.name,
             topic_id: topic.topic_id,
             replication_factor: topic.replication_factor,
@@ -97,7 +110,8 @@ pub(super) async fn list(call: Call) -> Answer {
     });
     let page = listing.page(rows.collect(), missing)?.map(|mut row| {
         row.groups.sort_by_key(|reader| Reverse((reader.lag_seconds, reader.lag)));
-        row.groups.truncate(GROUPS_MAX);
+        row.groups.truncate(READERS_MAX);
+        row.queues.truncate(READERS_MAX);
         Row { allowed: call.allowed(&Resource::topic(&row.name)), ..row }
     });
     ok(&page.allowing(call.allowed(&Resource::Cluster)))
@@ -112,4 +126,14 @@ fn readers_by_topic(groups: &[GroupSummary]) -> HashMap<&str, Vec<Reader<'_>>> {
         }
     }
     readers
+}
+
+fn queues_by_topic(listings: &[QueueListing]) -> HashMap<&str, Vec<&str>> {
+    let mut names = HashMap::<_, Vec<_>>::new();
+    for QueueListing { queue, .. } in listings {
+        for topic in &queue.topics {
+            names.entry(topic.name.as_str()).or_default().push(queue.name.as_str());
+        }
+    }
+    names
 }

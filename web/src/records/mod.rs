@@ -60,6 +60,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::GET, "topics/{topic}/offsets", &["at", "partition"], offsets::find),
         Route::new(Method::POST, "topics/{topic}/resend/preview", &[], resend::preview),
         Route::new(Method::POST, "topics/{topic}/resend", &[], resend::send),
+        Route::new(Method::POST, "queues/{queue}/retry", &["dry_run"], resend::retry),
         Route::new(Method::POST, "groups/{group}/commit", &[], commit::cursor),
         Route::new(Method::GET, "subjects/{subject}/example", &["version"], schemas::example),
     ];

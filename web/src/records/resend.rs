@@ -1,10 +1,11 @@
-//! The routes that send records again: a preview that returns a ticket, and the sending of a ticket.
+//! The routes that send records again: a preview that returns a ticket, the sending of a ticket, and the retry of a
+//! queue's dead letters.
 
 use flowstone_client::resend::{PartitionChoice, Resend, Ticket};
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Admin, ErrorCode};
-use flowstone_notation::moment;
-use flowstone_notation::resend::{Selector, plan_object, within};
+use flowstone_notation::resend::{ALL_TIMES, Selector, plan_object, retry_object, within};
+use flowstone_notation::{FilterError, moment};
 use http::StatusCode;
 use serde::Deserialize;
 
@@ -38,6 +39,12 @@ struct Sending {
     ticket: String,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Letters {
+    filter: String,
+}
+
 pub(super) async fn preview(call: Call) -> Answer {
     let topic = call.name("topic");
     call.visitor.check(Operation::Read, &Resource::topic(topic))?;
@@ -51,10 +58,9 @@ pub(super) async fn preview(call: Call) -> Answer {
         resend = resend.to(to);
     }
     let registry = schemas::registry(&call)?;
-    let planning = start(&call, move |admin| async move {
-        let selector = Selector::new(&filter, not_decoded, times, moment::now_ms()).map_err(|error| {
-            Failure::invalid(format!("the filter is not valid {error}")).with("position", error.position)
-        })?;
+    let planning = start(&call, Resource::topic(topic), move |admin| async move {
+        let selector =
+            Selector::new(&filter, not_decoded, times, moment::now_ms()).map_err(|error| bad_filter(&error))?;
         let resend = resend.criteria(selector.criteria());
         Ok(selector.plan(&admin, &resend, registry).await.map_err(|error| schemas::failure(&error))??)
     });
@@ -74,7 +80,7 @@ pub(super) async fn send(call: Call) -> Answer {
     }
     call.visitor.check(Operation::Write, &Resource::topic(ticket.to()))?;
     let registry = schemas::registry(&call)?;
-    let sending = start(&call, move |admin| async move {
+    let sending = start(&call, Resource::topic(topic), move |admin| async move {
         let sent = Selector::of(&ticket).map_err(Failure::invalid)?.send(&admin, &ticket, registry).await;
         sent.map_err(|error| schemas::failure(&error))?.map_err(|error| match error.code() {
             ErrorCode::UnexpectedOffset | ErrorCode::ProducerExpired | ErrorCode::UnknownProducer => {
@@ -90,10 +96,31 @@ pub(super) async fn send(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &sent))
 }
 
+pub(super) async fn retry(call: Call) -> Answer {
+    let (queue, dry_run) = (call.name("queue").to_owned(), call.query.flag("dry_run")?);
+    let read = Resource::group(&queue);
+    call.visitor.check(Operation::Read, &read)?;
+    let Letters { filter } = call.json().await?;
+    let registry = schemas::registry(&call)?;
+    let retrying = start(&call, read, move |admin| async move {
+        let selector =
+            Selector::new(&filter, false, ALL_TIMES, moment::now_ms()).map_err(|error| bad_filter(&error))?;
+        let plan = selector.plan_retry(&admin, &queue, registry).await.map_err(|error| schemas::failure(&error))??;
+        let done = if dry_run { None } else { Some(admin.retry_dead_letters(&plan).await?) };
+        Ok(retry_object(&plan, done.as_ref()))
+    });
+    Ok(json(StatusCode::OK, &retrying.await?.result().await?))
+}
+
+fn bad_filter(error: &FilterError) -> Failure {
+    Failure::invalid(format!("the filter is not valid {error}")).with("position", error.position)
+}
+
 /// Runs `work` as a search, with its slot and memory. It gets a client of its own, since the connections that it opens
-/// are served by the slow threads of searches.
+/// are served by the slow threads of searches. It ends when the user may no longer read the resource `read`.
 async fn start<T: Send + 'static, F: Future<Output = Result<T, Failure>> + Send + 'static>(
     call: &Call,
+    read: Resource,
     work: impl FnOnce(Admin) -> F,
 ) -> Result<Task<T>, Failure> {
     let (state, principal) = (&call.shared.records, call.visitor.principal());
@@ -101,7 +128,7 @@ async fn start<T: Send + 'static, F: Future<Output = Result<T, Failure>> + Send 
     let mut memory = Memory(state.memory.take(principal, 0)?);
     memory.admit().await?;
     memory.resize(MEMORY_BYTES)?;
-    let revoked = call.visitor.revoked(Operation::Read, Resource::topic(call.name("topic")));
+    let revoked = call.visitor.revoked(Operation::Read, read);
     let work = work(call.visitor.connect()?.admin());
     Ok(Runner { threads: state.search_threads.handle()?, revoked }.run(async move {
         let _held = (search, memory);

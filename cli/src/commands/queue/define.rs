@@ -1,7 +1,7 @@
 //! `flowstone queue create` and `alter`: define a queue, and create its dead-letter topic.
 
 use super::losses::unfinished;
-use super::settings::{DEAD_LETTERS, SettingFlags};
+use super::settings::{COPIES_RECORDS, DEAD_LETTERS, SettingFlags};
 use super::view::warn_of_topics;
 use crate::command_line::args::Common;
 use crate::connect::connect;
@@ -11,7 +11,7 @@ use crate::output::{self, shell};
 use crate::values::moment;
 use clap::Args;
 use flowstone_client::admin::QueueDefinition;
-use flowstone_client::{AlterQueue, Client, ErrorCode, NewQueue, NewTopic};
+use flowstone_client::{AlterQueue, Client, ConfigSource, ErrorCode, NewQueue, NewTopic};
 
 /// Create a queue that delivers the records of topics to workers
 #[derive(Args, Debug)]
@@ -97,17 +97,27 @@ pub(super) async fn create(args: &CreateArgs, common: &Common) -> Outcome {
         created => created?,
     };
     say(format_args!("queue {name} {}", if args.dry_run { "would be created" } else { "created" }));
+    warn_of_losses(&queue);
     warn_of_dropping(&queue, common);
     output::print_done(common.output, &queue)
 }
 
 pub(super) async fn alter(args: &AlterArgs, common: &Common) -> Outcome {
-    let (name, settings) = (&args.queue, args.settings.pairs()?);
+    let (name, mut settings) = (&args.queue, args.settings.pairs()?);
     if settings.is_empty() && args.unset.is_empty() && args.topics.is_empty() && args.removed_topics.is_empty() {
         return Err(Failure::usage("nothing to change; `flowstone queue alter --help` lists the flags"));
     }
     let client = connect(common).await?;
     let admin = client.admin();
+    if args.settings.dead_letters().is_some()
+        && !args.unset.iter().chain(settings.iter().map(|(key, _)| key)).any(|key| key == COPIES_RECORDS)
+    {
+        // The flag promises copies, which a queue of Kafka's clients does not make by default.
+        let configs = admin.alter_queue(AlterQueue::new(name).validate_only(true)).await.map(|queue| queue.configs);
+        if !configs.iter().flatten().any(|it| it.key == COPIES_RECORDS && it.source == ConfigSource::Topic) {
+            settings.push((COPIES_RECORDS.to_owned(), "true".to_owned()));
+        }
+    }
     let request = |without: Option<&str>| {
         let change = args.topics.iter().fold(AlterQueue::new(name), AlterQueue::add_topic);
         let change = args.removed_topics.iter().fold(change, AlterQueue::remove_topic);
@@ -133,6 +143,7 @@ pub(super) async fn alter(args: &AlterArgs, common: &Common) -> Outcome {
     }
     say(format_args!("queue {name} {}", if args.dry_run { "would be changed" } else { "changed" }));
     warn_of_topics(&queue);
+    warn_of_losses(&queue);
     if args.unset.iter().chain(settings.iter().map(|(key, _)| key)).any(|key| key == DEAD_LETTERS) {
         warn_of_dropping(&queue, common);
     }
@@ -186,8 +197,12 @@ async fn create_dead_letter_topic(client: &Client, name: &str, dry_run: bool) ->
 fn name_dead_letter_topic(queue: &mut QueueDefinition, topic: &str) {
     queue.dead_letter_topic = Some(topic.to_owned());
     for config in queue.configs.iter_mut().filter(|config| config.key == DEAD_LETTERS) {
-        (config.value, config.source) = (topic.to_owned(), flowstone_client::ConfigSource::Topic);
+        (config.value, config.source) = (topic.to_owned(), ConfigSource::Topic);
     }
+}
+
+fn warn_of_losses(queue: &QueueDefinition) {
+    queue.warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
 }
 
 fn warn_of_dropping(queue: &QueueDefinition, common: &Common) {

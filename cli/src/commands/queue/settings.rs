@@ -2,8 +2,8 @@
 
 use crate::command_line::args::key_value;
 use crate::failure::{Failure, Outcome};
-use crate::values::moment;
 use crate::values::position::From;
+use crate::values::{moment, size};
 use clap::Args;
 use std::time::Duration;
 
@@ -13,15 +13,13 @@ pub(crate) const BACKOFF: &str = "flowstone.backoff.ms";
 pub(crate) const ORDER: &str = "flowstone.order";
 pub(crate) const START: &str = "share.auto.offset.reset";
 pub(crate) const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
+pub(super) const COPIES_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
+const HOLD: &str = "flowstone.hold.bytes";
 
 /// The settings that a broker stores for a new queue unless the request names them. They differ from the defaults,
 /// which are Kafka's.
-pub(crate) const OF_NEW_QUEUE: [(&str, &str); 4] = [
-    (START, "earliest"),
-    ("share.isolation.level", "read_committed"),
-    (BACKOFF, "1000"),
-    ("errors.deadletterqueue.copy.record.enable", "true"),
-];
+pub(crate) const OF_NEW_QUEUE: [(&str, &str); 4] =
+    [(START, "earliest"), ("share.isolation.level", "read_committed"), (BACKOFF, "1000"), (COPIES_RECORDS, "true")];
 
 /// The flags of `queue create` and `queue alter`.
 #[derive(Args, Debug)]
@@ -52,9 +50,18 @@ pub(super) struct SettingFlags {
     #[arg(long, value_name = "POSITION", value_parser = start)]
     from: Option<&'static str>,
 
+    /// Keep retention from deleting unfinished jobs, up to this size in each partition, as in 10GiB. Beyond it, producers
+    /// are refused. 0 ends the hold. Needs `alter` on the topics [new queue: 0]
+    #[arg(long, value_name = "SIZE", value_parser = hold)]
+    hold: Option<u64>,
+
     /// A setting by its key, as in share.partition.max.record.locks=5000; may be given several times
     #[arg(short, long = "config", value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
+}
+
+fn hold(text: &str) -> Result<u64, &'static str> {
+    size::parse(text).ok_or("write a size, such as 10GiB")
 }
 
 fn start(text: &str) -> Result<&'static str, String> {
@@ -77,6 +84,7 @@ impl SettingFlags {
             ("attempts", ATTEMPTS, self.attempts.map(|count| count.to_string())),
             ("backoff", BACKOFF, millis(self.backoff)),
             ("from", START, self.from.map(str::to_owned)),
+            ("hold", HOLD, self.hold.map(|bytes| bytes.to_string())),
         ] {
             if value.is_some() && self.config.iter().any(|(given, _)| given == key) {
                 return Err(Failure::usage(format!("--{flag} and -c {key} set the same; leave one of them out")));

@@ -14,8 +14,8 @@ pub(super) struct Until {
     #[arg(short = 'n', long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 
-    /// Stop after this time without work, as in 5s. The command fails if that is because a partition is stalled or
-    /// cannot be reached
+    /// Stop after this time without work, as in 5s. The command fails if that is because the queue is paused, or a
+    /// partition is stalled or cannot be reached
     #[arg(long, value_name = "SPAN", value_parser = moment::parse_span)]
     idle: Option<Duration>,
 }
@@ -55,6 +55,11 @@ pub(super) async fn explain_idleness(client: &Client, name: &str) -> Outcome {
         if let Some(why) = why {
             return Err(Failure::new(exit, format!("{DOUBT}: {}/{}: {why}", partition.topic, partition.partition)));
         }
+    }
+    if described.queue.is_paused && described.figures.known_lag > 0 {
+        return Err(Failure::failed(format!(
+            "no record came, because queue {name} is paused; `flowstone queue resume` ends that"
+        )));
     }
     if let lag @ 1.. = described.figures.known_lag {
         let records = counted(lag, "unfinished record");

@@ -13,8 +13,11 @@ use flowstone_client::admin::{
     OpenJob, OpenJobCounts, QueueDefinition, QueueDescription, QueueFigures, QueueListing, QueuePartition, QueueWorker,
 };
 use serde::Serialize;
+use std::time::Duration;
 
 const UNKNOWN: &str = "unknown";
+/// Longest wait for the number of dead letters. The rest of a description does not depend on their topic.
+const COUNT_MAX: Duration = Duration::from_secs(2);
 
 /// List all queues, or those that match a name or pattern
 #[derive(Args, Debug)]
@@ -77,7 +80,9 @@ pub(super) async fn describe(args: &DescribeArgs, common: &Common) -> Outcome {
     for name in &args.queues {
         let described = admin.describe_queue(name, args.open.unwrap_or(0)).await?;
         super::losses::warn_of_lost_ranges(&admin, &described).await;
-        all.push(Described { described, shows_open: args.open.is_some() });
+        let count = tokio::time::timeout(COUNT_MAX, admin.count_dead_letters(&described.queue)).await;
+        let dead_letters = count.ok().and_then(Result::ok).flatten();
+        all.push(Described { described, dead_letters, shows_open: args.open.is_some() });
     }
     output::print(common.output, &if all.len() == 1 { OneOrMore::One(all.remove(0)) } else { OneOrMore::More(all) })
 }
@@ -119,6 +124,8 @@ fn topic_problems(queue: &QueueDefinition) -> Vec<String> {
         1 => problems.push("1 topic is hidden from you; ask for `describe` on it".to_owned()),
         hidden => problems.push(format!("{hidden} topics are hidden from you; ask for `describe` on them")),
     }
+    problems
+        .extend(queue.is_paused.then(|| "deliveries are paused; `flowstone queue resume` continues them".to_owned()));
     problems
 }
 
@@ -203,6 +210,8 @@ impl Shown for QueueDefinition {
 struct Described {
     #[serde(flatten)]
     described: QueueDescription,
+    /// Number of records in the dead-letter topic; `None` without one, or if it is unknown.
+    dead_letters: Option<u64>,
     #[serde(skip)]
     shows_open: bool,
 }
@@ -214,6 +223,8 @@ impl Shown for Described {
         let at_least = || format!("{UNKNOWN}, at least {}", figures.known_lag);
         pairs.push(("lag", figures.lag.map_or_else(at_least, |lag| lag.to_string())));
         pairs.push(("workers", or_unknown(workers(figures))));
+        pairs.extend(queue.dead_letter_topic.as_ref().map(|_| ("letters stored", or_unknown(self.dead_letters))));
+        pairs.extend(queue.hold_bytes.map(|bound| ("held", held(partitions, bound))));
         let mut parts = vec![output::pairs(pairs), output::table_of(partitions, wide)];
         parts.extend((!all_workers.is_empty()).then(|| output::table_of(all_workers, wide)));
         if self.shows_open {
@@ -230,6 +241,12 @@ impl Shown for Described {
     fn name(&self) -> String {
         self.described.queue.name.clone()
     }
+}
+
+/// Says how near the fullest partition is to the `bound` of a hold.
+fn held(partitions: &[QueuePartition], bound: u64) -> String {
+    let most = partitions.iter().try_fold(0, |most, it| Some(it.progress.as_ref()?.held_bytes?.max(most)));
+    format!("{} of {} in the fullest partition", or_unknown(most.map(output::bytes)), output::bytes(bound))
 }
 
 /// Returns a sentence for each thing that keeps the queue from going on, or hides whether it does.

@@ -1,7 +1,9 @@
 //! `flowstone queue work`: runs a command for each record of a queue, and settles the record by the exit code.
 
 use super::command::{self, GRACE, Running, TAIL_BYTES, last_lines};
+use super::interruption::is_interrupted;
 use super::until::{Until, explain_idleness};
+use super::variables;
 use crate::command_line::args::Common;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
@@ -9,21 +11,19 @@ use crate::output::stdio::{is_stdout_closed, remark, say};
 use crate::output::{Format, counted};
 use crate::signals::StopSignals;
 use crate::values::moment;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use flowstone_client::Job;
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fmt;
-use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// The exit code that rejects a record: `EX_DATAERR` of `sysexits.h`.
 const REJECT: i32 = 65;
-/// Longest key that a command gets. A command with too large an environment could not be started.
-const KEY_BYTES_MAX: usize = 32 << 10;
+/// Time that the jobs get to kill their commands.
+const KILL_TURN: Duration = Duration::from_millis(250);
 /// Longest wait for the brokers after the commands were killed.
 const CLOSE_AFTER_KILL: Duration = Duration::from_secs(2);
 
@@ -38,7 +38,10 @@ The command gets these variables:
   FLOWSTONE_JOB_TIMESTAMP     Of the record, in milliseconds since 1970
   FLOWSTONE_JOB_DELIVERIES    1 for the first attempt
   FLOWSTONE_JOB_KEY           The key's bytes; not set if they contain NUL
-  FLOWSTONE_JOB_KEY_BASE64    The same for any bytes. Neither is set without a key, or for one above 32 KiB";
+  FLOWSTONE_JOB_KEY_BASE64    The same for any bytes. Neither is set without a key, or for one above 32 KiB
+  FLOWSTONE_JOB_HEADER_NAME   A header's last value, unless it contains NUL. For trace-id, NAME is TRACE_ID
+  FLOWSTONE_JOB_HEADERS       All headers, as `consume -o json` prints them. No header is set if this exceeds 32 KiB
+  FLOWSTONE_JOB_TOMBSTONE     1 if the record has no value, and otherwise not set";
 
 /// Run a command for each record of a queue
 ///
@@ -46,7 +49,8 @@ The command gets these variables:
 /// as the reason in its dead letter. Any other end releases it for a later attempt, or rejects it after the last. The lock is renewed while the
 /// command runs; if it is lost, the command is stopped. Processes that the command leaves behind are killed.
 ///
-/// Ctrl-C or SIGTERM lets the running commands finish, and takes no more records. A second signal kills them.
+/// Ctrl-C or SIGTERM lets the running commands finish, and takes no more records. A second signal kills them. If the
+/// first signal also ends the commands, as under systemd, their records keep their attempts.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct WorkArgs {
@@ -83,11 +87,22 @@ enum Fate {
     Unsettled,
     /// The command has failed while stdout was closed, which may be the cause.
     GivenBack,
+    /// The command was ended together with the worker, and the job was given back.
+    Interrupted,
+    /// The worker has killed the command after a second signal.
+    Killed,
+}
+
+/// The stop signals that the worker has got.
+#[derive(Default)]
+struct Stops {
+    first: watch::Sender<bool>,
+    second: watch::Sender<bool>,
 }
 
 /// Number of jobs for each [`Fate`].
 #[derive(Default)]
-struct Tally([u64; 5]);
+struct Tally([u64; 7]);
 
 impl Tally {
     fn add(&mut self, fate: Fate) {
@@ -101,8 +116,11 @@ impl Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [accepted, rejected, released, unsettled, _] = self.0;
+        let [accepted, rejected, released, unsettled, _, interrupted, _] = self.0;
         write!(f, "{accepted} accepted, {rejected} rejected, {released} released")?;
+        if interrupted > 0 {
+            write!(f, ", {interrupted} given back")?;
+        }
         if unsettled > 0 { write!(f, ", {unsettled} not settled") } else { Ok(()) }
     }
 }
@@ -138,6 +156,7 @@ pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
         args.queue
     ));
 
+    let stops = Stops::default();
     let (mut running, mut tally, mut idle_since) = (FuturesUnordered::new(), Tally::default(), Instant::now());
     let end = loop {
         tokio::select! {
@@ -145,7 +164,7 @@ pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
             () = signals.next() => break End::Signal,
             job = worker.next_job() => match job {
                 Some(Ok(job)) => match start(args, &job) {
-                    Ok(command) => running.push(see_through(job, command, args.job_timeout)),
+                    Ok(command) => running.push(see_through(job, command, args, &stops)),
                     Err(failure) => {
                         // The worker stops first, so that it does not get the record again.
                         worker.stop();
@@ -173,10 +192,13 @@ pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
         if !matches!(end, End::Signal) {
             signals.next().await;
         }
+        stops.first.send_replace(true);
         if is_busy {
             say(format_args!("waiting for the running commands; a second signal kills them"));
         }
         signals.again().await;
+        stops.second.send_replace(true);
+        tokio::time::sleep(KILL_TURN).await;
     };
     let finished = async {
         while let Some(fate) = running.next().await {
@@ -188,13 +210,15 @@ pub(super) async fn run(args: &WorkArgs, common: &Common) -> Outcome {
         () = second_signal => {}
         () = finished => {}
     }
-    let killed = running.len() as u64;
+    let killed = running.len() as u64 + tally.0[Fate::Killed as usize];
     drop(running);
     let closed = worker.close(if killed > 0 { CLOSE_AFTER_KILL } else { common.timeout }).await;
     say(format_args!("{tally}"));
     let trouble = match end {
         End::Failed(failure) => return Err(failure),
-        _ if killed > 0 => format!("killed {}; that counts as a failed attempt", counted(killed, "job")),
+        _ if killed > 0 => {
+            format!("killed {}; that counts as a failed attempt, unless it was the last", counted(killed, "job"))
+        }
         _ if tally.has(Fate::GivenBack) => {
             "stdout is closed, and a command has failed; its record keeps its attempts. Redirect stdout to a file"
                 .to_owned()
@@ -213,33 +237,11 @@ fn place(job: &Job) -> String {
 
 /// Starts the command for a job. The record's bytes reach it only through stdin and variables.
 fn start(args: &WorkArgs, job: &Job) -> Outcome<Running> {
-    let record = job.record();
     let mut command = Command::new(&args.command[0]);
-    command.args(&args.command[1..]).envs([
-        ("FLOWSTONE_JOB_QUEUE", args.queue.clone()),
-        ("FLOWSTONE_JOB_TOPIC", record.topic.to_string()),
-        ("FLOWSTONE_JOB_PARTITION", record.partition.to_string()),
-        ("FLOWSTONE_JOB_OFFSET", record.offset.to_string()),
-        ("FLOWSTONE_JOB_TIMESTAMP", record.timestamp.to_string()),
-        ("FLOWSTONE_JOB_DELIVERIES", job.deliveries().to_string()),
-    ]);
-    // The worker may itself be the command of a job.
-    command.env_remove("FLOWSTONE_JOB_KEY").env_remove("FLOWSTONE_JOB_KEY_BASE64");
-    match record.key.as_deref() {
-        Some(key) if key.len() > KEY_BYTES_MAX => {
-            say(format_args!(
-                "warning: {}: the command does not get the key, which has {} bytes",
-                place(job),
-                key.len()
-            ));
-        }
-        Some(key) => {
-            command.env("FLOWSTONE_JOB_KEY_BASE64", BASE64_STANDARD.encode(key));
-            command.envs((!key.contains(&0)).then(|| ("FLOWSTONE_JOB_KEY", OsStr::from_bytes(key))));
-        }
-        None => {}
+    for part in variables::set(command.args(&args.command[1..]), &args.queue, job) {
+        say(format_args!("warning: {}: the command does not get {part}", place(job)));
     }
-    Running::start(command, record.value_bytes().unwrap_or_default()).map_err(|error| {
+    Running::start(command, job.record().value_bytes().unwrap_or_default()).map_err(|error| {
         let program = args.command[0].display();
         let hint = match error.kind() {
             std::io::ErrorKind::NotFound => "check its first line, which must name an interpreter after #!",
@@ -253,13 +255,19 @@ fn start(args: &WorkArgs, job: &Job) -> Outcome<Running> {
 }
 
 /// Waits for a job's command, and settles the job. Dropping the future kills the command, and releases the job.
-async fn see_through(job: Job, mut command: Running, timeout: Duration) -> Fate {
+async fn see_through(job: Job, mut command: Running, args: &WorkArgs, stops: &Stops) -> Fate {
     let place = place(&job);
+    let killed = async { drop(stops.second.subscribe().wait_for(|kills| *kills).await) };
     let ended = tokio::select! {
         biased;
-        () = tokio::time::sleep(timeout) => Some(Err("the command ran longer than --job-timeout".to_owned())),
+        () = tokio::time::sleep(args.job_timeout) => Some(Err("the command ran longer than --job-timeout".to_owned())),
         status = command.wait() => Some(status.map_err(|error| format!("cannot wait for the command: {error}"))),
         () = job.lock_lost() => None,
+        () = killed => {
+            drop(command);
+            drop(if job.is_last_attempt() { job.give_back() } else { job.interrupt() });
+            return Fate::Killed;
+        }
     };
     if ended.is_none() {
         say(format_args!(
@@ -279,22 +287,30 @@ async fn see_through(job: Job, mut command: Running, timeout: Duration) -> Fate 
             let reason = if said.is_empty() { format!("exit code {REJECT}") } else { said };
             (Fate::Rejected, job.reject(reason), Some(format!("rejected: exit code {REJECT}")))
         }
+        Some(Ok(status)) if is_interrupted(status, job.is_last_attempt(), &stops.first).await => {
+            let told = "given back: the command has ended with the worker, so this attempt does not count";
+            (Fate::Interrupted, job.give_back(), Some(told.to_owned()))
+        }
         Some(Ok(_)) if is_stdout_closed() => {
             drop(job.give_back());
             return Fate::GivenBack;
         }
         Some(ended) => {
+            // Another command may be at fault, as when it has taken all memory.
+            let has_company = args.parallel > 1 && !job.is_alone();
+            let is_cut_off = has_company && ended.as_ref().is_ok_and(|status| status.code().is_none());
             let why =
                 ended.map(|status| status.code().map_or_else(|| status.to_string(), |it| format!("exit code {it}")));
             let (Ok(why) | Err(why)) = why;
-            if job.is_last_attempt() {
+            if job.is_last_attempt() && !is_cut_off {
                 // A release would give the record up too, but without a reason.
                 let why = format!("attempt {attempt}, the last: {why}");
                 let said = last_lines(&stderr, TAIL_BYTES.saturating_sub(why.len() + ": ".len()));
                 let reason = if said.is_empty() { why.clone() } else { format!("{why}: {said}") };
                 (Fate::Rejected, job.reject(reason), Some(format!("rejected after {why}")))
             } else {
-                (Fate::Released, job.release(), Some(format!("released after attempt {attempt}: {why}")))
+                let released = if is_cut_off { job.interrupt() } else { job.release() };
+                (Fate::Released, released, Some(format!("released after attempt {attempt}: {why}")))
             }
         }
     };

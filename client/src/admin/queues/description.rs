@@ -20,7 +20,7 @@ pub struct QueueDefinition {
     /// Number of further topics, which the caller may not describe. JSON has it only if it is not 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub hidden_topics: u32,
-    /// All configuration keys with their effective values, sorted by key. A key that the queue sets has the source
+    /// The configuration keys with their effective values, sorted by key. A key that the queue sets has the source
     /// [`Topic`](crate::ConfigSource::Topic). Empty without the permission `describe-configs`.
     pub configs: Vec<ConfigValue>,
     /// Time of the creation, in milliseconds since 1970.
@@ -29,6 +29,14 @@ pub struct QueueDefinition {
     pub dead_letter_topic: Option<String>,
     /// Whether records with the same key are delivered one after another.
     pub is_ordered: bool,
+    /// Whether the queue delivers nothing until it is resumed.
+    pub is_paused: bool,
+    /// The bytes of each partition that the queue may keep from retention; `None` if retention does not wait for it.
+    pub hold_bytes: Option<u64>,
+    /// Only in the result of a creation or a change: sentences that say how the queue will lose jobs. JSON has the list
+    /// only if it is not empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A topic of a queue.
@@ -143,6 +151,8 @@ pub struct QueueProgress {
     pub stall: Option<String>,
     /// The oldest open records, by offset.
     pub open_jobs: Vec<OpenJob>,
+    /// The bytes that count towards [`QueueDefinition::hold_bytes`]; `None` without a hold, or if they are unknown.
+    pub held_bytes: Option<u64>,
 }
 
 /// A record that a queue has read and not finished.
@@ -234,6 +244,17 @@ impl OpenJobState {
             Self::Unknown => "unknown",
         }
     }
+
+    pub(super) fn from_pb(state: pb::OpenJobState) -> Self {
+        match state {
+            pb::OpenJobState::Available => Self::Available,
+            pb::OpenJobState::Locked => Self::Locked,
+            pb::OpenJobState::Waiting => Self::Waiting,
+            pb::OpenJobState::Blocked => Self::Blocked,
+            pb::OpenJobState::Dying => Self::Dying,
+            pb::OpenJobState::Unspecified => Self::Unknown,
+        }
+    }
 }
 
 impl QueueDefinition {
@@ -249,6 +270,9 @@ impl QueueDefinition {
             created_at: queue.created_at,
             dead_letter_topic: if_not_empty(queue.dead_letter_topic),
             is_ordered: queue.is_ordered,
+            is_paused: queue.is_paused,
+            hold_bytes: (queue.hold_bytes > 0).then_some(queue.hold_bytes),
+            warnings: Vec::new(),
         })
     }
 }
@@ -304,6 +328,7 @@ impl QueuePartition {
             lag: partition.lag,
             open: OpenJobCounts::from_pb(partition.open),
             oldest_timestamp: partition.oldest_timestamp,
+            held_bytes: partition.held_bytes,
             stall: if_not_empty(partition.stall),
             open_jobs: partition.open_jobs.into_iter().map(OpenJob::from_pb).collect(),
         };
@@ -319,14 +344,7 @@ impl QueuePartition {
 
 impl OpenJob {
     fn from_pb(job: pb::OpenJob) -> Self {
-        let state = match job.state() {
-            pb::OpenJobState::Available => OpenJobState::Available,
-            pb::OpenJobState::Locked => OpenJobState::Locked,
-            pb::OpenJobState::Waiting => OpenJobState::Waiting,
-            pb::OpenJobState::Blocked => OpenJobState::Blocked,
-            pb::OpenJobState::Dying => OpenJobState::Dying,
-            pb::OpenJobState::Unspecified => OpenJobState::Unknown,
-        };
+        let state = OpenJobState::from_pb(job.state());
         let pb::OpenJob { offset, deliveries, remaining_ms, worker, has_expired, .. } = job;
         Self { offset, state, deliveries, remaining_ms, worker: if_not_empty(worker), has_expired }
     }
