@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "flowstone/v1/security.proto",
         "flowstone/v1/mirror.proto",
         "flowstone/v1/keys.proto",
+        "flowstone/v1/copies.proto",
         "flowstone/v1/autopilot.proto",
         "flowstone/v1/schemas.proto",
         "flowstone/v1/queues.proto",

@@ -11,6 +11,7 @@ use crate::archive::Archive;
 use crate::cluster::Cluster;
 use crate::connection::{Access, ConnectionSettings, Relay};
 use crate::consumer::ConsumerBuilder;
+use crate::copies::{Copies, ErasedPartition};
 use crate::error::{Error, ErrorCode, Result};
 use crate::group::GroupBuilder;
 use crate::keys::Keys;
@@ -130,6 +131,13 @@ impl Client {
     /// Returns the API for mirrors and frozen topics.
     pub fn mirrors(&self) -> Mirrors {
         Mirrors::new(self.cluster.clone())
+    }
+
+    /// Returns the backups, holds and mirrors that may still have erased records of `topic`. The status of an erasure
+    /// includes this.
+    #[doc(hidden)]
+    pub async fn erasure_copies(&self, topic: &str, erased: &[ErasedPartition]) -> Result<Copies> {
+        Copies::of(&self.cluster, topic, erased).await
     }
 
     /// Returns the API of the schema registry.

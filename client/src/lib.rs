@@ -91,6 +91,7 @@ mod cluster;
 mod compression;
 mod connection;
 pub mod consumer;
+pub mod copies;
 pub mod error;
 pub mod group;
 mod key_links;

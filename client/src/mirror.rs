@@ -86,6 +86,23 @@ impl Mirrors {
         self.set_frozen(pb::FreezeTopicsRequest { topics: topics.to_vec(), undo: true, validate_only: dry_run }).await
     }
 
+    /// Makes this cluster forget a mirror that another one had of its `topics`, or of all topics if none are given. The
+    /// status of an erasure then no longer waits for it. Returns the topics that had the mirror.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` without a `cluster_id`, if several clusters have a mirror of that name.
+    pub async fn forget(
+        &self,
+        mirror: &str,
+        cluster_id: Option<&str>,
+        topics: &[String],
+        dry_run: bool,
+    ) -> Result<Vec<String>> {
+        let (mirror, cluster_id) = (mirror.to_owned(), cluster_id.unwrap_or_default().to_owned());
+        let request = pb::ForgetMirrorRequest { mirror, cluster_id, topics: topics.to_vec(), validate_only: dry_run };
+        Ok(self.copying().forget(request).await?.topics)
+    }
+
     /// Returns the calls of the copier. They take gRPC's types, and are no part of this crate's interface.
     #[doc(hidden)]
     pub fn copying(&self) -> Copying {

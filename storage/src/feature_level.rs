@@ -141,6 +141,10 @@ pub const MOVE_ORDERS: u32 = 5;
 /// its tombstone is marked. Older brokers cannot read the entry, and would let producers set the mark.
 pub const MANY_ERASURES: u32 = 5;
 
+/// Minimum feature level at which the archive keeps erasures apart from its backups, and a source stores how far its
+/// mirrors have erased. Older brokers would restore erased records, and cannot read that record of the metadata.
+pub const ERASED_COPIES: u32 = 5;
+
 /// Minimum feature level at which the metadata stores what a mirror leaves out. Older brokers would drop it.
 pub const MIRROR_OMISSIONS: u32 = 5;
 

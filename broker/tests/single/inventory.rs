@@ -47,6 +47,7 @@ const _: fn(&Record) -> &[Kind] = |record| match record {
     | Record::HoldForgotten(_)
     | Record::RestoreBegan(_)
     | Record::RestoreEnded(_)
+    | Record::KnownMirrorChanged(_)
     | Record::MirrorBegan(_)
     | Record::MirrorSourceChanged(_)
     | Record::MirrorReported(_)

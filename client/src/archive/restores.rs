@@ -168,6 +168,13 @@ impl RestoreTopic {
         self
     }
 
+    /// Sets whether to bring back the records that were erased after the backup.
+    #[must_use]
+    pub fn without_erasures(mut self, without_erasures: bool) -> Self {
+        self.request.without_erasures = without_erasures;
+        self
+    }
+
     /// Sets whether to only check the request.
     #[must_use]
     pub fn validate_only(mut self, validate_only: bool) -> Self {
@@ -207,6 +214,13 @@ impl RestoreCluster {
     #[must_use]
     pub fn skip_lost(mut self, skip_lost: bool) -> Self {
         self.request.skip_lost = skip_lost;
+        self
+    }
+
+    /// Sets whether to bring back the records that were erased after the backup.
+    #[must_use]
+    pub fn without_erasures(mut self, without_erasures: bool) -> Self {
+        self.request.without_erasures = without_erasures;
         self
     }
 

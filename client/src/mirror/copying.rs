@@ -1,4 +1,4 @@
-//! The calls that only a copier makes. `mirror.proto` describes them.
+//! The calls that only a copier makes. `mirror.proto` and `copies.proto` describe them.
 
 use std::fmt;
 
@@ -41,6 +41,9 @@ calls! {
     queue_progress(GetQueueProgressRequest) -> GetQueueProgressResponse;
     report(ReportMirrorRequest) -> ReportMirrorResponse;
     end(EndMirrorRequest) -> EndMirrorResponse;
+    register(RegisterMirrorRequest) -> RegisterMirrorResponse;
+    forget(ForgetMirrorRequest) -> ForgetMirrorResponse;
+    erasure_progress(GetErasureProgressRequest) -> GetErasureProgressResponse;
 }
 
 impl Copying {

@@ -254,12 +254,14 @@ fn cluster(admin: Admin) {
 }
 
 #[expect(dead_code, reason = "compiled, never run")]
-fn mirrors(mirrors: flowstone_client::Mirrors, name: String, topics: Vec<String>) {
+fn mirrors(client: flowstone_client::Client, mirrors: flowstone_client::Mirrors, name: String, topics: Vec<String>) {
     tokio::spawn(async move {
         mirrors.list().await?;
         mirrors.describe(&name).await?;
         mirrors.end(&name, &topics, true).await?;
         mirrors.freeze(&topics, true).await?;
+        mirrors.forget(&name, None, &topics, true).await?;
+        client.erasure_copies(&name, &[]).await?;
         mirrors.unfreeze(&topics, true).await
     });
 }

@@ -8,6 +8,7 @@ mod autopilot;
 mod brokers;
 mod config;
 mod copied_access;
+mod known_mirrors;
 mod lost_ranges;
 mod mirrors;
 mod named_brokers;

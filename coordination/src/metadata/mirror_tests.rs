@@ -1,5 +1,6 @@
 //! Tests of the commands about mirror topics and frozen topics, and of the setting `flowstone.key.index`.
 
+use flowstone_protocol::pb::{ErasureProgress, KnownMirror};
 use flowstone_protocol::{Error, ErrorCode, PartitionId, Timestamp, TopicId, TopicPartition};
 
 use super::commands::{AddPartitions, AlterClusterConfig, AlterTopic, MetadataCommand, MirrorCommand, copy_target};
@@ -187,5 +188,34 @@ fn indexed_topic_keeps_its_records_flushes_and_partitions() {
         let (set, authority) = (pairs(&[default]), Authority::Local);
         let alter = AlterClusterConfig { set, unset: Vec::new(), authority, validate_only: false };
         assert_eq!(code(cluster.run(MetadataCommand::AlterClusterConfig(alter))), invalid, "{default:?}");
+    }
+}
+
+#[test]
+fn known_mirror_loses_progress_only_with_its_history_or_its_topic() {
+    let mut cluster = cluster();
+    cluster.create_mirror("orders", "chain", source("first", 1)).unwrap();
+    let topic = cluster.table().topic_named("orders").unwrap().id;
+    // The mirror topic's id, the user, the mirror's history and its progress; then what is stored.
+    let rows: [(u8, &str, u64, u64, &[u64]); 6] = [
+        (1, "copier", 0, 9, &[9]),
+        (1, "copier", 0, 4, &[9]),
+        (1, "copier", 1, 4, &[4]),
+        (1, "copier", 0, 9, &[4]),
+        (2, "copier", 0, 2, &[2]),
+        (3, "reader", 0, 9, &[2, 9]),
+    ];
+    for (id, user, mirror_history, gone_to, expected) in rows {
+        let report = KnownMirror {
+            topic_id: topic.to_bytes().to_vec().into(),
+            mirror_topic_id: vec![id].into(),
+            reported_by: user.to_owned(),
+            partitions: vec![ErasureProgress { mirror_history, gone_to, ..Default::default() }],
+            ..Default::default()
+        };
+        cluster.mirror(MirrorCommand::Register(vec![report.clone()])).unwrap();
+        assert_eq!(cluster.mirror(MirrorCommand::Register(vec![report])).unwrap(), 0);
+        let table = MetadataTable::from_checkpoint(&cluster.table().checkpoint()).unwrap();
+        assert_eq!(Vec::from_iter(table.known_mirrors().of(topic).map(|it| it.partitions[0].gone_to)), expected);
     }
 }

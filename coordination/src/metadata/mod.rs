@@ -2,6 +2,7 @@
 //!
 //! - [`commands`]: the changes that can be requested.
 //! - [`table`]: the state. [`archive`] is its part about backups and restores, [`mirror`] that about mirror topics.
+//! - [`known_mirrors`]: the mirrors that other clusters have of this one's topics.
 //! - [`queues`]: the queues, with their settings and where they begin in their topics.
 //! - [`ranking`]: which brokers may get a new replica, and which is the best, given the [`usage`] of their disks.
 //! - [`placement`] and [`balance`]: the replicas of new partitions, and the moves of a drain.
@@ -26,6 +27,7 @@ pub mod chunked;
 pub mod commands;
 pub mod degraded;
 pub mod group_goal;
+pub mod known_mirrors;
 pub mod lacking;
 pub mod links;
 mod listeners;

@@ -63,6 +63,7 @@ impl MetadataTable {
             .chain(show_acted(self.past_actions().iter()))
             .chain(self.access().checkpoint_records())
             .chain(self.archive().checkpoint_records())
+            .chain(self.known_mirrors().checkpoint_records())
             .chain(self.queue_table().checkpoint_records())
             .chain((self.schema_losses() > 0).then(|| show_schema_losses(self.schema_losses())))
             .map(|record| MetadataRecord { record: Some(record) })

@@ -17,6 +17,7 @@ use super::archive::{ArchiveState, Origin};
 use super::autopilot::AutopilotState;
 use super::change::PartitionEntry;
 use super::chunked::Chunked;
+use super::known_mirrors::KnownMirrors;
 use super::mirror::Mirror;
 use super::order::{Order, OrderKind};
 use super::past_actions::PastActions;
@@ -243,6 +244,7 @@ pub struct MetadataTable {
     config: ClusterConfig,
     access: Arc<AccessRules>,
     archive: Arc<ArchiveState>,
+    known_mirrors: Arc<KnownMirrors>,
     autopilot: Arc<AutopilotState>,
     past_actions: Arc<PastActions>,
     /// The principals that have ordered the drains in progress, as far as they are known.
@@ -294,6 +296,7 @@ impl MetadataTable {
             config: ClusterConfig::default(),
             access: Arc::default(),
             archive: Arc::default(),
+            known_mirrors: Arc::default(),
             autopilot: Arc::default(),
             past_actions: Arc::default(),
             drained_by: BTreeMap::new(),
@@ -557,6 +560,11 @@ impl MetadataTable {
     /// Returns whether the feature level allows queues.
     pub fn allows_queues(&self) -> bool {
         self.feature_level() >= flowstone_storage::feature_level::QUEUES.cast_signed()
+    }
+
+    /// Returns the mirrors that other clusters have of this one's topics.
+    pub fn known_mirrors(&self) -> &KnownMirrors {
+        &self.known_mirrors
     }
 
     /// Returns all that is stored about queues. Only a change of a queue replaces the `Arc` while a clone is kept.

@@ -29,6 +29,7 @@ const FEATURES: &[(i32, &str)] = &[
     (4, "remembering what the archive has lost, and starting it afresh"),
     (4, "restores by time, with groups, with a check of checksums or past lost files"),
     (4, "reversing a mirror, and mirroring users, ACLs and quotas"),
+    (5, "erasures of many keys, marked tombstones, and erasures that reach restores and mirrors"),
     (5, "moves that swap voters in one step"),
     (5, "remembering who has ordered a move"),
     (5, "a history of the autopilot that survives a change of controller"),

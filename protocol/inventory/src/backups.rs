@@ -6,7 +6,9 @@ use crate::setting::SettingGroup;
 
 const ARCHIVED: Answer = Partly("a backup has the records of a topic only with `remote.storage.enable=true`");
 const AUDIT: Answer = LeftOut("each cluster has its own; to keep them, read `__audit` into a file or another system");
-const ERASURES: Answer = Partly("a key that was erased after the backup is back; erase it again");
+const ERASURES: Answer = Partly(
+    "a key that was erased after the backup is back if that was below feature level 5, or with `--without-erasures`",
+);
 const PINS: Answer = LeftOut("restored partitions get other brokers; `flowstone partition move` pins them again");
 
 pub(crate) fn backup(kind: Kind) -> Answer {

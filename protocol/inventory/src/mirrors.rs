@@ -22,9 +22,9 @@ pub(crate) fn copier(kind: Kind) -> Answer {
         Kind::ClusterSettings => LeftOut(
             "only `security.access=enforce` is copied, with `everything = true`; set the others with `flowstone cluster config set`",
         ),
-        Kind::Erasures => {
-            LeftOut("a mirror keeps the records that it had copied, until you run `flowstone key erase` there too")
-        }
+        Kind::Erasures => OnRequest(
+            "`everything = true` or `erasures = true` in the copier's file repeats them, if both clusters have feature level 5",
+        ),
         Kind::Pins => LeftOut("they name the brokers of one cluster"),
         Kind::AuditLog => LeftOut("each cluster has its own"),
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{MirrorBegan, MirrorEnded, MirrorReported, MirrorSourceChanged, TopicFrozen};
+use flowstone_protocol::pb::KnownMirror;
 use flowstone_protocol::{ControlFormat, Error, ErrorCode, Timestamp, TopicId, TopicName, TopicPartition};
 use flowstone_storage::feature_level;
 
@@ -13,6 +14,7 @@ use super::super::records::{show_created, show_topic};
 use super::super::table::{MetadataTable, Topic};
 use super::super::upgrade::check_level;
 use super::super::usage::Usage;
+use super::known_mirrors::{forget, register};
 use super::schemas::is_promotion_a_loss;
 use super::topics::{planned, user_topic};
 use super::{CreateTopic, Decided, MetadataReply, unknown_partition, unknown_topic_id};
@@ -35,6 +37,10 @@ pub enum MirrorCommand {
     End { mirror: String, topics: Vec<String>, validate_only: bool },
     /// Makes topics read-only, or with `undo` writable again.
     Freeze { topics: Vec<String>, undo: bool, validate_only: bool },
+    /// At a source: stores that these mirrors exist, and how far they have erased.
+    Register(Vec<KnownMirror>),
+    /// At a source: forgets these mirrors.
+    Forget(Vec<KnownMirror>),
 }
 
 pub(super) fn decide(
@@ -51,6 +57,8 @@ pub(super) fn decide(
         MirrorCommand::Report(reports) => (report(table, reports), false),
         MirrorCommand::End { mirror, topics, validate_only } => (end(table, &mirror, topics, now)?, validate_only),
         MirrorCommand::Freeze { topics, undo, validate_only } => (freeze(table, topics, !undo, now)?, validate_only),
+        MirrorCommand::Register(reports) => (register(table, reports, now)?, false),
+        MirrorCommand::Forget(mirrors) => (forget(table, &mirrors)?, false),
     };
     Ok((if validate_only { Vec::new() } else { records }, MetadataReply::Done))
 }

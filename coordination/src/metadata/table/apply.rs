@@ -347,6 +347,7 @@ impl MetadataTable {
         let id = records::parse_topic(topic, at)?;
         let topic = self.topics.remove(&id).ok_or_else(|| contradiction(at, "it deletes a missing topic"))?;
         self.names.remove(&topic.name);
+        Arc::make_mut(&mut self.known_mirrors).forget_topic(id);
         if !topic.internal {
             self.partitions -= topic.partitions.len();
         }
@@ -487,6 +488,9 @@ impl MetadataTable {
                 (topic.mirror, topic.is_frozen) = (Some(Arc::new(mirror)), false);
                 topic.writers_version = record.writers_version;
                 self.touch(id, at)
+            }
+            Kind::KnownMirrorChanged(record) => {
+                Arc::make_mut(&mut self.known_mirrors).apply(record).map_err(|field| malformed(at, field))
             }
             Kind::MirrorEnded(record) => self.end_mirror(&record, at),
             Kind::TopicFrozen(record) => {

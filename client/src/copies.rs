@@ -1,0 +1,136 @@
+//! The copies of erased records outside a topic's replicas: in backups, under holds, and in mirrors.
+
+use flowstone_protocol::pb;
+use serde::Serialize;
+
+use crate::cluster::Cluster;
+use crate::error::Result;
+
+/// The erasures in one partition whose copies are looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ErasedPartition(pb::ErasedPartition);
+
+impl ErasedPartition {
+    /// Takes the highest Raft indexes of the erasures' first and last steps. `last_index` is `None` while a tombstone
+    /// still has its time.
+    pub fn new(partition: i32, index: u64, last_index: Option<u64>) -> Self {
+        Self(pb::ErasedPartition { partition, index, last_index })
+    }
+}
+
+/// Where erased records of a topic may still be.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Copies {
+    /// All known mirrors, and those places of the archive that may still have the records or their tombstones.
+    pub places: Vec<Place>,
+    /// Topics of this cluster that share records with this one through a restore. They need erasures of their own.
+    pub related_topics: Vec<String>,
+    /// For people: other clusters that may have the records, and of which this one learns nothing.
+    pub out_of_reach: Vec<String>,
+}
+
+/// One place that has or had a copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Place {
+    /// What the place is.
+    pub kind: PlaceKind,
+    /// Its name, such as the number of a backup.
+    pub name: String,
+    /// Whether the records are gone. In a mirror, that covers its replicas and its archive's current objects.
+    pub records: PlaceState,
+    /// Whether the tombstones are gone too. In a mirror, that also covers its own backups and mirrors.
+    pub all: PlaceState,
+    /// When the place lets go if backups and sweeps run as configured, in milliseconds since 1970. `None` if that takes
+    /// an operator, or is unknown.
+    pub until_ms: Option<i64>,
+    /// For people: what keeps the records, and what to do.
+    pub detail: String,
+}
+
+/// What a [`Place`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum PlaceKind {
+    /// A backup.
+    Backup,
+    /// A hold on a backup.
+    Hold,
+    /// Objects of the archive that the topic no longer uses, and that no sweep has deleted yet.
+    ReplacedObjects,
+    /// A topic of another cluster.
+    Mirror,
+    /// A kind that only a newer release knows.
+    Other,
+}
+
+/// Whether something is gone from a [`Place`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum PlaceState {
+    /// It is gone.
+    Done,
+    /// It may still be there.
+    Pending,
+    /// The place cannot be read.
+    Unknown,
+}
+
+impl Copies {
+    /// Returns whether all of [`Self::places`] have lost the records and their tombstones.
+    pub fn are_gone(&self) -> bool {
+        self.places.iter().all(|place| place.all == PlaceState::Done)
+    }
+
+    pub(crate) async fn of(cluster: &Cluster, topic: &str, erased: &[ErasedPartition]) -> Result<Self> {
+        let topic_id = cluster.ask_for_topic(topic).await?.id.clone();
+        let request = pb::DescribeCopiesRequest { topic_id, partitions: erased.iter().map(|it| it.0).collect() };
+        let pb::DescribeCopiesResponse { places, related_topics, out_of_reach } = cluster.call_admin(&request).await?;
+        Ok(Self { places: places.into_iter().map(Place::from_pb).collect(), related_topics, out_of_reach })
+    }
+}
+
+impl Place {
+    fn from_pb(place: pb::CopyPlace) -> Self {
+        let kind = match place.kind() {
+            pb::CopyKind::Backup => PlaceKind::Backup,
+            pb::CopyKind::Hold => PlaceKind::Hold,
+            pb::CopyKind::ReplacedObjects => PlaceKind::ReplacedObjects,
+            pb::CopyKind::Mirror => PlaceKind::Mirror,
+            pb::CopyKind::Unspecified => PlaceKind::Other,
+        };
+        let [records, all] = [place.records(), place.all()].map(|state| match state {
+            pb::CopyState::Done => PlaceState::Done,
+            pb::CopyState::Pending => PlaceState::Pending,
+            pb::CopyState::Unknown => PlaceState::Unknown,
+        });
+        Self { kind, name: place.name, records, all, until_ms: place.until_ms, detail: place.detail }
+    }
+}
+
+impl PlaceKind {
+    /// Returns the kind's name in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Backup => "backup",
+            Self::Hold => "hold",
+            Self::ReplacedObjects => "replaced_objects",
+            Self::Mirror => "mirror",
+            Self::Other => "other",
+        }
+    }
+}
+
+impl PlaceState {
+    /// Returns the state's name in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Pending => "pending",
+            Self::Unknown => "unknown",
+        }
+    }
+}
