@@ -202,6 +202,60 @@ tests:
               command: journalctl -u flowstone
       - { eval_time: 28m, alertname: FlowstoneQueueLosesJobs }
 
+  - name: a backlog that ages raises an alert, but neither a delayed job nor a backlog that shrinks
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_queue_oldest_open_seconds{instance="a", queue="mail", topic="jobs"}', values: 0+60x40 }
+      - { series: 'flowstone_queue_oldest_open_seconds{instance="a", queue="shrinking", topic="jobs"}', values: 9000-60x40 }
+      - { series: 'flowstone_queue_oldest_open_seconds{instance="a", queue="delayed", topic="jobs"}', values: 0+60x40 }
+      - { series: 'flowstone_queue_lag{instance="a", queue="delayed", topic="jobs"}', values: 5x40 }
+      - { series: 'flowstone_queue_open{instance="a", queue="delayed", topic="jobs", state="waiting"}', values: 1x40 }
+      - { series: 'flowstone_queue_finished_total{instance="a", queue="delayed", topic="jobs", outcome="accepted"}', values: 0+9x40 }
+      - { series: 'flowstone_queue_oldest_open_seconds{instance="a", queue="delayed-and-stopped", topic="jobs"}', values: 0+60x40 }
+      - { series: 'flowstone_queue_lag{instance="a", queue="delayed-and-stopped", topic="jobs"}', values: 5x40 }
+      - { series: 'flowstone_queue_open{instance="a", queue="delayed-and-stopped", topic="jobs", state="waiting"}', values: 1x40 }
+      - { series: 'flowstone_queue_finished_total{instance="a", queue="delayed-and-stopped", topic="jobs", outcome="accepted"}', values: 0x40 }
+    alert_rule_test:
+      - { eval_time: 29m, alertname: FlowstoneQueueBacklogAging }
+      - eval_time: 35m
+        alertname: FlowstoneQueueBacklogAging
+        exp_alerts:
+          - exp_labels: { severity: warning, queue: mail, topic: jobs }
+            exp_annotations:
+              summary: Queue mail falls behind in jobs
+              description: Its oldest job has waited for over 15 minutes, and the age grows. The queue is paused, or its workers are stopped, stuck or too few.
+              command: flowstone queue describe NAME
+          - exp_labels: { severity: warning, queue: delayed-and-stopped, topic: jobs }
+            exp_annotations:
+              summary: Queue delayed-and-stopped falls behind in jobs
+              description: Its oldest job has waited for over 15 minutes, and the age grows. The queue is paused, or its workers are stopped, stuck or too few.
+              command: flowstone queue describe NAME
+
+  - name: a hold warns at half of its bound, and is critical at the bound
+    interval: 1m
+    input_series:
+      - { series: 'flowstone_queue_held_bytes{instance="a", queue="mail", topic="jobs"}', values: 0+10x10 }
+      - { series: 'flowstone_queue_hold_limit_bytes{instance="a", queue="mail", topic="jobs"}', values: 100x10 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: FlowstoneQueueFilling }
+      - eval_time: 7m
+        alertname: FlowstoneQueueFilling
+        exp_alerts:
+          - exp_labels: { severity: warning, queue: mail, topic: jobs }
+            exp_annotations:
+              summary: Queue mail nears its bound in jobs
+              description: It has used half of its hold in a partition. At the bound, producers are refused.
+              command: flowstone queue describe NAME
+      - { eval_time: 9m, alertname: FlowstoneQueueFull }
+      - eval_time: 10m
+        alertname: FlowstoneQueueFull
+        exp_alerts:
+          - exp_labels: { severity: critical, queue: mail, topic: jobs }
+            exp_annotations:
+              summary: Queue mail is full in jobs
+              description: Producers of a partition get QUEUE_FULL until its oldest job is finished.
+              command: flowstone queue describe NAME
+
   - name: a deleted topic of a queue raises an alert, one that is created again at once does not
     interval: 1m
     input_series:

@@ -283,6 +283,38 @@ groups:
           summary: "Queue {{ $labels.queue }} is stalled in {{ $value }} partitions of {{ $labels.topic }}"
           description: Records cannot be read, dead letters cannot be written, or too many records are open or locked.
           command: flowstone queue describe NAME
+      # Delayed jobs grow old on purpose. A queue that has some is behind only if its other jobs need over 15 minutes.
+      - alert: FlowstoneQueueBacklogAging
+        expr: >-
+          max by (queue, topic) (flowstone_queue_oldest_open_seconds) > 900
+          and max by (queue, topic) (flowstone_queue_oldest_open_seconds)
+            > max by (queue, topic) (flowstone_queue_oldest_open_seconds offset 10m)
+          unless (
+            sum by (queue, topic) (flowstone_queue_open{state="waiting"}) > 0
+            and sum by (queue, topic) (flowstone_queue_lag) - sum by (queue, topic) (flowstone_queue_open{state=~"waiting|blocked"})
+              <= sum by (queue, topic) (increase(flowstone_queue_finished_total[15m]))
+          )
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Queue {{ $labels.queue }} falls behind in {{ $labels.topic }}"
+          description: Its oldest job has waited for over 15 minutes, and the age grows. The queue is paused, or its workers are stopped, stuck or too few.
+          command: flowstone queue describe NAME
+      - alert: FlowstoneQueueFilling
+        expr: max by (queue, topic) (flowstone_queue_held_bytes / flowstone_queue_hold_limit_bytes) >= 0.5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Queue {{ $labels.queue }} nears its bound in {{ $labels.topic }}"
+          description: It has used half of its hold in a partition. At the bound, producers are refused.
+          command: flowstone queue describe NAME
+      - alert: FlowstoneQueueFull
+        expr: max by (queue, topic) (flowstone_queue_held_bytes / flowstone_queue_hold_limit_bytes) >= 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Queue {{ $labels.queue }} is full in {{ $labels.topic }}"
+          description: Producers of a partition get QUEUE_FULL until its oldest job is finished.
+          command: flowstone queue describe NAME
       - alert: FlowstoneQueueLosesJobs
         expr: sum by (queue, topic, outcome) (increase(flowstone_queue_finished_total{outcome=~"dropped|removed"}[15m])) > 0
         labels: { severity: warning }

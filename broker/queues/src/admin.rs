@@ -8,7 +8,8 @@
 //! | `offsets` | asks the leaders for start offsets |
 //! | `partition_progress` | has a partition's leader read or replace a queue's exact progress |
 //! | `gather`, `measure` | asks the leaders for a queue's state; a leader's answer |
-//! | `watch`, `stalls` | keep the gauges and the notes in the cluster's health current |
+//! | `watch`, `stalls`, `hold_notes` | keep the gauges and the notes in the cluster's health current |
+//! | `warnings` | says how a new or changed queue will lose jobs |
 //! | `calls` | what both ends of the calls between brokers share |
 //!
 //! The broker that receives a call checks the permissions. The brokers to which it passes the call check none.
@@ -19,6 +20,7 @@ mod controller;
 mod copy;
 mod describe;
 mod gather;
+mod hold_notes;
 mod measure;
 mod offsets;
 mod partition_progress;
@@ -26,6 +28,7 @@ mod progress;
 mod seek;
 pub mod share;
 mod stalls;
+mod warnings;
 mod watch;
 
 use std::sync::Arc;

@@ -130,6 +130,24 @@ pub(crate) struct StallReport {
     pub(crate) broker: i32,
     #[prost(message, repeated, tag = "2")]
     pub(crate) stalls: Vec<StalledTopic>,
+    /// For each queue and topic, the fullest partition in which half of a hold's bound is used.
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) holds: Vec<FilledHold>,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct FilledHold {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) queue: u64,
+    #[prost(string, tag = "2")]
+    pub(crate) topic: String,
+    #[prost(int32, tag = "3")]
+    pub(crate) partition: i32,
+    #[prost(uint64, tag = "4")]
+    pub(crate) bytes: u64,
+    /// Offset of the oldest job, if it is known.
+    #[prost(int64, optional, tag = "5")]
+    pub(crate) oldest: Option<i64>,
 }
 
 #[derive(Clone, Message)]

@@ -51,6 +51,7 @@ use self::inbox::{Event, Events, Inbox};
 use self::memory::Memory;
 pub use self::messages::{LocalPartition, LocalState, LocalWorker};
 use self::metrics::Metrics;
+pub use self::metrics::QueueMeasure;
 use self::sweeper::Sweeper;
 
 /// Longest wait of [`Queues::local_state`] for partitions that are being loaded, and the pause between its looks.

@@ -19,7 +19,7 @@ use prometheus_client::registry::Unit;
 
 use crate::Queues;
 
-/// Maximum number of pairs of a queue and a topic that a broker shows. Each has 13 series.
+/// Maximum number of pairs of a queue and a topic that a broker shows. Each has up to 19 series.
 const PAIRS_MAX: usize = 2_000;
 
 /// The values of all queues. The lock is taken after that of the metadata, and never held across an `await`.
@@ -31,12 +31,38 @@ pub(crate) struct Metrics(Mutex<BTreeMap<(QueueId, TopicId), Values>>);
 struct Values {
     delivered: u64,
     /// In the order of [`OUTCOMES`].
-    finished: [u64; 4],
+    finished: [u64; OUTCOMES.len()],
+    retried: u64,
     /// The last measurement; `None` if this broker leads none of the topic's partitions.
-    figures: Option<pb::QueueFigures>,
+    measured: Option<Measured>,
+    /// Settings of the queue at that measurement.
+    is_paused: bool,
+    hold_bytes: Option<u64>,
 }
 
-const OUTCOMES: [&str; 4] = ["accepted", "dead_letter", "dropped", "removed"];
+/// A measurement of one queue in the led partitions of one topic.
+#[derive(Clone, Debug)]
+pub(crate) struct Measured {
+    pub(crate) figures: pb::QueueFigures,
+    /// The most that the queue holds of one partition; `None` if it has no hold, or if that is unknown.
+    pub(crate) held_bytes: Option<u64>,
+}
+
+/// The values of one queue at this broker, over all its topics.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct QueueMeasure {
+    pub name: String,
+    pub id: u64,
+    /// Number of unfinished records; `None` if it is unknown, or if this broker leads none of the queue's partitions.
+    pub lag: Option<u64>,
+    /// Age of the oldest of them in seconds; `None` like `lag`.
+    pub oldest_age_s: Option<u64>,
+    /// Numbers of the records that were accepted, have become dead letters, were dropped or discarded, and were removed.
+    pub finished: [u64; 4],
+}
+
+const OUTCOMES: [&str; 6] = ["accepted", "dead_letter", "dropped", "removed", "discarded", "erased"];
 const STATES: [&str; 5] = ["available", "locked", "waiting", "blocked", "dying"];
 
 impl Metrics {
@@ -45,22 +71,48 @@ impl Metrics {
         let mut all = self.0.lock();
         let values = all.entry((queue.id, tp.topic)).or_default();
         values.delivered += counts.delivered;
-        let finished = [counts.accepted, counts.dead_letters, counts.dropped, counts.removed];
+        let finished = [counts.accepted, counts.dead_letters, counts.dropped, counts.removed, 0, 0];
         values.finished.iter_mut().zip(finished).for_each(|(total, count)| *total += count);
     }
 
     /// Replaces the gauges by `figures`, which name their queue and topic. Forgets the pairs that no longer exist.
-    pub(crate) fn show(&self, table: &MetadataTable, figures: Vec<(QueueId, String, pb::QueueFigures)>) {
+    pub(crate) fn show(&self, table: &MetadataTable, figures: Vec<(QueueId, String, Measured)>) {
         let mut all = self.0.lock();
         all.retain(|pair, values| {
-            values.figures = None;
+            values.measured = None;
             names(table, *pair).is_some()
         });
-        for (queue, topic, figures) in figures {
-            if let Some(topic) = table.topic_named(&topic) {
-                all.entry((queue, topic.id)).or_default().figures = Some(figures);
+        for (queue, topic, measured) in figures {
+            if let Some((queue, topic)) = table.queue_table().with_id(queue).zip(table.topic_named(&topic)) {
+                let values = all.entry((queue.id, topic.id)).or_default();
+                values.measured = Some(measured);
+                (values.is_paused, values.hold_bytes) = (queue.settings.is_paused, queue.settings.hold_bytes);
             }
         }
+    }
+}
+
+impl Queues {
+    /// Returns the values of the queues that this broker has served. They may be a few seconds old.
+    pub fn measures(&self) -> Vec<QueueMeasure> {
+        self.node.table.with(|table| {
+            let all = self.metrics.0.lock();
+            let rows: Vec<_> = all.iter().map(|((queue, _), values)| (*queue, values)).collect();
+            let measure = |rows: &[(QueueId, &Values)]| {
+                let queue = table.queue_table().with_id(rows[0].0)?;
+                let led = || rows.iter().map(|row| row.1).filter(|values| values.measured.is_some());
+                let [accepted, dead_letters, dropped, removed, discarded, _erased]: [u64; OUTCOMES.len()] =
+                    std::array::from_fn(|outcome| rows.iter().map(|row| row.1.finished[outcome]).sum());
+                Some(QueueMeasure {
+                    name: queue.name.clone(),
+                    id: queue.id.0,
+                    lag: led().map(|values| Some(values.whole()?.lag)).reduce(|a, b| Some(a? + b?)).flatten(),
+                    oldest_age_s: led().map(Values::oldest_age_s).reduce(|a, b| Some(a?.max(b?))).flatten(),
+                    finished: [accepted, dead_letters, dropped + discarded, removed],
+                })
+            };
+            rows.chunk_by(|a, b| a.0 == b.0).filter_map(measure).collect()
+        })
     }
 }
 
@@ -73,7 +125,14 @@ fn names(table: &MetadataTable, (queue, topic): (QueueId, TopicId)) -> Option<(&
 impl Values {
     /// Returns the figures if they cover every led partition. A sum without one of them would be too low.
     fn whole(&self) -> Option<&pb::QueueFigures> {
-        self.figures.as_ref().filter(|figures| figures.unknown_partitions == 0)
+        Some(&self.measured.as_ref()?.figures).filter(|figures| figures.unknown_partitions == 0)
+    }
+
+    fn oldest_age_s(&self) -> Option<u64> {
+        match self.whole()? {
+            pb::QueueFigures { lag: 0, .. } => Some(0),
+            figures => Some(now().get().saturating_sub(figures.oldest_timestamp?).max(0).unsigned_abs() / 1_000),
+        }
     }
 }
 
@@ -89,7 +148,7 @@ struct Family {
     value: fn(&Values, usize) -> Option<u64>,
 }
 
-const FAMILIES: [Family; 6] = [
+const FAMILIES: [Family; 10] = [
     Family {
         name: "queue_lag",
         help: "Records that a queue has not finished; may be a few seconds old",
@@ -115,10 +174,7 @@ const FAMILIES: [Family; 6] = [
         kind: MetricType::Gauge,
         unit: Some(Unit::Seconds),
         label: None,
-        value: |values, _| match values.whole()? {
-            pb::QueueFigures { lag: 0, .. } => Some(0),
-            figures => Some(now().get().saturating_sub(figures.oldest_timestamp?).max(0).unsigned_abs() / 1_000),
-        },
+        value: |values, _| values.oldest_age_s(),
     },
     Family {
         name: "queue_stalled_partitions",
@@ -126,7 +182,39 @@ const FAMILIES: [Family; 6] = [
         kind: MetricType::Gauge,
         unit: None,
         label: None,
-        value: |values, _| Some(values.figures.as_ref()?.stalled_partitions.into()),
+        value: |values, _| Some(values.measured.as_ref()?.figures.stalled_partitions.into()),
+    },
+    Family {
+        name: "queue_paused",
+        help: "1 if a queue is paused",
+        kind: MetricType::Gauge,
+        unit: None,
+        label: None,
+        value: |values, _| values.measured.as_ref().map(|_| values.is_paused.into()),
+    },
+    Family {
+        name: "queue_held",
+        help: "Size of the most that a queue keeps from retention in one partition",
+        kind: MetricType::Gauge,
+        unit: Some(Unit::Bytes),
+        label: None,
+        value: |values, _| values.measured.as_ref()?.held_bytes,
+    },
+    Family {
+        name: "queue_hold_limit",
+        help: "Held size at which a partition refuses producers",
+        kind: MetricType::Gauge,
+        unit: Some(Unit::Bytes),
+        label: None,
+        value: |values, _| values.measured.as_ref().and(values.hold_bytes),
+    },
+    Family {
+        name: "queue_retried",
+        help: "Dead letters that were sent back to their queue",
+        kind: MetricType::Counter,
+        unit: None,
+        label: None,
+        value: |values, _| Some(values.retried),
     },
     Family {
         name: "queue_deliveries",

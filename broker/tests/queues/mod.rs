@@ -7,6 +7,7 @@ mod bad_input;
 mod changes;
 mod dead_letters;
 mod failures;
+mod holding;
 mod limits;
 mod monitoring;
 mod other_features;

@@ -12,7 +12,7 @@ use crate::queues::support::{
 use crate::queues::world::{World, present, until};
 
 /// Waits until a broker's series of the metric `flowstone_queue_` + `part` add up to `wanted`.
-async fn shows(world: &World, broker: i32, part: &[&str], wanted: u64) {
+pub(super) async fn shows(world: &World, broker: i32, part: &[&str], wanted: u64) {
     let name = format!("flowstone_queue_{}", part[0]);
     until(&name, async || match metric(world, broker, &[&name, part[part.len() - 1]]).await {
         found if found == wanted => Ok(()),
@@ -27,7 +27,7 @@ async fn series(world: &World) -> Vec<String> {
 }
 
 /// Waits until the notes about queues are as many as `parts`, and each has its part.
-async fn noted(world: &World, parts: &[&str]) {
+pub(super) async fn noted(world: &World, parts: &[&str]) {
     until("the notes", async || {
         let mut notes = world.any().health().await.map_err(|error| error.to_string())?.notes;
         notes.retain(|note| note.kind == "queues");
@@ -47,7 +47,7 @@ async fn metrics_show_a_backlog_and_go_with_their_queue() {
         old.append(Timestamp::new(present().get() - 3_600_000), None, Some(b"job"), []).expect("it fits");
     }
     put_batch(&world, &jobs, 0, old.build()).await;
-    create_queue(&world, NAME, &["jobs"], &[]).await.expect("created");
+    create_queue(&world, NAME, &["jobs"], &[("flowstone.hold.bytes", "1GiB")]).await.expect("created");
     shows(&world, 1, &["lag"], 5).await;
     let age = metric(&world, 1, &["flowstone_queue_oldest_open_seconds"]).await;
     assert!((3_600..3_700).contains(&age), "{age}, without a worker");

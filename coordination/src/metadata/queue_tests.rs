@@ -6,10 +6,11 @@ use flowstone_protocol::internal::{ConfigValue, QueueAction, QueueHeldTopics, Qu
 use flowstone_protocol::{ClusterId, ControlFormat, Error, ErrorCode, Offset, PartitionId, TopicId};
 
 use super::archive::{BackupId, HoldId, Origin};
-use super::commands::{ArchiveCommand, MetadataCommand, RestoreCommand, RestoreTopic};
+use super::commands::{AlterClusterConfig, ArchiveCommand, MetadataCommand, RestoreCommand, RestoreTopic};
 use super::records::show_topic;
 use super::table::MetadataTable;
 use super::testing::Cluster;
+use crate::access::Authority;
 use crate::config::queue::{HOLD_BYTES, LOCK, ORDER};
 use crate::coordinator::StateMachine;
 
@@ -197,4 +198,29 @@ fn queue_holds_no_topic_that_the_sender_has_not_checked() {
     };
     assert_eq!(cluster.change_queue(hold(Vec::new())).map_err(|error| error.code), Err(ErrorCode::Overloaded));
     assert_eq!(cluster.change_queue(hold(vec!["jobs".to_owned()])), Ok(1));
+}
+
+#[test]
+fn only_a_queue_that_a_kafka_client_creates_gets_the_clusters_defaults() {
+    let mut cluster = empty();
+    cluster.create("jobs", 1, 1);
+    let set = [("group.share.record.lock.duration.ms", "1m"), ("group.errors.deadletterqueue.topic.name", "jobs")];
+    let set = set.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec();
+    let alter = AlterClusterConfig { set, unset: Vec::new(), authority: Authority::Local, validate_only: false };
+    cluster.run_all(vec![MetadataCommand::AlterClusterConfig(alter)]);
+    let requests = [
+        on_jobs(&cluster, QueueAction::Subscribe, &[]),
+        setting(request(QueueAction::Configure, "preset", 0), LOCK, "5s"),
+        request(QueueAction::Subscribe, "preset", 2),
+        request(QueueAction::Create, "own", 3),
+        request(QueueAction::Subscribe, "own", 4),
+    ];
+    for request in requests {
+        cluster.change_queue(request).expect("allowed");
+    }
+    let of = |name| {
+        let settings = &cluster.table().queue(name).expect("it exists").settings;
+        (settings.lock.as_secs(), settings.dead_letter_topic.is_some())
+    };
+    assert_eq!([of("mail"), of("preset"), of("own")], [(60, false), (5, true), (30, false)]);
 }

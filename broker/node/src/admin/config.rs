@@ -3,8 +3,8 @@
 use flowstone_coordination::config::archive::Interval;
 use flowstone_coordination::config::autopilot::{self, Mode};
 use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, TOPIC, check_key};
-use flowstone_coordination::config::given;
 use flowstone_coordination::config::topic::{TopicOverrides, topic_key};
+use flowstone_coordination::config::{given, queue_defaults};
 use flowstone_coordination::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{Error, pb};
@@ -152,9 +152,12 @@ fn show(config: &ClusterConfig, default_mode: Mode) -> Vec<pb::ConfigValue> {
     configs.collect()
 }
 
-/// Returns the default and the description of a setting that is listed even while it is not set.
+/// Returns the default and the description of a setting. Some that are listed only while they are set have neither.
 fn about(key: &str) -> (&'static str, &'static str) {
     if let Some(setting) = autopilot::Key::named(key) {
+        return (setting.default, setting.doc);
+    }
+    if let Some(setting) = queue_defaults::key_of(key) {
         return (setting.default, setting.doc);
     }
     if let Some(interval) = Interval::named(key) {

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use super::calls::{Wanted, invalid};
 use super::controller::{self, check_holds, check_reads, check_topics, find, named_topics, plan, prepare};
 use super::describe::definition;
-use super::gather;
+use super::{gather, warnings};
 use crate::Queues;
 
 pub fn create<'a>(
@@ -46,7 +46,8 @@ pub fn create<'a>(
         plan(node, &change)?;
         change.topics = named_topics(node, &request.topics)?;
         let queue = changed(node, caller, change, request.validate_only).await?;
-        Ok(pb::CreateQueueResponse { queue: Some(definition(node, caller, &queue)), warnings: Vec::new() })
+        let warnings = node.table.with(|table| warnings::of(table, &queue));
+        Ok(pb::CreateQueueResponse { queue: Some(definition(node, caller, &queue)), warnings })
     })
 }
 
@@ -65,7 +66,8 @@ pub fn alter<'a>(
         plan(node, &change)?;
         change.topics = named_topics(node, &add_topics)?;
         let queue = changed(node, caller, change, validate_only).await?;
-        Ok(pb::AlterQueueResponse { queue: Some(definition(node, caller, &queue)), warnings: Vec::new() })
+        let warnings = node.table.with(|table| warnings::of(table, &queue));
+        Ok(pb::AlterQueueResponse { queue: Some(definition(node, caller, &queue)), warnings })
     })
 }
 

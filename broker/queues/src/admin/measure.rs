@@ -95,11 +95,17 @@ async fn row(
     until: Option<Instant>,
 ) -> pb::QueuePartition {
     let log = partition.replica.status();
+    // This needs no read, so it is also known while the lag waits for the archive.
+    let held_bytes = match (status, until, queue.settings.hold_bytes) {
+        (Ok(status), Some(until), Some(_)) => held_bytes(queues, partition, status.lowest, until).await,
+        _ => None,
+    };
     let named = pb::QueuePartition {
         topic: partition.topic.to_string(),
         partition: partition.tp.partition.get(),
         leader_id: queues.node.id.get(),
         leader_epoch: log.leader_epoch().get(),
+        held_bytes,
         ..Default::default()
     };
     let failed = |error: &Error| {
@@ -136,6 +142,11 @@ async fn row(
         open_jobs: status.jobs.iter().map(|job| show_job(job, workers)).collect(),
         ..named
     }
+}
+
+async fn held_bytes(queues: &Queues, partition: &OpenPartition, lowest: Offset, until: Instant) -> Option<u64> {
+    let found = timeout_at(until, at_leader(&queues.node, partition.tp, OffsetQuery::HeldFrom(lowest), false)).await;
+    found.ok()?.ok()??.bytes
 }
 
 /// Returns the number of unfinished records, and the timestamp of the first one.

@@ -21,7 +21,7 @@ use super::controller::{
 };
 use super::gather;
 use super::offsets::{self, Reading};
-use super::seek;
+use super::{seek, warnings};
 use crate::Queues;
 
 type Done<'a> = BoxFuture<'a, Result<(), Error>>;
@@ -46,7 +46,12 @@ pub fn subscribe<'a>(queues: &'a Arc<Queues>, caller: &'a Caller, name: &'a str,
         let planned = plan(node, &change)?;
         let is_new = |topic: &&String| !find(node, name).is_ok_and(|queue| queue.reads(topic));
         check_holding(caller, &planned, topics.iter().filter(is_new))?;
-        controller::apply(node, change, &planned).await
+        controller::apply(node, change, &planned).await?;
+        // Kafka's protocol cannot carry a warning.
+        for warning in node.table.with(|table| warnings::of(table, &planned)) {
+            tracing::warn!(queue = name, "{warning}");
+        }
+        Ok(())
     })
 }
 

@@ -12,11 +12,11 @@ use flowstone_protocol::{BrokerId, PartitionId, pb};
 use flowstone_queues::QueueId;
 use parking_lot::Mutex;
 
+use super::hold_notes::{KIND, hold_notes};
 use super::watch::PAUSE_MAX;
 use crate::Queues;
-use crate::broker_calls::{ReportStalls, StalledTopic};
+use crate::broker_calls::{ReportStalls, StallReport};
 
-const KIND: &str = "queues";
 /// Time for which a report counts, unless its broker sends the next one.
 const VALID_FOR: Duration = PAUSE_MAX.saturating_mul(3);
 /// Maximum number of notes about single queues.
@@ -24,7 +24,7 @@ const NOTES_MAX: usize = 20;
 
 /// The latest report of each broker, with the time of its arrival. The lock is never held across an `await`.
 #[derive(Debug, Default)]
-pub(super) struct Reports(Mutex<BTreeMap<BrokerId, (Instant, Vec<StalledTopic>)>>);
+pub(super) struct Reports(Mutex<BTreeMap<BrokerId, (Instant, StallReport)>>);
 
 impl Runs<ReportStalls> for Queues {
     fn run<'a>(&'a self, _caller: &'a Caller, ReportStalls(report): ReportStalls) -> Running<'a, ReportStalls> {
@@ -32,7 +32,7 @@ impl Runs<ReportStalls> for Queues {
             if !self.node.control.leads() {
                 return Err(self.node.control.not_controller());
             }
-            self.admin.stalls.0.lock().insert(BrokerId::new(report.broker), (Instant::now(), report.stalls));
+            self.admin.stalls.0.lock().insert(BrokerId::new(report.broker), (Instant::now(), report));
             Ok(())
         })
     }
@@ -40,7 +40,7 @@ impl Runs<ReportStalls> for Queues {
 
 impl Reports {
     pub(super) fn notes(&self, table: &MetadataTable) -> Vec<pb::HealthNote> {
-        let mut notes = self.stall_notes(table);
+        let mut notes = self.reported_notes(table);
         notes.extend(table.queues().filter_map(|queue| missing_topic_note(table, queue)));
         notes.extend(missing_dead_letter_notes(table));
         if notes.len() > NOTES_MAX {
@@ -51,12 +51,12 @@ impl Reports {
         notes
     }
 
-    /// Returns one note for each queue with stalled partitions.
-    fn stall_notes(&self, table: &MetadataTable) -> Vec<pb::HealthNote> {
+    /// Returns one note for each queue that nears its bound, and one for each queue with stalled partitions.
+    fn reported_notes(&self, table: &MetadataTable) -> Vec<pb::HealthNote> {
         let mut reports = self.0.lock();
         reports.retain(|id, (at, _)| at.elapsed() < VALID_FOR && table.broker(*id).is_some_and(|it| !it.fenced));
         let mut by_queue = BTreeMap::<&str, (&str, BTreeSet<(&str, i32)>)>::new();
-        for stall in reports.values().flat_map(|(_, stalls)| stalls) {
+        for stall in reports.values().flat_map(|(_, report)| &report.stalls) {
             let Some(queue) = table.queue_table().with_id(QueueId(stall.queue)) else { continue };
             let (_, partitions) = by_queue.entry(&queue.name).or_insert((&stall.why, BTreeSet::new()));
             partitions.extend(stall.partitions.iter().map(|partition| (stall.topic.as_str(), *partition)));
@@ -67,7 +67,9 @@ impl Reports {
             let what = |partitions: &str| format!("queue `{name}` is stalled in {partitions}: {why}");
             concerned.note(KIND, what, "`flowstone queue describe` shows the cause in each partition")
         });
-        notes.collect()
+        let mut all = hold_notes(table, reports.values().flat_map(|(_, report)| &report.holds));
+        all.extend(notes);
+        all
     }
 }
 

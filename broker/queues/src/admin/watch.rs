@@ -11,9 +11,11 @@ use tokio::time::{Instant, timeout};
 
 use super::calls::Wanted;
 use super::describe::summed;
+use super::hold_notes::hold_note;
 use super::measure::{self, AT_ONCE, MEASURE_MAX};
 use crate::Queues;
-use crate::broker_calls::{LedState, ReportStalls, StallReport, StalledTopic};
+use crate::broker_calls::{FilledHold, LedState, ReportStalls, StallReport, StalledTopic};
+use crate::metrics::Measured;
 
 /// Minimum pause between two measurements. After a long one the pause is longer, up to [`PAUSE_MAX`], so that the broker
 /// spends about a tenth of its time on them.
@@ -27,36 +29,50 @@ pub(super) async fn run(queues: Arc<Queues>) {
     let mut has_reported = false;
     loop {
         let began = Instant::now();
-        let stalls = look(&queues).await;
+        let report = ReportStalls(look(&queues).await);
+        let is_empty = report.0.stalls.is_empty() && report.0.holds.is_empty();
         let pause = (began.elapsed() * 9).clamp(PAUSE_MIN, PAUSE_MAX);
-        if has_reported || !stalls.is_empty() {
-            let report = ReportStalls(StallReport { broker: queues.node.id.get(), stalls });
+        if has_reported || !is_empty {
             let sent = call_controller(&queues.node, &report);
             let is_sent = matches!(timeout(MEASURE_MAX, sent).await, Ok(Ok(_)));
-            has_reported = !(is_sent && report.0.stalls.is_empty());
+            has_reported = !(is_sent && is_empty);
         }
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Updates the gauges, and returns the stalls.
-async fn look(queues: &Queues) -> Vec<StalledTopic> {
+/// Updates the gauges, and returns what the controller must know.
+async fn look(queues: &Queues) -> StallReport {
     let ids: Vec<QueueId> = queues.node.table.with(|table| table.queues().map(|queue| queue.id).collect());
-    let (mut figures, mut stalls) = (Vec::new(), Vec::new());
+    let (mut figures, mut stalls, mut holds) = (Vec::new(), Vec::new(), Vec::new());
     for ids in ids.chunks(AT_ONCE) {
         let (wanted, until) = (Wanted { jobs_max: 0, with_lag: true }, Instant::now() + MEASURE_MAX);
         let states: Vec<_> = ids.iter().map(|id| measure::state(queues, *id, wanted, until)).collect();
         for LedState { queue, partitions, .. } in join_all(states).await.into_iter().flatten() {
             for rows in partitions.chunk_by(|a, b| a.topic == b.topic) {
-                figures.push((QueueId(queue), rows[0].topic.clone(), summed(rows)));
+                let fullest = fullest(queue, rows);
+                let measured = Measured { figures: summed(rows), held_bytes: fullest.as_ref().map(|it| it.bytes) };
+                figures.push((QueueId(queue), rows[0].topic.clone(), measured));
+                holds.extend(fullest);
                 stalls.extend(stalled(queue, rows));
             }
         }
     }
-    queues.node.table.with(|table| queues.metrics.show(table, figures));
+    queues.node.table.with(|table| {
+        queues.metrics.show(table, figures);
+        holds.retain(|hold| hold_note(table, hold).is_some());
+    });
     queues.admin.timestamps.sweep();
     stalls.truncate(STALLS_MAX);
-    stalls
+    holds.truncate(STALLS_MAX);
+    StallReport { broker: queues.node.id.get(), stalls, holds }
+}
+
+/// Returns the partition among `rows` of which the queue holds most.
+fn fullest(queue: u64, rows: &[pb::QueuePartition]) -> Option<FilledHold> {
+    let row = rows.iter().max_by_key(|row| row.held_bytes)?;
+    let (bytes, oldest) = (row.held_bytes?, row.error.is_none().then_some(row.lowest_unfinished));
+    Some(FilledHold { queue, topic: row.topic.clone(), partition: row.partition, bytes, oldest })
 }
 
 /// Returns the stalled partitions among `rows`, which belong to one topic.
