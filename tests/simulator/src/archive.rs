@@ -26,8 +26,11 @@ mod scenario;
 mod store;
 mod writers;
 
+use bytes::Bytes;
 use flowstone_archive::backup::Loaded;
+use flowstone_archive::names;
 use flowstone_coordination::metadata::table::MetadataTable;
+use flowstone_storage::ArchivedObject;
 
 pub(crate) use self::archiver::Archiver;
 use self::ledger::Ledger;
@@ -70,5 +73,10 @@ impl Archive {
             aborter: Aborter::default(),
             stalls: Stalls::default(),
         }
+    }
+
+    /// Returns the file of an object, unless it is deleted.
+    pub(crate) fn object(&self, object: &ArchivedObject) -> Option<Bytes> {
+        self.store.files.read(&names::object(&object.name)).ok()
     }
 }

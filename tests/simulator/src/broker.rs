@@ -504,6 +504,7 @@ impl Running {
 fn compaction(plan: &Plan, kind: Kind) -> Option<CompactionConfig> {
     let (tombstones_kept, dirty_per_mille_min) = match kind {
         Kind::Records if plan.queue.as_ref().is_some_and(|queue| queue.is_compacted) => (plan.tombstones_kept(), 50),
+        Kind::Records if plan.erasures.is_some_and(|it| it.is_compacted) => (plan.erasures?.tombstones_kept, 50),
         Kind::Records | Kind::Plain | Kind::Temporary | Kind::Copy | Kind::Mirror | Kind::Idle | Kind::Metadata => {
             return None;
         }

@@ -221,6 +221,7 @@ impl World {
         self.start_copiers();
         self.start_key_clients();
         self.start_queue_clients();
+        self.start_erasure_clients();
         self.start_combined();
     }
 

@@ -25,12 +25,12 @@ macro_rules! counts {
 
 impl Counts {
     /// Returns the kinds of events that have not occurred: those of runs with the autopilot for the `prefix`
-    /// `autopilot_`, those of runs with a queue for `queue_`, those of runs with all features for `combined_`, and all
-    /// others for an empty one.
+    /// `autopilot_`, those of runs with a queue for `queue_`, those of runs with all features for `combined_`, those of
+    /// runs with erasures for `erasure_`, and all others for an empty one.
     pub fn missing(&self, prefix: &str) -> Vec<&'static str> {
         let missing = self.all().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name);
         let prefix_of = |name: &str| {
-            ["autopilot_", "queue_", "combined_"].into_iter().find(|it| name.starts_with(it)).unwrap_or("")
+            ["autopilot_", "queue_", "combined_", "erasure_"].into_iter().find(|it| name.starts_with(it)).unwrap_or("")
         };
         missing.filter(|name| prefix_of(name) == prefix).collect()
     }
@@ -392,4 +392,16 @@ counts! {
     combined_jobs_lost,
     /// Number of reads of a key that were refused, because its records may be lost.
     combined_keys_unknown,
+    /// Number of acknowledged requests to erase keys.
+    erasure_requests,
+    /// Number of keys without records that were erased, because the log was trimmed or compacted.
+    erasure_keys_not_found,
+    /// Number of judged reads of a replica with erasures.
+    erasure_reads,
+    /// Number of times that all files of a broker were searched for erased records.
+    erasure_disks_searched,
+    /// Number of those searches after the time of a tombstone was over.
+    erasure_tombstones_expired,
+    /// Number of times that an object was searched for erased records.
+    erasure_objects_searched,
 }

@@ -72,6 +72,9 @@ impl World {
         if self.plan.queue.is_some() {
             self.finish_queue();
         }
+        if self.plan.erasures.is_some() {
+            self.finish_erasures();
+        }
         if let Some(plan) = self.plan.combined {
             self.finish_combined(plan);
         }

@@ -21,7 +21,8 @@
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
 //! checked at the end), `archive` (uploads, backups, sweeps and restores), `features` (runs with mirrors and a key index),
 //! `autopilot` (runs in which the cluster moves its replicas by itself), `queues` (runs with a queue and its workers),
-//! `moves` (runs in which a zone fails during a move), `combined` (runs with backups, mirrors, a queue, keys and moves).
+//! `moves` (runs in which a zone fails during a move), `combined` (runs with backups, mirrors, a queue, keys and moves),
+//! `erasures` (runs in which keys are erased).
 
 #![forbid(unsafe_code)]
 
@@ -33,6 +34,7 @@ mod combined;
 mod controller;
 mod coordination;
 mod counts;
+mod erasures;
 mod faults;
 mod features;
 mod group_coordinators;
@@ -60,6 +62,7 @@ pub use archive::{ArchivePlan, Begun, Loss};
 pub use autopilot::AutopilotPlan;
 pub use combined::plan::{CombinedPlan, Focus};
 pub use counts::Counts;
+pub use erasures::ErasurePlan;
 pub use index::{Cleanup, IndexPlan};
 pub use mirror::{MirrorPlan, Promotion};
 #[doc(hidden)]

@@ -12,6 +12,7 @@ use super::archive::ArchivePlan;
 use super::autopilot::AutopilotPlan;
 use super::combined::plan::{CombinedPlan, Focus};
 use super::coordination::METADATA;
+use super::erasures::ErasurePlan;
 use super::groups::{Kind, RESTORED_IDS};
 use super::index::{Cleanup, IndexPlan};
 use super::mirror::MirrorPlan;
@@ -267,6 +268,8 @@ pub struct Plan {
     pub autopilot: Option<AutopilotPlan>,
     /// Settings of the queue that reads the main topic; `None` if there is none.
     pub queue: Option<QueuePlan>,
+    /// Settings of the erasures in the main topic; `None` if there are none.
+    pub erasures: Option<ErasurePlan>,
     /// Further settings of a run with all features; `None` in other runs.
     pub combined: Option<CombinedPlan>,
     /// Whether the run consists of one move, during which a zone fails.
@@ -315,6 +318,7 @@ impl Plan {
             index: None,
             autopilot: None,
             queue: None,
+            erasures: None,
             combined: None,
             has_move: false,
             prints: false,
@@ -388,6 +392,7 @@ impl Plan {
             index: None,
             autopilot: None,
             queue: None,
+            erasures: None,
             combined: None,
             has_move: false,
             prints: false,
@@ -446,9 +451,9 @@ impl Plan {
         ClusterId::new(u128::from(self.seed))
     }
 
-    /// Returns whether the run has mirrors, a key index or a queue.
+    /// Returns whether the run has mirrors, a key index, a queue or erasures.
     pub(crate) fn has_features(&self) -> bool {
-        self.mirror.is_some() || self.index.is_some() || self.queue.is_some()
+        self.mirror.is_some() || self.index.is_some() || self.queue.is_some() || self.erasures.is_some()
     }
 
     /// Returns whether the main topic has few and slow clients, because the run spends its time on something else.

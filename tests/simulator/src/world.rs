@@ -27,6 +27,7 @@ use super::broker::{Running, SimBroker, broker_id, broker_index};
 use super::clients::{Client, Operation};
 use super::combined::ledger::Effects;
 use super::counts::Counts;
+use super::erasures::ErasureLedger;
 use super::faults::{Behind, Strikes};
 use super::groups::{Group, Kind};
 use super::index::KeyLog;
@@ -114,6 +115,7 @@ pub struct World {
     pub(crate) key_log: KeyLog,
     pub(crate) piloting: Piloting,
     pub(crate) queueing: Queueing,
+    pub(crate) erasure_ledger: ErasureLedger,
     pub(crate) effects: Effects,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
@@ -176,6 +178,7 @@ impl World {
             key_log: KeyLog::default(),
             piloting: Piloting::new(&plan),
             queueing: Queueing::default(),
+            erasure_ledger: ErasureLedger::default(),
             effects: Effects::default(),
             strikes: Strikes::default(),
             behind: None,

@@ -117,8 +117,10 @@ impl<'a> Plan<'a> {
             // A later end would remove the earlier tombstone before its time.
             Some(it) if it.tombstone_until.is_some() => (erased.dropped_to.max(*removed_to), it.finding.records),
             _ if self.request.is_search_incomplete => (*high_watermark, None),
-            Some(it) => (erased.dropped_to.max(*removed_to), it.finding.records),
-            None => (erased.clean_to.max(erased.dropped_to).max(*removed_to), Some(0)),
+            _ => (
+                erased.clean_to.max(erased.dropped_to).max(*removed_to),
+                earlier.map_or(Some(0), |it| it.finding.records),
+            ),
         };
         let (end, finding) = (end.min(*high_watermark), Finding { at: Some(now), records });
         (end > erased.erasures.end_of(key)).then_some(ErasedKey { key, end, tombstone_until: None, finding })

@@ -49,7 +49,7 @@ struct Arguments {
     /// Whether the cluster has an archive; by default, this depends on the seed.
     #[arg(long, conflicts_with = "coordinators")]
     archive: Option<bool>,
-    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves` or `all`); by default, some seeds have the first two.
+    /// Run only seeds with these features (`mirrors,keys`, one of them, `autopilot`, `queues`, `moves`, `erasures` or `all`); by default, some seeds have the first two.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["coordinators", "archive"])]
     with: Vec<Feature>,
     /// Number of seeds to run in parallel.
@@ -76,6 +76,8 @@ enum Feature {
     Queues,
     /// One move, during which a zone fails. Such runs have no other feature or fault.
     Moves,
+    /// Erasures of keys. Such runs have no other feature but the archive.
+    Erasures,
     /// Backups, mirrors, a queue, a key index and moves at once.
     All,
 }
@@ -88,6 +90,7 @@ impl Arguments {
             _ if self.with.contains(&Feature::Autopilot) => Plan::with_autopilot(seed),
             _ if self.with.contains(&Feature::Queues) => Plan::with_queue(seed),
             _ if self.with.contains(&Feature::Moves) => Plan::with_move(seed),
+            _ if self.with.contains(&Feature::Erasures) => Plan::with_erasures(seed),
             _ if has_mirror || has_index => Plan::with_features(seed, has_mirror, has_index),
             (Some(_), _) => Plan::plain(seed),
             (None, Some(true)) => Plan::archived(seed),
@@ -149,6 +152,7 @@ fn bugs_named(names: &str) -> Vec<Bug> {
         &Bug::OF_AUTOPILOT,
         &Bug::OF_QUEUES,
         &Bug::OF_MOVES,
+        &Bug::OF_ERASURES,
         &Bug::OF_COMBINATIONS,
     ];
     all.concat().into_iter().filter(is_named).collect()
@@ -164,6 +168,7 @@ fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
         Feature::Autopilot => Bug::OF_AUTOPILOT.to_vec(),
         Feature::Queues => Bug::OF_QUEUES.to_vec(),
         Feature::Moves => Bug::OF_MOVES.to_vec(),
+        Feature::Erasures => Bug::OF_ERASURES.to_vec(),
         Feature::All => Bug::OF_COMBINATIONS.to_vec(),
     };
     let all = match arguments.archive {
@@ -260,6 +265,7 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     let prefix = match arguments.with[..] {
         [Feature::Autopilot] => "autopilot_",
         [Feature::Queues] => "queue_",
+        [Feature::Erasures] => "erasure_",
         [Feature::All] => "combined_",
         _ => "",
     };

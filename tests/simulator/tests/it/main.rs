@@ -7,6 +7,7 @@
 //! - `autopilot`: seeds with the autopilot, and its injected bugs.
 //! - `queues`: the same with a queue.
 //! - `moves`: the same with a zone that fails during a move.
+//! - `erasures`: the same with erased keys.
 //! - `combined`: the same with all features.
 //! - `injected_bugs`, `feature_bugs`: a new injected bug gets a row here. A bug is injected into one thread only, so
 //!   the other tests are not affected.
@@ -14,6 +15,7 @@
 mod archive;
 mod autopilot;
 mod combined;
+mod erasures;
 #[cfg(any(debug_assertions, feature = "injected_bugs"))]
 mod feature_bugs;
 mod features;
