@@ -91,7 +91,7 @@ impl Runs<CreateMirrorTopic> for Mirrors {
             let (mirror, source) = (request.mirror, parse_source(request.source)?);
             let command = match frozen {
                 Some(_) => MirrorCommand::Reverse { topic, mirror, source },
-                None => MirrorCommand::Create { topic, mirror, source },
+                None => MirrorCommand::Create { topic, mirror, source, awaits_queues: request.awaits_queues },
             };
             let MetadataReply::Topic(topic) = self.decide(command).await? else { return Err(odd_answer()) };
             let heard = self.heard();

@@ -172,3 +172,23 @@ async fn dead_letter_without_its_record_is_not_sent_back() {
     admin.resend(&plan.ticket.expect("a ticket"), |_| true).await.expect("sent");
     assert_eq!(world.values(&jobs, 0).await, ["bare", "copied", "copied"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offloaded_jobs_count_towards_the_bound() {
+    let archive = tempfile::tempdir().expect("a folder");
+    let world = cluster(1, &[("archive.url", &archive.path().to_string_lossy())]).await;
+    client(&world).await.archive().enable().await.expect("the archive works");
+    let jobs = create_topic(&world, "jobs", 1, &[("segment.bytes", "65536"), ("local.retention.bytes", "1")]).await;
+    let (large, mut last) = ("-".repeat(40_000), 0);
+    for _ in 0..5 {
+        last = put(&world, &jobs, &[&large]).await;
+    }
+    until("offloaded segments", async || match world.described(1, "jobs").await.partitions.remove(0) {
+        partition if partition.local_start > Some(last - 4) => Ok(()),
+        partition => Err(format!("{partition:?}")),
+    })
+    .await;
+    create_queue(&world, "mail", &["jobs"], &[(HOLD, "200000")]).await.expect("created");
+    let held = first_partition(&world, "mail", |it| it.held_bytes.is_some()).await.held_bytes;
+    assert!(held.is_some_and(|bytes| (200_000..210_000).contains(&bytes)), "{held:?}");
+}

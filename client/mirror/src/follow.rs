@@ -20,7 +20,7 @@ use flowstone_backoff::Backoff;
 use flowstone_protocol::{Error, ErrorCode, pb};
 
 use self::pairing::{note_first, own_output, source_of, take_mirror, take_source};
-use self::topic_settings::{MIN_INSYNC, for_mirror};
+use self::topic_settings::{MIN_INSYNC, follows_retention, for_mirror};
 use self::trial::{planned, stop_planned};
 use crate::context::{Change, Context, Purpose};
 use crate::problems::{Until, some_of};
@@ -197,6 +197,7 @@ impl Follow {
                 configs: settings.filter_map(|(key, value)| Some(pb::ConfigEntry { key, value: value? })).collect(),
                 validate_only: self.trial.is_some(),
                 frozen_topic_id: Default::default(),
+                awaits_queues: follows_retention(&cx.job),
             };
             self.change(cx, Change::Create(request.name.as_str().into()), Request::Create(request));
         }

@@ -20,6 +20,9 @@ pub struct Mirror {
     /// `None` until the topic is promoted.
     pub end: Option<MirrorEnd>,
     pub progress: MirrorProgress,
+    /// Whether retention waits for the first recovery point. The source's queues arrive only with it, and may hold
+    /// records that have expired.
+    pub awaits_queues: bool,
 }
 
 /// The topic that a mirror topic copies.
@@ -85,6 +88,7 @@ impl Mirror {
             ended_at: self.end.map_or(0, |end| end.at.get()),
             ended_partitions: self.end.map_or(0, |end| end.partitions),
             progress: Some(self.progress.show()),
+            awaits_queues: self.awaits_queues,
         }
     }
 
@@ -97,6 +101,7 @@ impl Mirror {
             created_at: Timestamp::new(shown.created_at),
             end: (end.partitions > 0).then_some(end),
             progress: MirrorProgress::parse(shown.progress),
+            awaits_queues: shown.awaits_queues,
         })
     }
 }

@@ -39,7 +39,7 @@ impl Cluster {
 
     fn create_mirror(&mut self, name: &str, mirror: &str, source: MirrorSource) -> Result<usize, Error> {
         let topic = self.creation(name, 2, 1);
-        self.mirror(MirrorCommand::Create { topic, mirror: mirror.to_owned(), source })
+        self.mirror(MirrorCommand::Create { topic, mirror: mirror.to_owned(), source, awaits_queues: false })
     }
 
     fn promote(&mut self, mirror: &str, topics: &[&str]) -> Result<usize, Error> {
@@ -218,4 +218,21 @@ fn known_mirror_loses_progress_only_with_its_history_or_its_topic() {
         let table = MetadataTable::from_checkpoint(&cluster.table().checkpoint()).unwrap();
         assert_eq!(Vec::from_iter(table.known_mirrors().of(topic).map(|it| it.partitions[0].gone_to)), expected);
     }
+}
+
+#[test]
+fn mirror_topic_awaits_queues_until_its_first_recovery_point() {
+    let mut cluster = cluster();
+    let (topic, mirror) = (cluster.creation("copy", 1, 1), "edge".to_owned());
+    cluster
+        .mirror(MirrorCommand::Create { topic, mirror, source: source("a", 7), awaits_queues: true })
+        .expect("created");
+    let (id, created, at) = (cluster.topic("copy").id, cluster.table().applied(), Some(Timestamp::new(9)));
+    let mut report = |progress| {
+        cluster.mirror(MirrorCommand::Report(vec![(id, progress)])).expect("stored");
+        let awaits = cluster.topic("copy").live_mirror().is_some_and(|mirror| mirror.awaits_queues);
+        (awaits, cluster.table().changed_since(created).count())
+    };
+    assert_eq!(report(MirrorProgress { caught_up_at: at, ..MirrorProgress::default() }), (true, 0));
+    assert_eq!(report(MirrorProgress { synced_at: at, ..MirrorProgress::default() }), (false, 1));
 }

@@ -103,7 +103,12 @@ fn first_and_last_promotion_of_a_mirror_are_losses() {
     for (id, name) in (1..).zip(["a", "b", "c", "d"]) {
         let source = MirrorSource { cluster: "edge".to_owned(), topic: name.to_owned(), topic_id: TopicId::new(id) };
         let topic = cluster.creation(name, 1, 1);
-        cluster.run_all(vec![MetadataCommand::Mirror(MirrorCommand::Create { topic, mirror: "m".to_owned(), source })]);
+        cluster.run_all(vec![MetadataCommand::Mirror(MirrorCommand::Create {
+            topic,
+            mirror: "m".to_owned(),
+            source,
+            awaits_queues: false,
+        })]);
     }
     for (topics, losses) in [(&["a", "b"][..], 1), (&["c"], 1), (&["d"], 2), (&["d"], 2)] {
         let topics = topics.iter().map(|name| (*name).to_owned()).collect();

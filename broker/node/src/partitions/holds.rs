@@ -54,7 +54,11 @@ fn holds_of(queues: &QueueTable, topic: &Topic, partition: PartitionId) -> Arc<[
         let (name, generation) = (queue.name.clone(), start.generation.0);
         Some(QueueHold { queue: queue.id.0, name, generation, start: start.offset, bytes_max })
     };
-    let holds: Vec<_> = queues.reading(&topic.name).filter_map(hold).collect();
+    let mut holds: Vec<_> = queues.reading(&topic.name).filter_map(hold).collect();
+    if topic.live_mirror().is_some_and(|mirror| mirror.awaits_queues) {
+        // No queue has the id 0, so this holds the whole log.
+        holds.push(QueueHold { queue: 0, name: String::new(), generation: 0, start: None, bytes_max: u64::MAX });
+    }
     // The default allocates nothing.
     if holds.is_empty() { Arc::default() } else { holds.into() }
 }

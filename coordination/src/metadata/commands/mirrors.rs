@@ -26,7 +26,7 @@ const SOURCE_BYTES_MAX: usize = 249;
 #[derive(Clone, Debug)]
 pub enum MirrorCommand {
     /// Creates a mirror topic, unless it exists with this mirror and source. The reply is [`MetadataReply::Topic`].
-    Create { topic: CreateTopic, mirror: String, source: MirrorSource },
+    Create { topic: CreateTopic, mirror: String, source: MirrorSource, awaits_queues: bool },
     /// Like `Create`, but makes the frozen topic with the id `topic.topic_id` the mirror topic.
     Reverse { topic: CreateTopic, mirror: String, source: MirrorSource },
     /// Lets a mirror topic continue from a topic that was restored from its source.
@@ -51,7 +51,9 @@ pub(super) fn decide(
 ) -> Result<Decided, Error> {
     check_mirror_level(table)?;
     let (records, validate_only) = match command {
-        MirrorCommand::Create { topic, mirror, source } => return create(table, usage, topic, mirror, source, now),
+        MirrorCommand::Create { topic, mirror, source, awaits_queues } => {
+            return create(table, usage, topic, mirror, source, awaits_queues, now);
+        }
         MirrorCommand::Reverse { topic, mirror, source } => return reverse(table, &topic, mirror, source, now),
         MirrorCommand::ChangeSource { topic, from, to } => (change_source(table, topic, &from, &to)?, false),
         MirrorCommand::Report(reports) => (report(table, reports), false),
@@ -119,6 +121,7 @@ fn create(
     create: CreateTopic,
     name: String,
     source: MirrorSource,
+    awaits_queues: bool,
     now: Timestamp,
 ) -> Result<Decided, Error> {
     check_names(&name, &source)?;
@@ -128,7 +131,10 @@ fn create(
     }
     check_siblings(table, &name, &source).map_err(|error| error.with_topic(create.name.as_str()))?;
     let validate_only = create.validate_only;
-    let mirror = Mirror { name, source, created_at: now, end: None, progress: MirrorProgress::default() };
+    let awaits_queues =
+        awaits_queues && table.feature_level() >= flowstone_storage::feature_level::QUEUE_CONTROL.cast_signed();
+    let mirror =
+        Mirror { name, source, created_at: now, end: None, progress: MirrorProgress::default(), awaits_queues };
     // An election must not take an offset, since all offsets belong to the source.
     let control_format = ControlFormat::WithoutOffset;
     let topic = Topic { mirror: Some(Arc::new(mirror)), control_format, ..planned(table, usage, create, None)? };
@@ -158,7 +164,14 @@ fn reverse(
         None if !topic.is_frozen => "still takes records; run `flowstone topic freeze` for it first",
         None => {
             check_siblings(table, &name, &source)?;
-            let mirror = Mirror { name, source, created_at: now, end: None, progress: MirrorProgress::default() };
+            let mirror = Mirror {
+                name,
+                source,
+                created_at: now,
+                end: None,
+                progress: MirrorProgress::default(),
+                awaits_queues: false,
+            };
             let (topic_id, writers_version) = (show_topic(topic.id), topic.next_writers_version(now));
             let record = Kind::MirrorBegan(MirrorBegan { topic_id, mirror: Some(mirror.show()), writers_version });
             let changed = Topic { mirror: Some(Arc::new(mirror)), ..Topic::clone(topic) };

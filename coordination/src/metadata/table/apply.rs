@@ -478,8 +478,10 @@ impl MetadataTable {
             }
             Kind::MirrorReported(record) => {
                 let id = records::parse_topic(&record.topic_id, at)?;
-                self.mirror_mut(id, at)?.progress.apply(MirrorProgress::parse(record.progress));
-                Ok(())
+                let mirror = self.mirror_mut(id, at)?;
+                mirror.progress.apply(MirrorProgress::parse(record.progress));
+                let has_queues = mirror.progress.synced_at.or(mirror.progress.synced_alone_at).is_some();
+                if has_queues && std::mem::take(&mut mirror.awaits_queues) { self.touch(id, at) } else { Ok(()) }
             }
             Kind::MirrorBegan(record) => {
                 let id = records::parse_topic(&record.topic_id, at)?;

@@ -134,7 +134,13 @@ pub(super) async fn create(caller: &Caller, request: pb::CreateMirrorTopicReques
             seed: host.process.random() as u64,
             validate_only: request.validate_only,
         };
-        host.decide(MirrorCommand::Create { topic, mirror: request.mirror, source }).await
+        host.decide(MirrorCommand::Create {
+            topic,
+            mirror: request.mirror,
+            source,
+            awaits_queues: request.awaits_queues,
+        })
+        .await
     };
     caller.call(To::Leader(METADATA), create).await
 }
