@@ -4,6 +4,7 @@ mod access;
 mod archived;
 mod bad_input;
 mod calls;
+mod erasing_many;
 mod erasure;
 mod placement;
 mod restarts;

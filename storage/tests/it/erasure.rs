@@ -4,7 +4,9 @@
 //! - Once the log says that it has done a step, no file has the bytes of that step's records.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
@@ -13,8 +15,8 @@ use flowstone_protocol::{Compression, ControlType, Offset, RaftIndex, RecordBatc
 use flowstone_random::Random;
 use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{
-    Checkpoint, Compaction, CompactionConfig, CompactionLimits, Disk, EntryBody, ErasureChange, Erasures, KeyHash, Log,
-    LogConfig, LogEntry, Read, Settled, SimDisk,
+    Checkpoint, Compaction, CompactionConfig, CompactionLimits, Disk, EntryBody, ErasedKey, ErasureChange, Erasures,
+    Finding, KeyHash, Log, LogConfig, LogEntry, Read, Settled, SimDisk,
 };
 
 use crate::source::{self, DIR, NOW};
@@ -309,6 +311,56 @@ fn full_list_makes_room_only_by_keys_below_the_log_start() {
     assert_eq!((erasures.all().len(), erasures.of(known)), (Erasures::KEYS_MAX - 1, None));
 }
 
+fn erased_keys(numbers: Range<u128>, end: i64, records: u32, at: Timestamp) -> Vec<ErasedKey> {
+    let (end, finding) = (Offset::new(end), Finding { at: Some(at), records: Some(records) });
+    numbers
+        .map(|number| ErasedKey { key: KeyHash(number.to_be_bytes()), end, tombstone_until: None, finding })
+        .collect()
+}
+
+fn begin_all(numbers: Range<u128>, end: i64, records: u32, now: Timestamp) -> ErasureChange {
+    ErasureChange::BeginAll { now, keys: erased_keys(numbers, end, records, now) }
+}
+
+fn after_days(days: u64) -> Timestamp {
+    NOW.after(Duration::from_secs(days * 24 * 60 * 60))
+}
+
+#[test]
+fn long_list_forgets_after_30_days_only_what_is_trimmed_or_found_nothing() {
+    let (mut erasures, log_start) = (Erasures::default(), Offset::new(10));
+    let changes = [
+        (begin_all(0..2, 10, 1, NOW), 2),
+        (begin_all(2..4, 50, 0, NOW), 4),
+        // The list is short. The keys 2 and 3 keep their later ends.
+        (begin_all(1..5, 11, 1, after_days(31)), 5),
+        (begin_all(5..100_005, 11, 1, NOW), 100_005),
+        (begin_all(5..6, 12, 1, after_days(29)), 100_005),
+        (begin_all(5..6, 13, 1, after_days(31)), 100_002),
+    ];
+    for (index, (change, keys)) in (2..).zip(changes) {
+        assert!(erasures.apply(change, RaftIndex::new(index), log_start));
+        assert_eq!(erasures.all().len(), keys, "at index {index}");
+    }
+    assert_eq!(
+        [0, 1, 2, 3, 4, 5].map(|key: u128| erasures.end_of(KeyHash(key.to_be_bytes())).get()),
+        [0, 11, 0, 0, 11, 13]
+    );
+}
+
+#[test]
+#[ignore = "long: it needs some hundred MB"]
+fn list_at_its_limit_takes_new_keys_only_once_old_ones_are_trimmed_and_a_day_old() {
+    let (mut erasures, most) = (Erasures::default(), Erasures::MANY_KEYS_MAX as u128);
+    erasures.apply(begin_all(0..most, 10, 1, NOW), RaftIndex::new(2), Offset::ZERO);
+    for (key, days, log_start, fits) in
+        [(0, 0, 0, true), (most, 2, 9, false), (most, 0, 10, false), (most, 2, 10, true)]
+    {
+        let keys = erased_keys(key..key + 1, 20, 1, after_days(days));
+        assert_eq!(erasures.has_room_for_all(&keys, after_days(days), Offset::new(log_start)), fits);
+    }
+}
+
 #[test]
 fn changed_bytes_of_erasures_are_refused_or_stored_as_they_are() {
     let mut random = Random::from_seed(60);
@@ -335,6 +387,19 @@ fn changed_bytes_of_erasures_are_refused_or_stored_as_they_are() {
         }
         bytes
     };
+    let (many, mut newer) = (begin_all(0..3, 5, 2, NOW), Checkpoint::creation(Bytes::new()));
+    newer.erasures.apply(many.clone(), RaftIndex::new(2), Offset::ZERO);
+    let newer_file = newer.encode();
+    assert_eq!((Checkpoint::decode(&newer_file), ErasureChange::decode(&many.encode())), (Ok(newer), Ok(many.clone())));
+    let is_level_4 = |file: &[u8]| flowstone_storage::small_file::unframe(*b"FLOWSTAT", 3, file).is_ok();
+    assert!(is_level_4(&file) && !is_level_4(&newer_file));
+    for _ in 0..2_000 {
+        let file =
+            flowstone_storage::small_file::frame(*b"FLOWSTAT", 4, &changed(&newer_file[16..newer_file.len() - 4]));
+        assert!(Checkpoint::decode(&file).ok().is_none_or(|decoded| decoded.encode() == file));
+        let payload = changed(&many.encode());
+        assert!(ErasureChange::decode(&payload).ok().is_none_or(|decoded| decoded.encode() == payload));
+    }
     for round in 0..4_000 {
         let file = flowstone_storage::small_file::frame(*b"FLOWSTAT", 3, &changed(&file[16..file.len() - 4]));
         assert!(Checkpoint::decode(&file).ok().is_none_or(|decoded| decoded.encode() == file));
