@@ -37,7 +37,7 @@
 
 mod appends;
 mod calls;
-mod erasure;
+pub(crate) mod erasure;
 mod event;
 mod index;
 mod reads;
@@ -47,6 +47,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_protocol::pb;
+use flowstone_protocol::unary::Unary;
 use tokio::time::Instant;
 
 use self::appends::pause_after_conflict;
@@ -242,6 +244,9 @@ impl Keys {
     /// The replicas and the archive then remove them: see [`erasure`](Self::erasure). Consumers get a tombstone. Needs
     /// the permission `delete`. After an error, call it again.
     ///
+    /// This takes the key's exact bytes. The crate `flowstone-erasure` erases keys as people see them, from any topics
+    /// and their dead letters.
+    ///
     /// # Errors
     /// `TOPIC_READ_ONLY` in a frozen topic, and in a mirror that has no tombstone of the key. `UNSUPPORTED` below
     /// feature level 4.
@@ -258,6 +263,24 @@ impl Keys {
     /// permission `delete`. A broker that does not answer is no error: its replicas are [`ErasureState::Unknown`].
     pub async fn erasure(&self, key: impl AsRef<[u8]>) -> Result<Option<Erasure>> {
         erasure::erasure(&self.target, owned(key)).await
+    }
+
+    /// Returns the topic with all of its replicas. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub async fn metadata(&self) -> Result<pb::TopicMetadata> {
+        index::topic_with_replicas(&self.target).await
+    }
+
+    /// Sends a request that may be repeated to a partition's leader. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub async fn call_leader<R: Unary>(&self, partition: i32, request: &R) -> Result<R::Response> {
+        erasure::call_leader(&self.target, partition, request).await
+    }
+
+    /// Sends a request once to one broker. It is no part of this crate's interface.
+    #[doc(hidden)]
+    pub async fn call_broker<R: Unary>(&self, broker: i32, request: &R) -> Result<R::Response> {
+        erasure::call_broker(&self.target, broker, request).await
     }
 
     /// Returns the state of the index on each replica, sorted by partition and broker. Needs the permission `describe`.

@@ -152,10 +152,11 @@ pub use tls::Tls;
 pub use transaction::{BodyError, Transaction, TransactionalBuilder, TransactionalProducer};
 pub use waiting::{Wait, WaitFor};
 
-/// Parts that Flowstone's copier shares with the client. They are not part of this crate's interface, and may change.
+/// Parts that Flowstone's other crates share with the client. They are not part of this crate's interface, and may change.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::address::ServerAddress;
+    pub use crate::keys::erasure::combine as combine_erasure;
     pub use crate::secret::passwords;
     pub use crate::tls::TlsFiles;
 }

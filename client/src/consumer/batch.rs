@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_protocol::batch::{BatchError, split_batches, verify_crc};
+use flowstone_protocol::erased::is_erasure;
 use flowstone_protocol::record::{headers_at, records};
 use flowstone_protocol::{BatchHeader, pb};
 
@@ -43,6 +44,11 @@ impl ConsumerRecord {
     /// Returns the bytes of the record's value; `None` for null.
     pub fn value_bytes(&self) -> Option<&[u8]> {
         self.value.as_deref()
+    }
+
+    /// Returns whether this is the tombstone of an erasure: drop all that you keep of its key. No producer can write one.
+    pub fn is_erasure(&self) -> bool {
+        is_erasure(self.value_bytes(), self.headers.iter().map(|(name, _)| name))
     }
 }
 
@@ -215,6 +221,11 @@ impl<'a> RecordRef<'a> {
     /// [keeps aborted records](crate::Reader::keep_aborted) knows that.
     pub fn is_aborted(&self) -> bool {
         self.place.is_aborted
+    }
+
+    /// Returns whether this is the tombstone of an erasure: drop all that you keep of its key. No producer can write one.
+    pub fn is_erasure(&self) -> bool {
+        is_erasure(self.value_bytes(), self.headers().map(|(name, _)| name))
     }
 
     /// Returns the record's headers as (key, value) pairs, in order. A key may occur more than once.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
+use flowstone_protocol::unary::Unary;
 use futures::future::{BoxFuture, join_all};
 use serde::Serialize;
 
@@ -104,13 +105,7 @@ pub(super) fn erase(target: &Target, key: Bytes, validate_only: bool) -> BoxFutu
         let erase_in = |partition: i32| {
             let request =
                 pb::EraseKeyRequest { topic_id: topic.id.clone(), partition, key: key.clone(), validate_only };
-            let leader = cluster.snapshot().leader(name, partition).and_then(|id| address_of(target, id).ok());
-            async move {
-                match cluster.call(leader.as_ref(), &request).await {
-                    Ok(erased) => Ok(erased),
-                    Err(error) => Err(naming_the_down(target, partition, error).await.at(name, partition)),
-                }
-            }
+            async move { call_leader(target, partition, &request).await }
         };
         let own = topic.partitioner.partition(&key, topic.partition_count().max(1));
         let failed = |error: Error| match (error.is_retriable(), validate_only) {
@@ -139,6 +134,14 @@ pub(super) fn erase(target: &Target, key: Bytes, validate_only: bool) -> BoxFutu
     })
 }
 
+pub(super) async fn call_leader<R: Unary>(target: &Target, partition: i32, request: &R) -> Result<R::Response> {
+    let leader = target.cluster.snapshot().leader(&target.topic, partition).and_then(|id| address_of(target, id).ok());
+    match target.cluster.call(leader.as_ref(), request).await {
+        Ok(answer) => Ok(answer),
+        Err(error) => Err(naming_the_down(target, partition, error).await.at(&target.topic, partition)),
+    }
+}
+
 /// Replaces the refusal of a broker that does not lead `partition`, if brokers of that partition are down.
 async fn naming_the_down(target: &Target, partition: i32, error: Error) -> Error {
     if !matches!(error.code(), ErrorCode::NotLeader | ErrorCode::NoLeader) {
@@ -148,7 +151,7 @@ async fn naming_the_down(target: &Target, partition: i32, error: Error) -> Error
     let Some(of) = topic.partitions.iter().find(|of| of.partition == partition) else { return error };
     // The metadata keeps the address of a broker that is down, so only a call can tell.
     let request = pb::DescribeErasureRequest { topic_id: topic.topic_id.clone(), key: Bytes::new() };
-    let answers = join_all(of.replicas.iter().map(|broker| describe(target, *broker, &request))).await;
+    let answers = join_all(of.replicas.iter().map(|broker| call_broker(target, *broker, &request))).await;
     let mut down = Vec::new();
     for (broker, answer) in of.replicas.iter().zip(answers) {
         if answer.is_err_and(|error| error.is_retriable()) {
@@ -168,11 +171,11 @@ pub(super) fn erasure(target: &Target, key: Bytes) -> BoxFuture<'_, Result<Optio
         let topic = topic_with_replicas(target).await?;
         let brokers: BTreeSet<i32> = topic.partitions.iter().flat_map(|of| of.replicas.iter().copied()).collect();
         let request = pb::DescribeErasureRequest { topic_id: topic.topic_id.clone(), key };
-        let answers = join_all(brokers.iter().map(|broker| describe(target, *broker, &request))).await;
+        let answers = join_all(brokers.iter().map(|broker| call_broker(target, *broker, &request))).await;
         let (mut told, mut silent) = (BTreeMap::new(), BTreeMap::new());
         for (broker, answer) in brokers.into_iter().zip(answers) {
             match answer {
-                Ok(replicas) => told.extend(replicas.into_iter().map(|it| ((it.partition, broker), it))),
+                Ok(answer) => told.extend(answer.replicas.into_iter().map(|it| ((it.partition, broker), it))),
                 Err(error) if error.code() == ErrorCode::PermissionDenied => return Err(error.at_topic(&target.topic)),
                 Err(error) => _ = silent.insert(broker, error.message().to_owned()),
             }
@@ -189,22 +192,18 @@ pub(super) fn erasure(target: &Target, key: Bytes) -> BoxFuture<'_, Result<Optio
     })
 }
 
-async fn describe(
-    target: &Target,
-    broker: i32,
-    request: &pb::DescribeErasureRequest,
-) -> Result<Vec<pb::ErasureStatus>> {
+pub(super) async fn call_broker<R: Unary>(target: &Target, broker: i32, request: &R) -> Result<R::Response> {
     let (address, call) = (address_of(target, broker)?, AnyCall::of(request));
     let answer = target.cluster.connections().send(&address, &call)?;
     match tokio::time::timeout(target.timeout.min(ANSWER_WITHIN), answer).await {
-        Ok(Ok(answer)) => Ok(answer.answering::<pb::DescribeErasureRequest>().replicas),
+        Ok(Ok(answer)) => Ok(answer.answering::<R>()),
         Ok(Err(status)) => Err(Error::from_status(&address, status)),
         Err(_) => Err(Error::unreachable(format!("the broker at {address} did not answer in time"))),
     }
 }
 
 /// Combines the answers of each partition's replicas, with their brokers. Returns `None` if there is no erasure.
-fn combine(partitions: Vec<Vec<(i32, pb::ErasureStatus)>>) -> Option<Erasure> {
+pub fn combine(partitions: Vec<Vec<(i32, pb::ErasureStatus)>>) -> Option<Erasure> {
     let (mut replicas, mut tombstone_until_ms) = (Vec::new(), None);
     for answers in partitions {
         let end = answers.iter().filter_map(|(_, it)| it.end).max();

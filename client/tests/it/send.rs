@@ -108,6 +108,8 @@ fn keys(keys: Keys, values: Vec<String>) {
         keys.check_erase("k").await?;
         keys.erase("k").await?;
         keys.erasure("k").await?;
+        keys.metadata().await?;
+        keys.call_broker(1, &flowstone_protocol::pb::DescribeErasureRequest::default()).await?;
         keys.status().await?;
         keys.verify(0, 1, |done, total| println!("{done} of {total}")).await
     });
