@@ -109,6 +109,43 @@ test('queues with hostile names are created, changed, moved and deleted, by butt
   await page.close();
 });
 
+test('a queue is paused, its jobs are changed and its dead letters are retried, by button and by command', async ({ cluster, open }) => {
+  const page = await open('#/queues');
+  for (const way of WAYS) {
+    const [name, topic, dead] = [unique('incident'), await topicWith(cluster, 'first', 'second'), await topicWith(cluster)];
+    await cluster.api('POST', 'queues', { name, topics: [topic], configs: { 'errors.deadletterqueue.topic.name': dead } });
+    await cluster.api('POST', `queues/${name}/take?wait=20s`);
+    const reaches = (holds) => until(async () => holds(await cluster.api('GET', `queues/${name}`)), `${holds} by ${way}`);
+    await visit(page, href(['topics'], { match: topic }));
+    await row(page, 'Topics', topic).getByRole('link', { name }).click();
+    await page.getByRole('heading', { name: 'Outcomes' }).waitFor();
+
+    await press(page, 'Pause…');
+    await finish(page, cluster, 'Pause', way);
+    await reaches(({ queue }) => queue.is_paused);
+    await press(page, `Change ${topic} / 0 @ 0`);
+    await fill(page, { Action: 'reject', Reason: 'wrong address' });
+    await finish(page, cluster, 'Change job', way);
+    await choose(page, 'One job…');
+    await fill(page, { Partition: '0', Offset: '1', Action: 'drop' });
+    await finish(page, cluster, 'Change job', way);
+    await reaches(({ figures, dead_letters: letters }) => figures.lag === 0 && letters === 1);
+
+    await press(page, 'Retry dead letters…');
+    await fill(page, { Filter: 'address' });
+    await press(page, 'Preview');
+    await row(page, 'First dead letters', 'first').waitFor();
+    await finish(page, cluster, 'Retry', way);
+    await choose(page, 'Holding and erasures…');
+    await fill(page, { 'Hold jobs up to': '1GiB' });
+    await finish(page, cluster, 'Change settings', way);
+    await page.locator('main dd', { hasText: `1 in ${dead}` }).waitFor();
+    await press(page, 'Resume…');
+    await finish(page, cluster, 'Resume', way);
+    await reaches(({ queue, figures }) => figures.lag === 1 && queue.hold_bytes === 2 ** 30 && !queue.is_paused);
+  }
+});
+
 test('an unknown partition is not shown as empty, and an old cluster shows a hint to upgrade', async ({ cluster, open }) => {
   const [name, topic] = [unique('unknown'), await topicWith(cluster)];
   await cluster.api('POST', 'queues', { name, topics: [topic] });

@@ -18,7 +18,7 @@ const RANGES = [...SHORT, HOUR, DAY];
 
 /**
  * Polls the history of the cluster, or of what `of` names.
- * @param {Page} page @param {{ brokers?: boolean, topic?: string[], group?: string[] }} [of]
+ * @param {Page} page @param {{ brokers?: boolean, topic?: string[], group?: string[], queue?: string[] }} [of]
  */
 export function pollHistory(page, of = {}) {
   const span = () => (page.get('range') === DAY.name ? 'day' : 'hour');

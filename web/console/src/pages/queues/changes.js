@@ -1,4 +1,4 @@
-// The dialogs that create a queue, change its topics, move it and delete it.
+// The dialogs that create a queue, change its topics and what it keeps, move it and delete it.
 
 import { go, href } from '../../kit/address.js';
 import { api } from '../../kit/api.js';
@@ -9,7 +9,7 @@ import { plural } from '../../kit/format.js';
 import { flag } from '../../kit/layout.js';
 import { commandLine } from '../../kit/shell.js';
 import { table } from '../../kit/table.js';
-import { shown } from '../../kit/text.js';
+import { sentence, shown } from '../../kit/text.js';
 import { targetField } from '../groups/changes.js';
 import { resetRequest } from '../groups/reset.js';
 
@@ -24,7 +24,9 @@ const KEYS = {
   start: 'share.auto.offset.reset',
   lock: 'share.record.lock.duration.ms',
   attempts: 'share.delivery.count.limit',
+  hold: 'flowstone.hold.bytes',
 };
+const ERASURES = 'flowstone.deliver.erasures';
 const TARGETS = [
   ['ago', 'Some time ago'],
   ['time', 'A date and time'],
@@ -54,6 +56,7 @@ export async function createQueue() {
       h('div.row',
         field('Lock time', 'lock', { placeholder: '30s' }),
         field('Attempts', 'attempts', { type: 'number', min: 1, placeholder: '5' })),
+      holdField(null),
     ],
     command: (values) => commandLine('queue create', [values.name?.trim() || 'NAME'], {
       topic: names(values.topics),
@@ -62,7 +65,7 @@ export async function createQueue() {
     run: (values) => api.post('/queues', {
       body: { name: values.name?.trim() ?? '', topics: names(values.topics), configs: Object.fromEntries(settings(values)) },
     }),
-    done: ({ name }) => `Created ${shown(name)}`,
+    done: ({ name, warnings }) => withWarnings(`Created ${shown(name)}`, warnings),
   });
   if (created) go(href(['queues', created.name]));
 }
@@ -92,7 +95,35 @@ export function changeTopics({ queue: { name, topics } }) {
     ],
     refuse: (plan) => plan.add_topics.length + plan.remove_topics.length === 0 && 'These are its topics already.',
     run: (values) => save(values, false),
-    done: () => `The topics of ${shown(name)} were changed`,
+    done: ({ warnings }) => withWarnings(`The topics of ${shown(name)} were changed`, warnings),
+  });
+}
+
+/** The tab Settings lists these two keys only once they are set. @param {Queue} described */
+export function changeKeeping({ queue: { name, hold_bytes: hold, configs } }) {
+  const delivers = configs.some(({ key, value }) => key === ERASURES && value === 'true');
+  /** @param {Values} values */
+  const difference = (values) => {
+    /** @type {[key: string, value: string][]} */
+    const wanted = [[KEYS.hold, values.hold?.trim() ?? ''], [ERASURES, values.erasures ? 'true' : '']];
+    return { set: wanted.filter(([, value]) => value), unset: wanted.filter(([, value]) => !value).map(([key]) => key) };
+  };
+  return change({
+    title: `Holding and erasures of ${name}`,
+    verb: 'Change settings',
+    fields: () => [
+      holdField(hold),
+      check('Deliver erasures', 'erasures', { checked: delivers, hint: 'Workers get the tombstone of each erased key as a job.' }),
+    ],
+    command: (values) => {
+      const { set, unset } = difference(values);
+      return commandLine('queue alter', [name], { config: set.map((pair) => pair.join('=')), unset });
+    },
+    run: (values) => {
+      const { set, unset } = difference(values);
+      return api.patch('/queues/{queue}', { path: { queue: name }, body: { set: Object.fromEntries(set), unset } });
+    },
+    done: ({ warnings }) => withWarnings(`The settings of ${shown(name)} were changed`, warnings),
   });
 }
 
@@ -158,6 +189,17 @@ export async function deleteQueue({ queue: { name } }) {
     done: () => `Queue ${shown(name)} was deleted`,
   });
   if (deleted) go(href(['queues']));
+}
+
+/** @param {number | null} bytes */
+function holdField(bytes) {
+  const hint = 'A size for each partition, such as 10GiB. Retention then keeps unfinished jobs, and producers are refused beyond it.';
+  return field('Hold jobs up to', 'hold', { value: String(bytes ?? ''), placeholder: 'Retention does not wait', hint });
+}
+
+/** A result with warnings stays in its dialog. @param {string} text @param {string[]} [warnings] */
+function withWarnings(text, warnings) {
+  return warnings ? [h('p', `${text}.`), warnings.map((warning) => h('p.warn', sentence(warning)))] : text;
 }
 
 function forceField() {

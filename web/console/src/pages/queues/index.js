@@ -45,7 +45,7 @@ export default function queues(page) {
         { title: 'Lag', sort: 'lag', right: true, cell: ({ figures }) => figures && lagOf(figures) },
         { title: 'Oldest', sort: 'age', right: true, wide: true, cell: ({ figures }) => figures && ageOf(figures) },
         { title: 'Workers', sort: 'workers', right: true, wide: true, cell: ({ figures }) => figures && workersOf(figures) },
-        { title: 'State', sort: 'stalled_partitions', cell: ({ figures }) => figures && stateOf(figures) },
+        { title: 'State', sort: 'stalled_partitions', cell: ({ figures, queue }) => figures && stateOf(figures, queue) },
       ],
     }))),
   ]);

@@ -2,16 +2,18 @@
 
 import { href } from '../../kit/address.js';
 import { ApiError, api } from '../../kit/api.js';
-import { filterBox, menu } from '../../kit/controls.js';
+import { button, filterBox, menu } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
-import { plural } from '../../kit/format.js';
+import { bytes, count, plural } from '../../kit/format.js';
+import { pollHistory, rangePicker } from '../../kit/history.js';
 import { card, causes, facts, header, tabs, updated } from '../../kit/layout.js';
 import { refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { denied, empty, loaded } from '../../kit/states.js';
-import { shown } from '../../kit/text.js';
 import { settingsTable } from '../settings/table.js';
-import { changeTopics, deleteQueue, seekQueue } from './changes.js';
+import { changeKeeping, changeTopics, deleteQueue, seekQueue } from './changes.js';
+import { charts } from './charts.js';
+import { changeJob, pauseOrResume, retryLetters } from './incidents.js';
 import { openJobs, partitions, topicLink, workers } from './tables.js';
 import { ageOf, isUnsupported, lagOf, needsUpgrade, openText, queueCauses, stateOf } from './words.js';
 
@@ -27,6 +29,7 @@ export function queuePage(page, name) {
   const showsSettings = page.path[1] === 'settings';
   const query = { open: showsSettings ? 0 : OPEN_LISTED };
   const described = page.poll((signal) => api.get('/queues/{queue}', { path: { queue: name }, query, signal }), { key: () => '' });
+  const history = showsSettings ? undefined : pollHistory(page, { queue: [name] });
   const parent = ['Queues', href(['queues'])];
   const need = { operation: 'describe', group: name };
 
@@ -39,39 +42,56 @@ export function queuePage(page, name) {
     if (!data) return [header(name, { parent }), card(null, loaded(described, () => null, { need }))];
     const summary = [plural(data.figures.partitions, 'partition'), data.queue.is_ordered && 'ordered by key'].filter(Boolean).join(' · ');
     return [
-      header(name, { parent, facts: summary }, updated(described), changeMenu(data)),
+      header(name, { parent, facts: summary }, updated(described), history && rangePicker(page, history.data), actions(data)),
       tabs('Queue', [['Jobs', href(['queues', name]), !showsSettings], ['Settings', href(['queues', name, 'settings']), showsSettings]]),
       loaded(described, () => [
         causes(queueCauses(data)),
-        showsSettings ? settings(page, data.queue) : [overview(data), openJobs(page, data), partitions(page, data), workers(page, data)],
+        showsSettings ? settings(page, data.queue) : [
+          overview(data),
+          history && loaded(history, (past) => charts(page, past, data)),
+          openJobs(page, data),
+          partitions(page, data),
+          workers(page, data),
+        ],
       ], { need }),
     ];
   };
 }
 
 /** @param {Queue} described */
-function changeMenu(described) {
-  const { allowed, name } = described.queue;
+function actions(described) {
+  const { queue } = described;
   /** @param {string} operation */
-  const needs = (operation) => ({ disabled: refusal(allowed, { operation, group: name }) });
-  return menu('Change', [
-    ['Topics…', () => changeTopics(described), needs('alter-configs')],
-    ['Seek…', () => seekQueue(described), needs('read')],
-    ['Delete…', () => deleteQueue(described), { ...needs('delete'), danger: true }],
-  ]);
+  const needs = (operation) => ({ disabled: refusal(queue.allowed, { operation, group: queue.name }) });
+  return [
+    button(queue.is_paused ? 'Resume…' : 'Pause…', () => pauseOrResume(queue), { ...needs('alter-configs'), main: queue.is_paused }),
+    queue.dead_letter_topic !== null && button('Retry dead letters…', () => retryLetters(queue), needs('read')),
+    menu('Change', [
+      ['One job…', () => changeJob(queue), needs('read')],
+      ['Topics…', () => changeTopics(described), needs('alter-configs')],
+      ['Holding and erasures…', () => changeKeeping(described), needs('alter-configs')],
+      ['Seek…', () => seekQueue(described), needs('read')],
+      ['Delete…', () => deleteQueue(described), { ...needs('delete'), danger: true }],
+    ]),
+  ];
 }
 
 /** @param {Queue} described */
-function overview({ queue, figures }) {
-  const { dead_letter_topic: dead, hidden_topics: hidden } = queue;
+function overview({ queue, figures, partitions: all, dead_letters: letters }) {
+  const { dead_letter_topic: dead, hidden_topics: hidden, hold_bytes: hold } = queue;
+  const held = all.map(({ progress }) => progress?.held_bytes ?? null);
+  const fullest = held.includes(null) ? null : Math.max(0, ...held.map(Number));
   const topics = [...queue.topics.map(({ name }) => topicLink(name)), ...(hidden ? [`${plural(hidden, 'topic')} that you may not see`] : [])];
   return card(null, h('div.pad', facts([
-    ['State', stateOf(figures)],
+    ['State', stateOf(figures, queue)],
     ['Unfinished records', lagOf(figures)],
     ['Oldest', ageOf(figures)],
     ['Open', figures.open ? openText(figures.open) || h('span.dim', 'None') : '–'],
     ['Topics', topics.map((topic, index) => [index > 0 && ', ', topic])],
-    ['Dead letters', dead === null ? 'None: records that are given up are dropped' : h('a', { href: href(['topics', dead]) }, shown(dead))],
+    ['Dead letters', dead === null ? 'None: records that are given up are dropped' : [
+      letters === null ? 'An unknown number' : count(letters), ' in ', topicLink(dead), Boolean(letters) && h('span.dim', ', including any that were retried'),
+    ]],
+    ['Held', hold === null ? h('span.dim', 'Nothing: retention does not wait for this queue') : `${bytes(fullest)} of ${bytes(hold)} in the fullest partition`],
   ])));
 }
 

@@ -1,13 +1,16 @@
 // The tables of a queue's page: open records, partitions and workers.
 
 import { href } from '../../kit/address.js';
+import { button } from '../../kit/controls.js';
 import { h } from '../../kit/dom.js';
 import { count, duration } from '../../kit/format.js';
 import { card, cardWith, flag } from '../../kit/layout.js';
+import { refusal } from '../../kit/session.js';
 import { commandLine } from '../../kit/shell.js';
 import { empty } from '../../kit/states.js';
 import { localTable } from '../../kit/table.js';
 import { sentence, shown } from '../../kit/text.js';
+import { changeJob } from './incidents.js';
 import { ageOf, openText, openTotal } from './words.js';
 
 /** @import { Schemas } from '../../kit/api.js' */
@@ -39,6 +42,7 @@ export function openJobs(page, { queue, figures, partitions: all }) {
   const limit = setting('share.delivery.count.limit');
   // Such a queue also delivers records that the browser hides by default.
   const isolation = setting('share.isolation.level') === 'read_uncommitted' && 'read_uncommitted';
+  const disabled = refusal(queue.allowed, { operation: 'read', group: queue.name });
   const note = jobs.length < total && h('span.dim', `The oldest of each partition: ${count(jobs.length)} of ${count(total)}`);
   return cardWith('Open records', note, localTable(page, jobs, {
     label: 'Open records',
@@ -54,6 +58,7 @@ export function openJobs(page, { queue, figures, partitions: all }) {
       { title: 'Time left', right: true, wide: true, cell: ({ state, remaining_ms: left }) => ['locked', 'waiting'].includes(state) && duration(left) },
       { title: 'Worker', wide: true, cell: ({ state, worker }) => state === 'locked' && (worker === null ? '–' : shown(worker)) },
       { title: 'Note', wide: true, cell: ({ has_expired: hasExpired }) => hasExpired && flag('warn', 'A worker has lost it') },
+      { title: '', right: true, cell: (job) => button('Change…', () => changeJob(queue, job), { label: `Change ${shown(place(job))} @ ${job.offset}`, disabled }) },
     ],
   }));
 }

@@ -44,8 +44,9 @@ export function ageOf({ lag, oldest_timestamp: oldest }) {
   return lag === null ? `At least ${age}` : age;
 }
 
-/** @param {Figures} figures */
-export function stateOf({ lag, open, workers, partitions, stalled_partitions: stalled, unknown_partitions: unknown }) {
+/** @param {Figures} figures @param {Schemas['QueueSummary']} queue */
+export function stateOf({ lag, open, workers, partitions, stalled_partitions: stalled, unknown_partitions: unknown }, queue) {
+  if (queue.is_paused) return flag('warn', 'Paused');
   if (stalled > 0) return flag('warn', `${plural(stalled, 'partition')} stalled`);
   if (unknown > 0) return flag('warn', `${plural(unknown, 'partition')} unknown`);
   if (lag === null) return h('span.dim', 'Not known');

@@ -20,7 +20,7 @@ import { createTopic } from './changes.js';
 
 await styles(new URL('topics.css', import.meta.url));
 
-/** @type {(isIncomplete: boolean) => Column<Schemas['TopicSummary']>[]} A topic of an incomplete list may have unknown groups. */
+/** @type {(isIncomplete: boolean) => Column<Schemas['TopicSummary']>[]} A topic of an incomplete list may have unknown readers. */
 const columns = (isIncomplete) => [
   { title: 'Topic', sort: 'name', cell: nameCell },
   { title: 'Partitions', sort: 'partitions', right: true, wide: true, cell: (topic) => count(topic.partitions) },
@@ -29,9 +29,9 @@ const columns = (isIncomplete) => [
   { title: 'Size', sort: 'bytes', right: true, cell: (topic) => bytes(topic.bytes) },
   { title: 'Written', sort: 'bytes_in', right: true, cell: (topic) => rateCell(topic.rates.bytes_in) },
   { title: 'Read', sort: 'bytes_out', right: true, wide: true, cell: (topic) => rateCell(topic.rates.bytes_out) },
-  { title: 'Groups', wide: true, cell: (topic) => groupsCell(topic) ?? (isIncomplete && count(null)) },
+  { title: 'Readers', wide: true, cell: (topic) => readersCell(topic) ?? (isIncomplete && count(null)) },
   {
-    title: 'Largest lag', sort: 'lag_seconds', right: true, wide: true,
+    title: 'Largest group lag', sort: 'lag_seconds', right: true, wide: true,
     cell: ({ groups: [worst] }) => (worst ? lagTime(worst) : isIncomplete && count(null)),
   },
 ];
@@ -76,9 +76,12 @@ function rateCell(bytesPerSecond) {
   return h('span', { class: !bytesPerSecond && 'dim' }, rate(bytesPerSecond));
 }
 
-/** Names the group with the largest lag. @param {Schemas['TopicSummary']} topic */
-function groupsCell({ name, groups: [worst], group_count: groups }) {
-  return worst && h('div.topic-groups',
-    h('a.name', { href: href(['groups', worst.group]) }, shown(worst.group)),
-    groups > 1 && h('a.dim', { href: href(['topics', name, 'groups']) }, `and ${count(groups - 1)} more`));
+/** Names the group with the largest lag, and the first queue. @param {Schemas['TopicSummary']} topic */
+function readersCell({ name, groups: [worst], group_count: groups, queues: [queue], queue_count: queues }) {
+  if (groups + queues === 0) return undefined;
+  return h('div.topic-groups',
+    worst && h('a.name', { href: href(['groups', worst.group]) }, shown(worst.group)),
+    groups > 1 && h('a.dim', { href: href(['topics', name, 'groups']) }, `and ${count(groups - 1)} more`),
+    queue !== undefined && [h('span.dim', worst && '· ', 'queue'), h('a.name', { href: href(['queues', queue]) }, shown(queue))],
+    queues > 1 && h('a.dim', { href: href(['topics', name]) }, `and ${count(queues - 1)} more`));
 }
