@@ -3,6 +3,7 @@
 mod admin;
 mod faults;
 mod taking;
+mod transactions;
 mod working;
 
 use flowstone_client::admin::{QueueDescription, QueueProgress};

@@ -35,6 +35,9 @@ pub(super) fn set(command: &mut Command, queue: &str, job: &Job) -> Vec<String> 
     if record.value.is_none() {
         set("TOMBSTONE", b"1");
     }
+    if job.record().is_erasure() {
+        set("ERASURE", b"1");
+    }
     match record.key {
         Some(key) if key.len() > BYTES_MAX => left_out.push(format!("the key, which has {} bytes", key.len())),
         Some(key) => {

@@ -41,7 +41,8 @@ The command gets these variables:
   FLOWSTONE_JOB_KEY_BASE64    The same for any bytes. Neither is set without a key, or for one above 32 KiB
   FLOWSTONE_JOB_HEADER_NAME   A header's last value, unless it contains NUL. For trace-id, NAME is TRACE_ID
   FLOWSTONE_JOB_HEADERS       All headers, as `consume -o json` prints them. No header is set if this exceeds 32 KiB
-  FLOWSTONE_JOB_TOMBSTONE     1 if the record has no value, and otherwise not set";
+  FLOWSTONE_JOB_TOMBSTONE     1 if the record has no value, and otherwise not set
+  FLOWSTONE_JOB_ERASURE       1 if that tombstone is an erasure; a queue delivers those with flowstone.deliver.erasures";
 
 /// Run a command for each record of a queue
 ///

@@ -1,6 +1,7 @@
 //! Tests the routes of queues.
 
 mod admin;
+mod incidents;
 mod jobs;
 mod limits;
 

@@ -2,6 +2,7 @@
 
 mod admin;
 mod apply;
+mod incidents;
 mod take;
 mod work;
 mod workloads;

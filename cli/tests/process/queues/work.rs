@@ -160,3 +160,32 @@ fn running_worker_follows_a_change_of_the_attempts() {
     site.produce("", "b\n");
     worker.end().fails(0, &["2 accepted, 0 rejected, 1 released"]);
 }
+
+#[test]
+fn command_gets_headers_and_knows_a_tombstone() {
+    let site = Site::with_queue("", "");
+    let headers =
+        r#"[{"key":"trace-id","value":"1"},{"key":"trace-id","value":"2"},{"key":"=\u0000","value":"\u0000"}]"#;
+    let large = format!(r#"[{{"key":"trace-id","value":"{}"}}]"#, "h".repeat(200_000));
+    let records = [("null", headers), (r#""""#, "[]"), (r#""v""#, large.as_str())];
+    site.produce(
+        "--input json",
+        &records.map(|(value, headers)| format!(r#"{{"value":{value},"headers":{headers}}}"#)).join("\n"),
+    );
+    let script =
+        r#"printf '%s|%s|%s;' "$FLOWSTONE_JOB_TOMBSTONE" "$FLOWSTONE_JOB_HEADER_TRACE_ID" "$FLOWSTONE_JOB_HEADERS""#;
+    let ended = site.work("-n 3", script).end();
+    assert_eq!(String::from_utf8_lossy(&ended.stdout), format!("1|2|{headers};||[];||;"));
+    ended.fails(0, &["does not get the headers", "3 accepted"]);
+}
+
+#[test]
+fn command_that_is_stopped_with_its_worker_keeps_its_only_attempt_unless_it_has_crashed() {
+    let site = Site::with_queue("--attempts 1 --lock 1h", "a\n");
+    // The worker gets its signal before the command ends, or after.
+    let later = "setsid sh -c \"echo > apart; while kill -0 $$; do :; done; kill $PPID\" & until test -e apart; do :; done; kill $$";
+    for script in ["kill $PPID $$", "kill $PPID; exit 1", later] {
+        site.work("", script).end().fails(0, &["0 rejected, 0 released, 1 given back"]);
+    }
+    site.work("", "kill $PPID; kill -s KILL $$").end().fails(0, &["rejected after attempt 1"]);
+}

@@ -18,6 +18,7 @@ fn benchmark_counts_each_record_once_and_cleans_up() {
         ("--workers 3 --jobs 50 --partitions 2", "queue", 1_000),
         ("--workers 2 --jobs 1 --topic jobs", "queue", 30),
         ("--keys 100", "queue ordered", 500),
+        ("--workers 2 --jobs 50 --transaction 20", "queue transactions", 300),
         ("--latency --partitions 2", "queue latency", 20),
     ] {
         let report = site.run(&format!("bench queue --size 7 -o json --records {records} {flags}")).json();
@@ -37,6 +38,17 @@ fn verify_finds_a_healthy_broker_ok() {
         let count = |field: &str| queue[field].as_u64().expect("a number");
         assert_eq!(count("acknowledged"), count("accepted") + count("dead_letters"), "{report}");
         assert!(count("accepted") > 0 && count("dead_letters") > 0 && count("crashes") > 1, "{report}");
+    }
+    assert_no_leftovers(&site);
+}
+
+#[test]
+fn verify_finds_one_output_for_each_job_that_a_transaction_has_accepted() {
+    let site = Site::new();
+    let report = site.run("verify queue --transactions --for 1s --workers 4 --rate 100 --lock 1s -o json").json();
+    assert_eq!(report["result"], "ok", "{report}");
+    for queue in report["queues"].as_array().expect("two queues") {
+        assert!(queue["outputs"] == queue["accepted"] && queue["outputs"] != 0, "{report}");
     }
     assert_no_leftovers(&site);
 }

@@ -2,8 +2,10 @@
 
 mod world;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_protocol::pb;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
@@ -56,6 +58,30 @@ fn accepts_of_a_round_are_one_range_beside_the_next_credit() {
     let [request] = &world.sent[..] else { panic!("{:?}", world.sent) };
     let ranges: Vec<_> = request.settles.iter().flat_map(|it| &it.settlements).map(|it| (it.first, it.count)).collect();
     assert_eq!((ranges, request.credit), (vec![(0, 500)], 500));
+}
+
+#[test]
+fn each_transaction_has_its_own_request_and_a_repeat_never_hides_a_refusal() {
+    let mut world = worker(3, &[3]);
+    let jobs = [world.next(), world.next(), world.next()];
+    let mut answers = [0, 1].map(|index| {
+        let transaction = Arc::new(pb::TransactionRef { producer_id: index as i64, ..Default::default() });
+        let (reply, answer) = oneshot::channel();
+        world.machine.finish(jobs[index], Outcome::Accept, Reply::Transaction(transaction, reply), world.now);
+        answer
+    });
+    drop(world.finish(jobs[2], Outcome::Accept));
+    let (machine, now) = (&mut world.machine, world.now);
+    let broker = machine.poll(now).brokers[0];
+    machine.stream_ended(broker);
+    machine.joined(broker, now);
+    let sent: Vec<_> =
+        (0..3).flat_map(|_| machine.poll(now).requests.into_values()).flat_map(|it| it.settles).collect();
+    let producers: Vec<_> = sent.iter().map(|it| it.transaction.as_ref().map(|it| it.producer_id)).collect();
+    assert_eq!(producers, [Some(1), None, Some(0)]);
+    let refused = vec![pb::RefusedJobs { settlement: 0, first: 0, count: 1, is_finished: true }];
+    machine.answered(&pb::JobsSettled { request_id: sent[2].request_id, error: None, refused }, now);
+    assert_eq!(answers[0].try_recv().unwrap().unwrap_err().code(), ErrorCode::LockLost);
 }
 
 #[test]

@@ -162,3 +162,9 @@ fn queues_finish_every_record_although_leaders_and_workers_are_killed() {
 fn queues_of_fifty_workers_finish_every_record_although_leaders_and_workers_are_killed() {
     eprintln!("{:#}", survives_kills(12, 6, &["--workers", "50"]));
 }
+
+#[test]
+#[ignore = "long: kills six leaders under 50 workers"]
+fn each_job_of_a_transaction_has_one_output_although_leaders_and_workers_are_killed() {
+    eprintln!("{:#}", survives_kills(6, 3, &["--workers", "50", "--rate", "100", "--transactions"]));
+}
