@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use flowstone_client::security::{Acl, Operation, QuotaKind, Resource};
 use flowstone_client::{
-    AlterTopic, Client, Compression, Consumer, GroupConsumer, GroupEvent, Login, NewTopic, OffsetSpec, Producer,
-    Record, RecordBatch, Secret, StartAt, Tls, TransactionalProducer,
+    AlterTopic, Client, Compression, Consumer, ErrorKind, GroupConsumer, GroupEvent, Login, NewTopic, OffsetSpec,
+    Producer, Record, RecordBatch, Secret, StartAt, Tls, TransactionalProducer,
 };
 use flowstone_test_support::soon;
 use serde::{Deserialize, Serialize};
@@ -108,6 +108,26 @@ async fn working(client: &Client) -> Result {
                 Err(_) => job.release().await, // or release_after(delay), reject(reason)
             }
         });
+    }
+    Ok(())
+}
+
+async fn working_exactly_once(client: Client) -> Result {
+    let mut worker = client.queue("billing").jobs_max(100).start().await?;
+    let mut producer = client.producer().transactional_id("billing-0").build().await?;
+    while let Some(jobs) = worker.next_jobs(100).await {
+        let jobs = jobs?;
+        let committed = producer.transaction(async move |t| {
+            for job in &jobs {
+                t.accept(job);
+                t.send(Record::to("bills").value(job.record().value_bytes())).await?;
+            }
+            Ok(())
+        });
+        match committed.await {
+            Err(error) if error.kind() == ErrorKind::Abortable => {} // the unfinished jobs come again
+            committed => committed?,
+        }
     }
     Ok(())
 }
@@ -293,6 +313,7 @@ async fn not_run(client: Client, group: GroupConsumer, _: TransactionalProducer)
     reading(&client).await?;
     events(&group).await?;
     working(&client).await?;
+    tokio::spawn(working_exactly_once(client.clone())).await??;
     ending(&client).await?;
     securing(&logging_in().await?).await?;
     operating(&client).await

@@ -45,7 +45,7 @@ fn dead_letters_return_to_their_own_queue_once() {
     reject("mail", 1);
     assert_eq!(retry("--filter ann"), [1, 1, 0], "a job that has died again has a new letter");
 
-    site.run("topic trim jobs --before 1 -p 0").ok();
+    site.run("topic trim jobs 0 1").ok();
     site.run("queue retry mail").fails(1, &["1 dead letter cannot be retried"]);
     assert_eq!(site.work("-n 2", "echo $(cat) $FLOWSTONE_JOB_DELIVERIES").end().text(), "ann 1\nbob 1\n");
     assert_eq!(site.run("consume jobs -e").text(), "ann\nbob\n");
