@@ -4,6 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 
 use crate::error::RecordError;
+use crate::typed::{Shape, Tokens};
 use crate::wire::Payload;
 
 /// A schema that another one refers to, directly or through others.
@@ -100,5 +101,8 @@ pub(crate) trait Dialect: Any + Debug + Send + Sync {
     }
     fn decode_for(&self, reader: &dyn Any, payload: Payload<'_>) -> Result<String, RecordError>;
     fn encode(&self, json: &str, message: Option<&str>, out: &mut Vec<u8>) -> Result<(), RecordError>;
+    fn variant(&self, payload: Payload<'_>) -> Result<usize, RecordError>;
+    fn shape(&self, payload: Payload<'_>) -> Result<Shape, RecordError>;
+    fn read(&self, shape: &Shape, payload: Payload<'_>, out: &mut Tokens) -> Result<(), RecordError>;
     fn example(&self) -> String;
 }

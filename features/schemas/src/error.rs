@@ -53,6 +53,14 @@ impl RecordError {
     pub(crate) fn new(message: impl Into<String>) -> Self {
         Self(message.into())
     }
+
+    /// Puts the field `name` before the path with which the message begins.
+    pub(crate) fn in_field(self, name: &str) -> Self {
+        match self.0.strip_prefix('`') {
+            Some(rest) => Self(format!("`{name}.{rest}")),
+            None => Self(format!("`{name}`: {self}")),
+        }
+    }
 }
 
 impl fmt::Display for RecordError {

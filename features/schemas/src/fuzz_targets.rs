@@ -1,5 +1,6 @@
 //! Entry points for fuzzers. Each accepts any bytes, and panics only if the crate has a fault.
 
+use crate::typed::Tokens;
 use crate::wire::Payload;
 use crate::{Form, Format, Newer, Schema, Strictness};
 
@@ -28,6 +29,7 @@ pub fn schema_and_record(format: Format, bytes: &[u8]) {
     drop(schema.record_name(payload));
     drop(schema.decode_for(&schema, payload));
     drop(schema.check(payload));
+    drop(schema.shape(payload).and_then(|shape| schema.read(&shape, payload, &mut Tokens::default())));
     drop((schema.check_with_formats(payload), schema.other_record_name(payload)));
     if let Ok(json) = schema.decode(payload) {
         serde_json::from_str::<&serde_json::value::RawValue>(&json).expect("a decoded record is JSON");

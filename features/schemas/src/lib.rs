@@ -27,6 +27,7 @@ pub mod names;
 #[cfg(feature = "protobuf")]
 mod protobuf;
 mod schema;
+pub mod typed;
 pub mod wire;
 
 pub use dialect::{Form, MapSpelling, Newer, Referenced, Strictness};

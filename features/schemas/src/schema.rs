@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::dialect::{Dialect, Form, MapSpelling, Newer, Referenced, Strictness};
 use crate::error::{RecordError, SchemaError};
 use crate::limits::{REACHED_BYTES_MAX, REACHED_MAX, REASONS_MAX, SCHEMA_BYTES_MAX};
+use crate::typed::{Shape, Tokens};
 use crate::wire::Payload;
 
 /// The language of a schema.
@@ -171,6 +172,30 @@ impl Schema {
             return Err(RecordError::new(format!("only Protobuf has messages, and the schema is {}", self.format)));
         }
         self.dialect.encode(json, message, out)
+    }
+
+    /// Returns a number that two records of this schema share only if they have the same [shape](Self::shape).
+    ///
+    /// # Errors
+    /// If the record names a Protobuf message, or a branch of Avro's union, that the schema lacks.
+    pub fn variant(&self, payload: Payload<'_>) -> Result<usize, RecordError> {
+        self.dialect.variant(payload)
+    }
+
+    /// Returns the type of a record. It depends only on the schema and on the record's [variant](Self::variant).
+    ///
+    /// # Errors
+    /// As [`Self::variant`].
+    pub fn shape(&self, payload: Payload<'_>) -> Result<Shape, RecordError> {
+        self.dialect.shape(payload)
+    }
+
+    /// Appends the values of a record to `out`. `shape` must be the [shape](Self::shape) of that record.
+    ///
+    /// # Errors
+    /// If the record is malformed, or a value does not fit its shape. `out` may then have a part of the record.
+    pub fn read(&self, shape: &Shape, payload: Payload<'_>, out: &mut Tokens) -> Result<(), RecordError> {
+        self.dialect.read(shape, payload, out)
     }
 
     /// Returns JSON with the schema's fields, for a person to fill in.

@@ -1,6 +1,7 @@
 //! Decimals: exact conversion between digits and integers in two's complement.
 
 use super::fault::Fault;
+use crate::typed::{DIGITS_MAX, Scalar};
 
 /// Maximum size of a decimal. A conversion takes time with the square of the size.
 pub(super) const DECIMAL_BYTES_MAX: usize = 512;
@@ -22,6 +23,13 @@ impl Decimal {
         let digits_in = |size: usize| ((8 * size).saturating_sub(1) as f64 * std::f64::consts::LOG10_2) as usize;
         let fits = size.is_none_or(|size| size <= DECIMAL_BYTES_MAX && precision <= digits_in(size));
         (fits && (1..=PRECISION_MAX).contains(&precision) && scale <= precision).then_some(Self { precision, scale })
+    }
+
+    pub(super) fn scalar(self) -> Scalar {
+        match u8::try_from(self.precision) {
+            Ok(precision @ ..=DIGITS_MAX) => Scalar::Decimal { precision, scale: self.scale as u8 },
+            _ => Scalar::Json,
+        }
     }
 
     /// Returns a JSON number with all digits of the scale.

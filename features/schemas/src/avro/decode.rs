@@ -24,6 +24,15 @@ pub(super) fn decode(schema: &Avro, record: &[u8], source_bytes: usize) -> Resul
     Ok(decoder.out)
 }
 
+/// Returns the JSON of the value at `cursor`, and moves behind it.
+pub(super) fn part<'a>(types: &'a Types, id: TypeId, cursor: &mut Cursor<'a>) -> Result<String, Fault> {
+    let out_max = output_max(cursor.rest.len());
+    let mut decoder = Decoder { types, cursor: Cursor { ..*cursor }, out: String::new(), out_max };
+    decoder.value(id, 0)?;
+    *cursor = decoder.cursor;
+    Ok(decoder.out)
+}
+
 struct Decoder<'a> {
     types: &'a Types,
     cursor: Cursor<'a>,

@@ -18,6 +18,7 @@ mod tests;
 mod times;
 #[cfg(test)]
 mod twin;
+mod typed;
 mod types;
 
 use std::any::Any;
@@ -28,6 +29,7 @@ pub(crate) use self::parse::parse;
 use self::types::{Type, TypeId, Types};
 use crate::dialect::{Dialect, Form, Newer};
 use crate::error::RecordError;
+use crate::typed::{Nesting, Shape, Tokens};
 use crate::wire::Payload;
 
 /// A parsed Avro schema.
@@ -73,10 +75,7 @@ impl Dialect for Avro {
 
     /// For a union, returns the name of the branch that the record has.
     fn record_name(&self, payload: Payload<'_>) -> Result<Option<String>, RecordError> {
-        let id = match &self.types[self.root] {
-            Type::Union(union) => union.branches[Cursor::new(payload.body).branch(union)?],
-            _ => self.root,
-        };
+        let id = typed::root(self, &mut Cursor::new(payload.body))?;
         Ok(self.types[id].name().map(|name| name.full.clone()))
     }
 
@@ -105,6 +104,18 @@ impl Dialect for Avro {
         encode::encode(self, json, &mut with_length)?;
         out.extend_from_slice(Cursor::new(&with_length).bytes()?);
         Ok(())
+    }
+
+    fn variant(&self, payload: Payload<'_>) -> Result<usize, RecordError> {
+        Ok(typed::root(self, &mut Cursor::new(payload.body))?.0)
+    }
+
+    fn shape(&self, payload: Payload<'_>) -> Result<Shape, RecordError> {
+        Ok(typed::shape(&self.types, TypeId(self.variant(payload)?), &mut Nesting::new()))
+    }
+
+    fn read(&self, shape: &Shape, payload: Payload<'_>, out: &mut Tokens) -> Result<(), RecordError> {
+        Ok(typed::read(self, shape, &self.standard(payload.body), out)?)
     }
 
     fn example(&self) -> String {

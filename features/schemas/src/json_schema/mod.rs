@@ -21,6 +21,7 @@ mod stop;
 mod tests;
 #[cfg(test)]
 mod twin;
+mod typed;
 pub(crate) mod url;
 mod wording;
 
@@ -32,6 +33,7 @@ use crate::dialect::{Dialect, Form, Newer, Referenced, Strictness};
 use crate::error::{RecordError, SchemaError};
 use crate::json::Json;
 use crate::limits::LEVELS_MAX;
+use crate::typed::{Nesting, Shape, Tokens};
 use crate::wire::Payload;
 
 #[derive(Debug)]
@@ -108,6 +110,18 @@ impl Dialect for JsonSchema {
             .or_else(|error| check::record(&self.graph, &record, true).or(Err(error)))?;
         out.extend_from_slice(compact.as_bytes());
         Ok(())
+    }
+
+    fn variant(&self, _: Payload<'_>) -> Result<usize, RecordError> {
+        Ok(0)
+    }
+
+    fn shape(&self, _: Payload<'_>) -> Result<Shape, RecordError> {
+        Ok(typed::shape(&self.graph, &[ROOT], &mut Nesting::new()))
+    }
+
+    fn read(&self, shape: &Shape, payload: Payload<'_>, out: &mut Tokens) -> Result<(), RecordError> {
+        typed::read(&Record::from_bytes(payload.body)?, 0, shape, out)
     }
 
     fn example(&self) -> String {

@@ -31,14 +31,24 @@ pub(super) enum Longs {
 
 pub(super) fn record(types: &Types, message: MessageId, body: &[u8], longs: Longs) -> Result<String, Misfit> {
     check::encoding(types, message, body, LEVELS_MAX)?;
+    Ok(json(types, message, &[Value::Bytes(body)], longs))
+}
+
+/// Returns the JSON of a message inside a record whose encoding has been checked.
+pub(super) fn part(types: &Types, message: MessageId, parts: &[Value<'_>]) -> String {
+    json(types, message, parts, Longs::Strings)
+}
+
+fn json(types: &Types, message: MessageId, parts: &[Value<'_>], longs: Longs) -> String {
+    let size: usize = parts.iter().map(|part| part.bytes().len()).sum();
     let write = |defaults_left| {
-        let mut writer = Writer { types, longs, defaults_left, out: String::with_capacity(2 * body.len()) };
-        writer.message(message, &[Value::Bytes(body)], LEVELS_MAX);
+        let mut writer = Writer { types, longs, defaults_left, out: String::with_capacity(2 * size) };
+        writer.message(message, parts, LEVELS_MAX);
         writer
     };
     // Only defaults take no bytes. A record with too many is written without any, which the mapping allows.
-    let writer = write(Some(values_max(body.len())));
-    Ok(if writer.defaults_left.is_some() { writer.out } else { write(None).out })
+    let writer = write(Some(values_max(size)));
+    if writer.defaults_left.is_some() { writer.out } else { write(None).out }
 }
 
 struct Writer<'a> {
@@ -104,21 +114,9 @@ impl Writer<'_> {
         }
     }
 
-    /// Keys are sorted, and the last entry of each key counts.
     fn map(&mut self, entry: &Message, entries: &[Value<'_>], levels_left: usize) {
-        let (key_field, mut sorted) = (&entry.fields[0], BTreeMap::new());
-        for part in entries.chunks(1) {
-            let mut values = entry.values(part);
-            let key = last(&values, 0);
-            let key = match key_field.kind {
-                Type::String => (0, String::from_utf8_lossy(key.bytes()).into_owned()),
-                Type::Bool => (0, (key.number() != 0).to_string()),
-                _ => (key_field.integer(key.number()), key_field.integer(key.number()).to_string()),
-            };
-            sorted.insert(key, values.remove(&1).unwrap_or_default());
-        }
         self.out.push('{');
-        for ((_, key), value) in sorted {
+        for ((_, key), value) in sorted_entries(entry, entries) {
             self.comma();
             self.out.extend([&quoted(&key), ":"]);
             self.single(&entry.fields[1], &value, levels_left);
@@ -171,6 +169,22 @@ impl Writer<'_> {
         }
         self.out.push('}');
     }
+}
+
+/// Returns the values of a map by the number and the text of their keys. The last entry of each key counts.
+pub(super) fn sorted_entries<'a>(entry: &Message, entries: &[Value<'a>]) -> BTreeMap<(i128, String), Vec<Value<'a>>> {
+    let (key_field, mut sorted) = (&entry.fields[0], BTreeMap::new());
+    for part in entries.chunks(1) {
+        let mut values = entry.values(part);
+        let key = last(&values, 0);
+        let key = match key_field.kind {
+            Type::String => (0, String::from_utf8_lossy(key.bytes()).into_owned()),
+            Type::Bool => (0, (key.number() != 0).to_string()),
+            _ => (key_field.integer(key.number()), key_field.integer(key.number()).to_string()),
+        };
+        sorted.insert(key, values.remove(&1).unwrap_or_default());
+    }
+    sorted
 }
 
 /// Returns the JSON of a value that is not a message.
@@ -229,10 +243,10 @@ pub(super) fn snake_case(path: &str) -> String {
     result
 }
 
-fn of<'a, 'b>(values: &'a Values<'b>, index: usize) -> &'a [Value<'b>] {
+pub(super) fn of<'a, 'b>(values: &'a Values<'b>, index: usize) -> &'a [Value<'b>] {
     values.get(&index).map_or(&[], Vec::as_slice)
 }
 
-fn last<'a>(values: &Values<'a>, index: usize) -> Value<'a> {
+pub(super) fn last<'a>(values: &Values<'a>, index: usize) -> Value<'a> {
     of(values, index).last().copied().unwrap_or(Value::Number(0))
 }

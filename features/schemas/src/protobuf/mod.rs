@@ -29,6 +29,7 @@ mod source;
 mod tests;
 #[cfg(test)]
 mod twin;
+mod typed;
 mod types;
 mod validate;
 
@@ -45,6 +46,7 @@ use self::types::{MessageId, Types};
 use crate::dialect::{Dialect, Form, MapSpelling, Newer, Referenced, Strictness};
 use crate::error::{RecordError, SchemaError};
 use crate::limits::{COMPARISON_STEPS_MAX, LEVELS_MAX, SCHEMA_BYTES_MAX};
+use crate::typed::{Nesting, Shape, Tokens};
 use crate::wire::Payload;
 
 /// Maximum number of times that a schema is parsed. By the last pass, printing must no longer change its text.
@@ -197,6 +199,21 @@ impl Dialect for Protobuf {
     fn encode(&self, json: &str, message: Option<&str>, out: &mut Vec<u8>) -> Result<(), RecordError> {
         let message = indexes::write(&self.types, message, out)?;
         encode::record(&self.types, message, json, out)
+    }
+
+    fn variant(&self, payload: Payload<'_>) -> Result<usize, RecordError> {
+        Ok(indexes::read(&self.types, payload)?.0.0)
+    }
+
+    fn shape(&self, payload: Payload<'_>) -> Result<Shape, RecordError> {
+        Ok(typed::shape(&self.types, indexes::read(&self.types, payload)?.0, &mut Nesting::new()))
+    }
+
+    fn read(&self, shape: &Shape, payload: Payload<'_>, out: &mut Tokens) -> Result<(), RecordError> {
+        let (message, body) = indexes::read(&self.types, payload)?;
+        check::encoding(&self.types, message, body, LEVELS_MAX)?;
+        out.is_partial |= self.has_unknown_fields(payload) || self.other_record_name(payload).is_some();
+        typed::Reader { types: &self.types, out }.message(message, &[reader::Value::Bytes(body)], shape)
     }
 
     fn example(&self) -> String {

@@ -8,7 +8,7 @@ use super::reader::{DELIMITED, FIXED32, FIXED64, GROUP, Reader, VARINT, Value};
 
 /// The index of a message in [`Types`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct MessageId(usize);
+pub(super) struct MessageId(pub usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Types {

@@ -1,0 +1,134 @@
+//! Schemas as [shapes](Shape), and records as [tokens](Token). Only types count here; other keywords are not checked.
+
+use std::collections::BTreeMap;
+
+use super::graph::{self, ANY, ARRAY, BOOLEAN, FRACTION, Graph, INTEGER, Id, NULL, NUMBER, OBJECT, STRING, Test};
+use super::number::Number;
+use super::record::{At, Record};
+use crate::error::RecordError;
+use crate::typed::{Member, Nesting, Scalar, Shape, Token, Tokens};
+
+/// Returns the shape of the values that all of `ids` accept.
+pub(super) fn shape(graph: &Graph, ids: &[Id], nesting: &mut Nesting<Vec<Id>>) -> Shape {
+    let ids = applying(graph, ids);
+    let types = ids.iter().fold(ANY, |types, id| types & graph[*id].types) & !NULL;
+    let nested = match types {
+        BOOLEAN => return Shape::Scalar(Scalar::Boolean),
+        INTEGER => return Shape::Scalar(Scalar::Long),
+        NUMBER | FRACTION => return Shape::Scalar(Scalar::Double),
+        STRING => return Shape::Scalar(Scalar::String),
+        ARRAY => list(graph, &ids, nesting),
+        // Many schemas of objects list their properties, and leave out `type`.
+        _ if types == OBJECT || types == ANY & !NULL => object(graph, &ids, nesting),
+        _ => None,
+    };
+    nested.unwrap_or(Shape::Scalar(Scalar::Json))
+}
+
+/// Returns the nodes that a value other than null must pass. Generators write an optional value as "null or this".
+fn applying(graph: &Graph, ids: &[Id]) -> Vec<Id> {
+    let mut found = graph::included(graph, ids, &mut 0);
+    for id in found.clone() {
+        for rule in graph[id].rules.iter().filter(|rule| matches!(rule.test, Test::Alternatives { .. })) {
+            let mut others = rule.schemas.iter().filter(|id| graph[**id].types & !NULL != 0);
+            if let (Some(only), None) = (others.next(), others.next()) {
+                found.push(*only);
+            }
+        }
+    }
+    graph::included(graph, &found, &mut 0)
+}
+
+fn list(graph: &Graph, ids: &[Id], nesting: &mut Nesting<Vec<Id>>) -> Option<Shape> {
+    let (id, items) = ids.iter().find_map(|id| {
+        graph[*id].rules.iter().find(|rule| rule.test == Test::Items { prefix: 0 }).map(|rule| (*id, &rule.schemas))
+    })?;
+    Some(nesting.enter(vec![id], 1, |nesting| Shape::List(shape(graph, items, nesting).into())))
+}
+
+fn object(graph: &Graph, ids: &[Id], nesting: &mut Nesting<Vec<Id>>) -> Option<Shape> {
+    let declaring: Vec<Id> = ids.iter().copied().filter(|id| graph[*id].properties().is_some()).collect();
+    let (properties, schemas) = graph[*declaring.first()?].properties()?;
+    let mut named: BTreeMap<&str, Vec<Id>> = BTreeMap::new();
+    for (properties, schemas) in ids.iter().filter_map(|id| graph[*id].properties()) {
+        for (name, id) in properties.names.sorted.iter().zip(schemas) {
+            named.entry(name).or_default().push(*id);
+        }
+    }
+    if let (true, ([], Some(values))) = (named.is_empty(), properties.unnamed(schemas))
+        && graph[values].types != ANY
+    {
+        return Some(nesting.enter(declaring, 1, |nesting| Shape::Map(shape(graph, &[values], nesting).into())));
+    }
+    let mut named: Vec<_> = named.into_iter().collect();
+    named.sort_by_key(|(_, ids)| graph[ids[0]].at);
+    Some(nesting.enter(declaring, named.len(), |nesting| {
+        Shape::Struct(named.iter().map(|(name, ids)| Member::new(name, shape(graph, ids, nesting))).collect())
+    }))
+}
+
+pub(super) fn read(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens) -> Result<(), RecordError> {
+    let raw = record.raw(at);
+    match (record.kind(at), shape) {
+        (NULL, _) => out.list.push(Token::Null),
+        (_, Shape::Scalar(Scalar::Json)) => out.push_bytes(raw.as_bytes()),
+        (BOOLEAN, Shape::Scalar(Scalar::Boolean)) => out.list.push(Token::Integer((raw == "true").into())),
+        (STRING, Shape::Scalar(Scalar::String)) => out.push_bytes(record.text(at).as_bytes()),
+        (INTEGER, Shape::Scalar(Scalar::Long)) => {
+            let value = raw.parse().or_else(|_| Number::new(raw).to_string().parse());
+            out.list.push(Token::Integer(value.map_err(|_| RecordError::new("the integer has more than 64 bits"))?));
+        }
+        (kind @ (INTEGER | FRACTION), Shape::Scalar(Scalar::Double)) => {
+            let value = raw.parse().ok().filter(|it: &f64| it.is_finite());
+            let digits_kept = if kind == INTEGER { 15 } else { 17 };
+            out.is_partial |= Number::new(raw).digit_count() > digits_kept;
+            out.list.push(Token::Fraction(value.ok_or_else(|| RecordError::new("the number is too large"))?));
+        }
+        (ARRAY, Shape::List(shape)) => {
+            out.list.push(Token::Group(record.children(at).count()));
+            for item in record.children(at) {
+                out.count_item()?;
+                read(record, item, shape, out)?;
+            }
+        }
+        (OBJECT, Shape::Map(_) | Shape::Struct(_)) => read_object(record, at, shape, out)?,
+        _ => return Err(RecordError::new(format!("expected {}", described(shape)))),
+    }
+    Ok(())
+}
+
+fn read_object(record: &Record<'_>, at: At, shape: &Shape, out: &mut Tokens) -> Result<(), RecordError> {
+    let mut values = BTreeMap::new();
+    for child in record.children(at) {
+        out.is_partial |= values.insert(record.text(child - 1), child).is_some();
+    }
+    if let Shape::Struct(members) = shape {
+        out.list.push(Token::Group(members.len()));
+        for Member { name, shape, .. } in members {
+            match values.remove(name.as_str()) {
+                Some(child) => read(record, child, shape, out).map_err(|error| error.in_field(name))?,
+                None => out.list.push(Token::Null),
+            }
+        }
+        out.is_partial |= !values.is_empty();
+    } else if let Shape::Map(shape) = shape {
+        out.list.push(Token::Group(values.len()));
+        for (key, child) in values {
+            out.count_item()?;
+            out.push_bytes(key.as_bytes());
+            read(record, child, shape, out)?;
+        }
+    }
+    Ok(())
+}
+
+fn described(shape: &Shape) -> &'static str {
+    match shape {
+        Shape::Scalar(Scalar::Boolean) => "a boolean",
+        Shape::Scalar(Scalar::Long) => "an integer",
+        Shape::Scalar(Scalar::Double) => "a number",
+        Shape::Scalar(_) => "a string",
+        Shape::List(_) => "an array",
+        Shape::Struct(_) | Shape::Map(_) => "an object",
+    }
+}

@@ -1,0 +1,119 @@
+//! A table's schema, and which fields of records each column takes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_schemas::typed::Scalar;
+use serde_json::Value;
+
+use crate::error::Error;
+use crate::types::{Field, Kind};
+
+/// The property of a table that stores [`Columns::origins`].
+pub const ORIGINS_PROPERTY: &str = "flowstone.columns";
+
+/// The columns that every table has, in the order of their leaves in a file.
+pub(crate) const FIXED: [(&str, Kind); 9] = [
+    ("_partition", Kind::Scalar(Scalar::Int)),
+    ("_offset", Kind::Scalar(Scalar::Long)),
+    ("_time", Kind::Scalar(Scalar::Timestamp)),
+    ("_key", Kind::Scalar(Scalar::Bytes)),
+    ("_headers", Kind::List),
+    ("_schema_id", Kind::Scalar(Scalar::Int)),
+    ("_tombstone", Kind::Scalar(Scalar::Boolean)),
+    ("_raw", Kind::Scalar(Scalar::Bytes)),
+    ("_error", Kind::Scalar(Scalar::String)),
+];
+
+/// For each column's id, the marks of the fields that it takes: see [`crate::evolution`].
+pub(crate) type Origins = BTreeMap<i32, BTreeSet<String>>;
+
+/// The columns of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Columns {
+    pub(crate) fields: Vec<Field>,
+    pub(crate) last_id: i32,
+    pub(crate) origins: Origins,
+}
+
+impl Default for Columns {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Columns {
+    /// Returns the columns of a new table: those that every row has.
+    pub fn new() -> Self {
+        let part = |id, name, scalar| Field::new(id, name, Kind::Scalar(scalar), Vec::new());
+        let header = || vec![part(11, "key", Scalar::String), part(12, "value", Scalar::Bytes)];
+        let fields = FIXED.into_iter().zip(1..).map(|((name, kind), id)| {
+            let element = (kind == Kind::List).then(|| Field::new(10, "element", Kind::Struct, header()));
+            Field::new(id, name, kind, element.into_iter().collect())
+        });
+        Self { fields: fields.collect(), last_id: 12, origins: Origins::new() }
+    }
+
+    /// Reads the `fields` of a table's schema, its `last-column-id` and its [`ORIGINS_PROPERTY`].
+    ///
+    /// # Errors
+    /// If these are malformed, a column is required, or a column that every row has was dropped or changed.
+    pub fn parse(fields: &Value, last_id: i32, origins: Option<&str>) -> Result<Self, Error> {
+        let fields = Field::parse_all(fields)?;
+        for own in Self::new().fields {
+            if fields.iter().find(|it| it.name == own.name).is_none_or(|it| it.to_string() != own.to_string()) {
+                return Err(Error::Schema(format!("it lacks the column `{}` of the type {own}", own.name)));
+            }
+        }
+        let (mut ids, mut are_valid) = (BTreeSet::new(), true);
+        fields.iter().for_each(|it| it.visit(&mut |it| are_valid &= it.id <= last_id && ids.insert(it.id)));
+        if !are_valid {
+            return Err(Error::Schema("the id of a column is there twice, or is above `last-column-id`".into()));
+        }
+        let origins = serde_json::from_str(origins.unwrap_or("{}"))
+            .map_err(|error| Error::Schema(format!("the property `{ORIGINS_PROPERTY}` is malformed: {error}")))?;
+        Ok(Self { fields, last_id, origins })
+    }
+
+    /// Returns the `fields` of the table's schema.
+    pub fn fields(&self) -> Value {
+        self.fields.iter().map(Field::to_json).collect()
+    }
+
+    /// Returns the table's `last-column-id`.
+    pub fn last_id(&self) -> i32 {
+        self.last_id
+    }
+
+    /// Returns the value of the [`ORIGINS_PROPERTY`]. It keeps a field in its column when either is renamed.
+    pub fn origins(&self) -> String {
+        serde_json::to_string(&self.origins).expect("numbers and strings are JSON")
+    }
+
+    /// Returns the id of a column at the top level.
+    pub fn id_of(&self, name: &str) -> Option<i32> {
+        self.fields.iter().find(|it| it.name == name).map(|it| it.id)
+    }
+
+    /// Returns the name and the type of each column at the top level.
+    pub fn names_and_types(&self) -> Vec<(String, String)> {
+        self.fields.iter().map(|it| (it.name.clone(), it.to_string())).collect()
+    }
+
+    /// Returns whether files that were written with `other` mean the same in a table with these columns. That is not
+    /// so if two writers have given one id to different fields.
+    pub fn covers(&self, other: &Self) -> bool {
+        fn covers(wide: &[Field], narrow: &[Field]) -> bool {
+            narrow.iter().all(|it| {
+                let same = wide.iter().find(|same| same.id == it.id);
+                same.is_some_and(|same| same.kind.holds(it.kind) && covers(&same.children, &it.children))
+            })
+        }
+        covers(&self.fields, &other.fields)
+            && other.origins.iter().all(|(id, marks)| self.origins.get(id).is_some_and(|it| it.is_superset(marks)))
+    }
+}
+
+/// Returns the position of a top-level column among the [`FIXED`] ones.
+pub(crate) fn fixed_position(field: &Field) -> Option<usize> {
+    FIXED.iter().position(|(name, _)| *name == field.name)
+}

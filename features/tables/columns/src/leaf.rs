@@ -1,0 +1,188 @@
+//! The entries of one leaf column in memory. Values have the widest type of their family, so that a widened column
+//! takes the values of older files as they are.
+
+use bytes::Bytes;
+use flowstone_schemas::typed::Scalar;
+use parquet::column::reader::{ColumnReader, ColumnReaderImpl};
+use parquet::column::writer::{ColumnWriter, ColumnWriterImpl};
+use parquet::data_type::{ByteArray, DataType};
+use parquet::errors::{ParquetError, Result};
+
+/// A value that is not null.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cell<'a> {
+    Integer(i64),
+    Fraction(f64),
+    Decimal(i128),
+    Bytes(&'a [u8]),
+}
+
+#[derive(Debug)]
+pub(crate) struct Leaf {
+    /// The definition level of an entry that has a value.
+    pub(crate) defined: i16,
+    definitions: Vec<i16>,
+    repetitions: Vec<i16>,
+    values: Values,
+}
+
+#[derive(Debug)]
+enum Values {
+    Integers(Vec<i64>),
+    Fractions(Vec<f64>),
+    Decimals(Vec<i128>),
+    /// Value `n` lies between `bounds[n]` and `bounds[n + 1]`.
+    Bytes {
+        all: Vec<u8>,
+        bounds: Vec<usize>,
+    },
+}
+
+impl Leaf {
+    pub(crate) fn new(scalar: Scalar, defined: i16) -> Self {
+        let values = match scalar {
+            Scalar::Float | Scalar::Double => Values::Fractions(Vec::new()),
+            Scalar::Decimal { .. } => Values::Decimals(Vec::new()),
+            Scalar::String | Scalar::Json | Scalar::Bytes => Values::Bytes { all: Vec::new(), bounds: vec![0] },
+            _ => Values::Integers(Vec::new()),
+        };
+        Self { defined, definitions: Vec::new(), repetitions: Vec::new(), values }
+    }
+
+    /// Appends an entry without a value.
+    #[inline]
+    pub(crate) fn push_levels(&mut self, definition: i16, repetition: i16) {
+        self.definitions.push(definition);
+        self.repetitions.push(repetition);
+    }
+
+    /// Appends a value, or a null inside a parent that is present.
+    #[inline]
+    pub(crate) fn push(&mut self, cell: Option<Cell<'_>>, repetition: i16) {
+        self.push_levels(self.defined - i16::from(cell.is_none()), repetition);
+        if let Some(cell) = cell {
+            assert!(self.values.push(cell), "a value has another type than its column");
+        }
+    }
+
+    /// Returns the bytes of memory that the entries take.
+    pub(crate) fn size(&self) -> usize {
+        let values = match &self.values {
+            Values::Integers(all) => 8 * all.len(),
+            Values::Fractions(all) => 8 * all.len(),
+            Values::Decimals(all) => 16 * all.len(),
+            Values::Bytes { all, bounds } => all.len() + 8 * (bounds.len() - 1),
+        };
+        values + 4 * self.definitions.len()
+    }
+
+    /// Returns the values of a column of integers.
+    pub(crate) fn integers(&self) -> &[i64] {
+        if let Values::Integers(all) = &self.values { all } else { &[] }
+    }
+
+    /// Returns the definition level, the repetition level and the value of each entry.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (i16, i16, Option<Cell<'_>>)> {
+        let mut indexes = 0..;
+        self.definitions.iter().zip(&self.repetitions).map(move |(&definition, &repetition)| {
+            let index = if definition == self.defined { indexes.next() } else { None };
+            (definition, repetition, index.map(|index| self.values.get(index)))
+        })
+    }
+
+    pub(crate) fn write(self, writer: &mut ColumnWriter<'_>) -> Result<()> {
+        use ColumnWriter as To;
+        let levels = (&self.definitions[..], &self.repetitions[..]);
+        match (writer, self.values) {
+            (To::BoolColumnWriter(to), Values::Integers(all)) => write(to, levels, all.iter().map(|it| *it != 0)),
+            (To::Int32ColumnWriter(to), Values::Integers(all)) => write(to, levels, all.iter().map(|it| *it as i32)),
+            (To::Int64ColumnWriter(to), Values::Integers(all)) => write(to, levels, all.into_iter()),
+            (To::FloatColumnWriter(to), Values::Fractions(all)) => write(to, levels, all.iter().map(|it| *it as f32)),
+            (To::DoubleColumnWriter(to), Values::Fractions(all)) => write(to, levels, all.into_iter()),
+            (To::Int32ColumnWriter(to), Values::Decimals(all)) => write(to, levels, all.iter().map(|it| *it as i32)),
+            (To::Int64ColumnWriter(to), Values::Decimals(all)) => write(to, levels, all.iter().map(|it| *it as i64)),
+            (To::FixedLenByteArrayColumnWriter(to), Values::Decimals(all)) => {
+                let unused = 16 - to.get_descriptor().type_length() as usize;
+                write(to, levels, all.iter().map(|it| it.to_be_bytes()[unused..].to_vec().into()))
+            }
+            (To::ByteArrayColumnWriter(to), Values::Bytes { all, bounds }) => {
+                let all = Bytes::from(all);
+                write(to, levels, bounds.windows(2).map(|it| ByteArray::from(all.slice(it[0]..it[1]))))
+            }
+            _ => unreachable!("a leaf and its writer come from one layout"),
+        }
+    }
+
+    /// Fills an empty leaf with the next `rows` rows of a file.
+    pub(crate) fn read(&mut self, reader: &mut ColumnReader, rows: usize) -> Result<()> {
+        use ColumnReader as From;
+        match reader {
+            From::BoolColumnReader(from) => self.read_as(from, rows, |it| Cell::Integer((*it).into())),
+            From::Int32ColumnReader(from) => self.read_as(from, rows, |it| Cell::Integer((*it).into())),
+            From::Int64ColumnReader(from) => self.read_as(from, rows, |it| Cell::Integer(*it)),
+            From::FloatColumnReader(from) => self.read_as(from, rows, |it| Cell::Fraction((*it).into())),
+            From::DoubleColumnReader(from) => self.read_as(from, rows, |it| Cell::Fraction(*it)),
+            From::ByteArrayColumnReader(from) => self.read_as(from, rows, |it| Cell::Bytes(it.data())),
+            From::FixedLenByteArrayColumnReader(from) => self.read_as(from, rows, |it| Cell::Bytes(it.data())),
+            From::Int96ColumnReader(_) => Err(ParquetError::General("Iceberg has no columns of INT96".into())),
+        }
+    }
+
+    fn read_as<T: DataType>(
+        &mut self,
+        reader: &mut ColumnReaderImpl<T>,
+        rows: usize,
+        cell: fn(&T::T) -> Cell<'_>,
+    ) -> Result<()> {
+        let mut values = Vec::new();
+        reader.read_records(rows, Some(&mut self.definitions), Some(&mut self.repetitions), &mut values)?;
+        self.repetitions.resize(self.definitions.len(), 0);
+        let is_whole = self.repetitions.first() == Some(&0)
+            && self.repetitions.iter().filter(|it| **it == 0).count() == rows
+            && self.definitions.iter().filter(|it| **it >= self.defined).count() == values.len();
+        if is_whole && values.iter().all(|value| self.values.push(cell(value))) {
+            return Ok(());
+        }
+        Err(ParquetError::General("a column lacks rows, or has another type than in the table".into()))
+    }
+}
+
+impl Values {
+    /// Returns whether the value is of this family. Files have decimals as integers or as bytes.
+    #[inline]
+    fn push(&mut self, cell: Cell<'_>) -> bool {
+        match (self, cell) {
+            (Self::Integers(all), Cell::Integer(it)) => all.push(it),
+            (Self::Fractions(all), Cell::Fraction(it)) => all.push(it),
+            (Self::Decimals(all), Cell::Decimal(it)) => all.push(it),
+            (Self::Decimals(all), Cell::Integer(it)) => all.push(it.into()),
+            (Self::Decimals(all), Cell::Bytes([first, rest @ ..])) if rest.len() < 16 => {
+                all.push(rest.iter().fold(i128::from(*first as i8), |sum, byte| sum << 8 | i128::from(*byte)));
+            }
+            (Self::Bytes { all, bounds }, Cell::Bytes(it)) => {
+                all.extend_from_slice(it);
+                bounds.push(all.len());
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn get(&self, index: usize) -> Cell<'_> {
+        match self {
+            Self::Integers(all) => Cell::Integer(all[index]),
+            Self::Fractions(all) => Cell::Fraction(all[index]),
+            Self::Decimals(all) => Cell::Decimal(all[index]),
+            Self::Bytes { all, bounds } => Cell::Bytes(&all[bounds[index]..bounds[index + 1]]),
+        }
+    }
+}
+
+fn write<T: DataType>(
+    writer: &mut ColumnWriterImpl<'_, T>,
+    (definitions, repetitions): (&[i16], &[i16]),
+    values: impl Iterator<Item = T::T>,
+) -> Result<()> {
+    let repetitions = (writer.get_descriptor().max_rep_level() > 0).then_some(repetitions);
+    writer.write_batch(&values.collect::<Vec<_>>(), Some(definitions), repetitions).map(drop)
+}

@@ -1,0 +1,110 @@
+//! Writes buffered leaves as the row groups of a Parquet file.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parquet::basic::{Compression, ZstdLevel};
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::file::writer::SerializedFileWriter;
+
+use crate::columns::Columns;
+use crate::error::Error;
+use crate::layout::{Layout, OFFSET, PARTITION, TIME};
+use crate::leaf::Leaf;
+
+/// Size in memory at which the buffered rows become a row group.
+const GROUP_BYTES: usize = 16 << 20;
+const NO_BOUNDS: [(i64, i64); 3] = [(i64::MAX, i64::MIN); 3];
+
+/// A Parquet file with at least one row, and what a manifest says about it. Bounds are inclusive.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct DataFile {
+    /// The file's content.
+    pub bytes: Bytes,
+    /// Number of rows.
+    pub rows: u64,
+    /// Bounds of `_partition`.
+    pub partitions: (i32, i32),
+    /// Bounds of `_offset`.
+    pub offsets: (i64, i64),
+    /// Bounds of `_time`.
+    pub times_micros: (i64, i64),
+}
+
+/// Writes one file after another, all with the same columns.
+#[derive(Debug)]
+pub(crate) struct FileWriter {
+    pub(crate) layout: Layout,
+    /// The rows that are in no row group yet.
+    pub(crate) leaves: Vec<Leaf>,
+    buffered_bytes: usize,
+    file: Option<SerializedFileWriter<Vec<u8>>>,
+    rows: u64,
+    bounds: [(i64, i64); 3],
+}
+
+impl FileWriter {
+    pub(crate) fn new(columns: &Columns) -> Self {
+        let layout = Layout::new(columns);
+        Self { leaves: empty_leaves(&layout), layout, buffered_bytes: 0, file: None, rows: 0, bounds: NO_BOUNDS }
+    }
+
+    /// Returns roughly the size that the file would have now. Buffered rows count with a quarter of their memory.
+    pub(crate) fn size(&self) -> usize {
+        self.file.as_ref().map_or(0, SerializedFileWriter::bytes_written) + self.buffered_bytes / 4
+    }
+
+    /// Call it after adding whole rows to the leaves.
+    pub(crate) fn flush_if_full(&mut self) -> Result<(), Error> {
+        self.buffered_bytes = self.leaves.iter().map(Leaf::size).sum();
+        if self.buffered_bytes >= GROUP_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    /// Ends the file. Returns `None` if it has no rows.
+    pub(crate) fn finish(&mut self) -> Result<Option<DataFile>, Error> {
+        self.flush()?;
+        let Some(file) = self.file.take() else { return Ok(None) };
+        let [(first, last), offsets, times_micros] = std::mem::replace(&mut self.bounds, NO_BOUNDS);
+        let (bytes, rows) = (file.into_inner()?.into(), std::mem::take(&mut self.rows));
+        Ok(Some(DataFile { bytes, rows, partitions: (first as i32, last as i32), offsets, times_micros }))
+    }
+
+    fn flush(&mut self) -> Result<(), Error> {
+        let rows = self.leaves[OFFSET].integers().len();
+        if rows == 0 {
+            return Ok(());
+        }
+        (self.rows, self.buffered_bytes) = (self.rows + rows as u64, 0);
+        for (bounds, leaf) in self.bounds.iter_mut().zip([PARTITION, OFFSET, TIME]) {
+            *bounds = self.leaves[leaf].integers().iter().fold(*bounds, |(min, max), it| (min.min(*it), max.max(*it)));
+        }
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => none.insert(SerializedFileWriter::new(Vec::new(), self.layout.schema.clone(), properties())?),
+        };
+        let mut group = file.next_row_group()?;
+        for leaf in std::mem::replace(&mut self.leaves, empty_leaves(&self.layout)) {
+            let mut column = group.next_column()?.expect("the schema has a column for each leaf");
+            leaf.write(column.untyped())?;
+            column.close()?;
+        }
+        group.close()?;
+        Ok(())
+    }
+}
+
+fn empty_leaves(layout: &Layout) -> Vec<Leaf> {
+    layout.leaves.iter().map(|(id, scalar)| Leaf::new(*scalar, layout.places[id].defined)).collect()
+}
+
+/// Only the encodings of Parquet's version 1, which every engine reads.
+fn properties() -> Arc<WriterProperties> {
+    let builder = WriterProperties::builder()
+        .set_compression(Compression::ZSTD(ZstdLevel::default()))
+        .set_statistics_enabled(EnabledStatistics::Chunk)
+        // A column of unique values gives up its dictionary at this size.
+        .set_dictionary_page_size_limit(128 << 10)
+        .set_column_dictionary_enabled("_offset".into(), false);
+    Arc::new(builder.build())
+}
