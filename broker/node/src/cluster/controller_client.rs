@@ -273,10 +273,14 @@ impl ControllerClient {
         if !self.leads() {
             return Err(self.not_controller());
         }
-        let decided = command_to(&self.metadata(), command.knowing(|| self.usage())).await;
-        if decided.as_ref().is_err_and(|error| !error.is_retriable()) {
-            // An error writes nothing, so no majority has confirmed it. A deposed controller must not return it,
-            // because the new controller may decide otherwise.
+        let metadata = self.metadata();
+        let before = metadata.status();
+        let decided = command_to(&metadata, command.knowing(|| self.usage())).await;
+        let after = metadata.status();
+        let has_committed = after.term == before.term && after.high_watermark > before.end_offset;
+        if decided.as_ref().map_or_else(|error| !error.is_retriable(), |_| !has_committed) {
+            // An error writes nothing, and neither does a command that finds nothing to change. So no majority has
+            // confirmed this answer, and a deposed controller must not give it: the new one may decide otherwise.
             self.committed_end().await?;
         }
         decided

@@ -52,7 +52,10 @@ impl Host {
     }
 
     async fn decide(&self, command: MirrorCommand) -> Result<(), Error> {
-        self.process.submit(METADATA, Command::metadata(MetadataCommand::Mirror(command))).await.map(drop)
+        self.process.submit(METADATA, Command::metadata(MetadataCommand::Mirror(command))).await?;
+        // As on a real broker, a deposed controller must not answer that there is nothing to change.
+        let handle = self.process.handle(METADATA)?;
+        reply_to(|reply| handle.read_index(reply)).await.map(drop)
     }
 
     /// Has the controller store the lost ranges that an append brings.
