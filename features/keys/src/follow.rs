@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flowstone_archive::env::timeout;
 use flowstone_backoff::Backoff;
-use flowstone_protocol::{Error, ErrorCode, Offset};
+use flowstone_protocol::{Error, ErrorCode, Offset, Term};
 use flowstone_replication::{ReadAnswer, ReadRequest, ReplicaStatus, Role};
 use flowstone_storage::Cleanness;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
@@ -37,6 +37,8 @@ pub(crate) struct Follower<'a> {
     /// Whether the last read ended before the last stable offset.
     is_behind: bool,
     copy_at: Duration,
+    /// The generation of the index that is known to fit the log, and the term in which that was seen.
+    fitted: Option<(u64, Term)>,
 }
 
 /// What the reader does next.
@@ -47,7 +49,7 @@ enum Next {
 
 impl<'a> Follower<'a> {
     pub(crate) fn new(shared: &'a Arc<Shared>) -> Self {
-        Self { shared, is_behind: false, copy_at: Duration::ZERO }
+        Self { shared, is_behind: false, copy_at: Duration::ZERO, fitted: None }
     }
 
     /// Follows the log. Never ends.
@@ -116,6 +118,13 @@ impl<'a> Follower<'a> {
             return Ok(Next::Continue);
         }
         let lag = status.last_stable_offset.get() - span.to.get();
+        // A follower's log may have been replaced by one of the same length. Then no read notices the difference.
+        let present = Some((generation, status.term));
+        if lag == 0 && checked_in.is_none() && self.fitted != present && span.to > status.local_start() {
+            self.fits_log(generation, &span, false).await?;
+            self.fitted = present;
+            return Ok(Next::Continue);
+        }
         if lag <= 0 {
             if !has_caught_up {
                 shared.change(|state| state.has_caught_up |= state.generation == generation);

@@ -126,6 +126,20 @@ fn index_of_a_log_that_has_lost_records_is_rebuilt() {
 }
 
 #[test]
+fn follower_notices_another_log_of_the_same_length() {
+    let world = World::new(1);
+    world.fill(75, 75);
+    world.pass(1000);
+    world.partition.change(|log| {
+        log.lose_from(Offset::new(55));
+        log.role = Role::Follower;
+        (0..20).for_each(|number| _ = log.put(&format!("other{number}")));
+    });
+    world.pass(1000);
+    assert_eq!(world.verify().problems, [""; 0]);
+}
+
+#[test]
 fn index_does_not_wait_for_lost_records_that_compaction_has_seen() {
     let mut world = compacted(1);
     world.crash(Crash::Process, |world| {
