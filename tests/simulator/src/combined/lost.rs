@@ -99,7 +99,9 @@ impl World {
         let originals = || log.batches.iter().filter(|it| it.fate == Fate::Visible).map(|it| it.header);
         let (mut ends, mut batches) = (0, 0);
         for range in self.archive.table.as_ref().map(|newest| newest.lost(source)).unwrap_or_default().iter() {
-            let mut later = originals().filter(|it| it.base_offset >= range.first);
+            // A producer may send a lost batch again. The mirror can have that one from before the loss.
+            let is_resent = |crc| self.gone_batches(source).iter().any(|gone| gone.header.crc == crc);
+            let mut later = originals().filter(|it| it.base_offset >= range.first && !is_resent(it.crc));
             let is_passed = later.any(|original| copied.iter().any(|it| it.header.crc == original.crc));
             if is_passed && !lost.iter().any(|it| (it.first, it.end) == (range.first, None)) {
                 return Err(format!("unknown loss: the mirror {mirror} has passed {range:?}, and stores {lost:?}"));
