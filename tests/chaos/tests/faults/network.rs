@@ -7,7 +7,7 @@ use std::time::Duration;
 #[test]
 fn leader_cut_off_from_brokers_is_replaced() {
     let (cluster, mut workload) = three();
-    let leader = cluster.leader("checked", 0).expect("asked").expect("a leader");
+    let leader = cluster.wait_leader("checked", 0, None).expect("a leader");
     cluster.isolate(leader);
     cluster.wait_leader("checked", 0, Some(leader)).expect("the others elect one of them");
     workload.goes_on(&cluster).expect("two are a majority");
@@ -19,7 +19,7 @@ fn leader_cut_off_from_brokers_is_replaced() {
 fn one_way_cut_does_not_stop_cluster() {
     for mute in [true, false] {
         let (cluster, mut workload) = three();
-        let leader = cluster.leader("checked", 0).expect("asked").expect("a leader");
+        let leader = cluster.wait_leader("checked", 0, None).expect("a leader");
         for other in cluster.ids().into_iter().filter(|id| *id != leader) {
             let (leader, other) = (Node::Broker(leader), Node::Broker(other));
             let (from, to) = if mute { (leader, other) } else { (other, leader) };
@@ -34,7 +34,7 @@ fn one_way_cut_does_not_stop_cluster() {
 #[test]
 fn cluster_with_one_bridge_continues() {
     let (cluster, mut workload) = three();
-    let leader = cluster.leader("checked", 0).expect("asked").expect("a leader");
+    let leader = cluster.wait_leader("checked", 0, None).expect("a leader");
     let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     // The leader and one follower do not reach each other. The other follower reaches both of them.
     cluster.network().cut(Node::Broker(leader), Node::Broker(others[0]));
@@ -56,7 +56,7 @@ fn leader_cut_off_from_clients_causes_no_election() {
     // A pause of the whole machine may also cause an election. So it is enough if one of five attempts causes none.
     let is_left_alone = (0..5).any(|_| {
         cluster.wait_healthy().expect("all know who leads");
-        let leader = cluster.leader("checked", 0).expect("asked").expect("a leader");
+        let leader = cluster.wait_leader("checked", 0, None).expect("a leader");
         let before = epoch(&cluster);
         cluster.network().cut(Node::Broker(leader), Node::Clients);
         let address = cluster.broker(leader).client().address().to_string();
@@ -91,7 +91,7 @@ fn larger_half_of_five_continues_and_so_does_ring() {
     let cluster = Setup::new(5).start().expect("five brokers form a cluster");
     cluster.ok(&["topic", "create", "checked", "-p", "1", "-r", "5"]).expect("a topic on all of them");
     let mut workload = Workload::start(&cluster, "checked", 1, &[]).expect("records in, records out");
-    let leader = cluster.leader("checked", 0).expect("asked").expect("a leader");
+    let leader = cluster.wait_leader("checked", 0, None).expect("a leader");
     let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     // The leader and one follower are on one side of the cut, the other three brokers on the other side.
     for one in [leader, others[0]] {
