@@ -164,10 +164,14 @@ impl Dialect for Protobuf {
     }
 
     fn other_record_name(&self, payload: Payload<'_>) -> Option<String> {
-        self.behind_map.as_ref().filter(|_| self.maps == MapSpelling::Short)?;
+        self.behind_map.as_ref()?;
         let (message, body) = indexes::read(&self.types, payload).ok()?;
         let (other, _) = indexes::read_counting(&self.types, payload, false).ok()?;
-        (other != message && check::record(&self.types, other, body).is_ok()).then(|| self.types[other].name.clone())
+        let fits = |id| check::record(&self.types, id, body).is_ok();
+        let fits_wholly = |id| fits(id) && !check::has_unknown_fields(&self.types, id, body, LEVELS_MAX);
+        // Only Java with two settings at once skips entries that the text declares. So that needs a sign in the record.
+        let is_doubtful = || self.maps == MapSpelling::Short || (!fits_wholly(message) && fits_wholly(other));
+        (other != message && fits(other) && is_doubtful()).then(|| self.types[other].name.clone())
     }
 
     fn check(&self, payload: Payload<'_>) -> Result<(), RecordError> {

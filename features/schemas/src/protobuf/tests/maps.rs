@@ -31,6 +31,12 @@ fn only_the_short_spelling_has_two_readings() {
 }
 
 #[test]
+fn record_that_fits_only_the_uncounted_message_has_two_readings_with_entries_too() {
+    let java = schema(&schema(&EVENTS.replace("paid = 1", "paid = 2")).text(Form::WithEntries));
+    assert_eq!(readings(&java, 1), ["Events.Paid", "Events.Refunded"]);
+}
+
+#[test]
 fn stored_forms_with_maps_never_change() {
     let it = schema("message A { map<string, bool> m = 1; message B {} }");
     let (head, b) = ("syntax = \"proto3\";\n\nmessage A {\n", "  message B {\n  }\n");
