@@ -1,1 +1,96 @@
+//! The judge of these tests is the row reader of the crate `parquet`, which shares no code with [`crate::reading`].
 
+mod evolving;
+mod formats;
+mod rewriting;
+
+use flowstone_schemas::wire::{Payload, SchemaId};
+use flowstone_schemas::{Format, Schema, Strictness};
+use parquet::file::reader::SerializedFileReader;
+use parquet::record::Field;
+use serde_json::{Value, json};
+
+use crate::{Columns, DataFile, Error, Reading, Record, Rewriter, Rows};
+
+fn schema(format: Format, text: &str) -> Schema {
+    Schema::parse(format, text, &[], Strictness::Strict).unwrap()
+}
+
+fn avro(fields: Value) -> Schema {
+    schema(Format::Avro, &json!({"type": "record", "name": "R", "fields": fields}).to_string())
+}
+
+fn protobuf(text: &str) -> Schema {
+    schema(Format::Protobuf, &format!("syntax = 'proto3'; {text}"))
+}
+
+fn record<'a>(offset: i64, value: Option<&'a [u8]>, reading: Reading<'a>) -> Record<'a> {
+    Record { partition: 3, offset, time_ms: 1000 + offset, key: None, headers: &[], value, reading }
+}
+
+struct Table {
+    rows: Rows,
+    offset: i64,
+}
+
+impl Table {
+    fn new() -> Self {
+        Self { rows: Rows::new(Columns::new()), offset: 0 }
+    }
+
+    fn put_bytes(&mut self, id: i32, schema: &Schema, value: &[u8]) -> Result<(), Error> {
+        let reading = Reading::Typed { id: SchemaId::Id(id), schema, payload: Payload::new(value) };
+        self.rows.push(&record(self.offset, Some(value), reading)).map(|()| self.offset += 1)
+    }
+
+    fn put(&mut self, id: i32, schema: &Schema, json: &Value) {
+        let mut value = Vec::new();
+        schema.encode(&json.to_string(), None, &mut value).unwrap();
+        self.put_bytes(id, schema, &value).unwrap();
+    }
+
+    /// Returns the columns of the records' fields.
+    fn types(&self) -> Vec<String> {
+        self.rows.columns().names_and_types()[9..].iter().map(|(name, of)| format!("{name}: {of}")).collect()
+    }
+
+    /// Returns the rows of all files, as a table with the newest columns has them.
+    fn merged(&mut self) -> Value {
+        let mut rewriter = Rewriter::new(self.rows.columns());
+        for file in self.rows.finish().unwrap() {
+            rewriter.append(file.bytes, &mut |_| true).unwrap();
+        }
+        fields(&rewriter.finish().unwrap().unwrap())
+    }
+}
+
+/// Returns the rows of a file, without the members that are null.
+fn rows(file: &DataFile) -> Vec<Value> {
+    let rows = SerializedFileReader::new(file.bytes.clone()).unwrap().into_iter();
+    rows.map(|row| to_json(&Field::Group(row.unwrap()))).collect()
+}
+
+/// As [`rows`], without the columns that every row sets.
+fn fields(file: &DataFile) -> Value {
+    let usual = ["_partition", "_offset", "_time", "_headers", "_schema_id", "_tombstone"];
+    let mut rows = rows(file);
+    rows.iter_mut().for_each(|row| row.as_object_mut().unwrap().retain(|name, _| !usual.contains(&name.as_str())));
+    rows.into()
+}
+
+fn to_json(field: &Field) -> Value {
+    match field {
+        Field::Group(row) => {
+            let present = row.get_column_iter().filter(|(_, it)| **it != Field::Null);
+            present.map(|(name, it)| (name.clone(), to_json(it))).collect()
+        }
+        Field::ListInternal(list) => list.elements().iter().map(to_json).collect(),
+        Field::MapInternal(map) => {
+            map.entries().iter().map(|(key, it)| (to_json(key).as_str().unwrap().to_owned(), to_json(it))).collect()
+        }
+        Field::Str(text) => json!(text),
+        Field::Bytes(bytes) => json!(bytes.data().escape_ascii().to_string()),
+        Field::Decimal(_) => json!(field.to_string().trim_end_matches('.')),
+        other => other.to_string().parse().unwrap_or_else(|_| json!(other.to_string())),
+    }
+}

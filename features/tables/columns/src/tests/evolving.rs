@@ -1,0 +1,95 @@
+//! Columns follow their schemas.
+
+use super::*;
+
+fn one_field(name: &str, of: Value) -> Schema {
+    avro(json!([{"name": name, "type": of}]))
+}
+
+#[test]
+fn changed_type_widens_its_column_or_gets_another() {
+    let decimal = |precision: u8, scale: u8| json!({"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale});
+    for (old, new, types, rows) in [
+        (json!("int"), json!("long"), &["f: long"][..], [json!({"f": -1}), json!({"f": -1})]),
+        (json!("double"), json!("float"), &["f: double"], [json!({"f": -1.0}), json!({"f": -1.0})]),
+        (decimal(4, 1), decimal(30, 1), &["f: decimal(30, 1)"], [json!({"f": "-1.0"}), json!({"f": "-1.0"})]),
+        (
+            decimal(4, 1),
+            decimal(4, 2),
+            &["f: decimal(4, 1)", "f_2: decimal(4, 2)"],
+            [json!({"f": "-1.0"}), json!({"f_2": "-1.00"})],
+        ),
+        (json!("int"), json!("double"), &["f: int", "f_2: double"], [json!({"f": -1}), json!({"f_2": -1.0})]),
+    ] {
+        let (mut table, versions) = (Table::new(), [old, new].map(|of| one_field("f", of)));
+        [0, 1, 0, 1].into_iter().for_each(|id| table.put(id as i32, &versions[id], &json!({"f": -1})));
+        assert_eq!(table.types(), types);
+        assert_eq!(table.merged(), json!([rows[0], rows[1], rows[0], rows[1]]));
+        assert_eq!(table.rows.take_warnings().len(), types.len() - 1);
+    }
+}
+
+#[test]
+fn renamed_field_keeps_its_column_after_a_restart() {
+    let aliased = avro(json!([{"name": "b", "aliases": ["a"], "type": "int"}]));
+    let renumbered = protobuf("message M { int32 b = 1; }");
+    for (old, new) in [(one_field("a", json!("int")), aliased), (protobuf("message M { int32 a = 1; }"), renumbered)] {
+        for [first, second] in [[(&old, "a"), (&new, "b")], [(&new, "b"), (&old, "a")]] {
+            let mut table = Table::new();
+            table.put(1, first.0, &json!({first.1: 1}));
+            let stored = table.rows.columns();
+            table.rows =
+                Rows::new(Columns::parse(&stored.fields(), stored.last_id(), Some(&stored.origins())).unwrap());
+            table.put(2, second.0, &json!({second.1: 2}));
+            assert_eq!(table.merged(), json!([{first.1: 2}]));
+        }
+    }
+}
+
+#[test]
+fn different_fields_never_share_a_column() {
+    let mut table = Table::new();
+    table.put(1, &protobuf("message Paid { string card = 1; }"), &json!({"card": "a"}));
+    table.put(2, &protobuf("message Sent { string city = 1; }"), &json!({"city": "b"}));
+    table.put(3, &one_field("City", json!("string")), &json!({"City": "c"}));
+    table.put(4, &one_field("_offset", json!("long")), &json!({"_offset": 9}));
+    table.put(5, &one_field("card", json!(["int", "string"])), &json!({"card": 1}));
+    let rows = json!([{"card": "a"}, {"city": "b"}, {"City_2": "c"}, {"_offset_2": 9}, {"card_2": "1"}]);
+    assert_eq!(table.merged(), rows);
+}
+
+#[test]
+fn writers_that_give_one_id_to_different_fields_do_not_cover_each_other() {
+    let [a, wider, b] = [("a", "int"), ("a", "long"), ("b", "int")].map(|(name, of)| {
+        let mut table = Table::new();
+        table.put(1, &one_field(name, json!(of)), &json!({name: 1}));
+        table.rows.columns().clone()
+    });
+    assert!(wider.covers(&a) && a.covers(&Columns::new()));
+    assert!(!a.covers(&wider) && !a.covers(&b) && !Columns::new().covers(&a));
+}
+
+#[test]
+fn damaged_schema_is_refused_or_usable() {
+    let mut table = Table::new();
+    let sums =
+        json!({"type": "map", "values": {"type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 1}});
+    let (schema, row) = (one_field("f", sums), json!({"f": {"a": 1}}));
+    table.put(1, &schema, &row);
+    let (text, mut random) = (table.rows.columns().fields().to_string(), flowstone_random::Random::from_seed(1));
+    let parse = |text: &[u8]| Columns::parse(&serde_json::from_slice(text).unwrap_or_default(), 99, None);
+    for (from, to, cause) in
+        [("false", "true", "is required"), ("_key", "key", "`_key`"), ("20, 1", "39, 1", "drop it")]
+    {
+        assert!(parse(text.replace(from, to).as_bytes()).unwrap_err().to_string().contains(cause));
+    }
+    for _ in 0..500 {
+        let mut damaged = text.clone().into_bytes();
+        damaged[random.index(text.len())] = random.one_of(b"0189a-");
+        if let Ok(columns) = parse(&damaged) {
+            table.rows = Rows::new(columns);
+            table.put(1, &schema, &row);
+            assert_eq!(table.rows.finish().unwrap()[0].rows, 1);
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Random nested records, in files that are merged and filtered.
+
+use flowstone_random::Random;
+
+use super::*;
+
+/// Returns a JSON Schema. `seed` decides the types, and `version` which members each object has.
+fn random_type(seed: u64, version: &mut Random, depth: u64) -> Value {
+    let mut random = Random::from_seed(seed);
+    match if depth == 0 { 4 } else { random.below(if depth < 5 { 6 } else { 2 }) } {
+        0 => json!({"type": "integer"}),
+        1 => json!({"type": "string"}),
+        2 => json!({"type": "array", "items": random_type(random.bits(), version, depth + 1)}),
+        3 => json!({"type": "object", "additionalProperties": random_type(random.bits(), version, depth + 1)}),
+        _ => {
+            let mut members =
+                ["a", "b", "c"].map(|name| (name, random_type(random.bits(), version, depth + 1))).to_vec();
+            version.take(&mut members);
+            json!({"type": "object", "properties": Value::from_iter(members)})
+        }
+    }
+}
+
+fn random_value(of: &Value, random: &mut Random) -> Value {
+    let (count, number) = (random.below(3), random.below(1000));
+    let mut or_null = |of| if random.one_in(4) { Value::Null } else { random_value(of, random) };
+    match (of["type"].as_str().unwrap(), of["properties"].as_object()) {
+        ("integer", _) => json!(number),
+        ("string", _) => json!(number.to_string()),
+        ("array", _) => (0..count).map(|_| or_null(&of["items"])).collect(),
+        (_, None) => (0..count).map(|key| (key.to_string(), or_null(&of["additionalProperties"]))).collect(),
+        (_, Some(members)) => {
+            members.iter().map(|(name, of)| (name, or_null(of))).filter(|it| !it.1.is_null()).collect()
+        }
+    }
+}
+
+#[test]
+fn rows_of_alternating_versions_survive_a_rewrite() {
+    for seed in 0..40 {
+        let (mut random, mut table) = (Random::from_seed(seed), Table::new());
+        let types = [(); 3].map(|()| random_type(seed, &mut random, 0));
+        let schemas = types.each_ref().map(|it| schema(Format::Json, &it.to_string()));
+        // One seed has more rows than are read at once.
+        let mut written = Vec::new();
+        for row in 0..if seed == 0 { 1100 } else { 30 } {
+            let version = random.index(3.min(1 + row / 8));
+            written.push(random_value(&types[version], &mut random));
+            table.put_bytes(version as i32, &schemas[version], written[row].to_string().as_bytes()).unwrap();
+        }
+        let files = table.rows.finish().unwrap();
+        assert_eq!(files.iter().flat_map(|it| fields(it).as_array().unwrap().clone()).collect::<Vec<_>>(), written);
+
+        let mut rewriter = Rewriter::new(table.rows.columns());
+        let mut append = |file: DataFile| rewriter.append(file.bytes, &mut |row| row.offset % 2 == 0).unwrap();
+        assert_eq!(files.into_iter().map(&mut append).sum::<u64>(), written.len() as u64 / 2);
+        let (merged, mut offsets) = (rewriter.finish().unwrap().unwrap(), Vec::new());
+        assert_eq!(fields(&merged), written.into_iter().step_by(2).collect::<Value>(), "seed {seed}");
+        crate::scan(table.rows.columns(), merged.bytes, &mut |row| offsets.push(row.offset)).unwrap();
+        assert!(offsets.into_iter().eq((0..table.offset).step_by(2)));
+    }
+}
+
+#[test]
+fn file_with_newer_columns_or_without_its_end_is_refused() {
+    let mut rows = Rows::new(Columns::new());
+    rows.push(&record(0, Some(b"text"), Reading::Plain)).unwrap();
+    let file = rows.finish().unwrap().remove(0).bytes;
+    assert!(Rewriter::new(&Columns::new()).append(file.clone(), &mut |_| true).is_err());
+    let mut rewriter = Rewriter::new(rows.columns());
+    assert!(rewriter.append(file.slice(..file.len() - 1), &mut |_| true).is_err());
+    assert_eq!(rewriter.append(file, &mut |_| false), Ok(1));
+    assert!(rewriter.finish().unwrap().is_none());
+}
