@@ -7,7 +7,7 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::engine::{CORRECTION, OwnedRecord};
+use crate::engine::{CORRECTION, ERASED, OwnedRecord};
 use crate::error::{Error, Result};
 use crate::key::{self, Key};
 use crate::plan::Plan;
@@ -129,6 +129,18 @@ impl Test {
     #[track_caller]
     pub fn delete<K: Key, V>(&mut self, topic: Topic<K, V>, time: Timestamp, key: K) {
         let record = OwnedRecord { timestamp: time.0, key: encoded(&key), ..OwnedRecord::default() };
+        self.send_plain(&topic, self.world.partition_for(record.key.as_deref()), record);
+    }
+
+    /// As [`delete`](Self::delete), with the tombstone of an [erasure](crate::RecordInfo::is_erasure). The key's earlier
+    /// records stay in the test's topic.
+    ///
+    /// # Panics
+    /// If the app does not read the topic.
+    #[track_caller]
+    pub fn erase<K: Key, V>(&mut self, topic: Topic<K, V>, time: Timestamp, key: K) {
+        let headers = vec![(ERASED.to_vec(), Some(b"true".to_vec()))];
+        let record = OwnedRecord { timestamp: time.0, key: encoded(&key), headers, ..OwnedRecord::default() };
         self.send_plain(&topic, self.world.partition_for(record.key.as_deref()), record);
     }
 

@@ -26,6 +26,7 @@ pub struct RecordInfo {
     /// The names and values of the headers, in their order.
     pub headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     is_correction: bool,
+    is_erasure: bool,
 }
 
 impl RecordInfo {
@@ -38,6 +39,7 @@ impl RecordInfo {
             offset: origin.and_then(|origin| Some(origin.records.raw(origin.index)?.offset)),
             headers: scope.headers(),
             is_correction: scope.moment.standing.corrects() || scope.reads_correction(),
+            is_erasure: origin.is_some_and(|origin| origin.records.is_erasure(origin.index)),
         }
     }
 
@@ -53,6 +55,14 @@ impl RecordInfo {
     /// also true for a record of a source that another app has written as a correction.
     pub fn is_correction(&self) -> bool {
         self.is_correction
+    }
+
+    /// Returns whether the record is the tombstone of an erasure, and not one that a producer has written.
+    ///
+    /// Only [`stream_with_tombstones`](crate::App::stream_with_tombstones) passes tombstones on. Ask right after it:
+    /// the mark passes no shuffle or store, and nothing that an app writes has it.
+    pub fn is_erasure(&self) -> bool {
+        self.is_erasure
     }
 }
 

@@ -18,6 +18,9 @@ pub(crate) struct Raw<'a> {
 
 pub(crate) type Header = (Vec<u8>, Option<Vec<u8>>);
 
+/// The header with which brokers mark the tombstone of an erasure.
+pub(crate) const ERASED: &[u8] = b"flowstone-erased";
+
 /// A record that owns its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnedRecord {
@@ -36,6 +39,11 @@ pub(crate) trait Records {
     fn owned(&self, index: usize) -> Option<OwnedRecord>;
 
     fn headers(&self, index: usize) -> Vec<Header>;
+
+    fn is_erasure(&self, index: usize) -> bool {
+        self.raw(index).is_some_and(|raw| raw.value.is_none())
+            && self.headers(index).iter().any(|(name, _)| name == ERASED)
+    }
 
     /// Returns the size of all headers.
     fn header_bytes(&self) -> usize {

@@ -38,7 +38,7 @@ pub(crate) use cache::{Cache, CacheBudget, value_key};
 #[cfg(feature = "cli")]
 pub(crate) use changelog::StoredPosition;
 pub(crate) use changelog::{Changelog, Followed};
-pub(crate) use fetch::{Fetch, Header, OwnedRecord, Raw};
+pub(crate) use fetch::{ERASED, Fetch, Header, OwnedRecord, Raw};
 pub(crate) use guard::catching;
 pub(crate) use journal::{AsOf, Bytes, Journal, Replay};
 pub(crate) use keyed::{Entry, Keyed, Timer, list, query as keyed_query};

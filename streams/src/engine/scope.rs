@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::fetch::Records;
+use super::fetch::{ERASED, Records};
 use super::notices::Notices;
 use super::{AsOf, CORRECTION, Header, Moment, Notice, Operator, Outbox, OwnedRecord, Standing, Timeline};
 use crate::error::{Error, ErrorKind, Result};
@@ -175,7 +175,7 @@ impl Scope {
             return headers.to_vec();
         }
         let mut headers = self.origin.as_ref().map(|origin| origin.records.headers(origin.index)).unwrap_or_default();
-        headers.retain(|(name, _)| name != CORRECTION);
+        headers.retain(|(name, _)| name != CORRECTION && name != ERASED);
         headers
     }
 

@@ -56,6 +56,17 @@ fn step_sees_the_place_and_the_headers_of_its_record() {
 }
 
 #[test]
+fn only_the_tombstone_of_an_erasure_has_the_mark() {
+    let app = app();
+    app.stream_with_tombstones(IN).with_info().map(|(it, _)| it.is_erasure().to_string()).to(OUT);
+    let mut test: Test = app.test();
+    test.send_with_headers(IN, Timestamp(1), "a".to_owned(), "x".to_owned(), &[("flowstone-erased", b"true")]);
+    test.delete(IN, Timestamp(2), "a".to_owned());
+    test.erase(IN, Timestamp(3), "a".to_owned());
+    assert_eq!(read(&mut test, OUT), "a false, a false, a true");
+}
+
+#[test]
 fn tombstone_is_skipped_or_passed_on() {
     let app = app().dead_letters("dead");
     app.stream(IN).to(LATE);
