@@ -16,6 +16,7 @@ mod csv;
 mod cursor;
 mod delay;
 mod download;
+mod erasures;
 mod events;
 mod export;
 mod feed;
@@ -61,6 +62,8 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::POST, "topics/{topic}/resend/preview", &[], resend::preview),
         Route::new(Method::POST, "topics/{topic}/resend", &[], resend::send),
         Route::new(Method::POST, "queues/{queue}/retry", &["dry_run"], resend::retry),
+        Route::new(Method::POST, "erasures", &["dry_run"], erasures::erase),
+        Route::new(Method::POST, "erasures/status", &["omit_keys", "search"], erasures::status),
         Route::new(Method::POST, "groups/{group}/commit", &[], commit::cursor),
         Route::new(Method::GET, "subjects/{subject}/example", &["version"], schemas::example),
     ];

@@ -23,7 +23,7 @@ Examples:
   flowstone key history accounts ada                               All records of ada
   flowstone key get accounts ada                                   Its newest record";
 
-/// Read and write the records of one key, in a topic with flowstone.key.index=true
+/// Read and write the records of one key in an indexed topic, or erase keys from any topic
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum KeyCommand {

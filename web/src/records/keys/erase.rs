@@ -5,24 +5,20 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use flowstone_client::security::Operation;
 use flowstone_client::{ErrorCode, Keys};
 use flowstone_notation::binary;
-use http::{StatusCode, header};
+use http::StatusCode;
 use serde_json::json;
 
 use super::Target;
 use crate::admin::read;
 use crate::call::Call;
 use crate::failure::Failure;
+use crate::records::erasures::refuse_conditions;
 use crate::response::json;
 use crate::route::Answer;
 
 pub(super) async fn erase(call: Call) -> Answer {
     let (Target { keys, key }, dry_run) = (Target::open(&call, &[Operation::Delete])?, call.query.flag("dry_run")?);
-    let conditions = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
-    if let Some(name) = conditions.iter().find(|name| call.headers.contains_key(*name)) {
-        return Err(Failure::invalid(format!(
-            "an erasure takes no condition, so nothing was erased; leave `{name}` out"
-        )));
-    }
+    refuse_conditions(&call)?;
     call.has_no_body().await?;
     // The check finds a partition that is down before any other has erased the key.
     let checked = read(keys.check_erase(&key)).await?;

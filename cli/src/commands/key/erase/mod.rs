@@ -1,206 +1,224 @@
-//! `flowstone key erase`: erases a key's records from every copy, and shows the evidence.
+//! `flowstone key erase`: erases the records of keys from every copy, and shows the evidence.
 
-use super::Target;
+mod args;
+mod view;
+
+pub(super) use self::args::EraseArgs;
+use self::view::Begun;
 use crate::command_line::args::Common;
 use crate::connect::connect;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::output::status::LongWait;
+use crate::failure::{Exit, Failure, Outcome, exit_of};
+use crate::output::status::{LongWait, during};
 use crate::output::stdio::{confirm, say, would_ask};
-use crate::output::{self, Row, Shown, counted, table_of};
-use clap::Args;
-use flowstone_client::Keys;
-use flowstone_client::keys::{Erasure, ErasureState, ReplicaErasure};
-use serde::Serialize;
-use std::time::Duration;
+use crate::output::{self, Format, Shown, counted};
+use flowstone_client::Error;
+use flowstone_erasure::{Eraser, ErasureState, Receipt, Report, Request, TopicReport};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const SEARCHING: &str = "waiting for the brokers to search the topics";
+/// Number of keys that a warning names.
+const NAMED_MAX: usize = 5;
 
-const EXAMPLES: &str = "\
-Examples:
-  flowstone key erase accounts ada --wait             Until every replica and the archive have removed the records
-  flowstone key erase accounts ada --status           How far an earlier erasure has got
-  flowstone key erase accounts ada --status --wait    Until an earlier erasure is done";
-
-/// Erase all records of a key for good: from every replica, the index and the archive
-///
-/// Reads by key hide the records at once, and the brokers then remove them. A tombstone tells consumers, and is removed
-/// after the topic's delete.retention.ms. Earlier backups keep the records until they expire. In a mirror of the topic,
-/// erase the key afterwards too.
-#[derive(Args, Debug)]
-#[command(after_help = EXAMPLES)]
-pub(crate) struct EraseArgs {
-    #[command(flatten)]
-    target: Target,
-
-    /// Wait until every replica and the archive have removed the records
-    #[arg(long, conflicts_with = "dry_run")]
-    wait: bool,
-
-    /// Erase nothing, but show the key's latest erasure. The exit code is 1 unless it is done, and 3 if there is none
-    #[arg(long, conflicts_with = "dry_run")]
-    status: bool,
-
-    /// Check that the key can be erased, but change nothing
-    #[arg(long)]
-    dry_run: bool,
-
-    /// Do not ask for confirmation. Required without a terminal
-    #[arg(short, long)]
-    yes: bool,
-}
-
-#[derive(Serialize)]
-struct Begun<'a> {
-    topic: &'a str,
-    had_records: bool,
-    dry_run: bool,
-}
-
-impl Shown for Begun<'_> {
-    fn table(&self, _wide: bool) -> String {
-        String::new()
-    }
-
-    fn name(&self) -> String {
-        self.topic.to_owned()
-    }
-}
-
-#[derive(Serialize)]
-#[serde(transparent)]
-struct Evidence(Erasure);
-
-impl Shown for Evidence {
-    fn table(&self, wide: bool) -> String {
-        table_of(&self.0.replicas, wide)
-    }
-
-    fn name(&self) -> String {
-        self.0.records.as_str().to_owned()
-    }
-}
-
-impl Row for ReplicaErasure {
-    const HEADINGS: &'static [&'static str] =
-        &["PARTITION", "BROKER", "BELOW", "DISK", "INDEX", "ARCHIVE", "TOMBSTONE", "PROBLEM"];
-    const NARROW: usize = 8;
-
-    fn cells(&self) -> Vec<String> {
-        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        let states = [Some(self.disk), Some(self.index), self.archive, Some(self.tombstone)];
-        let place = [self.partition.to_string(), self.broker.to_string(), or_dash(self.end.map(|end| end.to_string()))];
-        let states = states.map(|state| or_dash(state.map(|state| state.as_str().to_owned())));
-        place.into_iter().chain(states).chain([or_dash(self.problem.clone())]).collect()
-    }
-
-    fn name(&self) -> String {
-        self.broker.to_string()
-    }
+struct Run {
+    eraser: Eraser,
+    args: EraseArgs,
+    format: Format,
+    /// The keys, for a message.
+    keys: String,
 }
 
 pub(super) async fn erase(args: EraseArgs, common: &Common) -> Outcome {
-    let (target, key) = (&args.target, args.target.key()?);
-    let keys = connect(common).await?.keys(&target.topic);
-    let (shown, topic) = (target.shown(), &target.topic);
-    let mut had_records = None;
-    if !args.status {
-        let found = check(&keys, &key, target).await?;
-        if args.dry_run {
-            if found {
-                say(format_args!("{shown} would be erased from {topic}"));
-            }
-            return output::print_done(common.output, &Begun { topic, had_records: found, dry_run: true });
+    let (topics, keys) = (args.topics()?, args.keys()?);
+    let shown = match &keys[..] {
+        [_] if args.omit_keys => "the key".to_owned(),
+        [key] => format!("key `{key}`"),
+        _ => "the keys".to_owned(),
+    };
+    let client = connect(common).await?;
+    let registry = common.registry(&args.other_registry, &client)?;
+    let request = Request::new(topics, keys).dead_letters(!args.no_dead_letters).registry(registry);
+    let mut run = Run { eraser: Eraser::open(&client, request).await?, args, format: common.output, keys: shown };
+    match (run.args.status, run.args.dry_run) {
+        (true, _) => run.status().await,
+        (false, true) => run.dry_run().await,
+        (false, false) => run.erase().await,
+    }
+}
+
+impl Run {
+    async fn dry_run(&mut self) -> Outcome {
+        let report = during(SEARCHING, self.eraser.find()).await;
+        output::print(self.format, &Begun { topic: &self.args.topic, report: &report })?;
+        self.warn_of(&report).await;
+        if let Some((records, topics)) = erasable(&report) {
+            say(format_args!("{records} of {} would be erased from {topics}", self.keys));
         }
-        if !args.yes && !would_ask(args.yes) {
+        self.outcome_of(&report)
+    }
+
+    async fn erase(&mut self) -> Outcome {
+        if !self.args.yes {
+            self.ask().await?;
+        }
+        let report = during(SEARCHING, self.eraser.erase()).await;
+        self.warn_of(&report).await;
+        if let Some((records, topics)) = erasable(&report) {
+            let later = if self.args.wait { "" } else { "; --status shows how far that has got" };
+            say(format_args!("erasing {records} of {} from {topics}{later}", self.keys));
+        }
+        let outcome = self.outcome_of(&report);
+        if !self.args.wait || is_refused(&report) {
+            output::print_done(self.format, &Begun { topic: &self.args.topic, report: &report })?;
+            return outcome;
+        }
+        let receipt = self.look(false).await;
+        output::print(self.format, &receipt)?;
+        outcome?;
+        warn(receipt.warnings.iter().filter(|it| !report.warnings.contains(it)));
+        self.judge(&receipt)
+    }
+
+    async fn ask(&mut self) -> Outcome {
+        let report = during(SEARCHING, self.eraser.find()).await;
+        if is_refused(&report) {
+            return self.outcome_of(&report);
+        }
+        if !would_ask(false) {
             return Err(Failure::usage(
                 "nothing was erased: that cannot be undone, so without a terminal it needs --yes",
             ));
         }
-        confirm(&format!("Erase all records of {shown} from {topic} permanently?"), args.yes)?;
-        let found = keys.erase(&key).await?.had_records;
-        if !args.wait {
-            let begun = match found {
-                true => format!("{shown} is being erased from {topic}"),
-                false => format!("no record of {shown} was found; any aborted or trimmed ones are being removed"),
+        say(format_args!("{}", Begun { topic: &self.args.topic, report: &report }.table(false)));
+        self.warn_of(&report).await;
+        warn(report.topics.iter().filter_map(|it| Some(format!("{}: {}", it.topic, it.error.as_ref()?.message()))));
+        let topics = listed(&report.topics.iter().collect::<Vec<_>>());
+        confirm(&format!("Erase all records of {} from {topics} permanently?", self.keys), false)
+    }
+
+    async fn status(&self) -> Outcome {
+        let receipt = self.look(!self.args.no_search).await;
+        if receipt.is_never_erased() {
+            let message = format!("{}: never erased from {}, or no record was found", self.keys, self.args.topic);
+            return Err(Failure::new(Exit::NotFound, message));
+        }
+        let receipt = if self.args.omit_keys { receipt.without_keys() } else { receipt };
+        if !receipt.replicas.is_empty() {
+            output::print(self.format, &receipt)?;
+        }
+        warn(&receipt.warnings);
+        self.judge(&receipt)
+    }
+
+    /// Returns the state of the erasure; with `--wait`, not before the replicas are done.
+    async fn look(&self, searches: bool) -> Receipt {
+        loop {
+            if self.args.wait {
+                let mut waiting = LongWait::new();
+                self.eraser.wait(|awaited| waiting.show(awaited)).await;
+            }
+            let receipt =
+                if searches { during(SEARCHING, self.eraser.receipt()).await } else { self.eraser.status().await };
+            // A broker may have stopped since the wait.
+            let has_failed = receipt.topics.iter().any(|it| it.error.is_some());
+            if !self.args.wait
+                || has_failed
+                || receipt.replicas.iter().all(|it| it.state.records() == ErasureState::Done)
+            {
+                return receipt;
+            }
+        }
+    }
+
+    async fn warn_of(&self, report: &Report) {
+        warn(report.warnings.iter().chain(&report.doubts));
+        if report.not_found.is_empty() || report.topics.iter().all(|topic| topic.error.is_some()) {
+            return;
+        }
+        let mut named: Vec<_> = report.not_found.iter().take(NAMED_MAX).map(|key| format!("`{key}`")).collect();
+        if report.not_found.len() > NAMED_MAX {
+            named.push(format!("and {} more", report.not_found.len() - NAMED_MAX));
+        }
+        let advice = match named.len() {
+            1 if !report.had_records && self.eraser.status().await.had_records => "an erasure of it was begun before",
+            1 => "check its spelling",
+            _ => "they were erased before, or are spelled differently",
+        };
+        let topics = listed(&report.topics.iter().filter(|it| it.error.is_none()).collect::<Vec<_>>());
+        say(format_args!("warning: no record of {} was found in {topics}; {advice}", named.join(", ")));
+    }
+
+    fn outcome_of(&self, report: &Report) -> Outcome {
+        name_failures(report.topics.iter().map(|it| (&it.topic[..], it.error.as_ref())).collect())?;
+        if report.had_records || report.doubts.is_empty() {
+            return Ok(());
+        }
+        let message = format!("nothing was erased, but {} may be stored in another form; see the warnings", self.keys);
+        Err(Failure::new(Exit::NotFound, message))
+    }
+
+    /// Fails unless the records are gone.
+    fn judge(&self, receipt: &Receipt) -> Outcome {
+        let (keys, mut missed) = (&self.keys, Vec::new());
+        for topic in &receipt.topics {
+            let has = |count: Option<u64>| {
+                count.filter(|count| *count > 0).map(|it| format!("{} has {}", topic.topic, counted(it, "record")))
             };
-            say(format_args!("{begun}; --status shows how far that has got"));
-            return output::print_done(common.output, &Begun { topic, had_records: found, dry_run: false });
+            warn(has(topic.newer_records).map(|has| format!("{has} of {keys} from after the erasure")));
+            missed.extend(has(topic.missed_records));
         }
-        had_records = Some(found);
-    }
-    let erasure = look(&keys, &key, &args).await?;
-    let (records, tombstone) = (erasure.records, erasure.tombstone);
-    output::print(common.output, &Evidence(erasure))?;
-    if records != ErasureState::Done {
-        let state = records.as_str();
-        return Err(Failure::failed(format!("the erasure of {shown} is {state}; --status --wait waits for it")));
-    }
-    let done = match had_records {
-        Some(true) => format!("the records of {shown} are erased"),
-        Some(false) => format!("no record of {shown} was found, and no aborted or trimmed one is left"),
-        None => format!("the erasure of {shown} is done"),
-    };
-    let rest = if tombstone == ErasureState::Done { "" } else { "; its tombstone goes after delete.retention.ms" };
-    say(format_args!("{done}{rest}; earlier backups keep erased records until they expire"));
-    if args.status
-        && let Some(forms) = binary_forms(&keys, target).await
-    {
-        say(format_args!("warning: {forms}"));
-    }
-    Ok(())
-}
-
-/// Returns whether the key has records, and warns if not. Fails if only a binary key that reads like it has some.
-async fn check(keys: &Keys, key: &[u8], target: &Target) -> Outcome<bool> {
-    let has_records = keys.check_erase(key).await?.had_records;
-    let none = format!("no record of {} was found in {}", target.shown(), target.topic);
-    match (has_records, binary_forms(keys, target).await) {
-        (true, None) => {}
-        (true, Some(forms)) => say(format_args!("warning: this erases only the text, but {forms}")),
-        (false, Some(forms)) => {
-            return Err(Failure::new(Exit::NotFound, format!("{none}, so nothing was erased; {forms}")));
+        name_failures(receipt.topics.iter().map(|it| (&it.topic[..], it.error.as_ref())).collect())?;
+        if !missed.is_empty() {
+            let missed = missed.join(", ");
+            return Err(Failure::failed(format!("{missed} of {keys} that no erasure covers; erase again")));
         }
-        (false, None) => match keys.erasure(key).await {
-            Ok(Some(erasure)) if erasure.replicas.iter().any(|replica| replica.end.is_some()) => {
-                say(format_args!("warning: {none}; an erasure of it was begun before"));
-            }
-            _ => say(format_args!("warning: {none}; check its spelling")),
-        },
-    }
-    Ok(has_records)
-}
-
-async fn binary_forms(keys: &Keys, target: &Target) -> Option<String> {
-    let has_records = async |form: Vec<u8>| keys.check_erase(form).await.is_ok_and(|erased| erased.had_records);
-    target.binary_forms("erase", has_records).await
-}
-
-/// Returns the state of the erasure; with `--wait`, not before it is done.
-async fn look(keys: &Keys, key: &[u8], args: &EraseArgs) -> Outcome<Erasure> {
-    let mut waiting = LongWait::new();
-    loop {
-        match keys.erasure(key).await {
-            Ok(Some(erasure)) if !args.wait || erasure.records == ErasureState::Done => return Ok(erasure),
-            Ok(Some(erasure)) => waiting.show(&awaited(&erasure)),
-            Ok(None) if args.status => {
-                let message = format!("{} was never erased from {}", args.target.shown(), args.target.topic);
-                return Err(Failure::new(Exit::NotFound, message));
-            }
-            // After a restart, replicas have yet to apply the erasure again.
-            Ok(None) => waiting.show("the replicas"),
-            Err(error) if args.wait && error.is_retriable() => waiting.show("the cluster"),
-            Err(error) => return Err(error.into()),
+        if receipt.records != ErasureState::Done {
+            let state = receipt.records.as_str();
+            return Err(Failure::failed(format!("the erasure of {keys} is {state}; --status --wait waits for it")));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        let done = match receipt.keys.iter().filter(|key| key.had_records).count() {
+            0 => format!("no record of {keys} was found, and no trimmed one is left on a replica"),
+            found if found == receipt.keys.len() => format!("the records of {keys} are erased"),
+            found => format!("the records of {found} of {} keys are erased, and the rest had none", receipt.keys.len()),
+        };
+        let rest = match receipt.all_copies {
+            ErasureState::Done if !receipt.had_records => "",
+            ErasureState::Done => "; all copies within the cluster's reach are gone",
+            ErasureState::Pending => "; tombstones or other copies remain, as listed",
+            _ => "; whether other copies remain is unknown",
+        };
+        say(format_args!("{done}{rest}"));
+        Ok(())
     }
 }
 
-/// Says what an erasure waits for.
-fn awaited(erasure: &Erasure) -> String {
-    let behind: Vec<_> = erasure.replicas.iter().filter(|it| it.disk.max(it.index) != ErasureState::Done).collect();
-    let problem = behind.iter().find_map(|it| Some(format!(" (broker {}: {})", it.broker, it.problem.as_ref()?)));
-    match behind.len() {
-        0 => "the archive".to_owned(),
-        count => counted(count as u64, "replica") + &problem.unwrap_or_default(),
+fn warn(warnings: impl IntoIterator<Item = impl std::fmt::Display>) {
+    warnings.into_iter().for_each(|warning| say(format_args!("warning: {warning}")));
+}
+
+fn is_refused(report: &Report) -> bool {
+    report.topics.iter().all(|topic| topic.error.is_some())
+}
+
+/// Returns the number of records and their topics as words, apart from topics that have failed.
+fn erasable(report: &Report) -> Option<(String, String)> {
+    let topics: Vec<_> = report.topics.iter().filter(|it| it.error.is_none() && it.records() > 0).collect();
+    (!topics.is_empty()).then(|| (counted(topics.iter().map(|it| it.records()).sum(), "record"), listed(&topics)))
+}
+
+fn listed(topics: &[&TopicReport]) -> String {
+    match topics.len() {
+        ..=NAMED_MAX => topics.iter().map(|it| &it.topic[..]).collect::<Vec<_>>().join(", "),
+        count => counted(count as u64, "topic"),
     }
+}
+
+/// Fails if a topic has an error, with all of them in the message. The first one decides the exit code.
+fn name_failures(topics: Vec<(&str, Option<&Error>)>) -> Outcome {
+    let failed: Vec<_> = topics.iter().filter_map(|(topic, error)| Some((*topic, (*error)?))).collect();
+    let Some((_, first)) = failed.first() else { return Ok(()) };
+    if topics.len() == 1 {
+        return Err(Error::clone(first).into());
+    }
+    let lines: String = failed.iter().map(|(topic, error)| format!("\n  {topic}: {}", error.message())).collect();
+    let message = format!("records may stay in {} of {} topics:{lines}", failed.len(), topics.len());
+    Err(Failure::new(exit_of(first), message))
 }

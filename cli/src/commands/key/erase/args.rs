@@ -1,0 +1,129 @@
+//! The arguments of `flowstone key erase`, and the topics and keys that they name.
+
+use crate::connect::registry::OtherRegistry;
+use crate::failure::{Failure, Outcome};
+use clap::Args;
+use flowstone_erasure::{Key, Request, key_file};
+use std::ffi::OsString;
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+const EXAMPLES: &str = "\
+Examples:
+  flowstone key erase 'shop-.*,accounts' ada --dry-run     Where ada is, and how many records
+  flowstone key erase 'shop-.*,accounts' ada --wait        Until every replica and the archive have removed them
+  flowstone key erase accounts --keys-from requests.csv --column email
+  flowstone key erase accounts ada --status                What still has the records, and until when
+  flowstone key erase accounts ada --status --omit-keys -o json > receipt.json";
+
+/// Erase all records of keys for good, from any topics and their dead letters
+///
+/// The brokers search every partition, hide the records at once, and then remove them. A tombstone tells consumers, and
+/// is removed after the topic's delete.retention.ms. --status lists the backups, holds and mirrors that still have a copy.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct EraseArgs {
+    /// Names of topics or regular expressions, separated by commas
+    #[arg(value_name = "TOPIC")]
+    pub(super) topic: String,
+
+    /// The key as `consume --decode` or the console shows it. Write -- before one that begins with -
+    #[arg(id = "record_key", value_name = "KEY", required_unless_present = "keys_from")]
+    key: Option<OsString>,
+
+    /// Take the keys from this file, one on each line; - for stdin
+    #[arg(long, value_name = "FILE", conflicts_with = "record_key")]
+    keys_from: Option<PathBuf>,
+
+    /// The file is a CSV table, and the keys are below this heading
+    #[arg(long, value_name = "HEADING", requires = "keys_from", conflicts_with = "record_key")]
+    column: Option<String>,
+
+    /// The keys are exact bytes in base64, as -o json prints a key that is not text
+    #[arg(long)]
+    base64: bool,
+
+    /// Leave out the dead-letter topics of the topics' queues
+    #[arg(long)]
+    pub(super) no_dead_letters: bool,
+
+    /// Wait until every replica and the archive have removed the records
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(super) wait: bool,
+
+    /// Erase nothing, but show the latest erasure. The exit code is 1 unless its records are gone, and 3 if there is none
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(super) status: bool,
+
+    /// With --status: show only the hashes of the keys
+    #[arg(long, requires = "status", conflicts_with = "dry_run")]
+    pub(super) omit_keys: bool,
+
+    /// With --status: do not search the topics for records that the erasure has missed
+    #[arg(long, requires = "status", conflicts_with = "dry_run")]
+    pub(super) no_search: bool,
+
+    /// Show where the keys are and check that they can be erased, but change nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+
+    /// Do not ask for confirmation. Required without a terminal
+    #[arg(short, long)]
+    pub(super) yes: bool,
+
+    #[command(flatten)]
+    pub(super) other_registry: Box<OtherRegistry>,
+}
+
+impl EraseArgs {
+    /// Splits at the commas that are no part of a pattern such as `a{1,3}`.
+    pub(super) fn topics(&self) -> Outcome<Vec<String>> {
+        let mut is_in_braces = false;
+        let parts = self.topic.split(|letter| {
+            is_in_braces = letter == '{' || (is_in_braces && letter != '}');
+            letter == ',' && !is_in_braces
+        });
+        let topics: Vec<String> = parts.map(|part| part.trim().to_owned()).collect();
+        if topics.iter().any(String::is_empty) {
+            return Err(Failure::usage("a topic's name is empty; write the topics as in orders,accounts"));
+        }
+        Ok(topics)
+    }
+
+    pub(super) fn keys(&self) -> Outcome<Vec<Key>> {
+        let key = |text: &str| match self.base64 {
+            true => Key::base64(text).map_err(|why| Failure::usage(format!("{why}; leave --base64 out for text"))),
+            false => Ok(Key::text(text)),
+        };
+        let Some(path) = &self.keys_from else {
+            let given = self.key.as_deref().unwrap_or_default();
+            let is_bytes = given.to_str().is_none() && !self.base64;
+            return Ok(vec![if is_bytes { Key::bytes(given.as_bytes()) } else { key(&given.to_string_lossy())? }]);
+        };
+        let lines = read(path).and_then(|file| key_file::parse(&file, self.column.as_deref())).map_err(|why| {
+            let why = why.replace("name the column of the keys", "name the column of the keys with --column");
+            Failure::usage(format!("cannot use {}: {why}", path.display()))
+        })?;
+        if lines.len() > Request::KEYS_MAX {
+            return Err(Failure::usage(format!(
+                "{} has more than {} keys; split it",
+                path.display(),
+                Request::KEYS_MAX
+            )));
+        }
+        lines.iter().map(|line| key(line)).collect()
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let input: Box<dyn Read> = match path.as_os_str() == "-" {
+        true => Box::new(std::io::stdin()),
+        false => Box::new(std::fs::File::open(path).map_err(|error| error.to_string())?),
+    };
+    let mut file = Vec::new();
+    input.take(FILE_BYTES_MAX + 1).read_to_end(&mut file).map_err(|error| error.to_string())?;
+    if file.len() as u64 > FILE_BYTES_MAX { Err("it is larger than 64 MiB; split it".to_owned()) } else { Ok(file) }
+}

@@ -1,0 +1,89 @@
+//! The calls to brokers. A broker of release 0.3 gets its own calls, which take one key and need the key index.
+
+use bytes::Bytes;
+use flowstone_client::{Error, ErrorCode, Keys, Result};
+use flowstone_protocol::pb;
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+
+/// Maximum number of keys in a call that erases or describes them.
+pub(crate) const CALL_KEYS_MAX: usize = 10_000;
+/// Number of partitions or topics that are asked at once.
+const AT_ONCE: usize = 8;
+
+pub(crate) fn error(code: flowstone_protocol::ErrorCode, message: impl Into<String>) -> Error {
+    flowstone_protocol::Error::new(code, message.into()).into()
+}
+
+/// Runs a few of `calls` at a time, and returns all results in their order.
+pub(crate) async fn several<T>(calls: Vec<BoxFuture<'_, T>>) -> Vec<T> {
+    stream::iter(calls).buffered(AT_ONCE).collect().await
+}
+
+/// Returns one page of a search, and whether the broker has read its log. Otherwise each key with records counts one.
+pub(crate) async fn find(topic: &Keys, request: &pb::FindKeysRequest) -> Result<(pb::FindKeysResponse, bool)> {
+    match topic.call_leader(request.partition, request).await {
+        Err(error) if error.code() == ErrorCode::Unsupported => {}
+        answer => return Ok((answer?, true)),
+    }
+    let mut page = pb::FindKeysResponse::default();
+    for key in &request.keys {
+        if erase_one(topic, &request.topic_id, request.partition, key, true).await?.had_records {
+            page.keys.push(pb::FoundKey { key: key.clone(), records: 1, ..Default::default() });
+        }
+    }
+    Ok((page, false))
+}
+
+pub(crate) async fn erase(topic: &Keys, request: &pb::EraseKeysRequest) -> Result<Vec<pb::KeyErased>> {
+    match topic.call_leader(request.partition, request).await {
+        Err(error) if error.code() == ErrorCode::Unsupported => {}
+        answer => return Ok(answer?.keys),
+    }
+    let mut erased = vec![pb::KeyErased::default(); request.keys.len()];
+    // A named key precedes its forms. It is erased after them, so that its status covers their records.
+    let mut has_form = false;
+    for (at, key) in request.keys.iter().enumerate().rev() {
+        let is_named = key.form_of.is_none();
+        if key.records > 0 || (is_named && (has_form || topic.partition(&key.key).await? == request.partition)) {
+            let one = erase_one(topic, &request.topic_id, request.partition, &key.key, request.validate_only);
+            erased[at].end = one.await?.end;
+            has_form = !is_named;
+        }
+    }
+    Ok(erased)
+}
+
+async fn erase_one(
+    topic: &Keys,
+    topic_id: &Bytes,
+    partition: i32,
+    key: &Bytes,
+    validate_only: bool,
+) -> Result<pb::EraseKeyResponse> {
+    let request = pb::EraseKeyRequest { topic_id: topic_id.clone(), partition, key: key.clone(), validate_only };
+    topic.call_leader(partition, &request).await
+}
+
+/// Returns what one broker's replicas know. A replica may be listed several times.
+pub(crate) async fn describe(
+    topic: &Keys,
+    broker: i32,
+    request: &pb::DescribeErasuresRequest,
+) -> Result<Vec<pb::ReplicaErasures>> {
+    match topic.call_broker(broker, request).await {
+        Err(error) if error.code() == ErrorCode::Unsupported => {}
+        answer => return Ok(answer?.replicas),
+    }
+    let mut replicas = Vec::new();
+    for (key, at) in request.keys.iter().zip(0..) {
+        let one = pb::DescribeErasureRequest { topic_id: request.topic_id.clone(), key: key.clone() };
+        for status in topic.call_broker(broker, &one).await?.replicas {
+            let (partition, is_known, problem) = (status.partition, status.is_known, status.problem.clone());
+            let status = pb::ErasureStatus { key: at, is_hidden: status.is_disk_done, ..status };
+            let erasures = if status.end.is_some() { vec![status] } else { Vec::new() };
+            replicas.push(pb::ReplicaErasures { partition, is_known, problem, erasures });
+        }
+    }
+    Ok(replicas)
+}

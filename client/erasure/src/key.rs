@@ -1,0 +1,84 @@
+//! A key as a person names it.
+
+use std::fmt;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A key to erase. In JSON it is a string, or `{"base64": "..."}` for exact bytes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(into = "Written", try_from = "Written")]
+pub struct Key {
+    pub(crate) bytes: Bytes,
+    is_text: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "a key is a string, or an object with only `base64`")]
+enum Written {
+    Text(String),
+    Bytes { base64: String },
+}
+
+impl Key {
+    /// Names every stored key that reads as `text`: the text itself, a binary number or UUID, equal JSON, and a key with
+    /// a schema that decodes to it.
+    pub fn text(text: &str) -> Self {
+        Self { bytes: Bytes::copy_from_slice(text.as_bytes()), is_text: true }
+    }
+
+    /// Names only the key with exactly these bytes.
+    pub fn bytes(bytes: impl AsRef<[u8]>) -> Self {
+        Self { bytes: Bytes::copy_from_slice(bytes.as_ref()), is_text: false }
+    }
+
+    /// Like [`bytes`](Self::bytes), for bytes in base64.
+    ///
+    /// # Errors
+    /// A message for the user.
+    pub fn base64(encoded: &str) -> Result<Self, String> {
+        BASE64.decode(encoded).map(Self::bytes).map_err(|error| format!("the key is not base64 ({error})"))
+    }
+
+    pub(crate) fn as_text(&self) -> Option<&str> {
+        std::str::from_utf8(&self.bytes).ok().filter(|_| self.is_text)
+    }
+
+    pub(crate) fn sha256(&self) -> String {
+        digest(&SHA256, &self.bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+}
+
+/// Writes the text without characters that a terminal would act on, or the bytes in base64.
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(text) = self.as_text() else { return f.write_str(&BASE64.encode(&self.bytes)) };
+        text.chars().try_for_each(|letter| match letter {
+            '"' | '\'' | '\\' => write!(f, "{letter}"),
+            _ => write!(f, "{}", letter.escape_debug()),
+        })
+    }
+}
+
+impl From<Key> for Written {
+    fn from(key: Key) -> Self {
+        match key.as_text() {
+            Some(text) => Self::Text(text.to_owned()),
+            None => Self::Bytes { base64: BASE64.encode(&key.bytes) },
+        }
+    }
+}
+
+impl TryFrom<Written> for Key {
+    type Error = String;
+
+    fn try_from(written: Written) -> Result<Self, String> {
+        match written {
+            Written::Text(text) => Ok(Self::text(&text)),
+            Written::Bytes { base64 } => Self::base64(&base64),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Decides which of the named keys a stored key is.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+
+use crate::key::Key;
+use crate::{forms, json};
+
+/// The names with which JSON wraps a value of an Avro union.
+const UNION_LABELS: [&str; 4] = ["string", "int", "long", "bytes"];
+
+/// Finds stored keys among any number of named ones.
+#[derive(Debug, Default)]
+pub struct Matcher {
+    by_bytes: HashMap<Bytes, usize>,
+    /// By canonical JSON.
+    by_json: HashMap<String, usize>,
+}
+
+/// How a stored key relates to the named key with this index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Match {
+    Same(usize),
+    /// The stored key is an object, and the named one is only one of its fields.
+    Field(usize),
+}
+
+impl Matcher {
+    /// Creates a matcher for `keys`.
+    pub fn new(keys: &[Key]) -> Self {
+        let mut matcher = Self::default();
+        for (index, key) in keys.iter().enumerate() {
+            matcher.by_bytes.insert(key.bytes.clone(), index);
+            matcher.add(index, forms::binary(key));
+            matcher.by_json.extend(forms::as_json(key).into_iter().map(|json| (json, index)));
+        }
+        matcher
+    }
+
+    /// Returns the index of the key that names `stored`. `decoded` is its JSON, if it has a schema.
+    pub fn find(&self, stored: &[u8], decoded: Option<&str>) -> Option<usize> {
+        match self.compare(stored, decoded)? {
+            Match::Same(index) => Some(index),
+            Match::Field(_) => None,
+        }
+    }
+
+    /// Adds further bytes that stand for the key with this index.
+    pub(crate) fn add(&mut self, index: usize, forms: Vec<Bytes>) {
+        for form in forms {
+            self.by_bytes.entry(form).or_insert(index);
+        }
+    }
+
+    pub(crate) fn compare(&self, stored: &[u8], decoded: Option<&str>) -> Option<Match> {
+        if let Some(index) = self.by_bytes.get(stored) {
+            return Some(Match::Same(*index));
+        }
+        let json = json::canonical(match decoded {
+            Some(json) => json,
+            None if matches!(stored.first(), Some(b'{' | b'[' | b'"')) => std::str::from_utf8(stored).ok()?,
+            None => return None,
+        })?;
+        if let Some(index) = self.by_json.get(&json) {
+            return Some(Match::Same(*index));
+        }
+        let members = json::members(&json);
+        let (name, index) = members.iter().find_map(|(name, it)| Some((name, *self.by_json.get(it.get())?)))?;
+        let is_union = decoded.is_some() && members.len() == 1 && UNION_LABELS.contains(&name.as_str());
+        Some(if is_union { Match::Same(index) } else { Match::Field(index) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_matches_what_reads_like_it_and_nothing_else() {
+        let (same, field) = (Some(Match::Same(0)), Some(Match::Field(0)));
+        for (text, stored, decoded, wanted) in [
+            ("ada", &b"ada"[..], None, same),
+            ("ada", b"Ada", None, None),
+            ("ada", b"ada ", None, None),
+            ("ada", br#""\u0061da""#, None, same),
+            ("ada", b"?", Some(r#""ada""#), same),
+            (r#""ada""#, b"?", Some(r#""ada""#), same),
+            ("ada", b"?", Some(r#"{"string":"ada"}"#), same),
+            ("ada", b"?", Some(r#"{"id":"ada"}"#), field),
+            ("7", b"?", Some("7"), same),
+            ("7", &7_i64.to_be_bytes(), None, same),
+            ("007", &7_i64.to_be_bytes(), None, None),
+            ("00000000-0000-0000-0000-0000000000AB", &0xab_u128.to_be_bytes(), None, same),
+            ("ff 00 01", b"\xff\x00\x01", None, same),
+            ("61 64 61", b"ada", None, None),
+            (r#"{"a":1,"b":[2]}"#, br#"{ "b": [ 2 ], "a": 1 }"#, None, same),
+            (r#"{"a":1}"#, br#"{"a":1,"b":2}"#, None, None),
+            (r#"{"a":100000000000000000001}"#, br#"{"a":100000000000000000002}"#, None, None),
+        ] {
+            assert_eq!(Matcher::new(&[Key::text(text)]).compare(stored, decoded), wanted, "{text} and {stored:?}");
+        }
+        assert_eq!(Matcher::new(&[Key::bytes("7")]).find(&7_i64.to_be_bytes(), Some("7")), None);
+    }
+}

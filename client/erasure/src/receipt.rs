@@ -1,0 +1,189 @@
+//! The evidence of an erasure, and the rules by which its parts add up.
+
+use flowstone_client::Error;
+use flowstone_client::keys::ErasureState::{self, Done, Pending, Unknown};
+use flowstone_client::keys::ReplicaErasure;
+use serde::Serialize;
+
+use crate::key::Key;
+use crate::report::code_and_message;
+
+/// How far the latest erasures of some keys have got. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Receipt {
+    /// Id of the cluster.
+    pub cluster_id: String,
+    /// When the brokers were asked, by the caller's clock.
+    pub checked_at_ms: i64,
+    /// Whether an erasure has found records. If not, `done` below does not mean that any were erased.
+    pub had_records: bool,
+    /// Whether the records are gone from all replicas, and from the objects that later backups use.
+    pub records: ErasureState,
+    /// Whether the tombstones are gone from there too. They have the keys' own bytes.
+    pub tombstone: ErasureState,
+    /// Time until which a tombstone stays for consumers; `None` if none has to stay.
+    pub tombstone_until_ms: Option<i64>,
+    /// Whether records and tombstones are also gone from all `places`. What is `out_of_reach` does not count.
+    pub all_copies: ErasureState,
+    /// When the last of the `places` lets go; `None` if all have, or if something is pending without a time.
+    pub all_copies_by_ms: Option<i64>,
+    /// The keys, in the order of the request.
+    pub keys: Vec<KeyReceipt>,
+    /// The topics.
+    pub topics: Vec<TopicReceipt>,
+    /// The replicas of each partition that has an erasure. Each has the worst state of all keys, and the highest end.
+    pub replicas: Vec<Replica>,
+    /// The backups and holds that still have something, the mirrors, and topics that share records by a restore.
+    pub places: Vec<Place>,
+    /// Sentences that name the copies which the cluster can neither erase nor check.
+    pub out_of_reach: Vec<String>,
+    /// Sentences that say what the receipt may lack.
+    pub warnings: Vec<String>,
+}
+
+/// One key of a [`Receipt`].
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct KeyReceipt {
+    /// The key; `None` after [`Receipt::without_keys`].
+    pub key: Option<Key>,
+    /// SHA-256 of the key as it was named, in hex.
+    pub sha256: String,
+    /// Whether an erasure of it has found records.
+    pub had_records: bool,
+    /// Number of the records that its latest erasures have found; `None` if one has not counted them.
+    pub erased_records: Option<u64>,
+    /// When its latest erasure began; `None` without one, or if that was below feature level 5.
+    pub erased_at_ms: Option<i64>,
+}
+
+/// One topic of a [`Receipt`].
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct TopicReceipt {
+    /// Name of the topic, or a pattern that matches none.
+    pub topic: String,
+    /// Number of the keys' records that no erasure covers; `None` if the topic was not searched.
+    pub missed_records: Option<u64>,
+    /// Number of the records that were written after their key's erasure; `None` if the topic was not searched.
+    pub newer_records: Option<u64>,
+    /// Why the topic could not be erased or checked.
+    #[serde(serialize_with = "code_and_message")]
+    pub error: Option<Error>,
+}
+
+/// One replica of a [`Receipt`].
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Replica {
+    /// Topic of the replica.
+    pub topic: String,
+    /// How far the replica has got.
+    #[serde(flatten)]
+    pub state: ReplicaErasure,
+}
+
+/// A copy of a topic's records outside its replicas.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Place {
+    /// The topic whose records it has.
+    pub topic: String,
+    /// `backup`, `hold`, `replaced_objects`, `mirror`, `topic`, or `unknown` for copies that could not be checked.
+    pub kind: &'static str,
+    /// Its name or number.
+    pub name: String,
+    /// Whether the records are gone from it.
+    pub records: ErasureState,
+    /// Whether the tombstones are gone too. For a mirror, this includes its backups.
+    pub all: ErasureState,
+    /// When it lets go at the latest; `None` if it has no such time.
+    pub until_ms: Option<i64>,
+    /// What keeps the records, and what to do.
+    pub detail: String,
+}
+
+impl Receipt {
+    /// Returns whether the cluster is known to have no erasure of any key in any topic.
+    pub fn is_never_erased(&self) -> bool {
+        self.replicas.is_empty() && self.topics.iter().all(|topic| topic.error.is_none())
+    }
+
+    /// Leaves the keys' own bytes out. Their hashes stay.
+    #[must_use]
+    pub fn without_keys(mut self) -> Self {
+        self.keys.iter_mut().for_each(|key| key.key = None);
+        self
+    }
+
+    pub(crate) fn new(cluster_id: String, checked_at_ms: i64, keys: &[Key]) -> Self {
+        let key = |key: &Key| KeyReceipt {
+            key: Some(key.clone()),
+            sha256: key.sha256(),
+            had_records: false,
+            erased_records: Some(0),
+            erased_at_ms: None,
+        };
+        Self {
+            cluster_id,
+            checked_at_ms,
+            had_records: false,
+            records: Unknown,
+            tombstone: Unknown,
+            tombstone_until_ms: None,
+            all_copies: Unknown,
+            all_copies_by_ms: None,
+            keys: keys.iter().map(key).collect(),
+            topics: Vec::new(),
+            replicas: Vec::new(),
+            places: Vec::new(),
+            out_of_reach: Vec::new(),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Computes the overall states from the lists.
+    pub(crate) fn add_up(&mut self) {
+        let failed = if self.topics.iter().any(|topic| topic.error.is_some()) { Unknown } else { Done };
+        let missed = if self.topics.iter().any(|topic| topic.missed_records > Some(0)) { Pending } else { failed };
+        self.had_records = self.keys.iter().any(|key| key.had_records);
+        self.records = self.replicas.iter().map(|it| it.state.records()).fold(missed, Ord::max);
+        self.tombstone = self.replicas.iter().map(|it| it.state.tombstone).fold(failed, Ord::max);
+        let here = self.records.max(self.tombstone);
+        self.all_copies = self.places.iter().map(|place| place.all).fold(here, Ord::max);
+        let times: Option<Vec<i64>> = self.places.iter().filter(|it| it.all != Done).map(|it| it.until_ms).collect();
+        // Until the cluster itself is done, each new backup is another copy.
+        self.all_copies_by_ms = times.filter(|_| here == Done).and_then(|times| times.into_iter().max());
+    }
+}
+
+impl Place {
+    pub(crate) fn new(topic: &str, kind: &'static str, name: &str, state: ErasureState, detail: String) -> Self {
+        Self { topic: topic.into(), kind, name: name.into(), records: state, all: state, until_ms: None, detail }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_delay_only_all_copies_and_a_bad_topic_delays_the_records() {
+        let place = |state, until_ms| Place { until_ms, ..Place::new("t", "backup", "1", state, String::new()) };
+        for (places, missed, has_failed, wanted) in [
+            (vec![place(Done, None)], 0, false, (Done, Done, None)),
+            (vec![place(Pending, Some(9)), place(Pending, Some(5))], 0, false, (Done, Pending, Some(9))),
+            (vec![place(Pending, Some(9)), place(Pending, None)], 0, false, (Done, Pending, None)),
+            (vec![place(Unknown, None)], 0, false, (Done, Unknown, None)),
+            (vec![place(Pending, Some(9))], 1, false, (Pending, Pending, None)),
+            (vec![], 0, true, (Unknown, Unknown, None)),
+        ] {
+            let error = has_failed.then(|| Error::other("refused"));
+            let topic = TopicReceipt { topic: "t".into(), missed_records: Some(missed), newer_records: Some(1), error };
+            let mut receipt = Receipt { places, topics: vec![topic], ..Receipt::new(String::new(), 0, &[]) };
+            receipt.add_up();
+            assert_eq!((receipt.records, receipt.all_copies, receipt.all_copies_by_ms), wanted, "{receipt:?}");
+        }
+    }
+}

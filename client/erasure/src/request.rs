@@ -1,0 +1,39 @@
+//! What a caller wants erased.
+
+use std::collections::HashSet;
+
+use flowstone_registry::Registry;
+
+use crate::key::Key;
+
+/// The topics and keys of an [`Eraser`](crate::Eraser).
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Request {
+    pub(crate) topics: Vec<String>,
+    pub(crate) keys: Vec<Key>,
+    pub(crate) has_dead_letters: bool,
+    pub(crate) registry: Option<Registry>,
+}
+
+impl Request {
+    /// Maximum number of keys in one request.
+    pub const KEYS_MAX: usize = 100_000;
+
+    /// Each of `topics` is a name, or a regular expression for whole names. A repeated key counts once.
+    pub fn new(topics: impl IntoIterator<Item = impl Into<String>>, keys: impl IntoIterator<Item = Key>) -> Self {
+        let mut seen = HashSet::new();
+        let keys = keys.into_iter().filter(|key| seen.insert(key.bytes.clone())).collect();
+        Self { topics: topics.into_iter().map(Into::into).collect(), keys, has_dead_letters: true, registry: None }
+    }
+
+    /// Sets whether the dead-letter topics of the topics' queues are included, as they are by default.
+    pub fn dead_letters(self, has_dead_letters: bool) -> Self {
+        Self { has_dead_letters, ..self }
+    }
+
+    /// Takes the schemas of keys from this registry, and not from the cluster's.
+    pub fn registry(self, registry: Registry) -> Self {
+        Self { registry: Some(registry), ..self }
+    }
+}

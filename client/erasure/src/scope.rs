@@ -1,0 +1,115 @@
+//! Turns names and patterns into topics, and adds the dead-letter topics of their queues.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_client::security::AccessMode;
+use flowstone_client::{Client, ErrorCode, Result};
+use flowstone_notation::name_pattern;
+use flowstone_protocol::{ErrorCode as Code, pb};
+
+use crate::calls::error;
+use crate::request::Request;
+
+#[derive(Debug, Default)]
+pub(crate) struct Scope {
+    /// A dead-letter topic follows its sources.
+    pub(crate) topics: Vec<Topic>,
+    /// The patterns that match no topic.
+    pub(crate) unmatched: Vec<String>,
+    /// The dead-letter topics that the request leaves out.
+    pub(crate) left_out: BTreeSet<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Topic {
+    pub(crate) name: String,
+    /// The topics whose dead letters can arrive here, also by way of other dead-letter topics.
+    pub(crate) sources: Vec<String>,
+}
+
+impl Scope {
+    pub(crate) async fn of(client: &Client, request: &Request) -> Result<Self> {
+        let mut scope = Self::default();
+        let named = scope.named(client, &request.topics).await?;
+        let mut sources: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        sources.extend(named.iter().cloned().zip(std::iter::repeat(BTreeSet::new())));
+        let visible = visible_queues(client).await;
+        let mut unvisited = named.clone();
+        while let Some(topic) = unvisited.pop_first() {
+            let mut inherited = sources[&topic].clone();
+            inherited.insert(topic.clone());
+            for letters in dead_letter_topics(client, &topic, &visible).await? {
+                if !request.has_dead_letters && !named.contains(&letters) {
+                    scope.left_out.insert(letters);
+                    continue;
+                }
+                let known = sources.entry(letters.clone()).or_default();
+                if !known.is_superset(&inherited) {
+                    known.extend(inherited.clone());
+                    unvisited.insert(letters);
+                }
+            }
+        }
+        for (topic, letters) in &visible {
+            if sources.contains_key(letters) && !named.contains(letters) && !sources.contains_key(topic) {
+                let warning =
+                    format!("{letters} also has the dead letters of {topic}, and an erasure there covers them");
+                scope.warnings.push(warning);
+            }
+        }
+        scope.topics = sources.into_iter().map(|(name, of)| Topic { name, sources: Vec::from_iter(of) }).collect();
+        scope.topics.sort_by_key(|topic| topic.sources.len());
+        Ok(scope)
+    }
+
+    async fn named(&mut self, client: &Client, arguments: &[String]) -> Result<BTreeSet<String>> {
+        let (mut named, mut hidden) = (BTreeSet::new(), "tables whose consumer groups");
+        for argument in arguments {
+            let Some(pattern) = name_pattern::parse(argument).map_err(|why| error(Code::InvalidPattern, why))? else {
+                named.insert(argument.clone());
+                continue;
+            };
+            hidden = "topics and tables that";
+            let mut topics = client.admin().list_topics().await?;
+            topics.retain(|topic| pattern.is_match(&topic.name));
+            self.unmatched.extend(topics.is_empty().then(|| argument.clone()));
+            named.extend(topics.into_iter().map(|topic| topic.name));
+        }
+        let user = client.security().who_am_i().await?;
+        if user.access == AccessMode::Enforce && !user.memberships.iter().any(|role| role == "Role:admin") {
+            self.warnings.push(format!("any {hidden} {} may not describe are left out", user.principal));
+        }
+        Ok(named)
+    }
+}
+
+/// Returns each topic of a queue that the user may describe, with that queue's dead-letter topic.
+async fn visible_queues(client: &Client) -> BTreeSet<(String, String)> {
+    let mut pairs = BTreeSet::new();
+    // The list only adds to what `dead_letter_topics` learns, and it needs a controller.
+    for listed in client.admin().list_queues(false).await.unwrap_or_default() {
+        let Some(letters) = listed.queue.dead_letter_topic else { continue };
+        pairs.extend(listed.queue.topics.into_iter().map(|topic| (topic.name, letters.clone())));
+    }
+    pairs
+}
+
+/// Asks a broker, which also knows the queues that the user may not describe.
+async fn dead_letter_topics(client: &Client, topic: &str, visible: &BTreeSet<(String, String)>) -> Result<Vec<String>> {
+    let keys = client.keys(topic);
+    let asking = async {
+        let topic_id = keys.metadata().await?.topic_id;
+        keys.call_leader(0, &pb::DescribeErasuresRequest { topic_id, keys: Vec::new() }).await
+    };
+    match asking.await {
+        Ok(answer) => Ok(answer.dead_letter_topics),
+        Err(error) if error.is_retriable() && error.code() != ErrorCode::UnknownTopic => Err(error),
+        // The topic is refused or deleted, which is reported later. Its dead letters can still be erased.
+        Err(_) => Ok(visible.iter().filter(|(of, _)| of == topic).map(|(_, letters)| letters.clone()).collect()),
+    }
+}
+
+pub(crate) fn no_match() -> flowstone_client::Error {
+    error(Code::UnknownTopic, "no topic matches this pattern; `flowstone topic list` shows the names")
+}
