@@ -186,6 +186,6 @@ pub(crate) async fn adopt(
     archive.backups.0.adopt(parse_cluster(&request.cluster_id, archive.node.cluster)?, request.validate_only).await
 }
 
-fn timed_store(archive: &Archive) -> Result<TimedStore, Error> {
+pub(crate) fn timed_store(archive: &Archive) -> Result<TimedStore, Error> {
     Ok(TimedStore::new(Arc::clone(archive.store()?), Arc::clone(&archive.env), Timing::default().store))
 }

@@ -6,7 +6,7 @@
 //! | `runtime`, `metrics`, `absent` | tokio as the procedures' surroundings; a store that counts its requests; one that refuses them |
 //! | `marker`, `enable`, `afresh` | the file `id`, by which a broker knows that it sees the cluster's archive |
 //! | [`calls`], `jobs`, `status` | administrators' calls: permissions, forwarding to the controller, long work |
-//! | `backups`, `restores`, `reads` | connect those procedures to the node |
+//! | `backups`, `restores`, `reads`, `erasures` | connect those procedures to the node |
 //! | `broker_calls` | the calls between brokers |
 
 #![forbid(unsafe_code)]
@@ -18,6 +18,7 @@ mod backups;
 mod broker_calls;
 pub mod calls;
 mod enable;
+mod erasures;
 mod jobs;
 mod marker;
 mod metrics;
@@ -29,6 +30,7 @@ mod status;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
+use flowstone_archive::erasures::Keepers;
 use flowstone_archive::{DirectoryStore, Env, Store, UploadSettings, Uploads};
 use flowstone_broker_config::ArchiveConfig;
 use flowstone_broker_node::metrics::Metrics;
@@ -84,6 +86,7 @@ pub struct Archive {
     uploads: Arc<Uploads>,
     backups: backups::Backups,
     restores: restores::Restores,
+    keepers: Keepers,
     jobs: Jobs,
     audited: Audited,
     /// Held while the archive is being enabled. It has the number of a put of the file `id` that has failed and may
@@ -123,6 +126,7 @@ impl Archive {
                 Arc::new(move || confirmed.confirmed()),
             ),
             restores: restores::Restores::default(),
+            keepers: Keepers::default(),
             jobs: Jobs::default(),
             audited: Audited::default(),
             enabling: tokio::sync::Mutex::default(),
@@ -143,6 +147,7 @@ impl Archive {
             Arc::clone(&archive).once_enabled(|archive| archive.upload().boxed()).boxed(),
             Arc::clone(&archive).once_enabled(|archive| backups::run(archive).boxed()).boxed(),
             Arc::clone(&archive).once_enabled(|archive| restores::run(archive).boxed()).boxed(),
+            Arc::clone(&archive).once_enabled(|archive| erasures::run(archive).boxed()).boxed(),
         ];
         (archive, tasks)
     }

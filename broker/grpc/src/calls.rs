@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use flowstone_broker_archive::Archive;
+use flowstone_broker_copies::Copies;
 use flowstone_broker_history::Recorder;
 use flowstone_broker_keys::Keys;
 use flowstone_broker_mirror::Mirrors;
@@ -30,6 +31,7 @@ pub struct Parts {
     pub archive: Arc<Archive>,
     pub mirrors: Arc<Mirrors>,
     pub keys: Arc<Keys>,
+    pub copies: Arc<Copies>,
     pub queues: Arc<Queues>,
     pub schemas: Arc<Schemas>,
 }

@@ -27,7 +27,7 @@ pub(crate) const CALLS: &[Call] = &[
     },
     Call { path: "/flowstone.v1.Keys/VerifyKeyIndex", serve: Serve::Watch(verify) },
     unary!(Some(Api::Admin), keys, DescribeKeyIndexRequest, inspect::describe),
-    unary!(Some(Api::Admin), keys, EraseKeyRequest, flowstone_broker_keys::erasure::erase),
+    unary!(Some(Api::Admin), copies, EraseKeyRequest, flowstone_broker_copies::recorded::erase_key),
     unary!(Some(Api::Admin), keys, DescribeErasureRequest, flowstone_broker_keys::erasure::describe),
     unary!(Some(Api::Admin), keys, ListErasuresRequest, flowstone_broker_keys::erasure::list),
 ];
@@ -37,7 +37,7 @@ pub(crate) const MANY_KEYS_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) const MANY_KEYS_CALLS: &[Call] = &[
     unary!(Some(Api::Admin), keys, FindKeysRequest, flowstone_broker_keys::erasure::find_keys),
-    unary!(Some(Api::Admin), keys, EraseKeysRequest, flowstone_broker_keys::erasure::erase_all),
+    unary!(Some(Api::Admin), copies, EraseKeysRequest, flowstone_broker_copies::recorded::erase_keys),
     unary!(Some(Api::Admin), keys, DescribeErasuresRequest, flowstone_broker_keys::erasure::describe_all),
 ];
 

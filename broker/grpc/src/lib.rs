@@ -14,6 +14,7 @@ mod bodies;
 mod callers;
 mod calls;
 mod coordinators;
+mod copies;
 mod early;
 mod fetch;
 mod fetch_body;

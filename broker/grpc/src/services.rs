@@ -14,8 +14,8 @@ use tonic::service::Routes;
 use crate::bodies::Sizes;
 use crate::calls::{Call, Parts};
 use crate::{
-    admin, archive, auth, autopilot, coordinators, groups, keys, log, mirrors, queues, schemas, security, standard,
-    transactions,
+    admin, archive, auth, autopilot, coordinators, copies, groups, keys, log, mirrors, queues, schemas, security,
+    standard, transactions,
 };
 
 /// Maximum size of a response of the service `Log`, apart from those of `Produce` and `Fetch`. The metadata of very many
@@ -65,6 +65,7 @@ fn calls(request_bytes_max: usize) -> HashMap<&'static str, (&'static Call, Size
         (archive::CALLS, usual),
         (autopilot::CALLS, usual),
         (coordinators::CALLS, usual),
+        (copies::CALLS, Sizes { request_bytes_max: request_bytes_max.max(keys::MANY_KEYS_BYTES_MAX), ..usual }),
         (groups::CALLS, usual),
         (groups::STREAMS, usual),
         (keys::CALLS, usual),

@@ -9,7 +9,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 14] = [
+const SERVICES: [&str; 15] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
@@ -21,6 +21,7 @@ const SERVICES: [&str; 14] = [
     "flowstone.v1.Archive",
     "flowstone.v1.Mirrors",
     "flowstone.v1.Keys",
+    "flowstone.v1.Copies",
     "flowstone.v1.Autopilot",
     "flowstone.v1.Queues",
     "flowstone.v1.Schemas",

@@ -18,6 +18,7 @@ const PINNED: &str = "
     Rebalance RecoverMetadata RecoverPartition ReleaseHold ReplaceBroker ReportMirror ResolveSchemas RestoreCluster
     RestoreOffsets RestoreSchemas RestoreTopic SettleWriters SurveyReplica TrimPartition UnpinPartitions
     VerifyBackup queues.change queues.copy queues.name queues.offsets queues.progress queues.stalls queues.states
+    copies.forget copies.register copies.replicas
 ";
 
 #[test]
@@ -25,6 +26,7 @@ fn calls_between_brokers_keep_their_names_and_share_none() {
     let features = [
         flowstone_broker_archive::CALL_NAMES,
         flowstone_broker_autopilot::CALL_NAMES,
+        flowstone_broker_copies::CALL_NAMES,
         flowstone_broker_keys::CALL_NAMES,
         flowstone_broker_mirror::CALL_NAMES,
         flowstone_broker_queues::CALL_NAMES,

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use flowstone_broker_archive::{Archive, Connection, Runtime};
 use flowstone_broker_autopilot::Pilot;
 use flowstone_broker_config::{Config, ConfigError};
+use flowstone_broker_copies::Copies;
 use flowstone_broker_grpc::Parts;
 use flowstone_broker_history::Recorder;
 use flowstone_broker_keys::Keys;
@@ -161,6 +162,7 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     let (keys, task) = Keys::start(&node, Arc::clone(&data_dir), disk, Arc::new(Runtime::current()));
     // A shutdown waits for this task, which then writes the indexes' tables.
     starting.life.serving.push(tokio::spawn(task));
+    let copies = Copies::start(&node, &archive, &keys);
     let schemas = Schemas::start(&node);
     starting.spawn(schemas.refresh_cache());
     let (queues, task) = Queues::start(&node);
@@ -174,8 +176,16 @@ async fn start(mut config: Config, listeners: Listeners, feature_level: i32) -> 
     // A shutdown waits for this task as it does for the servers, so that the last write is completed.
     starting.life.serving.push(tokio::spawn(Arc::clone(&history).run(data_dir)));
     peer_service.serve_all(&node);
-    let parts =
-        Parts { node: Arc::clone(&node), history, archive, mirrors, keys, queues: Arc::clone(&queues), schemas };
+    let parts = Parts {
+        node: Arc::clone(&node),
+        history,
+        archive,
+        mirrors,
+        keys,
+        copies,
+        queues: Arc::clone(&queues),
+        schemas,
+    };
     starting.gate.open(parts);
     http_port.open(&node, starting.serve_relayed(&node, &peer_service));
     starting.serve_kafka(&node, queues, kafka);

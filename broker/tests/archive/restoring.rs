@@ -1,6 +1,7 @@
 //! Restores of clusters, topics and partitions.
 
 mod clusters;
+mod erased;
 mod history;
 mod left_out;
 mod records;

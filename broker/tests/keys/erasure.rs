@@ -162,7 +162,7 @@ async fn key_leaves_the_archive_a_later_replica_and_later_backups() {
     let old_objects = files_with(archive.path(), SECRET);
     assert!(old_objects.len() >= 2, "{old_objects:?}");
     let restore = async |name: &str, backup: u64| {
-        let restore = RestoreTopic::new("events").new_name(name).backup(backup);
+        let restore = RestoreTopic::new("events").new_name(name).backup(backup).without_erasures(true);
         soon("the restore", client.archive().restore_topic(restore)).await.expect("restored");
         client.keys(name)
     };
@@ -171,7 +171,7 @@ async fn key_leaves_the_archive_a_later_replica_and_later_backups() {
     let erasure = done(&events).await;
     assert_eq!(erasure.replicas[0].archive, Some(ErasureState::Done));
     assert_eq!((on_disks(&world, SECRET), files_with(archive.path(), SECRET)), (Vec::new(), old_objects.clone()));
-    // An earlier backup brings the records back, and they can be erased from the restored topic.
+    // On request, an earlier backup brings the records back, and they can be erased from the restored topic.
     let earlier = restore("earlier", before).await;
     assert_eq!(
         (values(&earlier, ADA).await, earlier.erasure(ADA).await.expect("described")),

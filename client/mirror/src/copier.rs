@@ -4,6 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_protocol::TopicPartition;
+
 use crate::appends::Appends;
 use crate::beginning::Beginnings;
 use crate::context::{Context, Purpose};
@@ -131,6 +133,14 @@ impl Copier {
         // The last report of a repair ends the stops, even if no other copier runs.
         if let Some(repair) = self.repair.as_mut().filter(|_| cx.mode.is_dry() || self.reports.is_idle()) {
             repair.conclude(cx);
+        }
+    }
+
+    /// Notes that a partition of the mirror has begun an erasure.
+    pub fn erased(&mut self, tp: TopicPartition) {
+        let (topic, index) = (self.topics.mirrored.get_mut(&tp.topic), tp.partition.get().unsigned_abs() as usize);
+        if let Some(partition) = topic.and_then(|topic| topic.partitions.get_mut(index)) {
+            partition.copy.erased();
         }
     }
 

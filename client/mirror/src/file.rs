@@ -36,6 +36,7 @@ const KEYS: &[&str] = &[
     "start",
     "access",
     "registry",
+    "erasures",
     "prefix",
     "bytes_per_second",
     "from",
@@ -58,6 +59,8 @@ pub struct MirrorFile {
     pub access: AccessKinds,
     /// The registry whose schemas are imported.
     pub registry: Option<Remote>,
+    /// Whether the mirror repeats the erasures of a Flowstone source.
+    pub erasures: bool,
     /// Text before the names of topics and groups at the destination.
     pub prefix: String,
     /// Limit on the copied bytes; never 0.
@@ -132,6 +135,7 @@ impl MirrorFile {
             everything,
             start,
             access,
+            erasures: top.flag("erasures").unwrap_or(everything),
             registry: sides::registry(top, folder),
             name: name?,
             topics: topics?,

@@ -4,6 +4,7 @@ mod appender;
 mod continuation;
 mod deleted_groups;
 mod destination_calls;
+mod erasures;
 mod metrics;
 mod mirror_records;
 mod moved_groups;
@@ -28,6 +29,7 @@ use self::appender::Appender;
 use self::deleted_groups::DeletedGroups;
 use self::destination_calls::DestinationCalls;
 pub use self::destination_calls::{TOPICS_PER_CALL_MAX, end_mirror, lacked_a_topic};
+use self::erasures::Erasures;
 pub use self::metrics::Metrics;
 pub use self::moved_groups::has_moved;
 use self::queues::QueueCalls;
@@ -120,6 +122,7 @@ impl Task {
         let mut surveys = Surveys::start(file, settings, mode, *timeout);
         let queues = Arc::new(QueueCalls::new(file, *timeout));
         let deleted_groups = DeletedGroups::start(file, (settings, mode), destination.clone(), *timeout);
+        let (erasures, _passes) = Erasures::start(file, (settings, mode), destination.clone(), *timeout);
         let mut appender = Appender::new(destination.clone());
         let (mut calls, mut links) = (JoinSet::<Called>::new(), HashMap::new());
         loop {
@@ -147,9 +150,13 @@ impl Task {
                         let (schemas, destination) = (schemas.clone(), destination.clone());
                         calls.spawn(async move { (id, schemas.import(&destination).await, None) });
                     }
+                    Effect::Ask(id, Request::End(request)) => {
+                        let erasures = erasures.clone();
+                        calls.spawn(async move { (id, erasures.promote(request).await, None) });
+                    }
                     Effect::Ask(id, mut request) => {
                         if let Request::Report(report) = &mut request {
-                            report.problems.extend(deleted_groups.problem());
+                            report.problems.extend(deleted_groups.problem().into_iter().chain(erasures.problem()));
                             report.omissions = surveys.latest(&schemas.left_out());
                         }
                         let (destination, request) = (destination.clone(), access.with_problems(request));
@@ -186,6 +193,7 @@ impl Task {
                 }
                 note = access.note() => self.tell(note),
                 _ = ticks.tick() => {
+                    erasures.take_begun().into_iter().for_each(|tp| copier.erased(tp));
                     status.send_replace(Status { is_access_in_step: access.is_in_step(), ..copier.status() });
                 }
             }

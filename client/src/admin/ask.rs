@@ -43,6 +43,22 @@ impl Admin {
         self.cluster.call(snapshot.leader(topic, partition).and_then(|id| snapshot.address(id)), request).await
     }
 
+    /// Returns whether a partition of `topic` has an erased key. It is no part of this crate's interface.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn has_erasures<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let known = self.cluster.ask_for_topic(topic).await?;
+            for partition in 0..known.leaders.len() as i32 {
+                let request = pb::ListErasuresRequest { topic_id: known.id.clone(), partition };
+                if !self.call_leader(topic, partition, &request).await?.erasures.is_empty() {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+    }
+
     /// Asks the broker at `address` (`HOST:PORT` or `unix:PATH`) to describe the cluster. Uses a new connection, and
     /// never falls back to another broker. The call goes directly to `address`, even if this client otherwise sends its
     /// requests through a broker's local socket.

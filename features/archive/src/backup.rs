@@ -31,7 +31,7 @@ pub(crate) mod progress;
 pub(crate) mod reading;
 mod save;
 mod schedule;
-mod timed_store;
+pub(crate) mod timed_store;
 pub(crate) mod verify;
 pub(crate) mod wire;
 

@@ -16,6 +16,7 @@ pub mod backup;
 pub mod cache;
 mod directory;
 pub mod env;
+pub mod erasures;
 pub mod inspect;
 mod loss;
 pub mod names;

@@ -6,6 +6,7 @@
 //! | `history` | finds a topic in the backups, and chooses the backup |
 //! | `source` | holds a backup, and checks that the archive has its objects |
 //! | `salvage`, `survey`, `mend` | replace what the archive has lost of a backup |
+//! | `erasures` | adds the erasures that came after the backup |
 //! | `plan` | decides what is created, and tries that on a copy of the metadata |
 //! | `left_out` | names what the old cluster had and the restore does not bring |
 //! | `cluster`, `topic`, `partition` | the steps of each kind of restore, on the controller |
@@ -16,6 +17,7 @@
 
 mod cluster;
 mod cuts;
+mod erasures;
 mod history;
 mod left_out;
 mod lost_schemas;

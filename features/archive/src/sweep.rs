@@ -10,6 +10,7 @@
 //!
 //! No step compares clocks. What is garbage stays garbage, so a controller that is deposed meanwhile does no harm.
 
+mod erasures;
 mod garbage;
 pub(crate) mod named;
 mod prefix;
@@ -17,10 +18,11 @@ mod prefix;
 use std::collections::BTreeSet;
 
 use flowstone_coordination::metadata::commands::ArchiveCommand;
-use flowstone_protocol::{ClusterId, Error};
+use flowstone_protocol::{ClusterId, Error, TopicId};
 use flowstone_storage::ObjectName;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
+use self::erasures::ErasureFiles;
 use self::garbage::{Judged, Listing, is_covered};
 use self::named::Named;
 use self::prefix::Prefix;
@@ -48,6 +50,7 @@ impl Sweeper {
         controller.check_not_shared(own)?;
         let swept = swept_clusters(controller, own).await?;
         let before = controller.status.lock().newest.as_ref().map_or(0, |newest| newest.id.number);
+        let about_erasures = ErasureFiles::list(controller.store(), &swept).await?;
         let mut listing = list_objects(controller, &swept).await?;
 
         let turn = controller.turn().await;
@@ -73,28 +76,33 @@ impl Sweeper {
         self.garbage = garbage;
         controller.status.lock().stored_bytes = listing.values().sum();
 
-        self.delete_objects(controller, due, &listing, &mut deletions).await?;
+        let with_objects: BTreeSet<ClusterId> = listing.keys().map(|name| name.cluster).collect();
+        self.delete_objects(controller, due, &mut listing, &mut deletions).await?;
+        let restorable = restorable_topics(&named, &taken, &swept);
+        let needless = about_erasures.needless(controller.store(), (&swept, &listing), restorable).await?;
+        deletions.delete(needless, String::clone, drop).await?;
         for prefix in &prefixes {
             deletions.delete(prefix.needless_files(&named, &taken), String::clone, drop).await?;
-            if prefix.cluster != own && listing.keys().all(|name| name.cluster != prefix.cluster) {
+            if prefix.cluster != own && !with_objects.contains(&prefix.cluster) {
                 close(controller, prefix, &taken).await?;
             }
         }
         deletions.finish()
     }
 
+    /// Deletes the objects `due`, also from `listing`.
     async fn delete_objects(
         &mut self,
         controller: &Controller,
         due: Vec<ObjectName>,
-        listing: &Listing,
+        listing: &mut Listing,
         deletions: &mut Deletions<'_>,
     ) -> Result<(), Error> {
         let mut count = 0_u64;
         let deleted = |name: ObjectName| {
             count += 1;
             self.garbage.remove(&name);
-            let (bytes, mut status) = (listing.get(&name).copied().unwrap_or(0), controller.status.lock());
+            let (bytes, mut status) = (listing.remove(&name).unwrap_or(0), controller.status.lock());
             status.swept_bytes += bytes;
             status.stored_bytes = status.stored_bytes.saturating_sub(bytes);
         };
@@ -137,9 +145,10 @@ async fn read_named(controller: &Controller, prefixes: &[Prefix], taken: &Taken,
     // An adopted cluster's objects may be gone for good reason: it was a drill, and its hold was released.
     // So may those of an expired backup, whose manifest can have arrived after they were deleted.
     adopted.extend(prefixes.iter().flat_map(|prefix| &prefix.undeleted));
-    let Named { objects, files, .. } = Named::of_backups(store, env, adopted, 0).await?;
+    let Named { objects, files, topics, .. } = Named::of_backups(store, env, adopted, 0).await?;
     named.noted.extend(objects.into_keys());
     named.files.extend(files);
+    named.topics.extend(topics);
     for key in &taken.files {
         named.add_leaders_file(store, env, key).await?;
     }
@@ -155,6 +164,13 @@ async fn read_named(controller: &Controller, prefixes: &[Prefix], taken: &Taken,
         }
     }
     Ok(named)
+}
+
+/// Returns the topics whose erasures a restore may need.
+fn restorable_topics(named: &Named, taken: &Taken, swept: &[ClusterId]) -> BTreeSet<TopicId> {
+    let origins = taken.table.topics().flat_map(|topic| topic.origins.iter());
+    let foreign = origins.filter(|origin| !swept.contains(&origin.backup.cluster)).map(|origin| origin.topic);
+    taken.table.topics().map(|topic| topic.id).chain(foreign).chain(named.topics.iter().copied()).collect()
 }
 
 fn unreadable(error: Error) -> Error {

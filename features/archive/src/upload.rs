@@ -35,7 +35,9 @@ pub use self::leader::Leader;
 use self::partition::Partition;
 pub(crate) use self::repair::{Repair, Ways};
 use self::transfer::Transfers;
+use crate::backup::timed_store::TimedStore;
 use crate::env::Env;
+use crate::erasures::ledger::Ledger;
 use crate::noticed::Noticed;
 use crate::store::Store;
 
@@ -115,6 +117,7 @@ struct Uploader {
     settings: UploadSettings,
     env: Arc<dyn Env>,
     transfers: Transfers,
+    ledger: Ledger,
     /// An entry is removed once nothing else refers to it.
     partitions: Mutex<BTreeMap<TopicPartition, Arc<Partition>>>,
     status: Mutex<UploadStatus>,
@@ -134,9 +137,11 @@ impl Uploads {
         // A compaction pass holds the memory for its keys while it waits for that of an object.
         settings.object_bytes_max = settings.object_bytes_max.min(settings.memory_bytes / 4).max(1);
         settings.keys_bytes_max = settings.keys_bytes_max.min(settings.memory_bytes / 4);
+        let timed = TimedStore::new(Arc::clone(&store), Arc::clone(&env), settings.request_timeout);
+        let ledger = Ledger::new(cluster, Arc::new(timed), Arc::clone(&env));
         let transfers = Transfers::new(cluster, store, Arc::clone(&env), &settings);
         let (partitions, status, is_paused, rewriting, noticed) = Default::default();
-        Self(Arc::new(Uploader { settings, env, transfers, partitions, status, is_paused, rewriting, noticed }))
+        Self(Arc::new(Uploader { settings, env, transfers, ledger, partitions, status, is_paused, rewriting, noticed }))
     }
 
     /// Uploads and compacts for ever. The future may be dropped at any time.
@@ -161,6 +166,11 @@ impl Uploads {
     /// Returns this broker's queue of objects that seem to be lost. [`Backups`](crate::backup::Backups) empties it.
     pub fn noticed(&self) -> Arc<Noticed> {
         Arc::clone(&self.0.noticed)
+    }
+
+    /// Returns the writer of the erasures that the archive keeps apart from its backups.
+    pub fn ledger(&self) -> &Ledger {
+        &self.0.ledger
     }
 
     /// Returns the state as of the latest round.

@@ -78,6 +78,8 @@ struct TopicRestore {
     read: bool,
     #[serde(default)]
     skip_lost: bool,
+    #[serde(default)]
+    without_erasures: bool,
 }
 
 #[derive(Deserialize)]
@@ -92,6 +94,8 @@ struct ClusterRestore {
     read: bool,
     #[serde(default)]
     skip_lost: bool,
+    #[serde(default)]
+    without_erasures: bool,
 }
 
 fn archive(call: &Call) -> Result<Archive, Failure> {
@@ -157,9 +161,12 @@ pub(super) async fn release(call: Call) -> Answer {
 
 pub(super) async fn restore_topic(call: Call) -> Answer {
     let dry_run = call.is_dry_run()?;
-    let TopicRestore { cluster, backup, new_name, with_groups, at, read, skip_lost } = call.json().await?;
+    let TopicRestore { cluster, backup, new_name, with_groups, at, read, skip_lost, without_erasures } =
+        call.json().await?;
     let restore = RestoreTopic::new(call.name("topic")).with_groups(with_groups).validate_only(dry_run);
-    let restore = at.into_iter().fold(restore.read(read).skip_lost(skip_lost), RestoreTopic::at);
+    let restore = at
+        .into_iter()
+        .fold(restore.read(read).skip_lost(skip_lost).without_erasures(without_erasures), RestoreTopic::at);
     let restore = cluster.into_iter().fold(restore, RestoreTopic::cluster);
     let restore = backup.map(NonZeroU64::get).into_iter().fold(restore, RestoreTopic::backup);
     let restore = new_name.into_iter().fold(restore, RestoreTopic::new_name);
@@ -167,8 +174,13 @@ pub(super) async fn restore_topic(call: Call) -> Answer {
 }
 
 pub(super) async fn restore_cluster(call: Call) -> Answer {
-    let (dry_run, ClusterRestore { cluster, backup, at, read, skip_lost }) = (call.is_dry_run()?, call.json().await?);
-    let restore = RestoreCluster::new(cluster).read(read).skip_lost(skip_lost).validate_only(dry_run);
+    let (dry_run, ClusterRestore { cluster, backup, at, read, skip_lost, without_erasures }) =
+        (call.is_dry_run()?, call.json().await?);
+    let restore = RestoreCluster::new(cluster)
+        .read(read)
+        .skip_lost(skip_lost)
+        .without_erasures(without_erasures)
+        .validate_only(dry_run);
     let restore = at.into_iter().fold(restore, RestoreCluster::at);
     let restore = backup.map(NonZeroU64::get).into_iter().fold(restore, RestoreCluster::backup);
     changed(&archive(&call)?.restore_cluster(restore).await?, dry_run)

@@ -50,15 +50,15 @@ async fn dry_runs_name_each_kind_that_stays_behind() {
         left_out(&plan(RestoreTopic::new("orders")).await),
         ["queues (`deleted`)", "progress of queues (`recreated`)"]
     );
-    let (erasures, pins) = ("erasures (later ones in `people`, if there were any)", "pins (`people/0`)");
+    let pins = "pins (`people/0`)";
     assert_eq!(
         left_out(&plan(RestoreTopic::new("people").new_name("copy")).await),
-        ["ACLs (`deny User:ann read topic people`)", erasures, pins]
+        ["ACLs (`deny User:ann read topic people`)", pins]
     );
 
     let (new, _) = archive.fresh(1).await;
     client(&new).await.security().set_quotas("ann", [(QuotaKind::BytesIn, 1 << 20)]).await.expect("set");
     let planned = restore(&new, RestoreCluster::new(cluster_id(&old)).validate_only(true)).await.expect("a plan");
     let settings = "settings of the cluster (`cluster.name=prod`, `autopilot pause`)";
-    assert_eq!(left_out(&planned.warnings), ["quotas (`User:ann`)", settings, erasures, pins]);
+    assert_eq!(left_out(&planned.warnings), ["quotas (`User:ann`)", settings, pins]);
 }

@@ -187,6 +187,8 @@ fn mirror_cases(id: &Bytes) -> Vec<Case> {
         message!(ReportMirrorRequest, mirror: NAME, topics: [message!(MirrorTopicReport, topic_id: id.clone())]);
     let end = message!(EndMirrorRequest, mirror: NAME, topics: ["copy".to_owned()], validate_only: true);
     let freeze = message!(FreezeTopicsRequest, topics: [NAME.to_owned()], validate_only: true);
+    let register = message!(RegisterMirrorRequest, topics: [message!(KnownMirror, topic_id: id.clone())]);
+    let repeat = message!(RepeatErasuresRequest, topic_id: id.clone());
     let copying = [(Write, Topic), (Alter, Topic)];
     vec![
         case("Mirrors/CreateMirrorTopic", mirror_creation(), &[(Create, Topic)]),
@@ -205,6 +207,17 @@ fn mirror_cases(id: &Bytes) -> Vec<Case> {
         filtered("Mirrors/ListMirrors", (), &[(Describe, Topic)]),
         case("Mirrors/EndMirror", end, &[(Alter, Topic)]),
         case("Mirrors/FreezeTopics", freeze, &[(Alter, Topic)]),
+        case("Copies/DescribeCopies", message!(DescribeCopiesRequest, topic_id: id.clone()), &[(Delete, Topic)]),
+        case("Copies/RegisterMirror", register, &[(Read, Topic)]),
+        case("Copies/ForgetMirror", (), &[(Alter, Cluster)]),
+        case("Copies/ReadErasures", message!(ReadErasuresRequest, topic_id: id.clone()), &[(Read, Topic)]),
+        case("Copies/RepeatErasures", repeat.clone(), &[(Delete, Topic), (Write, Topic), (Alter, Topic)]),
+        case("Copies/RepeatErasures", pb::RepeatErasuresRequest { validate_only: true, ..repeat }, &[(Read, Topic)]),
+        case(
+            "Copies/GetErasureProgress",
+            message!(GetErasureProgressRequest, topic_id: id.clone()),
+            &[(Describe, Topic)],
+        ),
     ]
 }
 

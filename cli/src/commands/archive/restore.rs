@@ -81,6 +81,9 @@ struct How {
     /// Go on past missing and damaged files: save all that is left, and name the offsets that are gone
     #[arg(long)]
     skip_lost: bool,
+    /// Bring back the keys that were erased after the backup; otherwise they stay erased
+    #[arg(long)]
+    without_erasures: bool,
 }
 
 fn time(text: &str) -> Result<i64, String> {
@@ -89,9 +92,10 @@ fn time(text: &str) -> Result<i64, String> {
 
 pub(crate) async fn topic(client: &Client, args: TopicArgs, format: Format) -> Outcome {
     let name = args.new_name.clone().unwrap_or_else(|| args.topic.clone());
-    let How { at, read, skip_lost } = args.how;
+    let How { at, read, skip_lost, without_erasures } = args.how;
     let request = RestoreTopic::new(&args.topic).new_name(&name).with_groups(args.with_groups);
-    let request = request.read(read).skip_lost(skip_lost).validate_only(args.dry_run);
+    let request =
+        request.read(read).skip_lost(skip_lost).without_erasures(without_erasures).validate_only(args.dry_run);
     let request = at.into_iter().fold(request, RestoreTopic::at);
     let request = args.backup.into_iter().fold(request, RestoreTopic::backup);
     let request = args.of.cluster.into_iter().fold(request, RestoreTopic::cluster);
@@ -124,8 +128,8 @@ pub(crate) async fn topic(client: &Client, args: TopicArgs, format: Format) -> O
 pub(crate) async fn cluster(args: &ClusterArgs, common: &Common) -> Outcome {
     let client = connect(common).await?;
     let Some(old_id) = &args.cluster else { return list_clusters(&client, common).await };
-    let How { at, read, skip_lost } = args.how;
-    let unchosen = RestoreCluster::new(old_id).read(read).skip_lost(skip_lost);
+    let How { at, read, skip_lost, without_erasures } = args.how;
+    let unchosen = RestoreCluster::new(old_id).read(read).skip_lost(skip_lost).without_erasures(without_erasures);
     let request = args.backup.into_iter().fold(unchosen.clone(), RestoreCluster::backup);
     let mut request = at.into_iter().fold(request, RestoreCluster::at);
     // A plan lists all objects, which may take minutes. A script that is not asked does without it.

@@ -56,8 +56,11 @@ async fn held(client: &Client, topics: &[TopicDescription], kind: Kind) -> Resul
             some_of(settings.iter().filter(|it| it.source != ConfigSource::Default).map(|it| &it.key))
         }
         Kind::Erasures => {
-            let erasable = some_of(admin.list_topics().await?.iter().filter(|it| it.key_index).map(|it| &it.name));
-            erasable.map(|names| format!("in {names}, if there are any"))
+            let mut erased = Vec::new();
+            for topic in topics.iter().filter(|it| it.partitions.iter().any(|it| it.high_watermark != 0)) {
+                erased.extend(admin.has_erasures(&topic.name).await?.then_some(&topic.name));
+            }
+            some_of(erased).map(|names| format!("in {names}"))
         }
         Kind::LostRanges => partitions(|partition| !partition.lost.is_empty()),
         Kind::Pins => partitions(|partition| partition.pinned),

@@ -1,6 +1,7 @@
 //! `flowstone mirror`: copies topics from another cluster, shows how far that has come, and promotes the copies.
 
 mod access;
+mod forget;
 mod left_out;
 mod promote;
 mod queues;
@@ -105,6 +106,8 @@ Examples:
     Repair(RepairArgs),
     /// After a promotion, make the former source's topics mirrors of the promoted ones
     Reverse(ReverseArgs),
+    /// At a source, forget a mirror that no longer exists, so that erasures do not wait for it
+    Forget(forget::ForgetArgs),
 }
 
 #[derive(Args, Debug)]
@@ -190,6 +193,7 @@ pub(crate) async fn run(command: MirrorCommand, common: &Common) -> Outcome {
         MirrorCommand::Promote(args) => promote::run(&args, common).await,
         MirrorCommand::Repair(args) => repair::run(&args, common).await,
         MirrorCommand::Reverse(args) => reverse::run(&args, common).await,
+        MirrorCommand::Forget(args) => forget::run(&args, common).await,
         MirrorCommand::List => output::print(common.output, &List(connect(common).await?.mirrors().list().await?)),
         MirrorCommand::Describe { mirror } => {
             output::print(common.output, &describe(&connect(common).await?, &mirror).await?)

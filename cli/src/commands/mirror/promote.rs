@@ -60,6 +60,11 @@ pub(super) async fn run(args: &PromoteArgs, common: &Common) -> Outcome {
     } else if args.force {
         super::left_out::warn_without_source(&file, &mirror);
         super::access::warn_without_report(&file, &mirror);
+        if file.erasures {
+            say(format_args!(
+                "note: keys that the source erased in the copier's last seconds, or since, must be erased again"
+            ));
+        }
         mirror.problems.iter().for_each(|problem| say(format_args!("warning: {}", printable(problem))));
         return force_together(&client, &file, (names, copied), args, common).await;
     } else if args.dry_run {

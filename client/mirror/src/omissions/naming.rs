@@ -22,6 +22,8 @@ pub(super) struct Holdings {
     pub(super) unknown: BTreeSet<Kind>,
     /// Whether the source is not Flowstone, and so hands out neither users nor schemas.
     pub(super) is_kafka: bool,
+    /// Whether one of the clusters is too old for repeating erasures.
+    pub(super) cannot_erase: bool,
 }
 
 impl Holdings {
@@ -31,6 +33,7 @@ impl Holdings {
 
     /// Keeps what was known `earlier` of the kinds that are unknown now. A failing source answers only in part.
     pub(super) fn remember(&mut self, earlier: Self) {
+        self.cannot_erase |= earlier.cannot_erase && self.unknown.contains(&Kind::Erasures);
         for kind in &self.unknown {
             earlier.things.values(kind.name()).for_each(|thing| self.things.insert(kind.name(), thing));
         }
@@ -73,6 +76,7 @@ impl Holdings {
                 let is_raised = file.everything && file.access.acls;
                 self.named(kind, answer, &|setting| !is_raised || setting != "security.access=enforce")
             }
+            Kind::Erasures if file.erasures && !self.cannot_erase => Vec::new(),
             Kind::Erasures | Kind::Pins => self.named(kind, answer, &|topic| file.topics.matches(topic)),
             Kind::Quotas | Kind::AuditLog => unless(false),
         }

@@ -7,7 +7,7 @@ use flowstone_client::{Admin, Client, ErrorCode};
 use flowstone_inventory::Kind;
 use flowstone_inventory::census::{COVERS_REGISTRY, UNNAMED};
 use flowstone_protocol::lost::SETTING_PREFIX;
-use flowstone_storage::feature_level::LOST_RANGES;
+use flowstone_storage::feature_level::{ERASED_COPIES, LOST_RANGES};
 use futures::future::{join_all, select_ok};
 
 use super::naming::Holdings;
@@ -54,7 +54,22 @@ impl Survey {
             true => self.add_census(cluster, &mut found).await,
             false => self.add_lists(cluster, &mut found).await?,
         }
+        let may_have = found.things.has(Kind::Erasures.name()) || found.unknown.contains(&Kind::Erasures);
+        found.cannot_erase = self.file.erasures && may_have && (!self.has_census || self.lacks_level(cluster).await);
         Ok(found)
+    }
+
+    /// Returns whether a cluster is known to lack the feature level for repeating erasures. One that cannot be asked
+    /// is a problem of the copier.
+    async fn lacks_level(&mut self, cluster: &Cluster) -> bool {
+        let source = self.source.client(cluster, self.timeout).await.ok().flatten().map(|client| client.admin());
+        for admin in [source, self.destination().await.ok()] {
+            let Some(admin) = admin else { continue };
+            if admin.feature_level().await.is_ok_and(|level| level < Some(ERASED_COPIES.cast_signed())) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Adds the topics and groups that the copier's user may describe. Reads none of them.

@@ -38,6 +38,16 @@ impl PartitionCopy {
         }
     }
 
+    /// Notes that the mirror has erased keys. They may be those that the source lacks, so the keys are compared again.
+    pub(crate) fn erased(&mut self) {
+        if matches!(self.phase, Phase::Stopped(Stop::DeletedKeys { .. })) {
+            self.phase = Phase::Unchecked;
+            self.distrust_source();
+        } else if self.has_keys() {
+            self.distrust_source();
+        }
+    }
+
     /// Waits for [`Self::begin_keys`].
     pub(super) fn compare_keys(&mut self) {
         (self.phase, self.comparison, self.proof) = (Phase::Comparing, None, None);

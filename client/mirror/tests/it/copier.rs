@@ -7,6 +7,7 @@ mod everything;
 mod faults;
 mod logins;
 mod queues;
+mod repeating;
 mod schemas;
 
 use std::path::Path;

@@ -258,7 +258,7 @@ pub(crate) async fn visit_holds(
     Ok(holds)
 }
 
-pub(super) async fn read(store: &dyn Store, key: &str) -> Result<Option<HoldFile>, Error> {
+pub(crate) async fn read(store: &dyn Store, key: &str) -> Result<Option<HoldFile>, Error> {
     match store.get(key).await {
         Err(StoreError::NotFound(_)) => Ok(None),
         file => HoldFile::decode(key, &file?).map(Some),

@@ -49,6 +49,8 @@ impl Backups {
         uploads: Arc<Uploads>,
         timing: Timing,
     ) -> Self {
+        let broker = Arc::clone(&cluster);
+        uploads.ledger().connect(Box::new(move || broker.table()));
         let store = Arc::new(TimedStore::new(store, Arc::clone(&env), timing.store));
         Self {
             controller: Controller::new(Saver { store, env, cluster, uploads, timing }),

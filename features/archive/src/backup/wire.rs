@@ -12,7 +12,7 @@ pub(super) const VERSION: u32 = 1;
 /// Name of the field that is malformed.
 pub(crate) type Malformed = &'static str;
 
-pub(super) fn encode(magic: [u8; 8], message: &impl Message) -> Bytes {
+pub(crate) fn encode(magic: [u8; 8], message: &impl Message) -> Bytes {
     small_file::frame(magic, VERSION, &message.encode_to_vec())
 }
 
@@ -34,7 +34,7 @@ pub(super) fn unframe<'a>(magic: [u8; 8], key: &str, file: &'a [u8]) -> Result<&
 }
 
 /// Decodes the message in the file with the key `key`, and converts it with `parse`.
-pub(super) fn decode<M: Message + Default, T>(
+pub(crate) fn decode<M: Message + Default, T>(
     magic: [u8; 8],
     key: &str,
     file: &Bytes,

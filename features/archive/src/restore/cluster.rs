@@ -70,7 +70,7 @@ impl Restorer {
         let mut salvage = self.load(old, number, progress).await?;
         salvage.omissions.warnings = [self.doubts(&salvage.loaded, None).await, skipped].concat();
         let id = HoldId { backup: salvage.loaded.manifest.summary.id, random: self.hold_random(&request.request_id) };
-        let Steps { settings, topics, mut summary } = self.steps(&table, &salvage);
+        let Steps { settings, topics, .. } = self.steps(&table, &salvage);
         let enable = ArchiveCommand::Enable { id: table.archive().id().unwrap_or(0), validate_only: false };
         let early = if is_injected(Bug::TopicsBeforeRestoreBegan) { topics.clone() } else { Vec::new() };
         let registry = schemas::command(&table, &salvage.loaded, id, 0);
@@ -81,10 +81,9 @@ impl Restorer {
         let copy = table.clone();
         blocking(&*self.env, move || plan::rehearse(copy, commands)).await?;
         let scope = Scope { topic: None, groups: true };
-        self.examine(&mut salvage, (scope, Care { read, skip_lost }), validate_only, progress).await?;
-        if skip_lost {
-            summary = self.steps(&table, &salvage).summary;
-        }
+        let care = Care { read, skip_lost, without_erasures: request.without_erasures };
+        self.examine(&mut salvage, (scope, care), validate_only, progress).await?;
+        let summary = self.steps(&table, &salvage).summary;
         self.check_registry_is_unused(&salvage.loaded, id).await?;
         if validate_only {
             return Ok(summary);

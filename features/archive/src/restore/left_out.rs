@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use flowstone_coordination::access::Acl;
 use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS};
-use flowstone_coordination::config::topic::has_key_index;
 use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
 use flowstone_inventory::{Kind, Way, some_of};
 use flowstone_protocol::{TopicPartition, pb};
+use flowstone_storage::feature_level;
 
 use crate::backup::Loaded;
 
@@ -39,7 +39,7 @@ pub(super) fn of_cluster(table: &MetadataTable, old: &MetadataTable, settings: &
                 (old.autopilot().is_paused && !table.autopilot().is_paused).then(|| "autopilot pause".to_owned());
             some_of(changed.map(|(key, value, _)| format!("{key}={value}")).chain(pause))
         }
-        Kind::Erasures => later_erasures(topics()),
+        Kind::Erasures => later_erasures(old, topics()),
         Kind::Pins => pins(topics()),
         Kind::AuditLog => some_of(old.topic_named(AUDIT_TOPIC).map(|topic| &topic.name)),
         // The plan has warnings of its own for these, with each topic's cause.
@@ -89,7 +89,7 @@ pub(super) fn of_topic(table: &MetadataTable, loaded: &Loaded, old: &Topic, name
             lacking.sort_by_key(|acl| !acl.denies);
             some_of(lacking.iter().map(|acl| acl.to_string().replace('`', "")))
         }
-        Kind::Erasures => later_erasures([old].into_iter()),
+        Kind::Erasures => later_erasures(&loaded.table, [old].into_iter()),
         Kind::Pins => pins([old].into_iter()),
         // The plan has warnings of its own for the first three, and the answer counts the groups.
         Kind::Topics | Kind::TopicSettings | Kind::Records | Kind::GroupOffsets | Kind::LostRanges => None,
@@ -104,9 +104,10 @@ fn warnings(way: Way, lacking: impl Fn(Kind) -> Option<String>) -> Vec<String> {
     Kind::ALL.iter().filter_map(|&kind| Some(way.answer(kind).warning(kind, &lacking(kind)?))).collect()
 }
 
-/// A backup cannot know of later erasures, so this names the topics that can have some.
-fn later_erasures<'a>(topics: impl Iterator<Item = &'a Topic>) -> Option<String> {
-    let erasable = topics.filter(|topic| has_key_index(&topic.overrides)).map(|topic| &topic.name);
+/// Below feature level 5, the archive knows no later erasures. This then names the topics that can have some.
+fn later_erasures<'a>(old: &MetadataTable, topics: impl Iterator<Item = &'a Topic>) -> Option<String> {
+    let is_unknown = old.feature_level() < feature_level::ERASED_COPIES.cast_signed();
+    let erasable = topics.filter(|topic| is_unknown && old.is_archived(topic)).map(|topic| &topic.name);
     some_of(erasable).map(|names| format!("later ones in {names}, if there were any"))
 }
 

@@ -66,7 +66,7 @@ impl Restorer {
             self.submit_held(command, &hold).await?;
         }
         let newest = &loaded.manifest.summary;
-        let summary = loaded.manifest.earlier.iter().find(|it| it.id == cut.backup).unwrap_or(newest);
+        let summary = loaded.manifest.earlier.iter().find(|it| it.id.number == cut.backup.number).unwrap_or(newest);
         let why = if survivor.is_some() { ", because the named replica has less" } else { "" };
         Ok(Some(pb::RecoverPartitionResponse {
             end_offset: cut.end.get(),

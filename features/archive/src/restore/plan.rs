@@ -79,7 +79,7 @@ fn writers(old: &Topic, name: &str, cuts: &[Option<&SavedCut>], backup: BackupId
     let mut mirror = old.mirror.as_deref().cloned();
     if let Some(mirror) = &mut mirror {
         // A backup takes its metadata before its cuts, so the copier's times hold only for cuts of this backup.
-        if !cuts.iter().all(|cut| cut.is_some_and(|cut| cut.backup == backup)) {
+        if !gone.is_empty() || !cuts.iter().all(|cut| cut.is_some_and(|cut| cut.backup.number == backup.number)) {
             mirror.progress.forget_times();
         }
         for ((tp, _), cut) in old.entries().zip(cuts) {

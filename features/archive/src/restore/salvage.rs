@@ -126,6 +126,13 @@ impl Salvage {
             self.fill(survey.env, tp, holed, random)?;
         }
         self.omissions.offsets.sort_by_key(|gone| (gone.tp, gone.first));
+        self.list_new_files();
+        Ok(())
+    }
+
+    /// Makes the manifest take each changed partition from its new file.
+    pub(super) fn list_new_files(&mut self) {
+        self.files.retain(|_, file| *file != BrokerFile::default());
         let parts = &mut self.loaded.manifest.parts;
         for (backup, file) in &self.files {
             let sizes = file.cuts.iter().map(|(tp, cut)| (*tp, cut.objects().iter().map(|it| it.bytes).sum::<u64>()));
@@ -135,7 +142,6 @@ impl Salvage {
             parts.push(Part { backup: *backup, broker: BrokerId::default(), partitions });
         }
         parts.retain(|part| !part.partitions.is_empty());
-        Ok(())
     }
 
     /// Writes the new objects and files. The hold must exist already, or a sweep could delete them.
@@ -172,7 +178,11 @@ impl Salvage {
         (id, self.files.entry(id).or_default())
     }
 
-    fn set_cut(&mut self, tp: TopicPartition, mut cut: SavedCut, random: u64) {
+    /// Changes a cut. It counts once [`Self::list_new_files`] was called.
+    pub(super) fn set_cut(&mut self, tp: TopicPartition, mut cut: SavedCut, random: u64) {
+        if let Some(changed_before) = self.files.get_mut(&cut.backup) {
+            changed_before.cuts.remove(&tp);
+        }
         let (backup, file) = self.file(cut.backup, random);
         cut.backup = backup;
         file.cuts.insert(tp, cut.clone());

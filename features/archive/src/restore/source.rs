@@ -13,7 +13,7 @@ use futures::{TryFutureExt, future};
 use super::mend::Remains;
 use super::salvage::{Salvage, Scope};
 use super::survey::{Survey, read_remains};
-use super::{Restorer, step};
+use super::{Restorer, erasures, step};
 use crate::backup::index::{Found, Index};
 use crate::backup::{self, HoldFile, Loaded, Report, reading};
 use crate::{Env, Store, names};
@@ -22,12 +22,13 @@ use crate::{Env, Store, names};
 const SKIP_LOST: &str = "With `--skip-lost`, `flowstone topic restore` and `flowstone cluster restore` save all that is \
                          left, and name the offsets that are gone";
 
-/// How a restore looks for damage, and what it does about it.
+/// How a restore looks for damage, and what it does about that and about later erasures.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Care {
     /// Whether every object is read, and its checksums are compared.
     pub(super) read: bool,
     pub(super) skip_lost: bool,
+    pub(super) without_erasures: bool,
 }
 
 impl Restorer {
@@ -55,9 +56,25 @@ impl Restorer {
         Ok(source)
     }
 
-    /// Refuses a backup that has lost a part of `scope`, or replaces that part in `source`. Writes nothing. Unless this
-    /// `is_dry_run`, the check of names and sizes may be left to [`Self::hold`].
+    /// Refuses a backup that has lost a part of `scope`, or replaces that part in `source`. Then adds the later erasures.
+    /// Writes nothing. Unless this `is_dry_run`, the check of names and sizes may be left to [`Self::hold`].
     pub(super) async fn examine(
+        &self,
+        source: &mut Salvage,
+        (scope, care): (Scope, Care),
+        is_dry_run: bool,
+        progress: &Report,
+    ) -> Result<(), Error> {
+        self.look_for_damage(source, (scope, care), is_dry_run, progress).await?;
+        if care.without_erasures {
+            source.omissions.warnings.extend(erasures::left_out(&source.loaded, scope.topic));
+            return Ok(());
+        }
+        progress(step("reading the later erasures", 0, 0));
+        self.apply_erasures(source, scope.topic, care.skip_lost).await
+    }
+
+    async fn look_for_damage(
         &self,
         source: &mut Salvage,
         (scope, care): (Scope, Care),

@@ -36,8 +36,8 @@ impl Target<'_> {
     }
 
     fn scope(&self, old: &Topic) -> (Scope, Care) {
-        let pb::RestoreTopicRequest { with_groups, read, skip_lost, .. } = *self.request;
-        (Scope { topic: Some(old.id), groups: with_groups }, Care { read, skip_lost })
+        let pb::RestoreTopicRequest { with_groups, read, skip_lost, without_erasures, .. } = *self.request;
+        (Scope { topic: Some(old.id), groups: with_groups }, Care { read, skip_lost, without_erasures })
     }
 }
 

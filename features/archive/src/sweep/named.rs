@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_coordination::metadata::archive::BackupId;
-use flowstone_protocol::{Error, ErrorCode, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, TopicId, TopicPartition};
 use flowstone_storage::ObjectName;
 
 use crate::backup::broker_file::BrokerFile;
@@ -20,6 +20,8 @@ pub(crate) struct Named {
     pub(super) noted: BTreeSet<ObjectName>,
     /// Keys of the backups' files, without manifests.
     pub(super) files: BTreeSet<String>,
+    /// The topics that the backups have.
+    pub(super) topics: BTreeSet<TopicId>,
 }
 
 impl Named {
@@ -37,6 +39,7 @@ impl Named {
             let manifest = read_manifest(store, id).await?;
             named.files.extend(manifest.files());
             for part in manifest.parts {
+                named.topics.extend(part.partitions.keys().map(|tp| tp.topic));
                 let (_, partitions) = parts.entry(part.key()).or_insert((part.backup.number <= old, BTreeSet::new()));
                 partitions.extend(part.partitions.into_keys());
             }

@@ -3,13 +3,16 @@
 //! The log leaves such records out when it is read for an upload. So only the objects that exist when the erasure is
 //! applied can have any: those in the catalog are replaced, and tail objects are not used again.
 
-use flowstone_protocol::{Error, ErrorCode};
+use std::collections::BTreeSet;
+
+use flowstone_protocol::{Error, ErrorCode, Offset};
 use flowstone_replication::ArchiveState;
 use flowstone_storage::compaction::Cleaner;
 use flowstone_storage::{ArchivedObject, ErasureChange};
 
 use super::append::Work;
 use super::compaction::damaged;
+use crate::erasures::Step;
 
 impl Work {
     /// Rewrites the objects that have erased records, and commits how far the catalog is erased. The caller holds the
@@ -23,6 +26,7 @@ impl Work {
             state
         };
         let Some(offsets) = state.erasures.unfinished(state.erasures.archived_to()) else { return Ok(()) };
+        self.uploader.ledger.record(self.leader.0.tp(), state.term, &state.erasures).await?;
         let mut unreadable = None;
         for object in state.catalog.objects_from(offsets.start).iter().take_while(|it| it.first() < offsets.end) {
             match self.erase_from(object, &state).await {
@@ -32,7 +36,25 @@ impl Work {
             }
         }
         unreadable.map_or(Ok(()), Err)?;
+        self.note_replaced(&state, offsets.end).await?;
         self.leader.0.change_erasures(ErasureChange::Archived(state.erasures.last_index())).await
+    }
+
+    /// Stores the names of all objects below `end` that the partition no longer uses. Besides the replaced ones, these
+    /// are old tails, and what retention, compaction and failed uploads have left.
+    async fn note_replaced(&self, before: &ArchiveState, end: Offset) -> Result<(), Error> {
+        let (ledger, tp) = (&self.uploader.ledger, self.leader.0.tp());
+        let mut objects = ledger.objects_below(tp, end).await?;
+        if objects.is_empty() {
+            return Ok(());
+        }
+        // In this order, as for a backup: an object loses its note only when a cut would have it.
+        let mut used = BTreeSet::from_iter(self.partition.noted());
+        used.extend(self.leader.0.cut().await?.state.catalog.objects().iter().map(|object| object.name));
+        objects.retain(|name| !used.contains(name));
+        // A successor's objects would look unused.
+        self.leader.0.confirm(before.term).await?;
+        ledger.note_replaced(tp, Step::new(before.term, before.erasures.archived_to()), &objects).await
     }
 
     async fn erase_from(&self, object: &ArchivedObject, state: &ArchiveState) -> Result<(), Error> {

@@ -230,7 +230,7 @@ async fn plain_mirror_names_what_it_leaves_out_even_after_source_copier_and_cont
     groups_are(&["drill", "g"]).await;
     from.admin().delete_group("g").await.unwrap();
     groups_are(&["drill"]).await;
-    let rest = ["erasures", "audit_log"];
+    let rest = ["audit_log"];
     described(&to, "the rest", |mirror| kinds(mirror) == rest && mirror.problems.is_empty()).await;
 
     copier.shutdown().await;

@@ -1,0 +1,85 @@
+//! Erasures in the copies of a topic: the calls of `flowstone.v1.Copies`. A place counts as erased only with evidence,
+//! so a broker that does not answer, or a file that cannot be read, holds the status back.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`status`] | lists the backups, holds and mirrors that may have erased records |
+//! | [`source`] | registers mirrors, and hands them the erasures |
+//! | [`destination`] | repeats a source's erasures, and says how far that has come |
+//! | [`recorded`] | erases keys, and tells the archive before it answers |
+//! | `replicas`, `broker_calls` | ask all replicas how far they have erased |
+
+#![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "only the broker's other crates use this one")]
+
+mod broker_calls;
+pub mod destination;
+pub mod recorded;
+mod replicas;
+pub mod source;
+pub mod status;
+
+use std::fmt;
+use std::sync::Arc;
+
+use flowstone_broker_archive::Archive;
+use flowstone_broker_keys::Keys;
+use flowstone_broker_node::access::{Caller, Operation, Resource};
+use flowstone_broker_node::node::Node;
+use flowstone_broker_node::routing::parse_tp;
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_coordination::metadata::upgrade::check_level;
+use flowstone_protocol::{Error, ErrorCode};
+use flowstone_storage::feature_level;
+use futures::future::BoxFuture;
+
+pub use self::broker_calls::CALL_NAMES;
+
+type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
+
+/// The parts of a broker that know of copies.
+pub struct Copies {
+    node: Arc<Node>,
+    archive: Arc<Archive>,
+    keys: Arc<Keys>,
+}
+
+impl fmt::Debug for Copies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Copies").finish_non_exhaustive()
+    }
+}
+
+impl Copies {
+    /// Connects the calls to `node`.
+    pub fn start(node: &Arc<Node>, archive: &Arc<Archive>, keys: &Arc<Keys>) -> Arc<Self> {
+        let copies = Arc::new(Self { node: Arc::clone(node), archive: Arc::clone(archive), keys: Arc::clone(keys) });
+        node.feature_calls.add(&copies, broker_calls::table());
+        copies
+    }
+
+    fn check_level(&self) -> Result<(), Error> {
+        let what = "following erasures into backups and mirrors";
+        self.node.table.with(|table| check_level(table, feature_level::ERASED_COPIES, what))
+    }
+
+    /// Returns the newest metadata. Older metadata could lack a mirror.
+    async fn table(&self) -> Result<MetadataTable, Error> {
+        self.node.control.caught_up().await?;
+        self.check_level()?;
+        Ok(self.node.table.with(MetadataTable::clone))
+    }
+}
+
+/// Returns the topic with the id `id`, if `caller` may do `operation` with it.
+fn topic<'a>(table: &'a MetadataTable, caller: &Caller, operation: Operation, id: &[u8]) -> Result<&'a Topic, Error> {
+    let id = parse_tp(id, 0)?.topic;
+    let unknown = || Error::new(ErrorCode::UnknownTopic, format!("there is no topic with id {id}; look it up again"));
+    let topic = table.topic(id).ok_or_else(unknown)?;
+    caller.check(operation, Resource::Topic(&topic.name))?;
+    Ok(topic)
+}
+
+fn invalid(text: impl Into<String>) -> Error {
+    Error::new(ErrorCode::InvalidRequest, text)
+}

@@ -1,0 +1,76 @@
+//! [`Cursor`]: how far one partition of a mirror has repeated its source's erasures. Pure.
+//!
+//! Both sides number erasures by their own Raft indexes. The cursor pairs these numbers, and so turns the mirror's
+//! progress into the source's. A new copier begins at 0: the mirror answers a known erasure with its earlier index.
+
+use std::collections::BTreeMap;
+
+use flowstone_protocol::pb::{ErasedHash, ErasureProgress, RepeatErasuresResponse};
+
+#[derive(Debug, Default)]
+pub(super) struct Cursor {
+    /// What the source is told.
+    pub(super) progress: ErasureProgress,
+    /// The mirror has begun all erasures up to this index in full.
+    pub(super) begun_to: u64,
+    /// Up to this index, it has at least begun them for the records that it had.
+    pub(super) shortened_to: u64,
+    /// The mirror's highest index for each of the source's whose copies are not all gone.
+    indexes: BTreeMap<u64, u64>,
+}
+
+impl Cursor {
+    /// Begins again if either side was recovered. Returns whether the cursor has stayed.
+    pub(super) fn enter(&mut self, history: u64, mirror_history: u64) -> bool {
+        let stays = (history, mirror_history) == (self.progress.history, self.progress.mirror_history);
+        if !stays {
+            *self =
+                Self { progress: ErasureProgress { history, mirror_history, ..Default::default() }, ..Self::default() };
+        }
+        stays
+    }
+
+    /// Takes the mirror's answer to a page. Returns the index of the first erasure that it has not begun in full.
+    pub(super) fn repeated(&mut self, page: &[ErasedHash], answer: &RepeatErasuresResponse) -> Option<u64> {
+        for (at, erasure) in page.iter().enumerate() {
+            let Some(own @ 1..) = answer.indexes.get(at).copied() else { return Some(erasure.index) };
+            let highest = self.indexes.entry(erasure.index).or_default();
+            *highest = own.max(*highest);
+        }
+        None
+    }
+
+    /// Takes the mirror's progress in its own indexes. Returns whether anything has changed.
+    pub(super) fn advance(&mut self, mirror: &ErasureProgress) -> bool {
+        let before = self.progress;
+        if self.enter(before.history, mirror.history) {
+            let reached = |own_to: u64| {
+                let first_left = self.indexes.range(..=self.begun_to).find(|(_, own)| **own > own_to);
+                first_left.map_or(self.begun_to, |(index, _)| index.saturating_sub(1))
+            };
+            let (records_to, gone_to) = (reached(mirror.records_to), reached(mirror.gone_to));
+            self.progress = ErasureProgress { records_to, gone_to, ..before };
+            self.indexes.retain(|index, _| *index > gone_to);
+        }
+        self.progress != before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_hears_only_of_erasures_that_the_mirror_has_done_with_all_earlier_ones() {
+        let mut cursor = Cursor { begun_to: 39, ..Cursor::default() };
+        let page = [10, 20, 20, 30, 40].map(|index| ErasedHash { index, ..Default::default() });
+        let answer = RepeatErasuresResponse { indexes: vec![3, 7, 5, 4, 0], ..Default::default() };
+        assert_eq!(cursor.repeated(&page, &answer), Some(40));
+        for (history, records_to, gone_to, expected) in
+            [(0, 2, 0, (9, 9)), (0, 6, 2, (19, 9)), (0, 7, 3, (39, 19)), (0, 9, 9, (39, 39)), (1, 9, 9, (0, 0))]
+        {
+            cursor.advance(&ErasureProgress { history, records_to, gone_to, ..Default::default() });
+            assert_eq!((cursor.progress.records_to, cursor.progress.gone_to), expected);
+        }
+    }
+}

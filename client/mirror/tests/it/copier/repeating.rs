@@ -1,0 +1,81 @@
+//! Mirrors that repeat their source's erasures, and what the source learns of that.
+
+use flowstone_client::copies::{ErasedPartition, Place, PlaceState};
+use flowstone_client::{AlterTopic, Client, NewTopic, Record};
+use flowstone_mirror::Outcome;
+use flowstone_protocol::{TopicId, pb};
+
+use super::{all, file, finish, quick, run, sync};
+use crate::support::{client, cluster, records};
+use crate::world::until;
+
+async fn put(client: &Client, key: &str, value: &str) {
+    let producer = client.producer().build().await.unwrap();
+    producer.send(Record::to("t").key(key).value(value)).await.unwrap().await.unwrap();
+}
+
+async fn values(client: &Client) -> Vec<String> {
+    records(client, "t", 0).await.into_iter().map(|(_, value)| value).filter(|value| !value.is_empty()).collect()
+}
+
+async fn status(client: &Client, key: &'static str) -> pb::ErasureStatus {
+    let id: TopicId = client.admin().describe_topic("t").await.unwrap().topic_id.parse().unwrap();
+    let request = pb::DescribeErasureRequest { topic_id: id.to_bytes().to_vec().into(), key: key.into() };
+    client.admin().call_leader("t", 0, &request).await.unwrap().replicas.remove(0)
+}
+
+/// Waits until the source has one mirror, of which `holds` is true for the erasure of `key`.
+async fn mirror(from: &Client, key: &'static str, holds: impl Fn(&Place) -> bool) -> Place {
+    let erased = [ErasedPartition::new(0, status(from, key).await.index, None)];
+    until("the status of the mirror", async || match &from.erasure_copies("t", &erased).await.unwrap().places[..] {
+        [place] if holds(place) => Ok(place.clone()),
+        places => Err(format!("{places:#?}")),
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mirror_repeats_erasures_on_request_and_before_its_promotion() {
+    let (mut source, destination) = tokio::join!(cluster(1, &[]), cluster(1, &[]));
+    let (from, to) = (client(&source).await, client(&destination).await);
+    from.admin().create_topic(NewTopic::new("t").partitions(1)).await.unwrap();
+    for key in ["ada", "bob", "cy", "di"] {
+        put(&from, key, key).await;
+    }
+    let (plain, erasing) = (file(&source, &destination, ""), file(&source, &destination, "erasures = true"));
+    let mut copier = run(&plain);
+    sync(&to).await;
+    from.keys("t").erase("ada").await.unwrap();
+    put(&from, "ada", "new").await;
+    sync(&to).await;
+    assert_eq!(mirror(&from, "ada", |it| it.detail.contains("erasures = true")).await.records, PlaceState::Pending);
+    assert_eq!(values(&to).await, ["ada", "bob", "cy", "di", "new"]);
+    copier.shutdown().await;
+
+    // The mirror misses this tombstone, which would stop it.
+    from.admin().alter_topic(AlterTopic::new("t").set("delete.retention.ms", "0")).await.unwrap();
+    from.keys("t").erase("bob").await.unwrap();
+    // A start begins a round of retention, which would otherwise take up to 30 seconds.
+    source.kill(1).await;
+    source.start(1).await;
+    let is_gone = async || status(&from, "bob").await.is_tombstone_gone.then_some(()).ok_or_else(String::new);
+    until("the end of the tombstone", is_gone).await;
+    from.admin().alter_topic(AlterTopic::new("t").set("delete.retention.ms", "1d")).await.unwrap();
+    assert_eq!(mirror(&from, "bob", |_| true).await.records, PlaceState::Pending);
+    let mut copier = run(&erasing);
+    mirror(&from, "bob", |it| it.records == PlaceState::Done).await;
+    assert!(status(&to, "bob").await.is_disk_done);
+    assert_eq!(mirror(&from, "ada", |_| true).await.all, PlaceState::Pending, "the mirror has that tombstone");
+    assert_eq!(values(&to).await, ["cy", "di", "new"]);
+    copier.shutdown().await;
+
+    from.keys("t").erase("cy").await.unwrap();
+    assert!(matches!(finish(&erasing, quick(), all()).await, Outcome::Promoted { .. }));
+    assert_eq!(values(&to).await, ["di", "new"]);
+    let mut copier = run(&erasing);
+    from.keys("t").erase("di").await.unwrap();
+    assert_eq!(mirror(&from, "di", |it| it.detail.contains("promoted")).await.records, PlaceState::Pending);
+    copier.shutdown().await;
+    assert_eq!(values(&to).await, ["di", "new"]);
+    assert_eq!(from.mirrors().forget("m", None, &[], false).await.unwrap(), ["t"]);
+}

@@ -1,0 +1,258 @@
+//! [`Keepers`]: finds the backups, holds and unused objects that have records of a topic, and how far each is erased.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::pb::CopyKind;
+use flowstone_protocol::{ClusterId, Error, PartitionId, Timestamp, TopicId, TopicPartition};
+use flowstone_storage::ObjectName;
+use parking_lot::Mutex;
+
+use super::files::Folder;
+use super::{Step, predecessors};
+use crate::backup::hold::{self, HoldFile};
+use crate::backup::manifest::{Manifest, Summary};
+use crate::backup::reading::{read_manifest, read_part};
+use crate::backup::{index, keys};
+use crate::names;
+use crate::store::Store;
+
+/// Something in the archive that has records of a topic, beside the topic's current objects.
+#[derive(Clone, Debug)]
+pub struct Keeper {
+    /// What it is.
+    pub kind: CopyKind,
+    /// Its name, for people.
+    pub name: String,
+    /// When it is gone at the latest, if no other keeper has the same objects. `None` if that takes an operator.
+    pub until: Option<Timestamp>,
+    /// For people: why it is kept, or why it cannot be read.
+    pub detail: String,
+    /// Whether it could be read. If not, it may have any record.
+    pub is_known: bool,
+    steps: BTreeMap<PartitionId, Step>,
+    /// The step of the partitions that `steps` lacks.
+    other_step: Option<Step>,
+}
+
+impl Keeper {
+    fn new(kind: CopyKind, name: String, until: Option<Timestamp>, detail: String) -> Self {
+        Self { kind, name, until, detail, is_known: true, steps: BTreeMap::new(), other_step: Some(Step::default()) }
+    }
+
+    /// Returns a keeper that cannot be read.
+    pub fn unknown(kind: CopyKind, name: String, error: Error) -> Self {
+        Self { is_known: false, ..Self::new(kind, name, None, error.message) }
+    }
+
+    /// Returns the step up to which its records of `partition` are erased; `None` if it has none.
+    pub fn erased_to(&self, partition: PartitionId) -> Option<Step> {
+        self.steps.get(&partition).copied().or(self.other_step)
+    }
+}
+
+/// What is remembered of a backup or a hold. Neither ever changes.
+#[derive(Debug, Default)]
+struct Contents {
+    /// The topics of which it has objects.
+    topics: BTreeSet<TopicId>,
+    /// How far its objects are erased, in the partitions that have erasures.
+    steps: BTreeMap<TopicPartition, Step>,
+    /// The cluster that needs it, if it is a hold.
+    holder: Option<ClusterId>,
+}
+
+/// Reads the archive for the status of erasures.
+#[derive(Debug, Default)]
+pub struct Keepers {
+    /// By cluster and file. An entry goes when its file is no longer listed. The lock is never held across an `await`.
+    read: Mutex<BTreeMap<(ClusterId, String), Arc<Contents>>>,
+}
+
+/// One question to the archive.
+struct Search<'a> {
+    store: &'a dyn Store,
+    table: &'a MetadataTable,
+    own: ClusterId,
+    topic: TopicId,
+    predecessors: Vec<TopicId>,
+    now: Timestamp,
+}
+
+impl Keepers {
+    /// Returns the keepers of `topic`, and of the topics whose place it has taken.
+    ///
+    /// # Errors
+    /// If the archive cannot be listed.
+    pub async fn of(
+        &self,
+        store: &dyn Store,
+        table: &MetadataTable,
+        topic: &Topic,
+        now: Timestamp,
+    ) -> Result<Vec<Keeper>, Error> {
+        let Some(own) = table.cluster_id() else { return Ok(Vec::new()) };
+        let origins = predecessors(table, topic);
+        let predecessors = origins.iter().map(|origin| origin.topic).collect();
+        let search = Search { store, table, own, topic: topic.id, predecessors, now };
+        let mut others = if origins.is_empty() { Vec::new() } else { index::clusters(store).await? };
+        others.retain(|cluster| *cluster != own && origins.iter().any(|origin| origin.backup.cluster == *cluster));
+        let mut keepers = self.in_cluster(&search, own).await?;
+        for cluster in others {
+            keepers.extend(self.in_cluster(&search, cluster).await?);
+        }
+        keepers.push(search.replaced(table.is_archived(topic)).await?);
+        Ok(keepers)
+    }
+
+    async fn in_cluster(&self, search: &Search<'_>, cluster: ClusterId) -> Result<Vec<Keeper>, Error> {
+        let (store, is_own) = (search.store, cluster == search.own);
+        let of = if is_own { String::new() } else { format!(" of cluster {cluster}") };
+        let backups = if is_own { index::list_own(store, cluster).await? } else { index::list(store, cluster).await? };
+        let (mut keepers, mut listed) = (Vec::new(), BTreeSet::new());
+        for backup in &backups {
+            let (key, name) = (keys::manifest(backup.id), format!("{}{of}", backup.id.number));
+            let read = async { contents(store, &read_manifest(store, backup.id).await?, None).await };
+            keepers.extend(match self.remembered(cluster, &key, read).await {
+                Ok(contents) => search.with(&contents, search.backup(name, backup, &backups)),
+                Err(error) => Some(Keeper::unknown(CopyKind::Backup, name, error)),
+            });
+            listed.insert(key);
+        }
+        let prefix = names::holds(cluster);
+        for file in store.list(&prefix).await? {
+            let Some(name) = file.key.strip_prefix(&prefix).filter(|it| keys::parse_name(it).is_some()) else {
+                continue;
+            };
+            let read = async {
+                let Some(hold) = hold::read(store, &file.key).await? else { return Ok(Contents::default()) };
+                contents(store, &hold.manifest, Some(&hold)).await
+            };
+            keepers.extend(match self.remembered(cluster, &file.key, read).await {
+                Ok(held) => held.holder.and_then(|holder| search.with(&held, search.hold(name, cluster, holder)?)),
+                Err(error) => Some(Keeper::unknown(CopyKind::Hold, name.to_owned(), error)),
+            });
+            listed.insert(file.key);
+        }
+        self.read.lock().retain(|(of, key), _| *of != cluster || listed.contains(key));
+        Ok(keepers)
+    }
+
+    async fn remembered(
+        &self,
+        cluster: ClusterId,
+        key: &str,
+        read: impl Future<Output = Result<Contents, Error>>,
+    ) -> Result<Arc<Contents>, Error> {
+        let key = (cluster, key.to_owned());
+        let known = self.read.lock().get(&key).cloned();
+        if let Some(known) = known {
+            return Ok(known);
+        }
+        let contents = Arc::new(read.await?);
+        self.read.lock().insert(key, Arc::clone(&contents));
+        Ok(contents)
+    }
+}
+
+async fn contents(store: &dyn Store, manifest: &Manifest, hold: Option<&HoldFile>) -> Result<Contents, Error> {
+    let held: Option<BTreeSet<ObjectName>> = hold.map(|hold| hold.objects.iter().copied().collect());
+    let mut contents = Contents { holder: hold.map(|hold| hold.holder), ..Contents::default() };
+    for part in &manifest.parts {
+        for (tp, cut) in read_part(store, part).await?.cuts {
+            if cut.objects().iter().any(|object| held.as_ref().is_none_or(|held| held.contains(&object.name))) {
+                contents.topics.insert(tp.topic);
+            }
+            if let Some(checkpoint) = cut.checkpoint.filter(|it| !it.erasures.is_empty()) {
+                contents.steps.insert(tp, Step::new(cut.term, checkpoint.erasures.archived_to()));
+            }
+        }
+    }
+    Ok(contents)
+}
+
+impl Search<'_> {
+    /// Gives `keeper` its steps. Returns `None` if it has no records of the topic.
+    fn with(&self, contents: &Contents, keeper: Keeper) -> Option<Keeper> {
+        if self.predecessors.iter().any(|topic| contents.topics.contains(topic)) {
+            return Some(keeper);
+        }
+        let own = contents.steps.iter().filter(|(tp, _)| tp.topic == self.topic);
+        let steps = own.map(|(tp, step)| (tp.partition, *step)).collect();
+        contents.topics.contains(&self.topic).then_some(Keeper { steps, ..keeper })
+    }
+
+    fn is_swept(&self, cluster: ClusterId) -> bool {
+        cluster == self.own || self.table.archive().adopted().any(|(adopted, _)| adopted == cluster)
+    }
+
+    /// Returns when objects are deleted that nothing needs from `time` on. That takes two sweeps.
+    fn swept_after(&self, time: Timestamp) -> Option<Timestamp> {
+        Some(time.max(self.now).after(self.table.config().sweep_interval().saturating_mul(2)))
+    }
+
+    /// `all` are the backups of its cluster, newest first.
+    fn backup(&self, name: String, backup: &Summary, all: &[Summary]) -> Keeper {
+        let (cluster, retention) = (backup.id.cluster, self.table.config().backup_retention());
+        let is_last_complete = all.iter().find(|it| it.is_complete()).is_some_and(|it| it.id == backup.id);
+        let (until, detail) = if !self.is_swept(cluster) {
+            (None, not_adopted(cluster))
+        } else if cluster != self.own {
+            (self.swept_after(backup.at.after(retention)), String::new())
+        } else if is_last_complete && backup.id != all[0].id {
+            (None, "it stays until a later backup is complete; see `flowstone archive status`".to_owned())
+        } else {
+            let age: Duration = all[0].clock.saturating_sub(backup.topic_deleted.unwrap_or(backup.clock));
+            (self.swept_after(all[0].at.after(retention.saturating_sub(age))), String::new())
+        };
+        Keeper::new(CopyKind::Backup, name, until, detail)
+    }
+
+    /// Returns `None` for a hold that keeps no more than this cluster's backups do.
+    fn hold(&self, name: &str, cluster: ClusterId, holder: ClusterId) -> Option<Keeper> {
+        let mut needed = self.table.archive().holds();
+        let is_needed = needed.any(|hold| keys::name(hold.id.backup.number, hold.id.random) == name);
+        let release = format!("`flowstone backup release {name} --force`");
+        let (until, detail) = if !self.is_swept(cluster) {
+            (None, not_adopted(cluster))
+        } else if holder != self.own {
+            let detail = format!(
+                "it never expires; cluster {holder} has restored these records, so erase the key there too, and run \
+                 {release} once that cluster is gone"
+            );
+            (None, detail)
+        } else if !is_needed {
+            (None, format!("it never expires; unless a restore is running, run {release}"))
+        } else if cluster == self.own {
+            let next = self.now.after(self.table.config().backup_interval());
+            (self.swept_after(next), "it ends with the next backup that no partition misses".to_owned())
+        } else {
+            return None;
+        };
+        Some(Keeper::new(CopyKind::Hold, name.to_owned(), until, detail))
+    }
+
+    async fn replaced(&self, is_archived: bool) -> Result<Keeper, Error> {
+        let mut steps = BTreeMap::<PartitionId, Step>::new();
+        for file in Folder::Replaced(self.own).list(self.store, Some(self.topic)).await? {
+            steps.entry(file.tp.partition).and_modify(|step| *step = file.step.min(*step)).or_insert(file.step);
+        }
+        // No leader looks after the objects that remain of such a topic.
+        if !is_archived {
+            let listed = self.store.list(&format!("{}{}/", names::objects(self.own), self.topic)).await?;
+            let objects = listed.iter().filter_map(|file| names::parse_object(&file.key));
+            steps.extend(objects.map(|name| (name.tp.partition, Step::default())));
+        }
+        let detail = "sweeps delete them once no backup, hold or restored topic uses them".to_owned();
+        let keeper = Keeper::new(CopyKind::ReplacedObjects, "archive".to_owned(), self.swept_after(self.now), detail);
+        Ok(Keeper { steps, other_step: None, ..keeper })
+    }
+}
+
+fn not_adopted(cluster: ClusterId) -> String {
+    format!(
+        "the topic was restored from cluster {cluster}; if that is gone for good, run `flowstone archive adopt {cluster}`"
+    )
+}

@@ -1,0 +1,187 @@
+//! Adds to a backup's cuts the erasures that came after it. The restored partitions then hide those records from their
+//! first read on, and replace the objects that have them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use flowstone_coordination::metadata::upgrade::check_level;
+use flowstone_inventory::some_of;
+use flowstone_protocol::{ClusterId, Error, ErrorCode, Offset, Timestamp, TopicId, TopicPartition};
+use flowstone_storage::{Checkpoint, ErasedKey, ErasureChange, feature_level};
+
+use super::salvage::Salvage;
+use super::{Restorer, own_cluster};
+use crate::backup::{self, Loaded, SavedCut};
+use crate::erasures::files::{File, Folder, keep_latest};
+use crate::erasures::history;
+use crate::erasures::ledger::read_erasures;
+
+/// Number of times that the files are read, while leaders replace them.
+const ATTEMPTS: usize = 5;
+
+/// The erasures that a backup lacks.
+#[derive(Default)]
+struct Later {
+    keys: BTreeMap<TopicPartition, Vec<ErasedKey>>,
+    /// The errors of the files that are damaged.
+    damage: Vec<Error>,
+}
+
+impl Restorer {
+    /// Applies the later erasures of `topic`, or of all topics, to `source`. Writes nothing.
+    pub(super) async fn apply_erasures(
+        &self,
+        source: &mut Salvage,
+        topic: Option<TopicId>,
+        skip_lost: bool,
+    ) -> Result<(), Error> {
+        let table = self.controller.table();
+        let trusted = [source.loaded.manifest.summary.id.cluster, own_cluster(&table)?];
+        let (trusted, others): (Vec<_>, Vec<_>) =
+            backup::clusters(&*self.store).await?.into_iter().partition(|cluster| trusted.contains(cluster));
+        let mut later = Later::default();
+        for cluster in trusted {
+            self.read_later(cluster, (&source.loaded, topic), &mut later).await?;
+        }
+        for Error { code, message, .. } in later.damage {
+            if !skip_lost {
+                let text = format!("{message}, so erased records could come back; `--skip-lost` accepts that");
+                return Err(Error::new(code, text));
+            }
+            source.omissions.warnings.push(format!("{message}; keys that were erased after the backup may be back"));
+        }
+        if let Some(names) = names(&source.loaded, later.keys.keys()) {
+            check_level(&table, feature_level::ERASED_COPIES, "applying the erasures that came after this backup")?;
+            source.omissions.warnings.push(format!(
+                "keys that were erased after the backup stay erased in {names}; `--without-erasures` restores them"
+            ));
+            add_to_cuts(source, later.keys, self.env.random() as u64);
+        }
+        // Another restored cluster may be a drill, so its erasures are only named. Its files need not be readable.
+        for cluster in others {
+            let mut later = Later::default();
+            drop(self.read_later(cluster, (&source.loaded, topic), &mut later).await);
+            source.omissions.warnings.extend(names(&source.loaded, later.keys.keys()).map(|names| {
+                format!(
+                    "cluster {cluster} has restored {names} too, and the keys that it has erased since are back; unless \
+                     it was a drill, restore from that cluster, or erase them again"
+                )
+            }));
+        }
+        Ok(())
+    }
+
+    /// Lists the files of `cluster` about partitions whose records are restored.
+    async fn list_erasures(
+        &self,
+        cluster: ClusterId,
+        (loaded, topic): (&Loaded, Option<TopicId>),
+    ) -> Result<Vec<File>, Error> {
+        let mut files = Folder::Erasures(cluster).list(&*self.store, topic).await?;
+        files.retain(|file| loaded.cuts.get(&file.tp).is_some_and(|cut| !cut.objects().is_empty()));
+        Ok(files)
+    }
+
+    /// A leader writes a joined file, and then deletes its parts. A listing may miss both, so the reading ends only
+    /// when a further listing has all the files of the one before.
+    async fn read_later(
+        &self,
+        cluster: ClusterId,
+        backup: (&Loaded, Option<TopicId>),
+        later: &mut Later,
+    ) -> Result<(), Error> {
+        let (mut read, mut before) = (BTreeMap::<String, Option<Error>>::new(), None::<BTreeSet<String>>);
+        for _ in 0..ATTEMPTS {
+            let files = self.list_erasures(cluster, backup).await?;
+            for file in &files {
+                let cut = backup.0.cuts[&file.tp].checkpoint.as_deref();
+                let Some(cut) = cut.filter(|_| !read.contains_key(&file.key)) else { continue };
+                let damage = match read_erasures(&*self.store, &*self.env, &file.key).await {
+                    Err(error) if error.code == ErrorCode::CorruptLog => Some(error),
+                    keys => {
+                        for erased in lacking(cut, file.step.history, keys?) {
+                            later.keys.entry(file.tp).or_default().push(erased);
+                        }
+                        None
+                    }
+                };
+                read.insert(file.key.clone(), damage);
+            }
+            let listed: BTreeSet<String> = files.into_iter().map(|file| file.key).collect();
+            if before.is_some_and(|before| before.is_subset(&listed)) {
+                later.damage.extend(listed.iter().filter_map(|key| read.remove(key)?));
+                return Ok(());
+            }
+            before = Some(listed);
+        }
+        Err(Error::new(ErrorCode::StorageFailed, "the archive's files of erasures keep changing; try again"))
+    }
+}
+
+/// `random` becomes part of the names of the files with the changed cuts.
+fn add_to_cuts(source: &mut Salvage, keys: BTreeMap<TopicPartition, Vec<ErasedKey>>, random: u64) {
+    for (tp, mut keys) in keys {
+        let saved = source.loaded.cuts[&tp].clone();
+        let Some(mut cut) = saved.checkpoint.as_deref().cloned() else { continue };
+        keep_latest(&mut keys);
+        cut.erasures.apply(ErasureChange::BeginAll { now: Timestamp::NONE, keys }, cut.applied, cut.log_start);
+        source.set_cut(tp, SavedCut { checkpoint: Some(Arc::new(cut)), ..saved }, random);
+    }
+    source.list_new_files();
+}
+
+/// Returns the warnings for a restore that leaves the later erasures out.
+pub(super) fn left_out(loaded: &Loaded, topic: Option<TopicId>) -> impl Iterator<Item = String> + use<> {
+    let erased = loaded.cuts.iter().filter(|(tp, cut)| {
+        topic.is_none_or(|id| id == tp.topic) && cut.checkpoint.as_ref().is_some_and(|it| !it.erasures.is_empty())
+    });
+    let earlier = names(loaded, erased.map(|(tp, _)| tp)).map(|names| {
+        format!(
+            "keys that were erased before backup {} stay erased in {names}; to get one of those back, choose a backup \
+             from before its erasure with `--at TIME`",
+            loaded.manifest.summary.id.number
+        )
+    });
+    let later = "all keys that were erased after the backup are back; erase again those that must stay erased";
+    [later.to_owned()].into_iter().chain(earlier)
+}
+
+fn names<'a>(loaded: &Loaded, partitions: impl Iterator<Item = &'a TopicPartition>) -> Option<String> {
+    some_of(partitions.filter_map(|tp| Some(&loaded.table.topic(tp.topic)?.name)).collect::<BTreeSet<_>>())
+}
+
+/// Returns what `cut` lacks of `keys`, which were erased in the history `of`.
+fn lacking(cut: &Checkpoint, of: u64, keys: Vec<ErasedKey>) -> impl Iterator<Item = ErasedKey> {
+    // Offsets behind the cut, and behind a later recovery, are used again for other records.
+    let recovery = cut.epochs.iter().find(|start| start.epoch.term().is_some_and(|term| history(term) > of));
+    let end = recovery.map_or(cut.end_offset_at_applied, |start| start.offset);
+    let start = cut.catalog.start().unwrap_or(Offset::ZERO);
+    let shortened = keys.into_iter().map(move |erased| erased.up_to(end));
+    shortened.filter(move |erased| erased.end > cut.erasures.end_of(erased.key).max(start))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use flowstone_protocol::{LeaderEpoch, RaftIndex, Term};
+    use flowstone_replication::RECOVERED_TERMS;
+    use flowstone_storage::{EpochStart, Finding, KeyHash};
+
+    use super::*;
+
+    #[test]
+    fn erasure_ends_at_the_cut_and_at_a_later_recovery() {
+        let epochs = [(1, 0), (2, 40), (RECOVERED_TERMS + 2, 80)].map(|(term, offset)| EpochStart {
+            epoch: LeaderEpoch::from_term(Term::new(term)).unwrap(),
+            index: RaftIndex::default(),
+            offset: Offset::new(offset),
+        });
+        let (epochs, end_offset_at_applied) = (epochs.into_iter().collect(), Offset::new(120));
+        let cut = Checkpoint { epochs, end_offset_at_applied, ..Checkpoint::creation(Bytes::new()) };
+        for (history, end, expected) in [(0, 60, 60), (0, 100, 80), (1, 100, 100), (1, 150, 120), (2, 150, 120)] {
+            let (key, finding) = (KeyHash::of(b"ada"), Finding::default());
+            let keys = vec![ErasedKey { key, end: Offset::new(end), tombstone_until: None, finding }];
+            assert_eq!(Vec::from_iter(lacking(&cut, history, keys).map(|it| it.end.get())), [expected]);
+        }
+    }
+}
