@@ -123,7 +123,7 @@ impl World {
             let is_excused = || {
                 value == NO_VALUE
                     || self.erasure_ledger.allowed.get(key).is_some_and(|end| offset < *end)
-                    || (is_compacted && (log.has_gap || self.is_superseded(key, offset)))
+                    || (is_compacted && (log.has_gap || self.has_later_record(key, offset)))
             };
             (offsets.contains(&offset) && !values.contains(&value) && !is_excused()).then_some(offset)
         });
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    fn is_superseded(&self, key: &Bytes, offset: Offset) -> bool {
+    fn has_later_record(&self, key: &Bytes, offset: Offset) -> bool {
         self.erasable_records().any(|(later, same, _)| later > offset && same == key)
     }
 
