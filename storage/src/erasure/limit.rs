@@ -7,9 +7,12 @@ use flowstone_protocol::{Offset, Timestamp};
 use super::{ErasedKey, Erasure, Erasures, KeyHash};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// Number of keys from which the list forgets erasures that found nothing. It is low, because each key of a request
+/// leaves such an erasure in every trimmed or compacted partition.
+const FEW_KEYS: usize = 1_000;
 
 impl Erasures {
-    /// Number of keys from which the list forgets erasures that have done their work. Below feature level 5, it is also
+    /// Number of keys from which the list forgets erasures below the log start. Below feature level 5, it is also
     /// the limit.
     pub const KEYS_MAX: usize = 100_000;
     /// The limit from feature level 5 on. A checkpoint has the whole list, and must fit into one answer of a broker.
@@ -33,11 +36,11 @@ impl Erasures {
     /// replicas have had time to learn of it.
     pub(super) fn kept(&self, more: usize, now: Timestamp, log_start: Offset) -> impl Iterator<Item = &Erasure> {
         let count = self.all().len() + more;
-        let oldest = now.before(if count > Self::MANY_KEYS_MAX { DAY } else { 30 * DAY });
-        self.all().iter().filter(move |it| {
-            count <= Self::KEYS_MAX
-                || (it.end > log_start && !it.finding.is_nothing())
-                || it.finding.at.is_some_and(|at| at >= oldest)
+        let days_ago = |days: u32| now.before(if count > Self::MANY_KEYS_MAX { DAY } else { days * DAY });
+        let (unfound_from, trimmed_from) = (Some(days_ago(3)), Some(days_ago(30)));
+        self.all().iter().filter(move |it| match it.finding.is_nothing() {
+            true => count <= FEW_KEYS || it.finding.at >= unfound_from,
+            false => count <= Self::KEYS_MAX || it.end > log_start || it.finding.at >= trimmed_from,
         })
     }
 }

@@ -327,15 +327,15 @@ fn after_days(days: u64) -> Timestamp {
 }
 
 #[test]
-fn long_list_forgets_after_30_days_only_what_is_trimmed_or_found_nothing() {
+fn long_list_forgets_only_old_erasures_that_are_trimmed_or_found_nothing() {
     let (mut erasures, log_start) = (Erasures::default(), Offset::new(10));
     let changes = [
         (begin_all(0..2, 10, 1, NOW), 2),
         (begin_all(2..4, 50, 0, NOW), 4),
         // The list is short. The keys 2 and 3 keep their later ends.
         (begin_all(1..5, 11, 1, after_days(31)), 5),
-        (begin_all(5..100_005, 11, 1, NOW), 100_005),
-        (begin_all(5..6, 12, 1, after_days(29)), 100_005),
+        (begin_all(5..100_005, 11, 1, after_days(2)), 100_005),
+        (begin_all(5..6, 12, 1, after_days(29)), 100_003),
         (begin_all(5..6, 13, 1, after_days(31)), 100_002),
     ];
     for (index, (change, keys)) in (2..).zip(changes) {
