@@ -474,7 +474,7 @@ impl Producers {
                 }
                 ControlType::ProducerExpiry => self.forget(payload),
                 ControlType::Writers => self.commit_writers(payload),
-                ControlType::Deliveries => self.queues.committed(payload),
+                ControlType::Deliveries => self.commit_queue_entry(payload),
                 _ => {}
             }
             return;
@@ -484,6 +484,7 @@ impl Producers {
         }
         let Some(said) = Self::said(entry) else { return };
         self.committed.take(&said);
+        self.decide_accepts(&said);
         // No entry of this producer is in flight any more, so the overlay equals the committed state.
         if self.overlay.get(&said.id()).is_some_and(|producer| producer.last_index <= entry.index) {
             self.overlay.remove(&said.id());

@@ -364,7 +364,7 @@ impl Erasures {
     }
 
     /// Returns whether a record from `offset` on may be erased.
-    fn reaches(&self, offset: Offset) -> bool {
+    pub fn reaches(&self, offset: Offset) -> bool {
         self.0.as_ref().is_some_and(|listed| listed.end > offset)
     }
 }

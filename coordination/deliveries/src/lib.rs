@@ -10,14 +10,18 @@
 
 mod copy_order;
 mod machine;
+mod packing;
 mod ranges;
 mod record;
+mod returned;
 mod state;
 #[cfg(test)]
 mod tests;
 
 pub use self::copy_order::check_copy_order;
-pub use self::machine::{Loaded, QueueStates};
-pub use self::ranges::RangeWriter;
-pub use self::record::{Generation, LockId, OpenRecord, Phase, QueueId};
+pub use self::machine::{Fate, Loaded, QueueStates};
+pub use self::packing::{is_packing_due, pack};
+pub use self::ranges::{RangeWriter, accepts_of};
+pub use self::record::{Caution, Generation, LockId, OpenRecord, Phase, QueueId, Transaction};
+pub use self::returned::Returned;
 pub use self::state::{DeliveryState, OPEN_MAX};

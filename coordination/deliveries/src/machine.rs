@@ -1,12 +1,14 @@
 //! The queues' part of a partition's state machine.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use flowstone_protocol::internal::Deliveries;
-use flowstone_protocol::{Error, ErrorCode, Offset, Term};
+use flowstone_protocol::{Error, ErrorCode, Marker, Offset, ProducerEpoch, Term};
 use prost::Message;
 
-use crate::record::{Generation, QueueId};
+use crate::ranges::accepts_of;
+use crate::record::{Generation, QueueId, Transaction};
 use crate::state::DeliveryState;
 
 /// The states of all queues of one partition. Without queues, it allocates nothing.
@@ -23,9 +25,23 @@ struct Tables {
     committed: BTreeMap<QueueId, DeliveryState>,
     /// Leader only: each queue's entry that is appended and not committed yet.
     uncommitted: BTreeMap<QueueId, Deliveries>,
+    /// Where the marker of each transaction finds its committed accepts. A seek may have replaced some.
+    accepts: BTreeMap<Transaction, Vec<(QueueId, Range<Offset>)>>,
 }
 
-static NO_TABLES: Tables = Tables { committed: BTreeMap::new(), uncommitted: BTreeMap::new() };
+static NO_TABLES: Tables =
+    Tables { committed: BTreeMap::new(), uncommitted: BTreeMap::new(), accepts: BTreeMap::new() };
+
+/// What has become of a record that was accepted inside a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// The transaction has no committed marker yet.
+    Pending,
+    /// The record is finished.
+    Committed,
+    /// The record is still open.
+    Aborted,
+}
 
 /// A queue's state, as the leader's log has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +97,7 @@ impl QueueStates {
             self.tables().committed.get(&queue).map_or((0, 0), |it| (it.generation.0, it.number));
         let continues = entry.generation == generation || (entry.generation > generation && entry.restarts);
         if self.tables().uncommitted.contains_key(&queue) || entry.number != number + 1 || !continues {
-            return Err(Error::new(ErrorCode::LeaderNotReady, "the queue's state has changed; try again"));
+            return Err(changed());
         }
         Ok(())
     }
@@ -115,6 +131,41 @@ impl QueueStates {
         }
     }
 
+    /// Applies a committed marker to the accepts of its transaction. Those of earlier transactions have lost their
+    /// marker, and count as aborted.
+    pub fn marked(&mut self, marker: &Marker) {
+        // Only a marker of Kafka's protocol version 1 has a number, and it keeps the epoch.
+        let epoch = marker.producer_epoch.get().saturating_sub(marker.number.is_none().into());
+        let [first, ended] = [i16::MIN, epoch]
+            .map(|epoch| Transaction { producer: marker.producer_id, epoch: ProducerEpoch::new(epoch) });
+        while let Some((&transaction, _)) = self.tables().accepts.range(first..=ended).next() {
+            self.decide(transaction, marker.commit && transaction == ended);
+        }
+    }
+
+    /// Aborts the accepts that have come after their transaction's marker, since no other marker will follow.
+    pub fn abort_late_accepts(&mut self, has_ended: impl Fn(Transaction) -> bool) {
+        let late: Vec<_> = self.tables().accepts.keys().copied().filter(|it| has_ended(*it)).collect();
+        late.into_iter().for_each(|transaction| self.decide(transaction, false));
+    }
+
+    /// Returns the fate of each of `offsets`, whose accepts must be committed entries.
+    ///
+    /// # Errors
+    /// `NOT_LEADER` if the replica does not lead in `term`. `LEADER_NOT_READY` if the state must be loaded again.
+    pub fn fates(&self, term: Term, queue: QueueId, offsets: &[Offset]) -> Result<Vec<Fate>, Error> {
+        if self.term != Some(term) {
+            return Err(not_leader());
+        }
+        let state = self.tables().committed.get(&queue).filter(|state| !state.has_gap).ok_or_else(changed)?;
+        let fate = |offset| match state.open.get(offset) {
+            None => Fate::Committed,
+            Some(record) if record.phase.transaction().is_some() => Fate::Pending,
+            Some(_) => Fate::Aborted,
+        };
+        Ok(offsets.iter().map(fate).collect())
+    }
+
     /// Returns the committed states.
     pub fn checkpoint(&self) -> Vec<Deliveries> {
         self.queues().map(|(queue, state)| state.whole(queue)).collect()
@@ -128,10 +179,10 @@ impl QueueStates {
 
     /// Prepares states from a backup for a log that ends before `end`. Locked records become available.
     pub fn continue_restored(&mut self, end: Offset) {
-        self.tables
-            .iter_mut()
-            .flat_map(|tables| tables.committed.values_mut())
-            .for_each(|state| state.continue_restored(end));
+        if let Some(tables) = &mut self.tables {
+            tables.committed.values_mut().for_each(|state| state.continue_restored(end));
+            tables.accepts.clear();
+        }
     }
 
     fn tables(&self) -> &Tables {
@@ -139,12 +190,27 @@ impl QueueStates {
     }
 
     fn apply(&mut self, entry: &Deliveries) {
+        let (tables, queue) = (self.tables.get_or_insert_default(), QueueId(entry.queue));
         if entry.removed {
-            self.tables.get_or_insert_default().committed.remove(&QueueId(entry.queue));
+            tables.committed.remove(&queue);
         } else {
-            self.tables.get_or_insert_default().committed.entry(QueueId(entry.queue)).or_default().apply(entry);
+            tables.committed.entry(queue).or_default().apply(entry);
+        }
+        for (transaction, offsets) in accepts_of(entry) {
+            tables.accepts.entry(transaction).or_default().push((queue, offsets));
         }
     }
+
+    fn decide(&mut self, transaction: Transaction, commits: bool) {
+        let tables = self.tables.get_or_insert_default();
+        for (queue, offsets) in tables.accepts.remove(&transaction).unwrap_or_default() {
+            tables.committed.entry(queue).and_modify(|state| state.decide(offsets, transaction, commits));
+        }
+    }
+}
+
+fn changed() -> Error {
+    Error::new(ErrorCode::LeaderNotReady, "the queue's state has changed; try again")
 }
 
 fn not_leader() -> Error {

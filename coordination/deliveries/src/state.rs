@@ -1,12 +1,15 @@
 //! The stored state of one queue in one partition.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use flowstone_protocol::Offset;
-use flowstone_protocol::internal::{Deliveries, DeliveriesCopied};
+use flowstone_protocol::internal::{Deliveries, DeliveriesCopied, DeliveriesReturned};
 
-use crate::ranges::{RangeWriter, phase};
-use crate::record::{Generation, OpenRecord, Phase, QueueId};
+use crate::packing::{is_packing_due, pack};
+use crate::ranges::{RangeWriter, offsets, phase};
+use crate::record::{Caution, Generation, OpenRecord, Phase, QueueId, Transaction};
+use crate::returned::Returned;
 
 /// Maximum number of open records of a queue in a partition. At this limit, the queue reads no further there.
 pub const OPEN_MAX: usize = 20_000;
@@ -33,6 +36,10 @@ pub struct DeliveryState {
     pub has_gap: bool,
     /// The last progress that a mirror's copier has stored, unless the state was replaced or has had a gap since.
     pub copied: Option<DeliveriesCopied>,
+    /// The records whose dead letters were sent back. It outlasts seeks and gaps.
+    pub returned: Returned,
+    /// Number of records that transactions have finished. A backup notices such a commit by it.
+    pub commits: u64,
 }
 
 impl DeliveryState {
@@ -52,23 +59,54 @@ impl DeliveryState {
         }
         if self.has_gap {
             self.next = Offset::new(entry.lowest);
-            return;
+        } else {
+            self.copied = entry.copied.or(self.copied);
+            self.change_records(entry);
         }
-        self.next = Offset::new(entry.next);
-        self.copied = entry.copied.or(self.copied);
+        entry.ranges.iter().for_each(|range| self.returned.set(offsets(range), range.is_returned));
+        if let Some(returned) = entry.returned.as_ref().and_then(|it| Returned::from_steps(&it.steps)) {
+            self.returned = returned;
+        }
+        self.commits = self.commits.max(entry.commits);
+    }
+
+    fn change_records(&mut self, entry: &Deliveries) {
+        let mut has_waits = false;
         for range in &entry.ranges {
-            let first = Offset::new(range.first);
             let Some(phase) = phase(range) else {
-                self.open.extract_if(first..first.plus(range.count.into()), |_, _| true).for_each(drop);
+                self.open.extract_if(offsets(range), |_, _| true).for_each(drop);
                 continue;
             };
+            has_waits |= matches!(phase, Phase::Waiting { .. });
+            let record = OpenRecord {
+                deliveries: range.deliveries,
+                has_expired: range.has_expired,
+                caution: Caution::from_code(range.caution),
+                is_unread: range.is_unread,
+                key: None,
+                phase,
+            };
             for index in 0..OPEN_MAX.min(range.count as usize) {
-                let offset = first.plus(index as i64);
-                let (deliveries, has_expired) = (range.deliveries, range.has_expired);
-                let key = range.keys.get(index).copied();
-                self.open.insert(offset, OpenRecord { deliveries, has_expired, key, phase: phase.clone() });
+                let offset = Offset::new(range.first).plus(index as i64);
+                self.open.insert(offset, OpenRecord { key: range.keys.get(index).copied(), ..record.clone() });
             }
         }
+        let before = std::mem::replace(&mut self.next, Offset::new(entry.next));
+        if has_waits && is_packing_due(self.open.len(), before, self.next) {
+            pack(&mut self.open);
+        }
+    }
+
+    /// Applies the end of a transaction to those of `offsets` that it has accepted.
+    pub(crate) fn decide(&mut self, offsets: Range<Offset>, transaction: Transaction, commits: bool) {
+        let finished = self.open.extract_if(offsets, |_, record| match record.phase {
+            Phase::Accepting { id, .. } if record.phase.transaction() == Some(transaction) => {
+                record.phase = Phase::Locked { id, is_kafka: false };
+                commits
+            }
+            _ => false,
+        });
+        self.commits += finished.count() as u64;
     }
 
     /// Returns the entry that creates this state.
@@ -88,6 +126,8 @@ impl DeliveryState {
             removed: false,
             has_gap: self.has_gap,
             copied: self.copied,
+            returned: Some(DeliveriesReturned { steps: self.returned.steps() }).filter(|it| !it.steps.is_empty()),
+            commits: self.commits,
         }
     }
 
@@ -96,7 +136,8 @@ impl DeliveryState {
         self.copied = None;
         self.next = self.next.min(end);
         self.open.split_off(&end);
-        for record in self.open.values_mut().filter(|it| matches!(it.phase, Phase::Locked { .. })) {
+        self.returned.cut(end);
+        for record in self.open.values_mut().filter(|it| it.phase.is_held()) {
             record.phase = Phase::Available;
             record.deliveries = record.deliveries.saturating_sub(1);
         }

@@ -1,5 +1,5 @@
 use flowstone_protocol::internal::Deliveries;
-use flowstone_protocol::{ErrorCode, Offset, Term, Timestamp};
+use flowstone_protocol::{ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, Term, Timestamp};
 use prost::Message;
 
 use crate::*;
@@ -8,11 +8,15 @@ const QUEUE: QueueId = QueueId(7);
 const TERM: Term = Term::new(3);
 
 fn record(phase: Phase, key: Option<u32>) -> OpenRecord {
-    OpenRecord { deliveries: 1, has_expired: false, key, phase }
+    OpenRecord { deliveries: 1, key, phase, ..OpenRecord::default() }
 }
 
 fn locked(key: Option<u32>) -> OpenRecord {
     record(Phase::Locked { id: LockId(9), is_kafka: false }, key)
+}
+
+fn accepting(epoch: i16) -> OpenRecord {
+    record(Phase::Accepting { id: LockId(9), producer: ProducerId::new(4), epoch: ProducerEpoch::new(epoch) }, None)
 }
 
 /// Returns the entry `number`, which locks and finishes records.
@@ -50,6 +54,10 @@ fn checkpoint_keeps_every_phase_and_joins_equal_neighbours() {
         record(Phase::Dying { rejection: Some("".into()) }, None),
         record(Phase::Dying { rejection: None }, None),
         OpenRecord { has_expired: true, deliveries: 4, ..record(Phase::Dying { rejection: None }, None) },
+        OpenRecord { caution: Caution::Few(4), ..accepting(1) },
+        OpenRecord { caution: Caution::Isolated, ..accepting(1) },
+        OpenRecord { is_unread: true, ..OpenRecord::default() },
+        OpenRecord::default(),
     ];
     let open = (10..).map(Offset::new).zip(records).collect();
     let state = DeliveryState {
@@ -57,11 +65,12 @@ fn checkpoint_keeps_every_phase_and_joins_equal_neighbours() {
         number: 8,
         next: Offset::new(30),
         open,
-        has_gap: false,
-        copied: None,
+        returned: Returned::from_steps(&[2, 3, 6]).unwrap(),
+        commits: 3,
+        ..DeliveryState::default()
     };
     let whole = Deliveries::decode(&*state.whole(QUEUE).encode_to_vec()).unwrap();
-    assert_eq!(whole.ranges.len(), 7);
+    assert_eq!(whole.ranges.len(), 11);
     let mut states = leader(&[]);
     states.restore(&[whole]);
     assert_eq!(states.load(QUEUE).unwrap().state, Some(state));
@@ -116,4 +125,55 @@ fn restored_state_has_no_locks_and_ends_with_its_log() {
     assert_eq!(shape(&states), (vec![0], 2));
     let state = states.load(QUEUE).unwrap().state.unwrap();
     assert_eq!(state.open[&Offset::ZERO], OpenRecord { deliveries: 0, ..record(Phase::Available, None) });
+}
+
+#[test]
+fn marker_decides_only_its_own_transaction_also_after_a_checkpoint() {
+    use Fate::{Aborted, Committed, Pending};
+    let offsets = [0, 1, 2].map(Offset::new);
+    let open = offsets.into_iter().zip([1, 2, 3].map(accepting)).collect();
+    let state = DeliveryState { next: Offset::new(3), open, ..DeliveryState::default() };
+    for (producer, commit, fates) in
+        [(4, true, [Aborted, Committed, Pending]), (4, false, [Aborted, Aborted, Pending]), (5, true, [Pending; 3])]
+    {
+        let mut states = leader(&[state.whole(QUEUE)]);
+        states.restore(&states.checkpoint());
+        let (producer_id, producer_epoch) = (ProducerId::new(producer), ProducerEpoch::new(3));
+        states.marked(&Marker {
+            producer_id,
+            producer_epoch,
+            number: None,
+            commit,
+            coordinator_epoch: LeaderEpoch::new(0),
+        });
+        assert_eq!(states.fates(TERM, QUEUE, &offsets).unwrap(), fates);
+        assert_eq!(states.checkpoint()[0].commits, u64::from(fates.contains(&Committed)));
+        states.continue_restored(Offset::new(3));
+        assert_eq!(states.load(QUEUE).unwrap().state.unwrap().open[&offsets[2]], OpenRecord::default());
+    }
+}
+
+#[test]
+fn returned_offsets_match_a_list_after_any_three_changes() {
+    let changes: Vec<_> = (0..5).flat_map(|a| (a..=5).flat_map(move |b| [(a, b, true), (a, b, false)])).collect();
+    let count = changes.len();
+    for choice in 0..count.pow(3) {
+        let (mut returned, mut list) = (Returned::default(), [false; 6]);
+        for (first, end, is_returned) in [0, 1, 2].map(|step| changes[choice / count.pow(step) % count]) {
+            returned.set(Offset::new(first as i64)..Offset::new(end as i64), is_returned);
+            list[first..end].fill(is_returned);
+        }
+        assert_eq!([0, 1, 2, 3, 4, 5].map(|offset| returned.contains(Offset::new(offset))), list);
+        assert_eq!(Returned::from_steps(&returned.steps()), Some(returned));
+    }
+}
+
+#[test]
+fn too_many_returned_runs_forget_the_lowest_and_malformed_ones_are_refused() {
+    let returned = Returned::from_steps(&[1; 20_003]).unwrap();
+    assert_eq!([1, 2, 3, 4].map(|offset| returned.contains(Offset::new(offset))), [true, true, false, true]);
+    assert_eq!((returned.is_forgotten(Offset::new(2)), returned.steps().len()), (true, 20_001));
+    for steps in [&[0, 1][..], &[u64::MAX], &[1, u64::MAX / 2, 0], &[0, 1, u64::MAX]] {
+        assert_eq!(Returned::from_steps(steps), None);
+    }
 }

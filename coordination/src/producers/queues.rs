@@ -1,12 +1,14 @@
 //! Commands that read and change what queues have delivered of a partition.
 
 use bytes::Bytes;
-use flowstone_deliveries::{Generation, Loaded, QueueId};
+use flowstone_deliveries::{Fate, Generation, Loaded, QueueId, Transaction, accepts_of};
 use flowstone_protocol::internal::Deliveries;
-use flowstone_protocol::{Error, ErrorCode, Offset, Term, Writers};
+use flowstone_protocol::{Error, ErrorCode, Marker, Offset, Term, Writers};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use prost::Message;
 
 use super::Producers;
+use super::producer::ProducerChange;
 
 /// Command about the queues of a partition. Its reply comes once all earlier entries of the log are committed.
 #[derive(Debug)]
@@ -30,6 +32,13 @@ pub enum QueueCommand {
     },
     /// Asks for the offset after the last record that was deleted below this log start.
     RecordsEnd(Offset),
+    /// Asks what has become of records that were accepted inside transactions.
+    Fates {
+        queue: QueueId,
+        /// The term in which the state was loaded.
+        term: Term,
+        offsets: Vec<Offset>,
+    },
 }
 
 /// Reply to a [`QueueCommand`].
@@ -40,6 +49,7 @@ pub enum QueueReply {
     Written,
     Listed(Vec<(QueueId, Generation)>),
     RecordsEnd(Offset),
+    Fates(Vec<Fate>),
 }
 
 impl Producers {
@@ -50,7 +60,9 @@ impl Producers {
                 self.admit_queue_entry(*term, entry).ok().map(|()| entry.encode_to_vec())
             }
             QueueCommand::Remove { queue, known } => self.queues.removal(*queue, *known).map(|it| it.encode_to_vec()),
-            QueueCommand::Load(_) | QueueCommand::List | QueueCommand::RecordsEnd(_) => None,
+            QueueCommand::Load(_) | QueueCommand::List | QueueCommand::RecordsEnd(_) | QueueCommand::Fates { .. } => {
+                None
+            }
         };
         payload.map(Bytes::from)
     }
@@ -65,6 +77,9 @@ impl Producers {
             }
             QueueCommand::Remove { .. } => Ok(QueueReply::Written),
             QueueCommand::RecordsEnd(log_start) => Ok(QueueReply::RecordsEnd(self.records_end(*log_start))),
+            QueueCommand::Fates { queue, term, offsets } => {
+                self.queues.fates(*term, *queue, offsets).map(QueueReply::Fates)
+            }
         }
     }
 
@@ -75,7 +90,35 @@ impl Producers {
             let text = "the partition is no mirror, so it takes no copied progress of a queue";
             return Err(Error::new(ErrorCode::NotAMirror, text));
         }
+        // After an abort, a late accept is merely void. After a commit, its worker must not take it for stored.
+        let follows_commit = |Transaction { producer, epoch }| {
+            self.known(producer).and_then(|it| it.ended).is_some_and(|ended| ended.commit && ended.epoch > epoch)
+        };
+        if accepts_of(entry).any(|(transaction, _)| follows_commit(transaction)) {
+            let text =
+                "a job was accepted in a transaction that has ended, so the queue loads its state again; try again";
+            return Err(Error::new(ErrorCode::LeaderNotReady, text));
+        }
         Ok(())
+    }
+
+    /// Applies a committed `Deliveries` entry.
+    pub(super) fn commit_queue_entry(&mut self, payload: &[u8]) {
+        self.queues.committed(payload);
+        let known = &self.committed;
+        self.queues.abort_late_accepts(|Transaction { producer, epoch }| {
+            let marked = known.producers.get(&producer).and_then(|it| it.ended).map(|ended| ended.epoch);
+            marked.or_else(|| known.forgotten.get(producer).map(|rest| rest.epoch)) > Some(epoch)
+        });
+    }
+
+    /// Lets a committed marker decide the jobs that its transaction has accepted.
+    pub(super) fn decide_accepts(&mut self, change: &ProducerChange) {
+        if let &ProducerChange::Ended { id: producer_id, ended, number } = change {
+            let (producer_epoch, coordinator_epoch) = (ended.epoch, ended.coordinator);
+            let commit = ended.commit || is_injected(Bug::FinishAbortedAccepts);
+            self.queues.marked(&Marker { producer_id, producer_epoch, number, commit, coordinator_epoch });
+        }
     }
 
     /// Lets queues write entries, as long as the replica leads in `term`.

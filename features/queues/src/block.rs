@@ -35,6 +35,8 @@ pub struct Block {
     pub(crate) batches: Vec<Batch>,
     /// By offset.
     pub(crate) records: Vec<Entry>,
+    /// Whether records of aborted transactions were left out.
+    pub(crate) has_aborted: bool,
     lost: LostRanges,
     bytes: usize,
     charge: Option<Box<dyn Any + Send + Sync>>,
@@ -60,6 +62,16 @@ pub(crate) struct Entry {
     pub(crate) bytes: u32,
     pub(crate) key: Option<u32>,
     pub(crate) due: Due,
+    pub(crate) value: Value,
+}
+
+/// Whether a record has a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Value {
+    Present,
+    Null,
+    /// It is a tombstone with the mark of an erasure.
+    Erasure,
 }
 
 /// What a record's delay header says.
@@ -82,6 +94,7 @@ impl Block {
             offsets,
             batches: Vec::new(),
             records: Vec::new(),
+            has_aborted: false,
             lost: LostRanges::default(),
             bytes,
             charge: None,
@@ -95,7 +108,9 @@ impl Block {
                 break;
             }
             let added = batch.and_then(|(header, stored)| {
-                if !aborts.skips(&header, &stored) {
+                if aborts.skips(&header, &stored) {
+                    block.has_aborted |= header.data_records() > 0;
+                } else {
                     block.add(header, stored, parsing)?;
                 }
                 Ok(header.next_offset())
@@ -170,8 +185,13 @@ impl Block {
                     0 => Due::Now,
                     count => due(headers_at(bytes, layout.headers_at, count)),
                 };
+                let value = match layout.value {
+                    Some(_) => Value::Present,
+                    None if layout.is_erasure(bytes) => Value::Erasure,
+                    None => Value::Null,
+                };
                 let (offset, bytes) = (layout.offset, (iter.position() - at) as u32);
-                self.records.push(Entry { offset, batch, at: at as u32, bytes, key, due });
+                self.records.push(Entry { offset, batch, at: at as u32, bytes, key, due, value });
             }
             at = iter.position();
         }

@@ -19,6 +19,8 @@ pub struct Delivery {
     /// By offset.
     pub(crate) jobs: Vec<Job>,
     pub(crate) bytes: usize,
+    /// Whether its stored batches may have records that were erased since they were read.
+    pub(crate) must_copy: bool,
 }
 
 /// One locked record.
@@ -69,6 +71,7 @@ impl Delivery {
         later.jobs.sort_by_key(Job::offset);
         later.jobs.dedup_by_key(|job| job.offset());
         (self.jobs, self.bytes) = (later.jobs, self.bytes + later.bytes);
+        self.must_copy |= later.must_copy;
     }
 
     /// Returns the locked offsets.
@@ -95,7 +98,7 @@ impl Delivery {
             let is_apart = follows.is_none_or(|job| job.place.batch().header.next_offset() <= batch.header.base_offset)
                 && runs.get(index + 1).is_none_or(|next| next[0].offset() >= batch.header.next_offset());
             let locked: usize = jobs.iter().map(|job| job.place.entry().bytes as usize).sum();
-            if is_apart && locked * 2 >= batch.records.len() {
+            if is_apart && !self.must_copy && locked * 2 >= batch.records.len() {
                 return batch.stored.clone();
             }
             let parts: Vec<_> = jobs.iter().map(|job| job.place.encoded()).collect();

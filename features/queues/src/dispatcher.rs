@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_deliveries::{Loaded, QueueId};
+use flowstone_deliveries::{Fate, Loaded, QueueId};
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicPartition};
 use flowstone_random::Random;
+use flowstone_storage::Erasures;
 
+use crate::attempts::Company;
 use crate::block::Block;
+use crate::budget::OpenBudget;
 use crate::effects::{Effect, Now, Slot, Start};
+use crate::handling::Handling;
 use crate::partition::{Context, Partition};
 use crate::rules::Rules;
 use crate::settlement::Settlement;
@@ -17,6 +21,9 @@ use crate::workers::{Departure, Reach, Worker, WorkerId, WorkerKind, Workers};
 
 /// Maximum number of waiting workers for which a delivery leaves records.
 const SHARERS_MAX: usize = 64;
+/// Longest random wait of a new Kafka session for records that must come alone. Its client joins the records of all
+/// leaders. Without the wait, a restarted client would get a bad record and another leader's good one together each time.
+const STAGGER_MS_MAX: u64 = 1_000;
 
 /// Decides which worker of one queue gets which record, in all partitions that a broker leads.
 ///
@@ -40,6 +47,9 @@ pub struct Dispatcher {
     reserved_until: Option<Duration>,
     /// Workers whose revocation is not confirmed yet.
     revoking: Vec<WorkerId>,
+    /// The Kafka sessions that have joined since the last poll.
+    new_sessions: Vec<WorkerId>,
+    budget: OpenBudget,
     sheds: bool,
 }
 
@@ -58,8 +68,16 @@ impl Dispatcher {
             reserved: None,
             reserved_until: None,
             revoking: Vec::new(),
+            new_sessions: Vec::new(),
+            budget: OpenBudget::new(usize::MAX),
             sheds: false,
         }
+    }
+
+    /// Limits the open records of the partitions that are loaded from now on.
+    #[must_use]
+    pub fn with_budget(self, budget: OpenBudget) -> Self {
+        Self { budget, ..self }
     }
 
     /// Changes the rules for what happens from now on. `is_ordered` must not change while a partition is loaded.
@@ -72,9 +90,9 @@ impl Dispatcher {
     pub fn load(&mut self, tp: TopicPartition, loaded: Loaded, start: Start, now: Now) -> Slot {
         self.unload(tp, &Error::new(ErrorCode::LeaderNotReady, "the queue's state was loaded again; try again"));
         self.loads += 1;
-        let (slot, queue) = (Slot { tp, load: self.loads }, self.queue);
+        let (slot, queue, memory) = (Slot { tp, load: self.loads }, self.queue, self.budget.share());
         let (partitions, mut context) = self.split(now);
-        partitions.insert(tp, Partition::new(queue, slot, loaded, start, &mut context));
+        partitions.insert(tp, Partition::new(queue, slot, loaded, start, memory, &mut context));
         slot
     }
 
@@ -99,6 +117,7 @@ impl Dispatcher {
     /// Adds a worker without credit. It gets no record while it has `bytes_max` bytes that are not [sent](Self::sent).
     pub fn join(&mut self, worker: WorkerId, kind: WorkerKind, reach: Reach, bytes_max: usize) {
         self.workers.add(worker, Worker::new(kind, reach, bytes_max));
+        self.new_sessions.extend((kind == WorkerKind::Kafka && self.rules.has_other_leaders).then_some(worker));
     }
 
     /// Removes a worker. The locks of a stream stay. Those of a Kafka session end, unless the queue is ordered and the
@@ -125,6 +144,7 @@ impl Dispatcher {
     /// Lets a worker have `records` further records.
     pub fn credit(&mut self, worker: WorkerId, records: u32) {
         self.workers.change(worker, |worker| {
+            worker.is_silent = false;
             if worker.kind != WorkerKind::Settler {
                 worker.credit = worker.credit.saturating_add(records);
             }
@@ -150,11 +170,38 @@ impl Dispatcher {
         let (partitions, mut context) = self.split(now);
         match partitions.get_mut(&tp) {
             Some(partition) => partition.settle(worker, kind, request, settlements, &mut context),
-            None => {
-                let error = Error::new(ErrorCode::NotLeader, "this broker does not serve the partition; try again");
-                self.effects.push(Effect::Settled { worker, request, result: Err(error) });
-            }
+            None => self.effects.push(Effect::Settled { worker, request, result: Err(not_served()) }),
         }
+    }
+
+    /// Changes single jobs for an operator. [`Effect::Handled`] answers with `request`.
+    pub fn handle(&mut self, request: u64, tp: TopicPartition, handling: Handling, now: Now) {
+        let (partitions, mut context) = self.split(now);
+        match partitions.get_mut(&tp) {
+            Some(partition) => partition.handle(request, handling, &mut context),
+            None => self.effects.push(Effect::Handled { request, result: Err(not_served()) }),
+        }
+    }
+
+    /// Reports that a partition has committed a transaction's marker. This only saves the wait for the next check.
+    pub fn marked(&mut self, tp: TopicPartition) {
+        self.partitions.get_mut(&tp).into_iter().for_each(Partition::marked);
+    }
+
+    /// Reports the result of [`Effect::Check`].
+    pub fn checked(&mut self, slot: Slot, fates: Vec<Fate>, now: Now) {
+        self.with(slot, now, |partition, context| partition.checked(fates, context));
+    }
+
+    /// Reports the partition's erasures. Reads that begin afterwards must leave their records out. No effect that is made
+    /// from then on has such a record.
+    pub fn erased(&mut self, slot: Slot, erasures: Erasures, now: Now) {
+        self.with(slot, now, |partition, context| partition.erased(erasures, context));
+    }
+
+    /// Reports that the offsets below `local_start` are only in the archive.
+    pub fn offloaded(&mut self, slot: Slot, local_start: Offset, now: Now) {
+        self.with(slot, now, |partition, _| partition.offloaded(local_start));
     }
 
     /// Reports the result of [`Effect::Read`]. A block must begin at `from`, and cover at least one offset. After an
@@ -188,8 +235,17 @@ impl Dispatcher {
     pub fn poll(&mut self, now: Now) -> Vec<Effect> {
         let (partitions, mut context) = self.split(now);
         partitions.values_mut().for_each(|partition| partition.pass_time(&mut context));
-        self.deal_suspects(now);
-        self.deal(now);
+        for session in self.new_sessions.drain(..) {
+            let alone_from = now.monotonic + self.random.millis(0, STAGGER_MS_MAX);
+            self.workers.change(session, |worker| worker.alone_from = alone_from);
+        }
+        if self.rules.is_paused {
+            (self.reserved, self.reserved_until) = (None, None);
+        } else {
+            self.deal_alone(now);
+            self.deal_few(now);
+            self.deal(now);
+        }
         let sheds = std::mem::take(&mut self.sheds);
         let (partitions, mut context) = self.split(now);
         partitions.values_mut().for_each(|partition| partition.act(sheds, &mut context));
@@ -214,29 +270,58 @@ impl Dispatcher {
 
     /// Gives the records that must come alone to workers with no locks, or only old ones.
     /// If some remain, reserves a worker for them.
-    fn deal_suspects(&mut self, now: Now) {
+    fn deal_alone(&mut self, now: Now) {
         let reserved = self.reserved.take();
         let (partitions, mut context) = self.split(now);
         let mut candidates = Vec::new();
         for partition in partitions.values_mut() {
             let tp = partition.slot().tp;
-            while partition.has_suspects(context.rules) {
-                let first = context.workers.waiting_for(tp).min_by_key(|(_, worker)| (worker.free_at(), worker.locks));
-                let first = first.map(|(id, worker)| (id, worker.free_at() <= now.monotonic));
-                if !first.is_some_and(|(id, is_free)| is_free && partition.lock_suspect(id, &mut context)) {
-                    candidates.push((tp, first.map(|(id, _)| id)));
-                    break;
+            for company in [Company::Isolated, Company::Alone] {
+                while partition.ready(company) > 0 {
+                    let waiting = context.workers.waiting_for(tp);
+                    let first =
+                        waiting.min_by_key(|(_, it)| (it.is_silent, it.free_at(company).max(now.monotonic), it.locks));
+                    let first = first.map(|(id, worker)| (id, worker.free_at(company) <= now.monotonic));
+                    if (first.is_none() && reserved.is_none()) || !partition.has_ready(company, &mut context) {
+                        break;
+                    }
+                    if !first
+                        .is_some_and(|(id, is_free)| is_free && partition.lock_suspects(id, company, 1, &mut context))
+                    {
+                        candidates.push((tp, company, first.map(|(id, _)| id)));
+                        break;
+                    }
                 }
             }
         }
         // A busy worker stays reserved even without credit. A free one without credit may never ask again.
-        let stays = |id: &WorkerId| {
-            let is_useful = |it: &Worker| it.alone == 0 && (it.free_at() > now.monotonic || it.wants_records());
-            self.workers.get(*id).is_some_and(|it| is_useful(it) && candidates.iter().any(|(tp, _)| it.reaches(*tp)))
+        let is_useful = |it: &Worker| {
+            let is_busy = |company| it.free_at(company) > now.monotonic;
+            it.alone == 0
+                && candidates
+                    .iter()
+                    .any(|(tp, company, _)| it.reaches(*tp) && (is_busy(*company) || it.wants_records()))
         };
-        self.reserved = reserved.filter(stays).or_else(|| candidates.iter().find_map(|(_, worker)| *worker));
-        let reserved = self.reserved.and_then(|id| self.workers.get(id));
-        self.reserved_until = reserved.map(Worker::free_at).filter(|at| *at > now.monotonic);
+        let stays = |id: &WorkerId| self.workers.get(*id).is_some_and(|it| !it.is_silent && is_useful(it));
+        self.reserved = reserved.filter(stays).or_else(|| candidates.iter().find_map(|(_, _, worker)| *worker));
+        let waited_for = candidates.iter().filter_map(|(_, _, worker)| *worker).chain(self.reserved);
+        let times = waited_for.filter_map(|id| self.workers.get(id)).map(|worker| worker.free_at(Company::Alone));
+        self.reserved_until = times.filter(|at| *at > now.monotonic).min();
+    }
+
+    /// Spreads the records that may come only with few of their kind over the waiting workers.
+    fn deal_few(&mut self, now: Now) {
+        let reserved = self.reserved;
+        let (partitions, mut context) = self.split(now);
+        for (tp, partition) in partitions.iter_mut().filter(|(_, partition)| partition.ready(Company::Few) > 0) {
+            let line: Vec<_> =
+                context.workers.waiting_for(*tp).map(|(id, _)| id).filter(|id| Some(*id) != reserved).collect();
+            for share in [partition.ready(Company::Few).div_ceil(line.len().max(1)), usize::MAX] {
+                for worker in &line {
+                    partition.lock_suspects(*worker, Company::Few, share, &mut context);
+                }
+            }
+        }
     }
 
     /// Gives records to the workers that want some. Partitions and workers take turns.
@@ -247,8 +332,8 @@ impl Dispatcher {
         for is_later in [true, false] {
             for (tp, partition) in partitions.iter_mut().filter(|(tp, _)| (Some(**tp) > began_after) == is_later) {
                 loop {
-                    let mut line =
-                        context.workers.waiting_for(*tp).map(|(id, _)| id).filter(|id| Some(*id) != reserved);
+                    let waiting = context.workers.waiting_for(*tp);
+                    let mut line = waiting.filter(|(id, it)| Some(*id) != reserved && it.takes_any()).map(|(id, _)| id);
                     let Some(worker) = line.next() else { break };
                     // A worker with much credit must not take a whole burst while others wait.
                     let at_hand = partition.at_hand();
@@ -289,4 +374,8 @@ impl Dispatcher {
         let Self { partitions, rules, workers, random, effects, .. } = self;
         (partitions, Context { rules, workers, random, effects, now })
     }
+}
+
+fn not_served() -> Error {
+    Error::new(ErrorCode::NotLeader, "this broker does not serve the partition; try again")
 }

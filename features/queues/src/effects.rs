@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_deliveries::Generation;
+use flowstone_deliveries::{Generation, Transaction};
 use flowstone_protocol::internal::Deliveries;
 use flowstone_protocol::{Error, Offset, Record, Term, Timestamp, TopicPartition};
 
 use crate::delivery::Delivery;
+use crate::handling::Verdict;
 use crate::settlement::Refusal;
 use crate::workers::WorkerId;
 
@@ -42,7 +43,7 @@ pub struct Start {
 #[derive(Debug)]
 pub enum Effect {
     /// Read from this offset, and wait if the log ends there. Report it with
-    /// [`read`](crate::Dispatcher::read). A partition has at most two reads at a time.
+    /// [`read`](crate::Dispatcher::read). A partition has only a few reads at a time.
     Read {
         /// The partition.
         slot: Slot,
@@ -82,6 +83,33 @@ pub enum Effect {
         request: u64,
         /// The records that are unchanged. After an error, the outcomes may or may not be stored.
         result: Result<Vec<Refusal>, Error>,
+    },
+    /// Answer a request of [`handle`](crate::Dispatcher::handle).
+    Handled {
+        /// The request's id.
+        request: u64,
+        /// A verdict for each target. After an error, the changes may or may not be stored.
+        result: Result<Vec<Verdict>, Error>,
+    },
+    /// Ask the partition what has become of records that transactions have accepted. Report it with
+    /// [`checked`](crate::Dispatcher::checked), and any error with [`unload`](crate::Dispatcher::unload). A partition has
+    /// one check at a time.
+    Check {
+        /// The partition.
+        slot: Slot,
+        /// The term in which the state was loaded.
+        term: Term,
+        /// The records.
+        offsets: Vec<Offset>,
+    },
+    /// Abort this transaction if its marker must be lost, as after a forced recovery. Comes once a minute.
+    Overdue {
+        /// The partition.
+        slot: Slot,
+        /// A transaction that has accepted records.
+        transaction: Transaction,
+        /// Time for which this leader has waited for its marker.
+        pending: Duration,
     },
     /// Confirm a [`revoke`](crate::Dispatcher::revoke). No delivery follows until the worker gives credit.
     Revoked {
@@ -123,6 +151,12 @@ pub struct Counts {
     pub dead_letters: u64,
     /// Given up by a queue without a dead-letter topic.
     pub dropped: u64,
+    /// Dropped by an operator.
+    pub discarded: u64,
+    /// Open when their key was erased; also tombstones of erasures that were given up.
+    pub erased: u64,
+    /// Sent back from the dead letters.
+    pub sent_back: u64,
     /// Deleted or lost before they were finished. Of records that were never read, the offsets are counted.
     pub removed: u64,
     /// The part of `removed` that was never read, and lies in a lost range of the partition.

@@ -6,29 +6,40 @@
 //! | `blocks` | the records in memory, and the reads that bring them |
 //! | `locking` | gives records to workers |
 //! | `unlocking` | settlements, expiry, and what follows a failure |
+//! | `accepts` | accepts that wait for their transactions |
+//! | `handles` | what operators do with single jobs |
+//! | `erased` | jobs whose records are erased or removed |
 //! | `letters` | dead letters |
 //! | `rounds` | turns changes into entries, and holds deliveries and answers until their commit |
 
+mod accepts;
 mod blocks;
+mod erased;
+mod handles;
 mod letters;
 mod locking;
 mod open;
 mod rounds;
 mod unlocking;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flowstone_deliveries::{DeliveryState, Generation, Loaded, Phase, QueueId};
+use flowstone_deliveries::{DeliveryState, Generation, Loaded, Phase, QueueId, Returned};
 use flowstone_protocol::{Error, Offset, Term};
 use flowstone_random::Random;
+use flowstone_storage::Erasures;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
+use self::accepts::Accepts;
 use self::blocks::Blocks;
+use self::handles::Request;
 use self::letters::Letters;
 use self::open::{Open, OpenRecords};
 use self::rounds::Rounds;
 pub(crate) use self::rounds::ranges_of_entry;
 use crate::block::Block;
+use crate::budget::BudgetShare;
 use crate::effects::{Effect, Now, Slot, Start};
 use crate::rules::Rules;
 use crate::status::{OpenCounts, OpenJob, PartitionStatus, Stall};
@@ -62,6 +73,19 @@ pub(crate) struct Partition {
     blocks: Blocks,
     rounds: Rounds,
     letters: Letters,
+    accepts: Accepts,
+    requests: Vec<Request>,
+    returned: Returned,
+    erasures: Erasures,
+    /// The open records that have not been read since the last erasure.
+    unchecked: BTreeSet<Offset>,
+    /// Whether the state follows a mirror's source, and so must not change without a worker.
+    is_standby: bool,
+    memory: BudgetShare,
+    /// When to look again whether the budget allows further open records.
+    memory_retry_at: Option<Duration>,
+    /// Number of held records at the load. Their workers are unknown.
+    inherited_locks: u32,
     /// No lock expires before this time.
     expiry_check_at: Option<Duration>,
     /// When a lock began or ended last.
@@ -69,8 +93,17 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    pub(crate) fn new(queue: QueueId, slot: Slot, loaded: Loaded, start: Start, context: &mut Context<'_>) -> Self {
+    pub(crate) fn new(
+        queue: QueueId,
+        slot: Slot,
+        loaded: Loaded,
+        start: Start,
+        memory: BudgetShare,
+        context: &mut Context<'_>,
+    ) -> Self {
         let number = loaded.state.as_ref().map_or(0, |state| state.number);
+        let returned =
+            loaded.state.as_ref().filter(|_| !is_injected(Bug::ForgetReturned)).map(|it| it.returned.clone());
         let stored = loaded.state.filter(|state| state.generation >= start.generation);
         let restarts = stored.as_ref().is_none_or(|state| state.has_gap);
         let fresh = || DeliveryState { generation: start.generation, next: start.offset, ..DeliveryState::default() };
@@ -87,6 +120,15 @@ impl Partition {
             blocks: Blocks::default(),
             rounds: Rounds::new(number, next, restarts),
             letters: Letters::default(),
+            accepts: Accepts::default(),
+            requests: Vec::new(),
+            returned: returned.unwrap_or_default(),
+            erasures: Erasures::default(),
+            unchecked: BTreeSet::new(),
+            is_standby: false,
+            memory,
+            memory_retry_at: None,
+            inherited_locks: open.values().filter(|record| record.phase.is_held()).count() as u32,
             expiry_check_at: None,
             locks_changed_at: now.monotonic,
         };
@@ -97,6 +139,14 @@ impl Partition {
             let remaining = match record.phase {
                 Phase::Available => None,
                 Phase::Locked { .. } => Some(context.rules.lock),
+                Phase::Accepting { id, .. } if is_injected(Bug::ForgetPendingAccepts) => {
+                    record.phase = Phase::Locked { id, is_kafka: false };
+                    Some(context.rules.lock)
+                }
+                Phase::Accepting { .. } => {
+                    partition.accepts.add(offset, now);
+                    None
+                }
                 Phase::Waiting { until, length_ms } => {
                     let remaining = until.get().saturating_sub(now.wall.get()).max(0).unsigned_abs();
                     Some(Duration::from_millis(remaining.min(length_ms)))
@@ -115,6 +165,8 @@ impl Partition {
             }
         }
         partition.expiry_check_at = (partition.open.locked() > 0).then(|| now.monotonic + context.rules.lock);
+        partition.open.pack();
+        partition.memory.set(partition.open.len());
         partition
     }
 
@@ -126,6 +178,11 @@ impl Partition {
     pub(crate) fn end(self, error: &Error, workers: &mut Workers, effects: &mut Vec<Effect>) {
         self.open.iter().for_each(|(_, open)| workers.unlocked(open.holder));
         self.rounds.fail(error, workers, effects);
+        effects.extend(self.requests.iter().map(|it| Effect::Handled { request: it.id, result: Err(error.clone()) }));
+    }
+
+    pub(crate) fn offloaded(&mut self, local_start: Offset) {
+        self.blocks.offloaded(local_start);
     }
 
     pub(crate) fn read(&mut self, from: Offset, result: Result<Block, Error>, context: &mut Context<'_>) {
@@ -152,30 +209,42 @@ impl Partition {
             self.rounds.store_next();
         }
         self.next = self.next.max(log_start);
+        self.unchecked = self.unchecked.split_off(&log_start);
         self.blocks.trimmed(log_start);
     }
 
-    /// Ends the locks and waits whose time is over.
+    /// Ends the locks and waits whose time is over, and does all else that can make records available.
     pub(crate) fn pass_time(&mut self, context: &mut Context<'_>) {
         self.expire(context);
         self.open.end_waits(context.now.monotonic, context.rules);
         self.blocks.pass_time(context.now);
-        self.read_suspect_again();
+        self.memory_retry_at.take_if(|at| *at <= context.now.monotonic);
+        self.advance_requests(context);
     }
 
     /// Begins the reads and writes that the changes since the last poll need.
     pub(crate) fn act(&mut self, sheds: bool, context: &mut Context<'_>) {
         self.write_letters(context);
+        self.sweep(context);
+        self.check_accepts(context);
+        self.memory.set(self.open.len());
         self.write_round(context);
         if sheds {
             self.blocks.shed(context.now);
         }
-        context.effects.extend(self.blocks.new_reads().map(|from| Effect::Read { slot: self.slot, from }));
+        context.effects.extend(self.blocks.new_reads(context.now).map(|from| Effect::Read { slot: self.slot, from }));
     }
 
     pub(crate) fn wake_at(&self) -> Option<Duration> {
-        let times = [self.expiry_check_at, self.open.first_wait_end(), self.blocks.wake_at(), self.letters.retry_at()];
-        times.into_iter().flatten().min()
+        let times = [
+            self.expiry_check_at,
+            self.open.first_wait_end(),
+            self.blocks.wake_at(),
+            self.letters.retry_at(),
+            self.accepts.wake_at(),
+            self.memory_retry_at,
+        ];
+        times.into_iter().flatten().chain(self.requests.iter().map(|request| request.deadline)).min()
     }
 
     pub(crate) fn status(&self, jobs_max: usize, rules: &Rules, now: Now) -> PartitionStatus {
@@ -196,6 +265,8 @@ impl Partition {
             Some(Stall::DeadLetters(error.clone()))
         } else if self.open.is_full() && counts.available == 0 {
             Some(Stall::OpenLimit(counts))
+        } else if self.memory_retry_at.is_some() && counts.available == 0 {
+            Some(Stall::Memory)
         } else {
             (self.open.locked() >= rules.locks_max && are_locks_stuck).then(|| Stall::LockLimit(self.open.locked()))
         };
@@ -214,6 +285,8 @@ impl Partition {
 
     fn finish(&mut self, offset: Offset, context: &mut Context<'_>) {
         context.workers.unlocked(self.open.remove(offset, context.rules).holder);
+        self.letters.remove(offset);
+        self.unchecked.remove(&offset);
         self.rounds.changed(offset);
     }
 

@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use flowstone_deliveries::{DeliveryState, OPEN_MAX, OpenRecord, Phase, QueueId, RangeWriter, check_copy_order};
-use flowstone_protocol::internal::{Deliveries, DeliveriesCopied};
+use flowstone_deliveries::{
+    Caution, DeliveryState, OPEN_MAX, OpenRecord, Phase, QueueId, RangeWriter, Returned, check_copy_order,
+};
+use flowstone_protocol::internal::{Deliveries, DeliveriesCopied, DeliveriesReturned};
 use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp, pb};
 
 use crate::effects::Start;
@@ -43,9 +45,11 @@ impl Progress {
     /// Takes the `stored` state, or `start` if that is newer. `log` goes from the log start to the high watermark.
     pub fn new(stored: Option<DeliveryState>, start: Start, log: Range<Offset>) -> Self {
         let number = stored.as_ref().map_or(0, |state| state.number);
+        let returned = stored.as_ref().map(|state| state.returned.clone()).unwrap_or_default();
         let stored = stored.filter(|state| state.generation >= start.generation);
         let restarts = stored.as_ref().is_none_or(|state| state.has_gap);
-        let fresh = DeliveryState { generation: start.generation, number, next: start.offset, ..Default::default() };
+        let fresh =
+            DeliveryState { generation: start.generation, number, next: start.offset, returned, ..Default::default() };
         Self { state: stored.unwrap_or(fresh), restarts, log }
     }
 
@@ -55,6 +59,7 @@ impl Progress {
             next: self.state.next.max(self.log.start).get(),
             log_start: self.log.start.get(),
             jobs: self.open(Offset::ZERO..self.state.next).map(|(offset, record)| show_job(*offset, record)).collect(),
+            returned: self.state.returned.steps(),
             ..Default::default()
         }
     }
@@ -71,6 +76,7 @@ impl Progress {
         times: CopyTimes,
     ) -> Result<Vec<Deliveries>, Error> {
         let mut wanted = parse(part)?;
+        let returned = Returned::from_steps(&part.returned).ok_or_else(|| malformed("has a malformed `returned`"))?;
         wanted.retain(|offset, record| self.keeps(*offset, record));
         let (offsets, next) =
             (Offset::new(part.from)..Offset::new(part.to), Offset::new(part.next).max(self.log.start));
@@ -98,25 +104,31 @@ impl Progress {
         }
         let is_last = part.to == part.next;
         let copied = DeliveriesCopied { read_at, checksum: if is_last { part.checksum } else { 0 } };
-        Ok(self.entries(queue, offsets.start..if is_last { next } else { offsets.end }, &wanted, copied))
+        let offsets = offsets.start..if is_last { next } else { offsets.end };
+        Ok(self.entries(queue, offsets, &wanted, is_last.then_some(returned), copied))
     }
 
-    /// Returns the entries after which `wanted` are the only open records among `offsets`.
+    /// Returns the entries after which `wanted` are the only open records among `offsets`. A new `returned` comes
+    /// last, so that no job counts as sent back before it is open.
     fn entries(
         mut self,
         queue: QueueId,
         offsets: Range<Offset>,
         wanted: &BTreeMap<Offset, OpenRecord>,
+        returned: Option<Returned>,
         copied: DeliveriesCopied,
     ) -> Vec<Deliveries> {
-        let (state, mut writer) = (&mut self.state, RangeWriter::default());
+        let state = &mut self.state;
+        let mut writer = RangeWriter::new(&state.returned);
         let all: BTreeSet<&Offset> =
             state.open.range(offsets.clone()).chain(wanted).map(|(offset, _)| offset).collect();
         for offset in all.into_iter().filter(|offset| state.open.get(offset) != wanted.get(offset)) {
             writer.push(*offset, wanted.get(offset));
         }
         let (mut ranges, mut entries) = (writer.finish().into_iter().peekable(), Vec::new());
-        while entries.is_empty() || ranges.peek().is_some() {
+        let mut returned =
+            returned.filter(|it| *it != state.returned).map(|it| DeliveriesReturned { steps: it.steps() });
+        while entries.is_empty() || ranges.peek().is_some() || returned.is_some() {
             let taken = ranges_of_entry(&mut ranges);
             let later = ranges.peek().map(|range| Offset::new(range.first));
             let entry = Deliveries {
@@ -125,8 +137,13 @@ impl Progress {
                 number: state.number + 1,
                 next: later.unwrap_or(offsets.end).max(state.next).get(),
                 restarts: self.restarts && entries.is_empty(),
+                returned: returned.take_if(|_| taken.is_empty()),
                 ranges: taken,
-                copied: Some(if later.is_some() { DeliveriesCopied { checksum: 0, ..copied } } else { copied }),
+                copied: Some(if later.is_some() || returned.is_some() {
+                    DeliveriesCopied { checksum: 0, ..copied }
+                } else {
+                    copied
+                }),
                 ..Deliveries::default()
             };
             state.apply(&entry);
@@ -141,16 +158,16 @@ impl Progress {
 
     /// Returns whether a job stays open. One whose record is deleted does so only for its lock or its dead letter.
     fn keeps(&self, offset: Offset, record: &OpenRecord) -> bool {
-        offset >= self.log.start || matches!(record.phase, Phase::Locked { .. } | Phase::Dying { .. })
+        offset >= self.log.start || record.phase.is_held() || matches!(record.phase, Phase::Dying { .. })
     }
 }
 
 fn show_job(offset: Offset, record: &OpenRecord) -> pb::StoredJob {
-    let &OpenRecord { deliveries, has_expired, key: key_hash, .. } = record;
+    let &OpenRecord { deliveries, has_expired, is_unread, key: key_hash, .. } = record;
     let mut job = pb::StoredJob { offset: offset.get(), deliveries, has_expired, key_hash, ..Default::default() };
     let state = match &record.phase {
         Phase::Available => pb::OpenJobState::Available,
-        Phase::Locked { .. } => pb::OpenJobState::Locked,
+        Phase::Locked { .. } | Phase::Accepting { .. } => pb::OpenJobState::Locked,
         Phase::Waiting { until, length_ms } => {
             (job.wait_until_ms, job.wait_ms) = (until.get(), *length_ms);
             pb::OpenJobState::Waiting
@@ -160,7 +177,7 @@ fn show_job(offset: Offset, record: &OpenRecord) -> pb::StoredJob {
             pb::OpenJobState::Dying
         }
     };
-    pb::StoredJob { state: state.into(), ..job }
+    pb::StoredJob { state: state.into(), caution: record.caution.code(), is_unread, ..job }
 }
 
 fn parse(part: &pb::CopiedProgress) -> Result<BTreeMap<Offset, OpenRecord>, Error> {
@@ -195,7 +212,8 @@ fn parse_job(job: &pb::StoredJob) -> Result<OpenRecord, Error> {
         pb::OpenJobState::Dying => Phase::Dying { rejection: job.rejection.as_deref().map(Into::into) },
         pb::OpenJobState::Blocked | pb::OpenJobState::Unspecified => return Err(malformed("has an unknown state")),
     };
-    Ok(OpenRecord { deliveries, has_expired: job.has_expired, key: job.key_hash, phase })
+    let (caution, is_unread) = (Caution::from_code(job.caution), job.is_unread);
+    Ok(OpenRecord { deliveries, has_expired: job.has_expired, caution, is_unread, key: job.key_hash, phase })
 }
 
 fn malformed(what: &str) -> Error {

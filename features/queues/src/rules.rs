@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use flowstone_deliveries::OpenRecord;
-
 /// Longest back-off.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
 /// Longest delay that a producer or a worker may ask for.
@@ -24,17 +22,19 @@ pub struct Rules {
     pub is_ordered: bool,
     /// Whether records that are given up become dead letters. If not, they are dropped.
     pub has_dead_letters: bool,
+    /// Whether no record is locked for now. Running jobs can still be settled.
+    pub is_paused: bool,
+    /// Whether the tombstones of erasures are jobs.
+    pub delivers_erasures: bool,
+    /// Whether the cluster has feature level 5, so that entries may use its fields.
+    pub has_level_5: bool,
+    /// Whether a partition of the queue is not led here. A worker may then have jobs that this dispatcher does not know.
+    pub has_other_leaders: bool,
 }
 
 impl Rules {
     /// Returns the wait after the failure of delivery number `deliveries`.
     pub(crate) fn backoff_after(&self, deliveries: u32) -> Duration {
         self.backoff.saturating_mul(1 << deliveries.saturating_sub(1).min(31)).min(BACKOFF_MAX)
-    }
-
-    /// Returns whether `record` may have crashed a worker, and has at most two deliveries left. These come alone, so
-    /// that another crash uses up no delivery of other records.
-    pub(crate) fn is_suspect(&self, record: &OpenRecord) -> bool {
-        record.has_expired && record.deliveries.saturating_add(2) >= self.deliveries_max
     }
 }

@@ -1,8 +1,9 @@
 //! What a worker says about its jobs, and which of that is refused.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_deliveries::LockId;
+use flowstone_deliveries::{LockId, Transaction};
 use flowstone_protocol::Offset;
 
 /// Maximum length of a rejection's reason. A longer one is cut.
@@ -33,6 +34,10 @@ impl Settlement {
 pub enum Outcome {
     /// The job is done.
     Accept,
+    /// The job is done if this transaction commits. Until its marker, the lock neither expires nor can be settled.
+    AcceptIn(Transaction),
+    /// The job was started and cut off, perhaps because of another one. It is treated as after an expiry.
+    Interrupt,
     /// The job has failed. It comes again after this delay, or after the queue's back-off.
     Release(Option<Duration>),
     /// The job can never succeed, for this reason.
@@ -54,4 +59,9 @@ pub struct Refusal {
     pub count: u64,
     /// Whether the records are finished, or are becoming dead letters.
     pub is_finished: bool,
+}
+
+/// Cuts a reason to [`REASON_BYTES_MAX`].
+pub(crate) fn short_reason(reason: &str) -> Arc<str> {
+    reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into()
 }

@@ -39,7 +39,7 @@ pub struct OpenCounts {
 pub enum JobState {
     /// A worker.
     Available,
-    /// Its worker's settlement.
+    /// Its worker's settlement, or the end of the transaction that has accepted it.
     Locked,
     /// The end of a back-off or a delay.
     Waiting,
@@ -62,7 +62,7 @@ pub struct OpenJob {
     pub remaining: Option<Duration>,
     /// The worker that has its lock, if this leader knows it.
     pub worker: Option<WorkerId>,
-    /// Whether one of its locks has expired.
+    /// Whether one of its attempts was interrupted.
     pub has_expired: bool,
 }
 
@@ -77,6 +77,8 @@ pub enum Stall {
     OpenLimit(OpenCounts),
     /// This many records are locked, which is the limit, and no lock has ended for some seconds.
     LockLimit(usize),
+    /// The open records of all queues have used up their [budget](crate::OpenBudget).
+    Memory,
 }
 
 impl OpenCounts {
@@ -116,6 +118,10 @@ impl fmt::Display for Stall {
                     write!(f, "settle the locked ones, or add partitions")
                 }
             }
+            Self::Memory => f.write_str(
+                "the open records of this broker's queues fill `limits.queue_open_bytes`, so later ones are not read; \
+                 raise it, or give long delays a topic of their own",
+            ),
             Self::LockLimit(locks) => write!(
                 f,
                 "{locks} records are locked, which is the limit; settle them, or raise \

@@ -1,5 +1,10 @@
+mod accepts;
+mod attempts;
 mod blocks;
+mod erased;
 mod faults;
+mod handles;
+mod limits;
 mod locks;
 mod order;
 mod progress;

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use flowstone_protocol::{TopicId, TopicPartition};
 
+use crate::attempts::Company;
+
 /// Time after which a worker's jobs no longer keep a record from it that must come alone. They have not crashed the
 /// worker so far, and waiting for them could leave it without new jobs for an hour.
 const LONG_JOB: Duration = Duration::from_secs(10);
@@ -46,8 +48,8 @@ pub enum Departure {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Holder {
     pub(crate) worker: WorkerId,
-    /// Whether the worker gets no other record until this lock ends.
-    pub(crate) is_alone: bool,
+    /// What else the worker may get until this lock ends.
+    pub(crate) company: Company,
 }
 
 #[derive(Debug)]
@@ -65,6 +67,14 @@ pub(crate) struct Worker {
     pub(crate) pending: u32,
     /// Number of its locks beside which it gets no record.
     pub(crate) alone: u32,
+    /// Number of its locks with [`Company::Few`].
+    pub(crate) few: u32,
+    /// The highest value of `locks` since it was 0.
+    pub(crate) crowd: u32,
+    /// Whether one of its locks has expired since it has last given credit. It may be frozen.
+    pub(crate) is_silent: bool,
+    /// It gets no record that must come alone before this time.
+    pub(crate) alone_from: Duration,
     /// When it has last got records that did not come alone.
     pub(crate) served_at: Duration,
     /// Whether its credit ends once `pending` is 0.
@@ -75,12 +85,47 @@ pub(crate) struct Worker {
 impl Worker {
     pub(crate) fn new(kind: WorkerKind, reach: Reach, bytes_max: usize) -> Self {
         let (credit, unsent_bytes, locks, pending, alone, served_at, revokes, is_in_line) = Default::default();
-        Self { kind, reach, credit, bytes_max, unsent_bytes, locks, pending, alone, served_at, revokes, is_in_line }
+        let (few, crowd, is_silent, alone_from) = Default::default();
+        Self {
+            kind,
+            reach,
+            credit,
+            bytes_max,
+            unsent_bytes,
+            locks,
+            pending,
+            alone,
+            few,
+            crowd,
+            is_silent,
+            alone_from,
+            served_at,
+            revokes,
+            is_in_line,
+        }
     }
 
     /// Returns the time from which it may get a record that must come alone, unless it gets other ones before.
-    pub(crate) fn free_at(&self) -> Duration {
-        if self.locks == 0 { Duration::ZERO } else { self.served_at + LONG_JOB }
+    pub(crate) fn free_at(&self, company: Company) -> Duration {
+        match (self.locks, company) {
+            (0, _) => self.alone_from,
+            (_, Company::Isolated) => Duration::MAX,
+            _ => self.served_at + LONG_JOB,
+        }
+    }
+
+    /// Counts new locks.
+    pub(crate) fn lock(&mut self, count: u32, company: Company) {
+        self.locks += count;
+        self.crowd = self.crowd.max(self.locks);
+        self.alone += count * u32::from(company.is_alone());
+        self.few += count * u32::from(company == Company::Few);
+    }
+
+    /// Returns whether it may get records without a caution. A Kafka client would lose them all with one bad record of
+    /// its batch, and has no slots that would be idle without them.
+    pub(crate) fn takes_any(&self) -> bool {
+        self.few == 0 || self.kind != WorkerKind::Kafka
     }
 
     pub(crate) fn wants_records(&self) -> bool {
@@ -100,6 +145,8 @@ pub(crate) struct Workers {
     all: BTreeMap<WorkerId, Worker>,
     /// Every worker that wants records, the one that has waited longest first. It may still have others.
     line: VecDeque<WorkerId>,
+    /// `locks` and `crowd` of the workers that have left, as long as they have locks.
+    left: BTreeMap<WorkerId, (u32, u32)>,
 }
 
 impl Workers {
@@ -109,7 +156,14 @@ impl Workers {
 
     pub(crate) fn remove(&mut self, id: WorkerId) -> Option<Worker> {
         self.line.retain(|other| *other != id);
-        self.all.remove(&id)
+        let worker = self.all.remove(&id)?;
+        self.left.extend((worker.locks > 0).then_some((id, (worker.locks, worker.crowd))));
+        Some(worker)
+    }
+
+    /// Returns the [`Worker::crowd`] of a worker with locks, even if it has left.
+    pub(crate) fn crowd(&self, id: WorkerId) -> Option<u32> {
+        self.get(id).map(|worker| worker.crowd).or_else(|| self.left.get(&id).map(|(_, crowd)| *crowd))
     }
 
     pub(crate) fn get(&self, id: WorkerId) -> Option<&Worker> {
@@ -128,11 +182,19 @@ impl Workers {
 
     /// Notes that a lock of `holder` has ended.
     pub(crate) fn unlocked(&mut self, holder: Option<Holder>) {
-        if let Some(Holder { worker, is_alone }) = holder {
-            self.change(worker, |worker| {
-                worker.locks -= 1;
-                worker.alone -= u32::from(is_alone);
-            });
+        let Some(Holder { worker, company }) = holder else { return };
+        let changed = self.change(worker, |worker| {
+            worker.locks -= 1;
+            worker.alone -= u32::from(company.is_alone());
+            worker.few -= u32::from(company == Company::Few);
+            if worker.locks == 0 {
+                worker.crowd = 0;
+            }
+        });
+        if changed.is_none()
+            && let Some((locks @ 2.., crowd)) = self.left.remove(&worker)
+        {
+            self.left.insert(worker, (locks - 1, crowd));
         }
     }
 

@@ -266,6 +266,16 @@ pub enum Bug {
     DropDeadLetters,
     /// Injected bug: a queue's new leader forgets the keys of the open records.
     ForgetOpenKeys,
+    /// Injected bug: a queue gives up a job whose last attempt was interrupted beside other jobs.
+    GiveUpInCompany,
+    /// Injected bug: a transaction may accept a job whose lock another worker has by now.
+    AcceptWithoutLock,
+    /// Injected bug: a queue's new leader treats the accepts of open transactions as plain locks.
+    ForgetPendingAccepts,
+    /// Injected bug: an abort marker finishes the jobs that its transaction has accepted.
+    FinishAbortedAccepts,
+    /// Injected bug: a queue's new leader forgets which dead letters were sent back.
+    ForgetReturned,
     /// Injected bug: a move changes one voter at a time, although all brokers can read joint changes.
     ChangeVotersSingly,
     /// Injected bug: a move swaps the voters while it can still be cancelled.
@@ -325,13 +335,18 @@ impl Bug {
         [Self::ChangeVotersSingly, Self::SwapBeforeMayRemove, Self::ForgetOutgoingVoters, Self::SwapWithoutProbe];
 
     /// The bugs that break a rule of queues. The simulator's runs with queues must find them.
-    pub const OF_QUEUES: [Self; 6] = [
+    pub const OF_QUEUES: [Self; 11] = [
         Self::KeepLocksInMemory,
         Self::DeliverBeforeCommit,
         Self::ConfirmBeforeCommit,
         Self::CountAsLockId,
         Self::DropDeadLetters,
         Self::ForgetOpenKeys,
+        Self::GiveUpInCompany,
+        Self::AcceptWithoutLock,
+        Self::ForgetPendingAccepts,
+        Self::FinishAbortedAccepts,
+        Self::ForgetReturned,
     ];
 
     /// The bugs that break a rule of the autopilot. The simulator's runs with the autopilot must find them.

@@ -1,6 +1,6 @@
 //! The queues' states in a partition's state machine.
 
-use flowstone_deliveries::{Generation, QueueId};
+use flowstone_deliveries::{DeliveryState, Fate, Generation, LockId, OpenRecord, Phase, QueueId};
 use flowstone_protocol::internal::Deliveries;
 use flowstone_protocol::{Writers, WritersState};
 use flowstone_replication::Machine;
@@ -95,4 +95,49 @@ fn copied_progress_is_refused_after_the_promotion() {
         let (reply, appended) = run(&mut machine, QueueCommand::Write { term: TERM, entry });
         assert_eq!((reply.err(), appended.is_some()), (refusal, refusal.is_none()));
     }
+}
+
+/// Returns the entry by which producer 1 accepts offset 0 in its epoch 0.
+fn accept() -> QueueCommand {
+    let phase = Phase::Accepting { id: LockId(9), producer: ProducerId::new(1), epoch: ProducerEpoch::new(0) };
+    let open = [(Offset::ZERO, OpenRecord { phase, ..OpenRecord::default() })].into();
+    let state = DeliveryState { number: 1, next: Offset::new(1), open, ..DeliveryState::default() };
+    QueueCommand::Write { term: TERM, entry: state.whole(QUEUE) }
+}
+
+fn mark(machine: &mut PartitionMachine, commit: bool) {
+    let (producer_id, producer_epoch) = (ProducerId::new(1), ProducerEpoch::new(1));
+    let marker = Marker { producer_id, producer_epoch, number: None, commit, coordinator_epoch: LeaderEpoch::new(1) };
+    let bytes = encode_marker(&marker, Timestamp::new(1));
+    let header = BatchHeader::parse(&bytes).unwrap();
+    machine
+        .committed(&InFlight { header, offset: Offset::new(1), index: RaftIndex::new(2), marker: Some(bytes) }.entry());
+}
+
+fn fate(machine: &mut PartitionMachine) -> Fate {
+    let asked = run(machine, QueueCommand::Fates { queue: QUEUE, term: TERM, offsets: vec![Offset::ZERO] });
+    let Ok(QueueReply::Fates(fates)) = asked.0 else { panic!("no fates") };
+    fates[0]
+}
+
+#[test]
+fn pending_accept_holds_no_reader_back_and_its_marker_decides_it() {
+    for (commits, expected) in [(true, Fate::Committed), (false, Fate::Aborted)] {
+        let mut machine = leader();
+        commit(&mut machine, accept());
+        assert_eq!((fate(&mut machine), machine.last_stable_offset(Offset::new(9)).get()), (Fate::Pending, 9));
+        mark(&mut machine, commits);
+        assert_eq!(fate(&mut machine), expected);
+    }
+}
+
+#[test]
+fn accept_is_void_after_its_abort_marker_and_refused_after_its_commit_marker() {
+    let mut machine = leader();
+    mark(&mut machine, false);
+    commit(&mut machine, accept());
+    assert_eq!(fate(&mut machine), Fate::Aborted);
+    let mut machine = leader();
+    mark(&mut machine, true);
+    assert!(matches!(run(&mut machine, accept()), (Err(ErrorCode::LeaderNotReady), None)));
 }

@@ -7,7 +7,7 @@ use flowstone_deliveries::Phase;
 use flowstone_protocol::{Error, Offset};
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
-use super::blocks::Found;
+use super::blocks::Choice;
 use super::{Context, Partition, RETRY};
 use crate::effects::{Effect, Letter};
 
@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Letters {
-    /// The records that are committed as dying.
+    /// The records that are committed as dying, and are not being written.
     due: BTreeSet<Offset>,
     /// Those of the write that runs.
     writing: Vec<Offset>,
@@ -29,6 +29,17 @@ pub(super) struct Letters {
 impl Letters {
     pub(super) fn add(&mut self, offset: Offset) {
         self.due.insert(offset);
+    }
+
+    /// Forgets a record that is finished.
+    pub(super) fn remove(&mut self, offset: Offset) {
+        if self.due.remove(&offset) && self.due.is_empty() {
+            self.error = None;
+        }
+    }
+
+    pub(super) fn is_writing(&self, offset: Offset) -> bool {
+        self.writing.contains(&offset)
     }
 
     pub(super) fn error(&self) -> Option<&Error> {
@@ -43,6 +54,11 @@ impl Letters {
 impl Partition {
     pub(crate) fn hold_letters(&mut self) {
         self.letters.due.clear();
+        self.is_standby = true;
+    }
+
+    pub(super) fn is_dying(&self, offset: Offset) -> bool {
+        self.open.get(offset).is_some_and(|open| matches!(open.record.phase, Phase::Dying { .. }))
     }
 
     /// Begins the next write of dead letters.
@@ -59,39 +75,49 @@ impl Partition {
             return;
         }
         let (mut letters, mut bytes) = (Vec::new(), 0);
-        for &offset in self.letters.due.iter().take(LETTERS_MAX) {
-            let record = match if offset < self.log_start { Found::Removed } else { self.blocks.find(offset) } {
-                Found::Record(place) => {
+        while letters.len() < LETTERS_MAX && bytes < BYTES_MAX {
+            let trimmed = self.letters.due.first().copied().filter(|offset| *offset < self.log_start);
+            let choice = trimmed.map_or_else(|| self.blocks.choose(&self.letters.due, context.random), Choice::Cached);
+            let Choice::Cached(offset) = choice else { break };
+            let record = match self.blocks.place(offset) {
+                _ if trimmed.is_some() => None,
+                Some(place) if self.is_erasure(&place) => {
+                    self.finish_erased(offset, context);
+                    continue;
+                }
+                Some(place) => {
                     bytes += place.entry().bytes as usize;
                     Some(place.record())
                 }
-                Found::Removed => None,
-                Found::Later => break,
+                None if self.finish_if_no_loss(offset, context) => continue,
+                None => None,
             };
+            self.letters.due.remove(&offset);
             let stored = self.open.get(offset).map(|open| (open.record.deliveries, &open.record.phase));
             let Some((deliveries, Phase::Dying { rejection })) = stored else {
                 unreachable!("offset {offset} stays dying until its letter is written, but is {stored:?}");
             };
             letters.push(Letter { offset, deliveries, rejection: rejection.clone(), record });
-            if bytes >= BYTES_MAX {
-                break;
-            }
         }
         if !letters.is_empty() {
+            letters.sort_by_key(|letter| letter.offset);
             self.letters.writing = letters.iter().map(|letter| letter.offset).collect();
             context.effects.push(Effect::DeadLetters { slot: self.slot, letters });
         }
     }
 
     pub(crate) fn letters_written(&mut self, result: Result<(), Error>, context: &mut Context<'_>) {
-        let written = std::mem::take(&mut self.letters.writing);
-        self.letters.error = result.err().filter(|_| !is_injected(Bug::DropDeadLetters));
+        let mut written = std::mem::take(&mut self.letters.writing);
+        // An operator may have dropped some meanwhile.
+        written.retain(|offset| self.is_dying(*offset));
+        self.letters.error = result.err().filter(|_| !written.is_empty() && !is_injected(Bug::DropDeadLetters));
         if self.letters.error.is_some() {
             self.letters.retry_at = Some(context.now.monotonic + RETRY);
+            self.letters.due.extend(written);
             return;
         }
         for offset in written {
-            self.letters.due.remove(&offset);
+            self.returned.set(offset..offset.next(), false);
             self.finish(offset, context);
             self.rounds.counts().dead_letters += 1;
         }

@@ -3,17 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_deliveries::{LockId, OpenRecord, Phase};
+use flowstone_deliveries::{Caution, LockId, OPEN_MAX, OpenRecord, Phase, is_packing_due};
 use flowstone_protocol::Offset;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
-use super::blocks::Found;
+use super::blocks::Choice;
 use super::open::Open;
-use super::{Context, Partition};
+use super::{Context, Partition, RETRY};
+use crate::attempts::Company;
 use crate::block::{Block, Due, Entry};
 use crate::delivery::{Delivery, Job, Place};
-use crate::rules::{DELAY_MAX, Rules};
+use crate::rules::DELAY_MAX;
 use crate::workers::{Holder, WorkerId, WorkerKind};
+
+/// Number of open records without a lock that a partition may have even if the budget is used up. So the delayed jobs of
+/// one queue stop no other.
+const UNLOCKED_MIN: usize = 100;
 
 /// A delivery that is being filled.
 struct Basket {
@@ -24,6 +29,14 @@ struct Basket {
     bytes_max: usize,
     jobs: Vec<Job>,
     bytes: usize,
+}
+
+/// Why unread records are opened.
+enum Purpose<'a> {
+    /// A worker wants some.
+    Fill(&'a mut Basket),
+    /// An operator has named the one at this offset.
+    Reach(Offset),
 }
 
 impl Basket {
@@ -43,100 +56,169 @@ impl Basket {
 }
 
 impl Partition {
-    /// Returns whether a record must come alone, and nothing but a free worker is missing for it.
-    pub(crate) fn has_suspects(&self, rules: &Rules) -> bool {
-        let is_readable = |offset| self.blocks.error().is_none() || self.blocks.cached(offset).is_some();
-        self.open.first_suspect().is_some_and(is_readable) && self.open.locked() < rules.locks_max
+    /// Returns whether a record must come in this company, and can soon be locked. Asks for its block.
+    pub(crate) fn has_ready(&mut self, company: Company, context: &mut Context<'_>) -> bool {
+        self.open.locked() < context.rules.locks_max
+            && self.blocks.choose(self.open.ready(company), context.random) != Choice::Nothing
     }
 
-    /// Asks for the block of a record that must come alone, after a read has failed. No worker waits for the record then,
-    /// and a read at the end of the log ends the error only with the next record.
-    pub(super) fn read_suspect_again(&mut self) {
-        if let Some(offset) = self.open.first_suspect().filter(|_| self.blocks.error().is_some()) {
-            self.blocks.covering(offset);
+    /// Returns the number of records that wait only for a worker with this company.
+    pub(crate) fn ready(&self, company: Company) -> usize {
+        self.open.ready(company).len()
+    }
+
+    /// Locks up to `share` records that need a small company, as far as the worker's other such records allow. Returns
+    /// whether there were any.
+    pub(crate) fn lock_suspects(
+        &mut self,
+        worker: WorkerId,
+        company: Company,
+        share: usize,
+        context: &mut Context<'_>,
+    ) -> bool {
+        let Some(mut basket) = self.basket(worker, company, share, context) else { return false };
+        let held = context.workers.get(worker).map_or(0, |worker| worker.few as usize);
+        while !basket.is_full()
+            && let Choice::Cached(offset) = self.blocks.choose(self.open.ready(company), context.random)
+        {
+            if let Some(Caution::Few(count)) = self.open.get(offset).map(|open| open.record.caution) {
+                basket.jobs_max = basket.jobs_max.min(usize::from(count).saturating_sub(held));
+            }
+            if !basket.is_full() {
+                self.lock_open(offset, &mut basket, context);
+            }
         }
-    }
-
-    /// Locks a record that must come alone for a free worker. Returns false if its block is being read.
-    pub(crate) fn lock_suspect(&mut self, worker: WorkerId, context: &mut Context<'_>) -> bool {
-        let (Some(offset), Some(mut basket)) = (self.open.first_suspect(), self.basket(worker, true, context)) else {
-            return false;
-        };
-        let is_found = self.lock_open(offset, &mut basket, context);
-        self.hand_over(basket, context);
-        is_found
+        self.hand_over(basket, context)
     }
 
     /// Returns about how many records could be locked without a read.
     pub(crate) fn at_hand(&self) -> usize {
         let unread = self.blocks.cached(self.next).map(|block| block.records.len() - block.index_from(self.next));
-        self.open.ready() + unread.unwrap_or(0)
+        self.ready(Company::Any) + unread.unwrap_or(0)
     }
 
     /// Locks as many records as a worker may get, up to `share`. Returns whether there were any.
     pub(crate) fn lock_for(&mut self, worker: WorkerId, share: usize, context: &mut Context<'_>) -> bool {
-        let Some(mut basket) = self.basket(worker, false, context) else { return false };
-        basket.jobs_max = basket.jobs_max.min(share);
+        let Some(mut basket) = self.basket(worker, Company::Any, share, context) else { return false };
+        // A backlog must not take the credit while the block of an earlier record is being read.
+        if self.blocks.choose(self.open.ready(Company::Few), context.random) == Choice::Soon {
+            return false;
+        }
         while !basket.is_full() {
-            let goes_on = match self.open.first_ready() {
-                Some(offset) => self.lock_open(offset, &mut basket, context),
-                None => self.open_next(&mut basket, context),
-            };
-            if !goes_on {
-                break;
+            match self.blocks.choose(self.open.ready(Company::Any), context.random) {
+                Choice::Cached(offset) => self.lock_open(offset, &mut basket, context),
+                Choice::Nothing if self.open_next(Purpose::Fill(&mut basket), context) => {}
+                Choice::Nothing | Choice::Soon => break,
             }
         }
         self.blocks.read_ahead(self.next, context.now);
         self.hand_over(basket, context)
     }
 
-    fn basket(&self, id: WorkerId, is_alone: bool, context: &mut Context<'_>) -> Option<Basket> {
+    fn basket(&self, id: WorkerId, company: Company, share: usize, context: &mut Context<'_>) -> Option<Basket> {
         let worker = context.workers.get(id)?;
         Some(Basket {
-            holder: Holder { worker: id, is_alone },
+            holder: Holder { worker: id, company },
             is_kafka: worker.kind == WorkerKind::Kafka,
             lock: LockId(context.random.bits()),
-            jobs_max: context.rules.locks_max.saturating_sub(self.open.locked()).min(worker.credit as usize),
+            jobs_max: context.rules.locks_max.saturating_sub(self.open.locked()).min(worker.credit as usize).min(share),
             bytes_max: worker.bytes_max.saturating_sub(worker.unsent_bytes),
             jobs: Vec::new(),
             bytes: 0,
         })
     }
 
-    /// Locks an open record, or finishes it if the log has lost it. Returns false if its block is being read.
-    fn lock_open(&mut self, offset: Offset, basket: &mut Basket, context: &mut Context<'_>) -> bool {
-        match self.blocks.find(offset) {
-            Found::Record(place) => self.change(offset, context, |open| basket.add(place, open)),
-            Found::Removed => self.finish_removed(offset, context),
-            Found::Later => return false,
-        }
-        true
+    /// Locks an open record whose block is cached, unless it turns out to be gone or delayed.
+    fn lock_open(&mut self, offset: Offset, basket: &mut Basket, context: &mut Context<'_>) {
+        let Some(place) = self.find_or_finish(offset, context) else { return };
+        let is_unread = self.open.get(offset).is_some_and(|open| open.record.is_unread);
+        let (delay, now) = (if is_unread { self.delay(place.entry(), context) } else { None }, context.now);
+        self.change(offset, context, |open| {
+            open.record.is_unread = false;
+            match delay {
+                Some(delay) => open.wait(delay, now),
+                None => basket.add(place, open),
+            }
+        });
     }
 
-    /// Opens records of the block at `next`, and locks those that need not wait. Returns false if it cannot go on.
-    fn open_next(&mut self, basket: &mut Basket, context: &mut Context<'_>) -> bool {
-        if self.open.is_full() {
+    /// Opens all records up to and including `offset`. Returns false if it cannot go on now.
+    pub(super) fn open_through(&mut self, offset: Offset, context: &mut Context<'_>) -> bool {
+        while self.next <= offset && self.open_next(Purpose::Reach(offset), context) {}
+        self.next > offset
+    }
+
+    /// Returns whether a further record may be opened.
+    pub(super) fn has_room(&self) -> bool {
+        let count = self.open.len();
+        !self.open.is_full() && (count - self.open.locked() < UNLOCKED_MIN || self.memory.allows(count + 1))
+    }
+
+    /// Opens records of the block at `next`, and locks those that are wanted and need not wait. Returns false if it
+    /// cannot go on.
+    fn open_next(&mut self, mut purpose: Purpose<'_>, context: &mut Context<'_>) -> bool {
+        if !self.has_room() {
+            // Nothing reports that another queue has freed memory.
+            self.memory_retry_at = (!self.open.is_full()).then(|| context.now.monotonic + RETRY);
             return false;
         }
-        let Some(block) = self.blocks.covering(self.next) else { return false };
+        let Some(block) = self.blocks.covering(self.next) else { return self.pass_archive(context) };
+        let (mut end, mut has_waits) = (block.offsets.end, false);
         for index in block.index_from(self.next)..block.records.len() {
             let Entry { offset, key, .. } = block.records[index];
-            if basket.is_full() || self.open.is_full() {
-                self.pass(&block, offset);
-                return true;
+            let is_done = match &purpose {
+                Purpose::Fill(basket) => basket.is_full(),
+                Purpose::Reach(last) => offset > *last,
+            };
+            if is_done || !self.has_room() {
+                end = offset;
+                break;
             }
-            let record = OpenRecord { deliveries: 0, has_expired: false, key, phase: Phase::Available };
-            let mut open = Open { record, deadline: None, holder: None, is_abandoned: false };
-            match self.delay(&block.records[index], context) {
-                Some(delay) => open.wait(delay, context.now),
-                None if self.open.has_key(key) => {}
-                None => basket.add(Place { block: Arc::clone(&block), index }, &mut open),
+            let place = Place { block: Arc::clone(&block), index };
+            if !context.rules.delivers_erasures && self.is_erasure(&place) {
+                self.rounds.store_next();
+                continue;
+            }
+            let mut open = Open::new(OpenRecord { key, ..OpenRecord::default() });
+            match (self.delay(place.entry(), context), &mut purpose) {
+                (Some(delay), _) => {
+                    open.wait(delay, context.now);
+                    has_waits = true;
+                }
+                (None, Purpose::Fill(basket)) if !self.open.has_key(key) => basket.add(place, &mut open),
+                (None, _) => {}
             }
             self.open.insert(offset, open, context.rules);
             self.rounds.changed(offset);
         }
-        self.pass(&block, block.offsets.end);
-        self.free_blocks(block.offsets());
+        if has_waits && is_packing_due(self.open.len(), self.next, end) {
+            self.open.pack();
+        }
+        self.memory.set(self.open.len());
+        self.pass(&block, end);
+        if end == block.offsets.end {
+            self.free_blocks(block.offsets());
+        }
+        true
+    }
+
+    /// Opens the unread offsets of an archive that does not answer, so that the records on the disk can be delivered.
+    /// Returns false if they are too many. An ordered queue must wait, because it does not know their keys.
+    fn pass_archive(&mut self, context: &mut Context<'_>) -> bool {
+        if !self.blocks.is_front_stuck(self.next) || context.rules.is_ordered || !context.rules.has_level_5 {
+            return false;
+        }
+        let offsets = self.next.get()..self.blocks.local_start.get();
+        let count = self.open.len() + offsets.end.abs_diff(offsets.start) as usize;
+        if count > OPEN_MAX / 2 || !self.memory.allows(count + 1) {
+            return false;
+        }
+        for offset in offsets.map(Offset::new) {
+            self.open.insert(offset, Open::new(OpenRecord { is_unread: true, ..OpenRecord::default() }), context.rules);
+            self.rounds.changed(offset);
+        }
+        self.next = self.blocks.local_start;
+        self.blocks.pass_archive();
         true
     }
 
@@ -148,6 +230,10 @@ impl Partition {
             counts.lost += count;
             counts.lost_at.get_or_insert(first);
             // Otherwise the next leader would count them again.
+            self.rounds.store_next();
+        }
+        if block.has_aborted {
+            // Otherwise a queue that holds its jobs would hold these records.
             self.rounds.store_next();
         }
         self.next = to;
@@ -171,23 +257,24 @@ impl Partition {
 
     /// Holds the basket's records until their locks are committed. Returns false if it has none.
     fn hand_over(&mut self, basket: Basket, context: &mut Context<'_>) -> bool {
-        let Basket { holder: Holder { worker, is_alone }, jobs, bytes, .. } = basket;
+        let Basket { holder: Holder { worker, company }, mut jobs, bytes, .. } = basket;
         if jobs.is_empty() {
             return false;
         }
+        jobs.sort_unstable_by_key(Job::offset);
+        let is_alone = company.is_alone();
         context.workers.end_turn(worker);
         context.workers.change(worker, |worker| {
             worker.credit -= jobs.len() as u32;
-            worker.locks += jobs.len() as u32;
+            worker.lock(jobs.len() as u32, company);
             worker.unsent_bytes += bytes;
             worker.pending += 1;
-            worker.alone += u32::from(is_alone);
             if !is_alone {
                 worker.served_at = context.now.monotonic;
             }
         });
         self.locks_changed_at = context.now.monotonic;
-        self.rounds.deliver(worker, Delivery { tp: self.slot.tp, is_alone, jobs, bytes });
+        self.rounds.deliver(worker, Delivery { tp: self.slot.tp, is_alone, jobs, bytes, must_copy: false });
         true
     }
 

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use flowstone_deliveries::{OPEN_MAX, OpenRecord, Phase};
+use flowstone_deliveries::{OPEN_MAX, OpenRecord, Phase, pack};
 use flowstone_protocol::{Offset, Timestamp};
 
+use crate::attempts::Company;
 use crate::effects::Now;
 use crate::rules::Rules;
 use crate::status::JobState;
@@ -25,6 +26,10 @@ pub(super) struct Open {
 }
 
 impl Open {
+    pub(super) fn new(record: OpenRecord) -> Self {
+        Self { record, deadline: None, holder: None, is_abandoned: false }
+    }
+
     pub(super) fn worker(&self) -> Option<WorkerId> {
         self.holder.map(|holder| holder.worker)
     }
@@ -46,10 +51,10 @@ pub(super) struct OpenRecords {
 #[derive(Debug, Default)]
 struct Index {
     by_key: BTreeSet<(u32, Offset)>,
-    /// The available records that are the first of their key, apart from those that must come alone.
-    ready: BTreeSet<Offset>,
-    /// Those that must come alone.
-    suspects: BTreeSet<Offset>,
+    /// The held records that are not the first of their key, because an earlier one was sent back. That one waits.
+    overtaken: BTreeSet<(u32, Offset)>,
+    /// The available records that are not blocked, by [`Company`].
+    ready: [BTreeSet<Offset>; 4],
     waits: BTreeSet<(Duration, Offset)>,
     locked: usize,
 }
@@ -57,6 +62,16 @@ struct Index {
 impl OpenRecords {
     pub(super) fn is_full(&self) -> bool {
         self.by_offset.len() >= OPEN_MAX
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_offset.len()
+    }
+
+    pub(super) fn pack(&mut self) {
+        pack(&mut self.by_offset);
+        pack(&mut self.index.by_key);
+        pack(&mut self.index.waits);
     }
 
     pub(super) fn locked(&self) -> usize {
@@ -80,16 +95,8 @@ impl OpenRecords {
         self.by_offset.range_mut(offsets).map(|(_, open)| open)
     }
 
-    pub(super) fn ready(&self) -> usize {
-        self.index.ready.len()
-    }
-
-    pub(super) fn first_ready(&self) -> Option<Offset> {
-        self.index.ready.first().copied()
-    }
-
-    pub(super) fn first_suspect(&self) -> Option<Offset> {
-        self.index.suspects.first().copied()
+    pub(super) fn ready(&self, company: Company) -> &BTreeSet<Offset> {
+        &self.index.ready[company as usize]
     }
 
     pub(super) fn first_wait_end(&self) -> Option<Duration> {
@@ -104,24 +111,28 @@ impl OpenRecords {
         match open.record.phase {
             Phase::Available if self.index.is_blocked(offset, open) => JobState::Blocked,
             Phase::Available => JobState::Available,
-            Phase::Locked { .. } => JobState::Locked,
+            Phase::Locked { .. } | Phase::Accepting { .. } => JobState::Locked,
             Phase::Waiting { .. } => JobState::Waiting,
             Phase::Dying { .. } => JobState::Dying,
         }
     }
 
-    /// Adds a record whose offset is above all others.
     pub(super) fn insert(&mut self, offset: Offset, open: Open, rules: &Rules) {
-        self.index.by_key.extend(open.record.key.map(|key| (key, offset)));
+        let key = open.record.key;
+        let displaced = key.and_then(|key| self.index.first_of(key)).filter(|first| *first > offset);
+        self.index.by_key.extend(key.map(|key| (key, offset)));
+        if let Some(displaced) = displaced {
+            self.reindex(displaced, rules, |_| {});
+        }
         self.index.add(offset, &open, rules);
         self.by_offset.insert(offset, open);
+        self.review_first(key.filter(|_| !self.index.overtaken.is_empty()), rules);
     }
 
     pub(super) fn change(&mut self, offset: Offset, rules: &Rules, change: impl FnOnce(&mut Open)) {
-        let open = self.by_offset.get_mut(&offset).expect("only open records change");
-        self.index.remove(offset, open);
-        change(open);
-        self.index.add(offset, open, rules);
+        let may_unblock = !self.index.overtaken.is_empty();
+        let key = self.reindex(offset, rules, change);
+        self.review_first(key.filter(|_| may_unblock), rules);
     }
 
     /// Removes a record, which frees the next one of its key.
@@ -130,11 +141,25 @@ impl OpenRecords {
         self.index.remove(offset, &open);
         if let Some(key) = open.record.key {
             self.index.by_key.remove(&(key, offset));
-            if let Some(next) = self.index.first_of(key).filter(|next| *next > offset) {
-                self.change(next, rules, |_| {});
-            }
         }
+        self.review_first(open.record.key, rules);
         open
+    }
+
+    /// Changes one record, and returns its key.
+    fn reindex(&mut self, offset: Offset, rules: &Rules, change: impl FnOnce(&mut Open)) -> Option<u32> {
+        let open = self.by_offset.get_mut(&offset).expect("only open records change");
+        self.index.remove(offset, open);
+        change(open);
+        self.index.add(offset, open, rules);
+        open.record.key
+    }
+
+    /// Finds out again whether the first record of a key is blocked.
+    fn review_first(&mut self, key: Option<u32>, rules: &Rules) {
+        if let Some(first) = key.and_then(|key| self.index.first_of(key)) {
+            self.reindex(first, rules, |_| {});
+        }
     }
 
     /// Makes the records available whose wait is over. That needs no entry, since the stored wait has its end.
@@ -147,34 +172,44 @@ impl OpenRecords {
 
 impl Index {
     fn first_of(&self, key: u32) -> Option<Offset> {
-        let first = self.by_key.range((key, Offset::ZERO)..).next();
-        first.filter(|(found, _)| *found == key).map(|(_, offset)| *offset)
+        first_with(&self.by_key, key)
     }
 
     fn is_blocked(&self, offset: Offset, open: &Open) -> bool {
-        open.record.key.is_some_and(|key| self.first_of(key) != Some(offset))
+        open.record
+            .key
+            .is_some_and(|key| self.first_of(key) != Some(offset) || first_with(&self.overtaken, key).is_some())
     }
 
     fn add(&mut self, offset: Offset, open: &Open, rules: &Rules) {
+        if let Some(key) =
+            open.record.key.filter(|key| open.record.phase.is_held() && self.first_of(*key) != Some(offset))
+        {
+            self.overtaken.insert((key, offset));
+        }
         match open.record.phase {
             Phase::Available if self.is_blocked(offset, open) => {}
-            Phase::Available if rules.is_suspect(&open.record) => _ = self.suspects.insert(offset),
-            Phase::Available => _ = self.ready.insert(offset),
+            Phase::Available => _ = self.ready[Company::of(&open.record, rules) as usize].insert(offset),
             Phase::Locked { .. } => self.locked += 1,
             Phase::Waiting { .. } => self.waits.extend(open.deadline.map(|end| (end, offset))),
-            Phase::Dying { .. } => {}
+            Phase::Accepting { .. } | Phase::Dying { .. } => {}
         }
     }
 
     fn remove(&mut self, offset: Offset, open: &Open) {
+        if let Some(key) = open.record.key {
+            self.overtaken.remove(&(key, offset));
+        }
         match (&open.record.phase, open.deadline) {
-            (Phase::Available, _) => {
-                self.ready.remove(&offset);
-                self.suspects.remove(&offset);
-            }
+            (Phase::Available, _) => _ = self.ready.iter_mut().any(|ready| ready.remove(&offset)),
             (Phase::Locked { .. }, _) => self.locked -= 1,
             (Phase::Waiting { .. }, Some(end)) => _ = self.waits.remove(&(end, offset)),
-            (Phase::Waiting { .. }, None) | (Phase::Dying { .. }, _) => {}
+            (Phase::Waiting { .. }, None) | (Phase::Accepting { .. } | Phase::Dying { .. }, _) => {}
         }
     }
+}
+
+fn first_with(records: &BTreeSet<(u32, Offset)>, key: u32) -> Option<Offset> {
+    let first = records.range((key, Offset::ZERO)..).next();
+    first.filter(|(found, _)| *found == key).map(|(_, offset)| *offset)
 }

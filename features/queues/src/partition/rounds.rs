@@ -13,8 +13,9 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use prost::Message;
 
 use super::{Context, Partition};
-use crate::delivery::Delivery;
+use crate::delivery::{Delivery, Job};
 use crate::effects::{Counts, Effect};
+use crate::handling::Verdict;
 use crate::settlement::Refusal;
 use crate::workers::{WorkerId, Workers};
 
@@ -46,7 +47,9 @@ pub(super) struct Rounds {
 struct Round {
     deliveries: Vec<(WorkerId, Delivery)>,
     answers: Vec<(WorkerId, u64, Vec<Refusal>)>,
+    verdicts: Vec<(u64, Vec<Verdict>)>,
     dying: Vec<Offset>,
+    accepting: Vec<Offset>,
     counts: Counts,
 }
 
@@ -84,11 +87,48 @@ impl Rounds {
         self.collecting.dying.push(offset);
     }
 
+    pub(super) fn accepting(&mut self, offset: Offset) {
+        self.collecting.accepting.push(offset);
+    }
+
+    pub(super) fn handled(&mut self, request: u64, verdicts: Vec<Verdict>) {
+        self.collecting.verdicts.push((request, verdicts));
+    }
+
+    /// Takes jobs out of the deliveries that wait for a commit, and returns their offsets. The caller must end their locks.
+    pub(super) fn withdraw(&mut self, is_unwanted: impl Fn(&Job) -> bool, workers: &mut Workers) -> Vec<Offset> {
+        let mut offsets = Vec::new();
+        for round in self.storing.iter_mut().map(|(round, _)| round).chain([&mut self.collecting]) {
+            round.deliveries.retain_mut(|(worker, delivery)| {
+                let jobs: Vec<_> = delivery.jobs.extract_if(.., |job| is_unwanted(job)).collect();
+                let bytes: usize = jobs.iter().map(|job| job.place.entry().bytes as usize).sum();
+                offsets.extend(jobs.iter().map(Job::offset));
+                delivery.bytes -= bytes;
+                workers.change(*worker, |worker| {
+                    worker.credit = worker.credit.saturating_add(jobs.len() as u32);
+                    worker.unsent_bytes = worker.unsent_bytes.saturating_sub(bytes);
+                    worker.pending -= u32::from(delivery.jobs.is_empty());
+                });
+                !delivery.jobs.is_empty()
+            });
+        }
+        offsets
+    }
+
+    /// Makes the deliveries that wait for a commit carry no other records than their own.
+    pub(super) fn copy_deliveries(&mut self) {
+        let rounds = self.storing.iter_mut().map(|(round, _)| round).chain([&mut self.collecting]);
+        rounds.flat_map(|round| &mut round.deliveries).for_each(|(_, delivery)| delivery.must_copy = true);
+    }
+
     /// Answers all requests with `error`, and returns the credit of all deliveries.
     pub(super) fn fail(self, error: &Error, workers: &mut Workers, effects: &mut Vec<Effect>) {
         for round in self.storing.map(|(round, _)| round).into_iter().chain([self.collecting]) {
             for (worker, request, _) in round.answers {
                 effects.push(Effect::Settled { worker, request, result: Err(error.clone()) });
+            }
+            for (request, _) in round.verdicts {
+                effects.push(Effect::Handled { request, result: Err(error.clone()) });
             }
             for (worker, delivery) in round.deliveries {
                 workers.change(worker, |worker| {
@@ -108,7 +148,8 @@ impl Partition {
             return;
         }
         if self.rounds.changed.is_empty() && !self.rounds.is_forced {
-            // Without changes, a round has only refusals.
+            // Without changes, a round has only answers.
+            report(std::mem::take(&mut self.rounds.collecting.verdicts), context);
             return confirm(std::mem::take(&mut self.rounds.collecting.answers), context);
         }
         let mut round = std::mem::take(&mut self.rounds.collecting);
@@ -135,9 +176,12 @@ impl Partition {
             self.rounds.storing = Some((round, entries));
             return;
         }
-        let Round { deliveries, answers, dying, mut counts } = round;
+        let Round { deliveries, answers, verdicts, mut dying, accepting, mut counts } = round;
         confirm(answers, context);
+        report(verdicts, context);
         counts.delivered = self.send(deliveries, context);
+        accepting.into_iter().for_each(|offset| self.accepts.add(offset, context.now));
+        dying.retain(|offset| self.is_dying(*offset));
         dying.into_iter().for_each(|offset| self.letters.add(offset));
         if counts != Counts::default() {
             context.effects.push(Effect::Counted { tp: self.slot.tp, counts });
@@ -195,7 +239,7 @@ impl Partition {
         let mut changed = std::mem::take(&mut self.rounds.changed);
         changed.sort();
         changed.dedup();
-        let mut writer = RangeWriter::default();
+        let mut writer = RangeWriter::new(&self.returned);
         for run in changed.chunk_by(|a, b| a.next() == *b) {
             let mut open = self.open.range(run[0]..run[run.len() - 1].next()).peekable();
             for &offset in run {
@@ -230,4 +274,10 @@ pub(crate) fn ranges_of_entry(ranges: &mut Peekable<impl Iterator<Item = Deliver
 fn confirm(answers: Vec<(WorkerId, u64, Vec<Refusal>)>, context: &mut Context<'_>) {
     let answer = |(worker, request, refused)| Effect::Settled { worker, request, result: Ok(refused) };
     context.effects.extend(answers.into_iter().map(answer));
+}
+
+fn report(verdicts: Vec<(u64, Vec<Verdict>)>, context: &mut Context<'_>) {
+    context
+        .effects
+        .extend(verdicts.into_iter().map(|(request, verdicts)| Effect::Handled { request, result: Ok(verdicts) }));
 }

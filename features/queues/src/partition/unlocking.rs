@@ -4,20 +4,24 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_deliveries::{OPEN_MAX, OpenRecord, Phase};
+use flowstone_deliveries::{OPEN_MAX, Phase};
 use flowstone_protocol::Offset;
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::open::Open;
 use super::{Context, Partition};
+use crate::attempts::{Company, Failure, next_attempt};
 use crate::effects::Effect;
 use crate::rules::DELAY_MAX;
-use crate::settlement::{Outcome, REASON_BYTES_MAX, Refusal, Settlement};
+use crate::settlement::{Outcome, Refusal, Settlement, short_reason};
 use crate::workers::{Departure, Holder, WorkerId, WorkerKind};
 
 /// Shortest time between two searches for expired locks.
 const EXPIRY_STEP: Duration = Duration::from_millis(20);
 /// Number of offsets that one request may name. Each open record can be renewed and settled.
 const REQUEST_OFFSETS_MAX: u64 = 2 * OPEN_MAX as u64;
+/// A lock from an earlier leader may have had company.
+const UNKNOWN_CROWD_MIN: u32 = 2;
 
 impl Partition {
     pub(crate) fn settle(
@@ -83,7 +87,12 @@ impl Partition {
         let has_lock = |open: &Open| match open.record.phase {
             Phase::Locked { id, .. } if open.deadline.is_some() => {
                 lock.map_or(open.worker() == Some(worker), |lock| lock == id)
+                    || (matches!(settlement.outcome, Outcome::AcceptIn(_)) && is_injected(Bug::AcceptWithoutLock))
             }
+            Phase::Accepting { id, .. } if lock == Some(id) => match settlement.outcome {
+                Outcome::AcceptIn(transaction) => open.record.phase.transaction() == Some(transaction),
+                _ => settlement.outcome == Outcome::Renew,
+            },
             _ => false,
         };
         let (mut held, mut next, end) = (Vec::<Range<Offset>>::new(), first, first.plus(count as i64));
@@ -111,13 +120,15 @@ impl Partition {
         let each = (offsets.start.get()..offsets.end.get()).map(Offset::new);
         match outcome {
             Outcome::Renew => return self.renew((kind == WorkerKind::Stream).then_some(worker), offsets, context),
-            Outcome::Accept => each.for_each(|offset| {
-                self.finish(offset, context);
-                self.rounds.counts().accepted += 1;
-            }),
-            Outcome::Release(delay) => each.for_each(|offset| self.fail(offset, *delay, false, context)),
+            Outcome::Accept => each.for_each(|offset| self.finish_accepted(offset, context)),
+            Outcome::AcceptIn(transaction) => each.for_each(|offset| self.accept_in(offset, *transaction, context)),
+            Outcome::Interrupt => each.for_each(|offset| self.fail(offset, None, Failure::Interrupted, context)),
+            Outcome::Release(delay) => {
+                let failure = if kind == WorkerKind::Kafka { Failure::ReleasedByKafka } else { Failure::Released };
+                each.for_each(|offset| self.fail(offset, *delay, failure, context));
+            }
             Outcome::Reject(reason) => {
-                let reason: Arc<str> = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
+                let reason = short_reason(reason);
                 each.for_each(|offset| self.give_up(offset, Some(Arc::clone(&reason)), context));
             }
             Outcome::GiveBack => each.for_each(|offset| self.give_back(offset, context)),
@@ -128,18 +139,15 @@ impl Partition {
     /// Gives locks their full time. They pass to `stream`, which replaces the one that the worker had before.
     fn renew(&mut self, stream: Option<WorkerId>, offsets: Range<Offset>, context: &mut Context<'_>) {
         let deadline = self.lock_deadline(context);
-        for open in self.open.locks_mut(offsets) {
+        for open in self.open.locks_mut(offsets).filter(|open| open.record.phase.transaction().is_none()) {
             open.deadline = Some(deadline);
             if let Some(stream) = stream.filter(|stream| open.worker() != Some(*stream)) {
-                // A new leader finds this out as the one before it did.
-                let is_alone = context.rules.is_suspect(&OpenRecord {
-                    deliveries: open.record.deliveries.saturating_sub(1),
-                    ..open.record.clone()
-                });
-                context.workers.unlocked(open.holder.replace(Holder { worker: stream, is_alone }));
+                let company = Company::of(&open.record, context.rules);
+                let crowd = open.worker().and_then(|id| context.workers.crowd(id)).unwrap_or(UNKNOWN_CROWD_MIN);
+                context.workers.unlocked(open.holder.replace(Holder { worker: stream, company }));
                 context.workers.change(stream, |worker| {
-                    worker.locks += 1;
-                    worker.alone += u32::from(is_alone);
+                    worker.lock(1, company);
+                    worker.crowd = worker.crowd.max(crowd);
                 });
             }
         }
@@ -162,18 +170,22 @@ impl Partition {
                 self.give_back(offset, context);
             } else {
                 self.rounds.counts().expired += 1;
-                self.fail(offset, None, true, context);
+                if let Some(worker) = self.open.get(offset).and_then(Open::worker) {
+                    context.workers.change(worker, |worker| worker.is_silent = true);
+                }
+                self.fail(offset, None, Failure::Interrupted, context);
             }
         }
         let locks = self.open.iter().filter(|(_, open)| matches!(open.record.phase, Phase::Locked { .. }));
         self.expiry_check_at = locks.filter_map(|(_, open)| open.deadline).min().map(|at| at.max(now + EXPIRY_STEP));
     }
 
-    /// Ends the locks of a Kafka session. Its client may have started the jobs, so their deliveries count.
+    /// Ends the locks of a Kafka session. Its client may have started the jobs, so their deliveries count. It may also
+    /// have closed because of one of them.
     pub(crate) fn unlock_all_of(&mut self, worker: WorkerId, departure: Departure, context: &mut Context<'_>) {
         let is_lost = departure == Departure::Lost;
         for offset in self.delivered(|open| open.worker() == Some(worker)) {
-            self.fail(offset, (!is_lost).then_some(Duration::ZERO), is_lost, context);
+            self.fail(offset, (!is_lost).then_some(Duration::ZERO), Failure::Interrupted, context);
         }
     }
 
@@ -184,14 +196,27 @@ impl Partition {
     }
 
     /// Ends a lock whose job has failed. The record comes again after `delay` or the back-off, or is given up.
-    fn fail(&mut self, offset: Offset, delay: Option<Duration>, has_expired: bool, context: &mut Context<'_>) {
-        let deliveries = self.open.get(offset).map_or(0, |open| open.record.deliveries);
-        if deliveries >= context.rules.deliveries_max {
+    pub(super) fn fail(
+        &mut self,
+        offset: Offset,
+        delay: Option<Duration>,
+        failure: Failure,
+        context: &mut Context<'_>,
+    ) {
+        let Some(open) = self.open.get(offset) else { return };
+        let crowd = open.worker().and_then(|id| context.workers.crowd(id));
+        // An earlier leader may have committed the lock, and never sent the record.
+        let repeat = (crowd.is_none() && failure == Failure::Interrupted).then_some(open.record.caution);
+        let crowd = crowd.unwrap_or(self.inherited_locks.max(UNKNOWN_CROWD_MIN));
+        let Some(caution) = next_attempt(&open.record, failure, crowd, context.rules).or(repeat) else {
             return self.give_up(offset, None, context);
-        }
+        };
+        // A last attempt that is repeated does not count.
+        let deliveries = open.record.deliveries - u32::from(open.record.deliveries >= context.rules.deliveries_max);
         let (delay, now) = (delay.unwrap_or(context.rules.backoff_after(deliveries)).min(DELAY_MAX), context.now);
         self.unlock(offset, context, |open| {
-            open.record.has_expired |= has_expired;
+            (open.record.deliveries, open.record.caution) = (deliveries, caution);
+            open.record.has_expired |= failure == Failure::Interrupted;
             if !delay.is_zero() {
                 open.wait(delay, now);
             }
@@ -203,7 +228,12 @@ impl Partition {
         self.unlock(offset, context, |open| open.record.deliveries = open.record.deliveries.saturating_sub(1));
     }
 
-    fn give_up(&mut self, offset: Offset, rejection: Option<Arc<str>>, context: &mut Context<'_>) {
+    pub(super) fn finish_accepted(&mut self, offset: Offset, context: &mut Context<'_>) {
+        self.finish(offset, context);
+        self.rounds.counts().accepted += 1;
+    }
+
+    pub(super) fn give_up(&mut self, offset: Offset, rejection: Option<Arc<str>>, context: &mut Context<'_>) {
         if !context.rules.has_dead_letters {
             return self.finish_dropped(offset, context);
         }

@@ -36,7 +36,7 @@ fn offsets_of(block: &Block) -> Vec<i64> {
 
 fn delivery(block: &Arc<Block>, indexes: std::ops::Range<usize>, lock: u64) -> Delivery {
     let job = |index| Job { place: Place { block: Arc::clone(block), index }, lock: LockId(lock), deliveries: 1 };
-    Delivery { tp: tp(0), is_alone: false, jobs: indexes.map(job).collect(), bytes: 0 }
+    Delivery { tp: tp(0), is_alone: false, jobs: indexes.map(job).collect(), bytes: 0, must_copy: false }
 }
 
 #[test]

@@ -70,6 +70,7 @@ fn random_progress(random: &mut Random, next: i64) -> pb::CopiedProgress {
     for offset in 0..next {
         let mut job = job(offset, random.one_of(&[Available, Waiting, Dying]), random.below(3) as u32);
         (job.has_expired, job.key_hash) = (random.one_in(4), random.one_in(2).then_some(offset as u32));
+        (job.caution, job.is_unread) = (random.below(6) as u32, random.one_in(9));
         match job.state() {
             Waiting => (job.wait_until_ms, job.wait_ms) = (offset, 5),
             Dying => job.rejection = (!random.one_in(9)).then(|| format!("{offset:256}")),
@@ -77,7 +78,8 @@ fn random_progress(random: &mut Random, next: i64) -> pb::CopiedProgress {
         }
         jobs.extend((!random.one_in(3)).then_some(job));
     }
-    whole(random.bits(), next, jobs)
+    let returned = (0..random.one_of(&[0, 3, 5])).map(|_| random.within(1, 5)).collect();
+    pb::CopiedProgress { returned, ..whole(random.bits(), next, jobs) }
 }
 
 fn is_finished((next, jobs): &(i64, Vec<pb::StoredJob>), offset: i64) -> bool {
@@ -106,6 +108,7 @@ fn interrupted_copy_skips_no_job_and_a_complete_one_is_exact() {
         }
         if sent == 2 {
             assert_eq!(mirror.shown(), wanted, "round {round}");
+            assert_eq!(mirror.progress().show().returned, source.returned, "round {round}");
             assert_eq!(parts.map(|part| mirror.copy(&part, round + 1)), [Ok(0); 2]);
         }
     }
@@ -152,12 +155,13 @@ fn damaged_parts_are_refused_or_leave_a_valid_state() {
         let (mut part, mut last) = (random_progress(&mut random, 6), job(6, Waiting, 0));
         (part.to, part.next, mirror.log_start) = (8, 8, random.below(10) as i64);
         let number = random.one_of(&[i64::MIN, -1, 0, 1, 3, 7, 9, i64::MAX]);
-        match random.below(6) {
+        match random.below(7) {
             0 => part.from = number,
             1 => part.to = number,
             2 => part.next = number,
             3 => last.offset = number,
             4 => last.state = number as i32,
+            5 => part.returned.extend([number.cast_unsigned(); 2]),
             _ => last.wait_ms = number.cast_unsigned(),
         }
         part.jobs.push(last);

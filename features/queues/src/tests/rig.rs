@@ -1,6 +1,7 @@
 //! A dispatcher with logs in memory and their real stored states.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +27,10 @@ pub(super) const RULES: Rules = Rules {
     backoff: Duration::ZERO,
     is_ordered: false,
     has_dead_letters: true,
+    is_paused: false,
+    delivers_erasures: false,
+    has_level_5: true,
+    has_other_leaders: false,
 };
 pub(super) const ORDERED: Rules = Rules { is_ordered: true, ..RULES };
 pub(super) const PARSING: Parsing<'static> =
@@ -48,6 +53,10 @@ pub(super) struct Held {
     pub(super) lock: LockId,
     pub(super) deliveries: u32,
     pub(super) is_alone: bool,
+}
+
+pub(super) fn target(offset: i64) -> Target {
+    Target { offset: Offset::new(offset), fingerprint: None }
 }
 
 pub(super) fn offsets(jobs: &[Held]) -> Vec<i64> {
@@ -74,6 +83,12 @@ pub(super) struct Rig {
     pub(super) start: Start,
     pub(super) commits: bool,
     pub(super) reads_fail: bool,
+    /// Reads from these offsets fail, or with `reads_hang` never end.
+    pub(super) unreadable: Range<i64>,
+    pub(super) reads_hang: bool,
+    pub(super) budget: OpenBudget,
+    pub(super) verdicts: BTreeMap<u64, Result<Vec<Verdict>, ErrorCode>>,
+    pub(super) overdue: Vec<Transaction>,
     pub(super) letters_fail: bool,
     /// Whether deliveries leave the broker.
     pub(super) sends: bool,
@@ -96,6 +111,11 @@ impl Rig {
             start: Start { generation: Generation(1), offset: Offset::ZERO },
             commits: true,
             reads_fail: false,
+            unreadable: 0..0,
+            reads_hang: false,
+            budget: OpenBudget::new(usize::MAX),
+            verdicts: BTreeMap::new(),
+            overdue: Vec::new(),
             letters_fail: false,
             sends: true,
             letters: Vec::new(),
@@ -114,7 +134,7 @@ impl Rig {
     /// Replaces the leader, whose workers are gone. Entries in flight survive, or are lost.
     pub(super) fn fail_over(&mut self, keeps_entries: bool) {
         self.term += 1;
-        self.dispatcher = Dispatcher::new(QUEUE, self.rules, self.term);
+        self.dispatcher = Dispatcher::new(QUEUE, self.rules, self.term).with_budget(self.budget.clone());
         for (partition, log) in self.logs.iter_mut().enumerate() {
             log.states.step_down();
             if let Some((_, entry)) = log.in_flight.take().filter(|_| keeps_entries) {
@@ -179,6 +199,24 @@ impl Rig {
         delivered
     }
 
+    pub(super) fn slot(&self) -> Slot {
+        self.dispatcher.slot(tp(0)).unwrap()
+    }
+
+    /// Asks for a change of a job in the first partition. Returns the id of the request.
+    pub(super) fn request(&mut self, action: Action, target: Target, is_dry_run: bool) -> u64 {
+        self.requests += 1;
+        self.dispatcher.handle(self.requests, tp(0), Handling { action, targets: vec![target], is_dry_run }, self.now);
+        while self.step() {}
+        self.requests
+    }
+
+    /// Changes a job, which must get a verdict at once. The next [`Self::run`] returns what is delivered.
+    pub(super) fn handle(&mut self, action: Action, offset: i64) -> Verdict {
+        let request = self.request(action, target(offset), false);
+        self.verdicts[&request].clone().unwrap().remove(0)
+    }
+
     /// Lets time pass, with a poll only where the dispatcher asks for one.
     pub(super) fn pass(&mut self, time: Duration) -> Vec<Held> {
         let (end, mut delivered) = (self.now.monotonic + time, Vec::new());
@@ -229,7 +267,9 @@ impl Rig {
         for partition in 0..self.logs.len() {
             has_acted |= self.commits && self.commit(partition);
             let log = &mut self.logs[partition];
-            for (slot, from) in log.reads.extract_if(.., |(_, from)| from.get() < log.end) {
+            let is_unreadable = |from: Offset| self.unreadable.contains(&from.get());
+            let hangs = |from: Offset| self.reads_hang && is_unreadable(from);
+            for (slot, from) in log.reads.extract_if(.., |(_, from)| from.get() < log.end && !hangs(*from)) {
                 let is_wanted = |batch: &&Bytes| BatchHeader::parse(batch).unwrap().next_offset() > from;
                 let chunks: Vec<_> = log.batches.iter().filter(is_wanted).take(3).cloned().collect();
                 let last = chunks.last().filter(|_| chunks.len() == 3);
@@ -237,7 +277,11 @@ impl Rig {
                 let mut block =
                     Block::parse(from..end, &chunks, Parsing { hashes_keys: self.rules.is_ordered, ..PARSING });
                 block.iter_mut().for_each(|block| block.note_losses(log.lost.clone()));
-                let block = if self.reads_fail { Err(Error::new(ErrorCode::CorruptLog, "damaged")) } else { block };
+                let block = if self.reads_fail || is_unreadable(from) {
+                    Err(Error::new(ErrorCode::CorruptLog, "damaged"))
+                } else {
+                    block
+                };
                 self.dispatcher.read(slot, from, block, self.now);
                 has_acted = true;
             }
@@ -278,6 +322,14 @@ impl Rig {
             Effect::Settled { request, result, .. } => {
                 assert_eq!(self.answers.insert(request, result.map_err(|error| error.code)), None);
             }
+            Effect::Handled { request, result } => {
+                assert_eq!(self.verdicts.insert(request, result.map_err(|error| error.code)), None);
+            }
+            Effect::Check { slot, term, offsets } => {
+                let fates = self.logs[index(slot.tp)].states.fates(term, QUEUE, &offsets).unwrap();
+                self.dispatcher.checked(slot, fates, self.now);
+            }
+            Effect::Overdue { transaction, .. } => self.overdue.push(transaction),
             Effect::Revoked { worker, unused } => self.revoked.push((worker.0, unused)),
             Effect::Counted { counts, .. } => self.counts.push(counts),
         }
@@ -291,7 +343,7 @@ pub(super) fn sent_offsets(delivery: &Delivery) -> Vec<i64> {
         let (_, batch) = batch.unwrap();
         verify_crc(&batch).unwrap();
         for record in records(batch, 1 << 20).unwrap().map(Result::unwrap) {
-            assert_eq!(record.value.unwrap(), record.offset.to_string());
+            assert!(record.value.is_none_or(|value| value == record.offset.to_string()));
             offsets.push(record.offset.get());
         }
     }

@@ -71,8 +71,13 @@ impl Model {
                 self.rig.dispatcher.credit(WorkerId(worker), records);
             }
             7..13 => {
-                let outcomes =
-                    [Outcome::Release(None), Outcome::Reject("no".into()), Outcome::Renew, Outcome::GiveBack];
+                let outcomes = [
+                    Outcome::Release(None),
+                    Outcome::Reject("no".into()),
+                    Outcome::Renew,
+                    Outcome::GiveBack,
+                    Outcome::Interrupt,
+                ];
                 let outcome = outcomes.get(random.index(9)).cloned().unwrap_or(Outcome::Accept);
                 if let Some(job) = random.take(&mut self.held) {
                     self.settle(Held { worker, ..job }, outcome);
@@ -135,6 +140,8 @@ fn every_record_ends_in_its_order_whatever_workers_and_leaders_do() {
             locks_max: random.one_of(&[3, 2000]),
             backoff: Duration::from_secs(random.below(2)),
             is_ordered: random.one_in(2),
+            has_level_5: !random.one_in(4),
+            has_other_leaders: random.one_in(2),
             ..RULES
         };
         let (keys, held, accepts, credit) = Default::default();

@@ -1,0 +1,90 @@
+//! Decides what follows an attempt that has not succeeded: whether the job is given up, and in what company it comes next.
+//!
+//! An attempt is *interrupted* if it ends without the worker's verdict on that job. Any job of the worker may be the cause,
+//! or none. So each interruption makes the company smaller, and only one that the job has had alone can be its last:
+//!
+//! ```text
+//!   None ──▶ Noted ──▶ Few ──▶ Alone ──▶ Isolated
+//!     └── few attempts ──┘        only if long jobs ran beside its last attempt
+//! ```
+
+use flowstone_deliveries::{Caution, OpenRecord};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
+
+use crate::rules::Rules;
+
+/// Number of attempts that a job needs for all steps: one as usual, one among few, and two alone.
+const ALL_STEPS: u32 = 4;
+
+/// How an attempt has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// The worker has released the job.
+    Released,
+    /// A Kafka client has released the job. Such programs often release a whole batch for one bad record.
+    ReleasedByKafka,
+    /// The lock has expired, or the worker or its transaction has ended.
+    Interrupted,
+}
+
+/// The jobs that a record's worker may have beside it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Company {
+    Any,
+    /// As [`Caution::Few`].
+    Few,
+    /// As [`Caution::Alone`].
+    Alone,
+    /// As [`Caution::Isolated`].
+    Isolated,
+}
+
+impl Company {
+    /// Returns the company of the record's present attempt if it is held, and otherwise that of its next one.
+    pub(crate) fn of(record: &OpenRecord, rules: &Rules) -> Self {
+        let earlier = record.deliveries.saturating_sub(record.phase.is_held().into());
+        match record.caution {
+            // It was its worker's only job, or the cluster was below level 5. Its last two attempts come alone.
+            Caution::None if record.has_expired && earlier.saturating_add(2) >= rules.deliveries_max => Self::Alone,
+            Caution::None | Caution::Noted => Self::Any,
+            Caution::Few(_) => Self::Few,
+            Caution::Alone => Self::Alone,
+            Caution::Isolated => Self::Isolated,
+        }
+    }
+
+    pub(crate) fn is_alone(self) -> bool {
+        matches!(self, Self::Alone | Self::Isolated)
+    }
+}
+
+/// Returns the caution for the next attempt of a held record; `None` if it is given up. `crowd` is the largest number
+/// of jobs that its worker has had from this broker meanwhile.
+pub(crate) fn next_attempt(record: &OpenRecord, failure: Failure, crowd: u32, rules: &Rules) -> Option<Caution> {
+    let (company, left) = (Company::of(record, rules), rules.deliveries_max.saturating_sub(record.deliveries));
+    let was_only_job = crowd == 1 && !rules.has_other_leaders && record.caution == Caution::None;
+    let few = |count: u32| Caution::Few(u8::try_from(count.max(1)).unwrap_or(u8::MAX));
+    // As in Kafka, releases shrink a batch only from the third delivery on.
+    let shrinks = rules.has_level_5 && rules.deliveries_max > 2 && record.deliveries >= 2 && left <= 2;
+    let caution = match (failure, company) {
+        (Failure::Released, _) | (_, Company::Isolated) => None,
+        _ if was_only_job || (left == 0 && is_injected(Bug::GiveUpInCompany)) => None,
+        (Failure::Interrupted, Company::Alone) if crowd > 1 && left == 0 && rules.has_level_5 => {
+            Some(Caution::Isolated)
+        }
+        (_, Company::Alone) => None,
+        (Failure::ReleasedByKafka, _) => shrinks.then(|| if left == 2 { few(crowd.isqrt()) } else { Caution::Alone }),
+        (Failure::Interrupted, _) => Some(match record.caution {
+            _ if !rules.has_level_5 => record.caution,
+            Caution::None if crowd == 1 => Caution::None,
+            Caution::None if left >= ALL_STEPS => Caution::Noted,
+            // Most likely the worker was just killed. Its successor should be through these jobs in four rounds.
+            Caution::None => few(crowd.div_ceil(4).max(crowd.isqrt())),
+            // This size needs the fewest rounds for the small groups and for the lone attempts of one of them.
+            Caution::Noted if crowd > 1 => few(crowd.isqrt()),
+            _ => Caution::Alone,
+        }),
+    };
+    // Without a doubt about the cause, the failure is the job's own.
+    caution.or((left > 0).then_some(record.caution))
+}

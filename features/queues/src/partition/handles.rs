@@ -1,0 +1,143 @@
+//! Carries out what operators ask for single jobs. A request stays here while it needs records that are being read.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flowstone_deliveries::{OpenRecord, Phase};
+use flowstone_protocol::murmur2::murmur2;
+use flowstone_protocol::{Error, ErrorCode, Offset};
+
+use super::open::Open;
+use super::{Context, Partition};
+use crate::effects::Effect;
+use crate::handling::{Action, Handling, TARGETS_MAX, Target, Verdict};
+use crate::settlement::short_reason;
+use crate::status::JobState;
+
+/// Maximum number of a partition's requests that wait for reads. Further ones are refused.
+const REQUESTS_MAX: usize = 64;
+/// Time without progress after which a request stops waiting for its records.
+const READ_WAIT: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) id: u64,
+    pub(super) deadline: Duration,
+    handling: Handling,
+    /// One for each target; `None` until it is decided.
+    verdicts: Vec<Option<Verdict>>,
+}
+
+impl Partition {
+    pub(crate) fn handle(&mut self, id: u64, handling: Handling, context: &mut Context<'_>) {
+        let (code, text) = match handling.action {
+            _ if handling.targets.len() > TARGETS_MAX => {
+                (ErrorCode::InvalidRequest, "the request names too many jobs; send them in several requests")
+            }
+            _ if self.requests.len() >= REQUESTS_MAX => {
+                (ErrorCode::Overloaded, "too many changes of jobs wait for their records; try again")
+            }
+            Action::DeadLetter(_) if !context.rules.has_dead_letters => {
+                (ErrorCode::InvalidRequest, "the queue has no dead-letter topic; give it one, or drop the job")
+            }
+            Action::SendBack if !context.rules.has_level_5 => (
+                ErrorCode::Unsupported,
+                "sending dead letters back needs feature level 5; finish the cluster's upgrade",
+            ),
+            _ => {
+                let (deadline, verdicts) = (context.now.monotonic + READ_WAIT, vec![None; handling.targets.len()]);
+                return self.requests.push(Request { id, deadline, handling, verdicts });
+            }
+        };
+        context.effects.push(Effect::Handled { request: id, result: Err(Error::new(code, text)) });
+    }
+
+    /// Decides all targets whose records are at hand, and asks for the others.
+    pub(super) fn advance_requests(&mut self, context: &mut Context<'_>) {
+        for mut request in std::mem::take(&mut self.requests) {
+            let Request { handling, verdicts, deadline, .. } = &mut request;
+            let mut wanted = BTreeSet::new();
+            for (target, verdict) in handling.targets.iter().zip(&mut *verdicts).filter(|(_, it)| it.is_none()) {
+                *verdict = match handling.action {
+                    Action::SendBack => self.send_back(*target, handling.is_dry_run, context),
+                    _ => self.change_job(target.offset, handling, context),
+                };
+                match verdict {
+                    Some(_) => *deadline = context.now.monotonic + READ_WAIT,
+                    None => wanted.extend((target.offset < self.next).then_some(target.offset)),
+                }
+            }
+            if verdicts.contains(&None) && context.now.monotonic < *deadline {
+                self.blocks.choose(&wanted, context.random);
+                self.requests.push(request);
+                continue;
+            }
+            let late = || Error::new(ErrorCode::TimedOut, "the read takes too long; try again");
+            let unreadable = || Verdict::Unreadable(self.blocks.error().cloned().unwrap_or_else(late));
+            let verdicts = request.verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(unreadable)).collect();
+            self.rounds.handled(request.id, verdicts);
+        }
+    }
+
+    /// Changes an unfinished job. Returns `None` while the queue reads up to it.
+    fn change_job(&mut self, offset: Offset, handling: &Handling, context: &mut Context<'_>) -> Option<Verdict> {
+        if !self.open_through(offset, context) {
+            return (!self.has_room()).then_some(Verdict::Full);
+        }
+        let Some(open) = self.open.get(offset) else { return Some(Verdict::Finished) };
+        let state = self.open.state(offset, open);
+        match &handling.action {
+            _ if open.record.phase.transaction().is_some() => return Some(Verdict::InTransaction),
+            Action::RunNow if state != JobState::Waiting => return Some(Verdict::Unchanged(state)),
+            Action::DeadLetter(_) if state == JobState::Dying => return Some(Verdict::Unchanged(state)),
+            _ if handling.is_dry_run => {}
+            Action::Drop => {
+                self.rounds.withdraw(|job| job.offset() == offset, context.workers);
+                self.blocks.forget_errors(offset..offset.next());
+                self.finish(offset, context);
+                self.rounds.counts().discarded += 1;
+            }
+            Action::DeadLetter(reason) => {
+                self.rounds.withdraw(|job| job.offset() == offset, context.workers);
+                self.give_up(offset, Some(short_reason(reason)), context);
+            }
+            Action::RunNow => {
+                self.change(offset, context, |open| (open.record.phase, open.deadline) = (Phase::Available, None));
+            }
+            Action::SendBack => unreachable!("a job that is sent back is not unfinished"),
+        }
+        Some(Verdict::Done(Some(state)))
+    }
+
+    /// Opens the record of a dead letter again. Returns `None` while it is being read.
+    fn send_back(&mut self, target: Target, is_dry_run: bool, context: &mut Context<'_>) -> Option<Verdict> {
+        let offset = target.offset;
+        match self.open.get(offset) {
+            // The caller has seen the letter before its write was confirmed.
+            Some(_) if self.letters.is_writing(offset) => return None,
+            _ if self.returned.contains(offset) && !self.returned.is_forgotten(offset) => {
+                return Some(Verdict::AlreadySent);
+            }
+            Some(open) => return Some(Verdict::Unchanged(self.open.state(offset, open))),
+            None if offset >= self.next => return Some(Verdict::Unchanged(JobState::Available)),
+            None if offset < self.log_start => return Some(Verdict::Gone),
+            None if self.returned.is_forgotten(offset) => return Some(Verdict::Forgotten),
+            None if !self.has_room() && !is_dry_run => return Some(Verdict::Full),
+            None => self.blocks.cached(offset)?,
+        };
+        let Some(place) = self.blocks.place(offset).filter(|place| !self.is_erasure(place)) else {
+            return Some(Verdict::Gone);
+        };
+        if target.fingerprint.is_some() && target.fingerprint != place.record().value.map(|value| murmur2(&value)) {
+            return Some(Verdict::Differs);
+        }
+        if !is_dry_run {
+            let record = OpenRecord { key: place.entry().key, ..OpenRecord::default() };
+            self.open.insert(offset, Open::new(record), context.rules);
+            self.returned.set(offset..offset.next(), true);
+            self.rounds.changed(offset);
+            self.rounds.counts().sent_back += 1;
+        }
+        Some(Verdict::Done(None))
+    }
+}
